@@ -27,8 +27,9 @@ async fn a_context_is_for_its_key_alone_and_cannot_be_made_up() {
     let cluster = Cluster::start(&["a"], &["--n", "1"]).await;
     let context = cluster.run("a", &["put", "k", "v", "--json"]).await.json()["context"].clone();
     let context = context.as_str().unwrap();
-    let other_end = if context.ends_with('A') { "B" } else { "A" };
-    let forged = format!("{}{other_end}", &context[..context.len() - 1]);
+    // Not the last character: it has spare bits, and base64 in which those are set is refused before any member sees it.
+    let (start, end) = context.split_at(context.len() - 2);
+    let forged = format!("{start}{}{}", if end.starts_with('A') { 'B' } else { 'A' }, &end[1..]);
     for (key, context, says) in [
         ("other", context, "not made for this key"),
         ("k", &forged, "or was altered"),
