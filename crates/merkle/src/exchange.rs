@@ -15,6 +15,7 @@
 //!
 //! Cells are intervals of the position space, so the two directories may be cut differently. Hashes on the wire are
 //! short and salted anew for every exchange: a difference is missed about once in 20,000 times, and found by the next.
+//! Who cannot wait for the next asks for an [exact](Exchange::exact) one.
 
 mod actions;
 mod answer;
@@ -138,6 +139,14 @@ impl Exchange {
         Self::new(Role::Responder, tree, snapshot, key_id)
     }
 
+    /// Has it use hashes of 60 bits, which miss no difference in practice, at about four times the bytes. Both sides must say
+    /// so, before they take any input.
+    #[must_use]
+    pub const fn exact(mut self, is_exact: bool) -> Self {
+        self.terms.is_exact = is_exact;
+        self
+    }
+
     /// Takes what happened, and says what to do next. It may be nothing, while scans are awaited.
     ///
     /// # Errors
@@ -156,7 +165,7 @@ impl Exchange {
     fn new(role: Role, tree: TreeId, snapshot: Snapshot, key_id: KeyId) -> Self {
         let Snapshot { directory, cut } = snapshot;
         let start = directory.interval().first();
-        let terms = Terms { salt: 0, start, other_count: 0, limits: Limits::DEFAULT };
+        let terms = Terms { salt: 0, start, other_count: 0, is_exact: false, limits: Limits::DEFAULT };
         Self {
             tree,
             cut,
@@ -239,7 +248,7 @@ impl Exchange {
 
     fn on_step(&mut self, turn: u8, step: &Step) -> Result<Vec<Action>, ExchangeError> {
         let whole = self.holdings.directory().interval();
-        let heard = hear(&step.packed, &self.offers, whole, self.terms.start);
+        let heard = hear(&step.packed, &self.offers, whole, self.terms.start, self.terms.is_exact);
         let Ok(Heard { claims, own, end }) = heard else { return Err(ExchangeError::Garbled(turn)) };
         // An end at or below the start would begin the same exchange again, for ever.
         if end.is_some_and(|end| end <= self.terms.start) {

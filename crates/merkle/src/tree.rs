@@ -168,6 +168,12 @@ impl Tree {
         self.pending.settle(floor);
     }
 
+    /// Forgets what keys were before their young versions: at every cut the tree shows what is held now. For a replica that has
+    /// lost or dropped records, and must not seem to hold what they replaced.
+    pub fn forget_past(&mut self) {
+        self.pending.clear();
+    }
+
     /// A leaf whose sum is from before a crash and may be wrong: to be scanned and [refined](Self::refine).
     #[must_use]
     pub fn doubted(&self) -> Option<Interval> {

@@ -47,6 +47,7 @@ pub(super) struct Terms {
     pub(super) start: u128,
     /// Keys the other side holds.
     pub(super) other_count: u64,
+    pub(super) is_exact: bool,
     pub(super) limits: Limits,
 }
 
@@ -178,7 +179,11 @@ impl Writing<'_> {
             let whole = self.holdings.directory().interval();
             let cells = if cell == whole { FIRST_CELLS } else { FAN };
             self.bits.put_bit(true);
-            self.put_halves_of_leaves(cell, (sum.count / cells).max(LEAF_KEYS_MAX), hash_bits(cell, whole));
+            self.put_halves_of_leaves(
+                cell,
+                (sum.count / cells).max(LEAF_KEYS_MAX),
+                hash_bits(cell, whole, self.terms.is_exact),
+            );
             return;
         }
         self.touch_leaf_around(cell);
@@ -188,7 +193,7 @@ impl Writing<'_> {
         if count > listed_max {
             let keys = if self.fine { FINE_KEYS } else { LEAF_KEYS_MAX };
             self.bits.put_bit(true);
-            let bits = hash_bits(cell, self.holdings.directory().interval());
+            let bits = hash_bits(cell, self.holdings.directory().interval(), self.terms.is_exact);
             self.put_halves_of_items(cell, &items, keys.max(count / FAN), bits);
         } else {
             self.bits.put_bit(false);
@@ -295,7 +300,8 @@ impl Writing<'_> {
         self.bits.put_count(items.len());
         if !items.is_empty() {
             let own = self.holdings.directory().total().count;
-            let width = Width::choose(own, self.terms.other_count);
+            let width =
+                if self.terms.is_exact { Width::Exact } else { Width::choose(own, self.terms.other_count) };
             self.bits.put_bit(width == Width::Wide);
             let (salt, bits) = (self.terms.salt, width.bits(items.len()));
             items.iter().for_each(|item| self.bits.put(short_hash(item, salt, bits).into(), bits));

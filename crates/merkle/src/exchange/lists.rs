@@ -15,7 +15,12 @@ pub(super) enum Width {
     Narrow,
     /// The other side holds far more than this one.
     Wide,
+    /// Nothing may be missed.
+    Exact,
 }
+
+/// Bits of all hashes in an exact exchange.
+pub(super) const EXACT_BITS: u32 = 60;
 
 /// To a side that holds so many times what this one does, lists are wide.
 const LOPSIDED: u64 = 8;
@@ -31,6 +36,7 @@ impl Width {
         let spare = match self {
             Self::Narrow => 13,
             Self::Wide => 22,
+            Self::Exact => return EXACT_BITS,
         };
         spare + items.next_power_of_two().ilog2()
     }

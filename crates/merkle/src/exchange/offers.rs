@@ -10,7 +10,7 @@
 //! ```
 
 use super::bits::{BitReader, Garbled};
-use super::lists::{Listed, Width};
+use super::lists::{EXACT_BITS, Listed, Width};
 use crate::interval::{Interval, POSITION_BITS};
 
 /// Most differences one exchange reports.
@@ -23,8 +23,14 @@ const FIRST_HASH_BITS: u32 = 18;
 const CELL_HASH_BITS: u32 = 15;
 
 /// Bits of the hashes of cells that `cell` is cut into, if `whole` is all of the tree.
-pub(super) fn hash_bits(cell: Interval, whole: Interval) -> u32 {
-    if cell == whole { FIRST_HASH_BITS } else { CELL_HASH_BITS }
+pub(super) fn hash_bits(cell: Interval, whole: Interval, is_exact: bool) -> u32 {
+    if is_exact {
+        EXACT_BITS
+    } else if cell == whole {
+        FIRST_HASH_BITS
+    } else {
+        CELL_HASH_BITS
+    }
 }
 
 /// What this side put into its last step and the other side answers, if it finds a difference.
@@ -74,8 +80,15 @@ pub(super) struct Heard {
 }
 
 /// Reads a step against the offers it answers, in an exchange over `whole` from `start` on.
-pub(super) fn hear(packed: &[u8], offers: &[Offer], whole: Interval, start: u128) -> Result<Heard, Garbled> {
-    let mut hearing = Hearing { bits: BitReader::new(packed), whole, start, heard: Heard::default() };
+pub(super) fn hear(
+    packed: &[u8],
+    offers: &[Offer],
+    whole: Interval,
+    start: u128,
+    is_exact: bool,
+) -> Result<Heard, Garbled> {
+    let mut hearing =
+        Hearing { bits: BitReader::new(packed), whole, start, is_exact, heard: Heard::default() };
     if hearing.bits.take_bit()? {
         hearing.heard.end = Some(hearing.bits.take(POSITION_BITS.into())?);
     }
@@ -90,13 +103,16 @@ struct Hearing<'a> {
     bits: BitReader<'a>,
     whole: Interval,
     start: u128,
+    is_exact: bool,
     heard: Heard,
 }
 
 impl Hearing<'_> {
     fn answer(&mut self, offer: &Offer) -> Result<(), Garbled> {
         match offer {
-            Offer::Hash { cell } if self.bits.take_bit()? => self.halves(*cell, hash_bits(*cell, self.whole)),
+            Offer::Hash { cell } if self.bits.take_bit()? => {
+                self.halves(*cell, hash_bits(*cell, self.whole, self.is_exact))
+            }
             Offer::Hash { cell } => {
                 let listed = self.list()?;
                 self.claim(Claim::List { cell: *cell, listed })
@@ -134,7 +150,11 @@ impl Hearing<'_> {
         if count == 0 {
             return Ok(Listed::EMPTY);
         }
-        let width = if self.bits.take_bit()? { Width::Wide } else { Width::Narrow };
+        let width = match self.bits.take_bit()? {
+            _ if self.is_exact => Width::Exact,
+            true => Width::Wide,
+            false => Width::Narrow,
+        };
         let bits = width.bits(count);
         let hashes = (0..count).map(|_| self.bits.take_u64(bits)).collect::<Result<_, _>>()?;
         Ok(Listed { width, hashes })

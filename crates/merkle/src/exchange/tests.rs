@@ -86,7 +86,7 @@ proptest! {
         offers in proptest::collection::vec(offer(), 0..12),
         start: u128,
     ) {
-        if let Ok(heard) = hear(&packed, &offers, Interval::WHOLE, start) {
+        if let Ok(heard) = hear(&packed, &offers, Interval::WHOLE, start, false) {
             prop_assert!(heard.claims.len() <= packed.len() * 8);
             let offered = |position: &u128| offers.iter().any(|offer| match offer {
                 Offer::Hash { .. } => false,
@@ -109,7 +109,7 @@ fn a_step_cannot_claim_more_than_its_bounds() {
         (0..127).for_each(|_| bits.put_bit(true));
         (0..129).for_each(|_| bits.put(0b10, 2));
     }
-    assert_eq!(hear(&bits.into_bytes(), &offers, Interval::WHOLE, 0).unwrap_err(), Garbled);
+    assert_eq!(hear(&bits.into_bytes(), &offers, Interval::WHOLE, 0, false).unwrap_err(), Garbled);
 }
 
 #[test]
@@ -195,8 +195,30 @@ type Result = ([Vec<u128>; 2], Done);
 /// Lets two sides with these limits exchange.
 fn run(
     stores: [&[Entry]; 2],
-    [initiator, responder]: [Snapshot; 2],
+    snapshots: [Snapshot; 2],
     limits: Limits,
+    salt: u64,
+    start: Option<u128>,
+) -> Result {
+    run_with(stores, snapshots, |side| side.terms.limits = limits, salt, start)
+}
+
+#[test]
+fn an_exact_exchange_finds_what_short_hashes_hide() {
+    let [here, there] = [1, 2].map(|element| [Entry { position: 7, element: Element(element) }]);
+    let finds = |salt, is_exact| {
+        let snapshots = [snapshot(&here), snapshot(&there)];
+        run_with([&here, &there], snapshots, |side| side.terms.is_exact = is_exact, salt, None).0
+            == [[7], [7]]
+    };
+    let hiding = (0..).find(|&salt| !finds(salt, false)).unwrap();
+    assert!(finds(hiding, true));
+}
+
+fn run_with(
+    stores: [&[Entry]; 2],
+    [initiator, responder]: [Snapshot; 2],
+    set_up: impl Fn(&mut Exchange),
     salt: u64,
     start: Option<u128>,
 ) -> Result {
@@ -204,7 +226,7 @@ fn run(
     let (here, first) = Exchange::initiate(tree, initiator, key_id, salt, start);
     let there = Exchange::respond(tree, responder, key_id);
     let mut sides = [here, there];
-    sides.iter_mut().for_each(|side| side.terms.limits = limits);
+    sides.iter_mut().for_each(set_up);
 
     let (mut found, mut end) = ([Vec::new(), Vec::new()], None);
     let mut due: Vec<(usize, Action)> = first.into_iter().map(|action| (0, action)).collect();

@@ -109,6 +109,10 @@ impl Pending {
         self.floor.is_none_or(|floor| floor <= cut)
     }
 
+    pub(super) fn clear(&mut self) {
+        self.lines.clear();
+    }
+
     pub(super) fn len(&self) -> usize {
         self.lines.len()
     }
