@@ -45,12 +45,13 @@ pub(crate) struct Answer {
     pub(crate) failed: bool,
 }
 
-fn key(number: usize) -> String {
+pub(crate) fn key(number: usize) -> String {
     format!("key-{number}")
 }
 
-fn value(number: u64) -> String {
-    format!("{number:0100}")
+/// Random bytes, which nothing on the way can compress.
+pub(crate) fn value(seed: u64) -> Vec<u8> {
+    StdRng::seed_from_u64(seed).random::<[u8; 100]>().into()
 }
 
 /// Writes so many keys at all of their owners.
@@ -61,7 +62,7 @@ pub(crate) async fn fill(client: &Client, keys: usize) -> Result<Contexts, Reque
         writing.spawn(async move {
             let mut written = Vec::new();
             for number in (filler..keys).step_by(FILLERS) {
-                let put = client.put(key(number), value(0)).consistency(Consistency::All);
+                let put = client.put(key(number), value(number as u64)).consistency(Consistency::All);
                 written.push((number, put.await?.context));
             }
             Ok::<_, RequestError>(written)
@@ -136,7 +137,7 @@ async fn ask(
     client: &Client,
     log: &Mutex<Log>,
     number: usize,
-    value: Option<String>,
+    value: Option<Vec<u8>>,
 ) -> Result<(), RequestError> {
     let Some(value) = value else { return client.get(key(number)).await.map(drop) };
     let context = log.lock().contexts[number].clone();

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 const FILE: &str = "addresses.toml";
 
 /// Addresses by the long names of the flags that give them.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub(crate) struct Addresses {
     pub(crate) listen: Option<SocketAddr>,
-    pub(crate) advertise: Option<SocketAddr>,
+    pub(crate) advertise: Option<String>,
     pub(crate) gossip_listen: Option<SocketAddr>,
 }
 

@@ -1,5 +1,6 @@
 //! The flags every client command shares, and the client they make: whom to ask, with which secret, for how long.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,8 @@ use super::secret;
 pub(crate) struct Connection {
     /// A member to ask, HOST or HOST:PORT; several are tried in order
     ///
-    /// What is about one member asks the first alone: dump, repair, console, metrics, get --local, members --watch.
+    /// What is about one member asks the first alone: status, leave, recover, dump, repair, console, metrics,
+    /// get --local, members --watch.
     #[arg(
         long,
         value_name = "ADDR",
@@ -115,12 +117,21 @@ impl Connection {
         let mut clients = Vec::new();
         for member in members.map_err(read_failed)? {
             if member.state == MemberState::Alive {
-                clients.push(client_at(&self.secret, &[member.address], self.timeout)?);
+                clients.push(self.client_at(&[member.address])?);
             } else {
                 output::note(&format!("warning: {} is not asked: it is {}", member.name, member.state));
             }
         }
         Ok(clients)
+    }
+
+    /// A client of any of the members that were given, and after them of `others`.
+    pub(crate) fn client_and(&self, others: impl Iterator<Item = SocketAddr>) -> Result<Client, Failure> {
+        self.client_at(&resolve_all(&self.connect)?.into_iter().chain(others).collect::<Vec<_>>())
+    }
+
+    fn client_at(&self, addresses: &[SocketAddr]) -> Result<Client, Failure> {
+        client_at(&self.secret, addresses, self.timeout)
     }
 
     /// A client of the first member alone, for what is about one member.
@@ -129,7 +140,14 @@ impl Connection {
     }
 
     fn client_of(&self, names: &[String]) -> Result<Client, Failure> {
-        client_at(&self.secret, &resolve_all(names)?, self.timeout)
+        self.client_at(&resolve_all(names)?)
+    }
+
+    /// Whether the first member is a name that several machines answer to.
+    pub(crate) fn is_first_ambiguous(&self) -> bool {
+        let (v4, v6): (BTreeSet<_>, _) =
+            resolve(self.first()).unwrap_or_default().into_iter().partition(SocketAddr::is_ipv4);
+        v4.len().max(v6.len()) > 1
     }
 
     /// The first member, as it was given.

@@ -6,7 +6,9 @@ pub(crate) mod anti_entropy;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod breach;
+pub(crate) mod bucket;
 pub(crate) mod buckets;
+pub(crate) mod change;
 pub(crate) mod check;
 pub(crate) mod connection;
 pub(crate) mod console;
@@ -26,11 +28,13 @@ pub(crate) mod live;
 pub(crate) mod load;
 pub(crate) mod members;
 pub(crate) mod metrics;
+pub(crate) mod names;
 pub(crate) mod node;
 pub(crate) mod observe;
 pub(crate) mod output;
 pub(crate) mod predict;
 pub(crate) mod progress;
+pub(crate) mod recover;
 pub(crate) mod repair;
 pub(crate) mod repairs;
 pub(crate) mod report;
@@ -39,10 +43,10 @@ pub(crate) mod ring;
 pub(crate) mod runs;
 pub(crate) mod scenario;
 pub(crate) mod secret;
-pub(crate) mod seeds;
 pub(crate) mod signals;
 pub(crate) mod soak;
 pub(crate) mod source;
+pub(crate) mod status;
 pub(crate) mod store;
 pub(crate) mod sweep;
 pub(crate) mod table;
@@ -96,7 +100,8 @@ Exit codes:
   0  done
   1  not there: get found no value, repair could not finish with every member; an invariant of
      an experiment broke or a --fail-if holds, nothing that advise tried will do, a store or a
-     backup has faults, a history has anomalies, a read to explain was not stale
+     backup has faults, a history has anomalies, a read to explain was not stale; status finds that
+     the member should not be stopped now
   2  failed: a put or delete has changed nothing
   3  unknown: a put or delete that may or may not have been applied
   4  undecided: a check could not tell whether a history has anomalies";
@@ -120,6 +125,14 @@ pub(crate) enum Command {
     Get(get::GetCommand),
     Put(write::PutCommand),
     Delete(write::DeleteCommand),
+    Status(status::StatusCommand),
+    Join(change::JoinCommand),
+    Leave(change::LeaveCommand),
+    Remove(change::RemoveCommand),
+    Replace(change::ReplaceCommand),
+    Recover(recover::RecoverCommand),
+    #[command(subcommand)]
+    Bucket(bucket::BucketCommand),
     Members(members::MembersCommand),
     Metrics(metrics::MetricsCommand),
     Ring(ring::RingCommand),
@@ -145,6 +158,13 @@ impl Command {
             | Self::Get(_)
             | Self::Put(_)
             | Self::Delete(_)
+            | Self::Status(_)
+            | Self::Join(_)
+            | Self::Leave(_)
+            | Self::Remove(_)
+            | Self::Replace(_)
+            | Self::Recover(_)
+            | Self::Bucket(_)
             | Self::Members(_)
             | Self::Metrics(_)
             | Self::Ring(_)

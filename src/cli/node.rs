@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -25,15 +26,16 @@ use super::backup::note_address;
 use super::buckets::{self, BucketSettingsError};
 use super::connection::{AddressError, with_port};
 use super::failure::{Exit, Explained, Failure, NoRandomness};
+use super::names::Names;
 use super::secret;
-use super::seeds::SeedNames;
 use super::signals::Ending;
 
 /// Run a member of a cluster
 ///
-/// Settings come from flags, or from a file given with --config whose keys are the flags' long names; flags win. Buckets
-/// besides `default` are tables [buckets.NAME] of the file, the same for all members. The member runs until Ctrl-C, SIGTERM or
-/// the end of its terminal, upon which it says goodbye to the others; `nohup` lets it outlive the terminal.
+/// Settings come from flags, or from a file given with --config whose keys are the flags' long names; flags win. Without
+/// --seed a member on an empty directory founds a cluster; so does one that is the first of its seeds, if most of them answer
+/// and none knows of a cluster. All others wait to be admitted. The member runs until Ctrl-C, SIGTERM or the end of its
+/// terminal, which is a pause: it keeps its partitions until `chinwag leave`. `nohup` lets it outlive the terminal.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeCommand {
     /// A TOML file with any of the settings below, e.g. `name = "a"` and `seed = ["10.0.0.1:7001"]`
@@ -60,9 +62,9 @@ struct Settings {
     /// Where it takes clients and members, UDP [default: where it did before, 127.0.0.1:7001 at first]
     #[arg(long, value_name = "ADDR", value_parser = address)]
     listen: Option<SocketAddr>,
-    /// The address the others are told, if it is not the one of --listen
-    #[arg(long, value_name = "ADDR", value_parser = address)]
-    advertise: Option<SocketAddr>,
+    /// The address the others are told, if it is not the one of --listen: HOST or HOST:PORT
+    #[arg(long, value_name = "ADDR")]
+    advertise: Option<String>,
     /// Where it takes gossip, UDP [default: the host of --listen, a port the system chooses]
     #[arg(long, value_name = "ADDR", value_parser = address)]
     gossip_listen: Option<SocketAddr>,
@@ -73,7 +75,8 @@ struct Settings {
     /// A ready-made ring: four-node
     #[arg(long)]
     preset: Option<String>,
-    /// A file with lines `name ip port` of all members: tells where this one listens and whom it joins
+    /// A file with lines `name ip port` of all founders, the same for each: tells where this one listens, and who owns
+    /// the ring from the start
     #[arg(long, value_name = "FILE")]
     replicas: Option<PathBuf>,
     /// Into how many partitions the ring is cut, a power of two; the same for all members [default: 256]
@@ -86,12 +89,21 @@ struct Settings {
     #[arg(long)]
     n: Option<u8>,
     /// Keep the last write to a key alone, by the members' clocks, where concurrent ones would stay side by side; for keys of
-    /// the bucket `default`, and the same for all members
+    /// the bucket `default`, in a cluster that this member founds
     #[arg(long)]
     last_write_wins: bool,
     /// How many places the member takes on the ring [default: 64]
     #[arg(long, value_name = "COUNT")]
     tokens: Option<u16>,
+    /// What fails together with it, such as a rack: a key's replicas are in distinct zones [default: the one it had]
+    #[arg(long, value_name = "NAME")]
+    zone: Option<Name>,
+    /// Its share of the partitions is in proportion to this, from 1 [default: the one it had, 1 at first]
+    #[arg(long, value_name = "NUMBER")]
+    weight: Option<NonZeroU16>,
+    /// When it is admitted [default: auto]
+    #[arg(long, value_name = "WHEN")]
+    join: Option<Join>,
     /// Whether a read hands what it merged to replicas that had less [default: on]
     #[arg(long, value_name = "SWITCH")]
     read_repair: Option<Switch>,
@@ -123,6 +135,16 @@ struct Settings {
 /// An address to listen on: names may stand for several, and so are none.
 fn address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_malformed| "an address is IP:PORT, such as 127.0.0.1:7001".to_owned())
+}
+
+/// When a newcomer is admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Join {
+    /// Once it has stayed for five seconds; at once while the cluster has no data, or fewer members than N
+    Auto,
+    /// With `chinwag join` or `chinwag replace`
+    Manual,
 }
 
 /// Whether something is done.
@@ -237,7 +259,7 @@ impl WallClock for SystemClock {
 
 impl NodeCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let settings = match &self.config {
+        let mut settings = match &self.config {
             Some(path) => self.settings.over(read_config(path)?),
             None => self.settings,
         };
@@ -245,14 +267,12 @@ impl NodeCommand {
         let mut config = settings.config()?;
         let directory = settings.data.clone().unwrap_or_else(|| PathBuf::from(config.name.as_str()));
         if settings.listen.is_none() && settings.replicas.is_none() {
-            listen_as_before(&mut config, Addresses::read(&directory).map_err(NodeError::from)?);
+            settings.listen_as_before(Addresses::read(&directory).map_err(NodeError::from)?);
+            config = settings.config()?;
         }
+        let names = settings.look_up(&mut config).await?;
         // Before the directory is made.
         config.validate().map_err(NodeError::from)?;
-        let (_, names) = settings.seeds().map_err(NodeError::from)?;
-        let seeds = SeedNames::look_up(names).await;
-        config.seeds.extend(seeds.found());
-        config.more_seeds = seeds.is_waiting();
         let is_new = !directory.exists();
         let durability = settings.durability()?;
         let options =
@@ -274,31 +294,18 @@ impl NodeCommand {
         // Before anybody is told: who reads that the member serves may stop it at once, and it is to stop cleanly.
         let signals = Ending::new().map_err(NodeError::Signal)?;
         note_address(&directory, node.address());
-        note_addresses(&directory, &started, &node);
+        note_addresses(&directory, &started, settings.advertise, &node);
         announce(&started.name, &node, &directory, is_new);
         tell_if_alone(&started, &node);
-        Ok(serve(node, signals, seeds).await?)
-    }
-}
-
-/// Has a member that is told no address take those it had.
-fn listen_as_before(config: &mut Config, before: Addresses) {
-    if let Some(listen) = before.listen {
-        config.listen = listen;
-        config.advertise = config.advertise.or(before.advertise);
-        config.gossip_listen = config.gossip_listen.or(before.gossip_listen);
+        Ok(serve(node, signals, names).await?)
     }
 }
 
 /// Says in a member's directory which addresses it has, for a restart that is told none.
-fn note_addresses(directory: &Path, started: &Config, node: &Node) {
+fn note_addresses(directory: &Path, started: &Config, advertise: Option<String>, node: &Node) {
     // The system may have chosen the port.
     let listen = if started.advertise.is_none() { node.address() } else { started.listen };
-    let addresses = Addresses {
-        listen: Some(listen),
-        advertise: started.advertise,
-        gossip_listen: started.gossip_listen,
-    };
+    let addresses = Addresses { listen: Some(listen), advertise, gossip_listen: started.gossip_listen };
     if let Err(error) = addresses.write(directory) {
         tracing::warn!(%error, "the addresses could not be noted: give --listen at the next start, too");
     }
@@ -331,12 +338,16 @@ fn announce(name: &Name, node: &Node, directory: &Path, is_new: bool) {
 }
 
 /// Runs the member until a signal or a failure, then stops it. A second signal does not wait for the stop.
-async fn serve(node: Node, mut signals: Ending, seeds: SeedNames) -> Result<Exit, NodeError> {
+async fn serve(node: Node, mut signals: Ending, names: Names) -> Result<Exit, NodeError> {
     let failure = tokio::select! {
         biased;
         () = signals.asked() => None,
         failure = node.failure() => Some(failure),
-        never = seeds.follow(&node) => match never {},
+        () = node.dismissed() => {
+            tracing::info!("this member has left or was removed, and holds nothing: its data directory can be deleted");
+            None
+        }
+        never = names.follow(&node) => match never {},
     };
     match &failure {
         None => tracing::info!("stopping; a second signal stops at once"),
@@ -373,6 +384,9 @@ impl Settings {
             n: self.n.or(file.n),
             last_write_wins: self.last_write_wins || file.last_write_wins,
             tokens: self.tokens.or(file.tokens),
+            zone: self.zone.or(file.zone),
+            weight: self.weight.or(file.weight),
+            join: self.join.or(file.join),
             read_repair: self.read_repair.or(file.read_repair),
             hinted_handoff: self.hinted_handoff.or(file.hinted_handoff),
             anti_entropy: self.anti_entropy.or(file.anti_entropy),
@@ -392,9 +406,10 @@ impl Settings {
             place(&mut config, path, preset)?;
         }
         config.listen = self.listen.unwrap_or(config.listen);
-        config.advertise = self.advertise;
+
         config.gossip_listen = self.gossip_listen;
-        config.seeds.extend(self.seeds()?.0);
+        (config.share.zone, config.share.weight) = (self.zone.clone(), self.weight);
+        config.share.joins_manually = self.join == Some(Join::Manual);
         config.repairs.read_repair = self.read_repair != Some(Switch::Off);
         config.repairs.hinted_handoff = self.hinted_handoff != Some(Switch::Off);
         config.repairs.anti_entropy = match self.anti_entropy.as_deref() {
@@ -440,22 +455,28 @@ impl Settings {
             config.founding.n = Copies::new(n)?;
         }
         if let Some(count) = self.tokens {
-            config.tokens = Tokens::Derived { count };
+            config.share.tokens = Tokens::Derived { count };
         }
         Ok(config)
     }
 
-    /// The seeds: addresses, and names as `HOST:PORT`.
-    fn seeds(&self) -> Result<(Vec<SocketAddr>, Vec<String>), AddressError> {
-        let (mut addresses, mut names) = (Vec::new(), Vec::new());
-        for seed in &self.seed {
-            let seed = with_port(seed)?;
-            match seed.parse() {
-                Ok(address) => addresses.push(address),
-                Err(_name) => names.push(seed),
-            }
-        }
-        Ok((addresses, names))
+    /// Has a member that is told no address take those it had.
+    fn listen_as_before(&mut self, before: Addresses) {
+        self.listen = before.listen;
+        self.advertise = self.advertise.take().or(before.advertise);
+        self.gossip_listen = self.gossip_listen.or(before.gossip_listen);
+    }
+
+    /// Gives `config` the addresses behind the seeds' names, and behind its own.
+    async fn look_up(&self, config: &mut Config) -> Result<Names, NodeError> {
+        let listed = config.seeds.iter().map(|it| Ok(it.to_string()));
+        let seeds = self.seed.iter().map(|it| with_port(it)).chain(listed).collect::<Result<_, _>>()?;
+        let names =
+            Names::look_up(seeds, self.advertise.as_deref().map(with_port).transpose()?, config.listen).await;
+        config.advertise = names.own();
+        config.more_seeds = names.seeds().contains(&None);
+        config.seeds = names.seeds().into_iter().flatten().collect();
+        Ok(names)
     }
 
     fn durability(&self) -> Result<Durability, NodeError> {
@@ -493,6 +514,7 @@ fn place(config: &mut Config, path: &Path, preset: Option<Preset>) -> Result<(),
             .check(&replicas)
             .map_err(|source| NodeError::ReplicasOfPreset { path: path.to_owned(), source })?;
     }
+    config.listed = replicas.iter().map(|it| (it.name.clone(), Tokens::default())).collect();
     let (own, others): (Vec<Replica>, Vec<Replica>) =
         replicas.into_iter().partition(|it| it.name == config.name);
     let Some(own) = own.first() else {
@@ -515,12 +537,13 @@ mod tests {
     fn flags_win_over_the_file() {
         let file = settings("name = \"a\"\nn = 5\nread-repair = \"off\"\nseeds = [\"127.0.0.1:1\"]");
         let flags = Settings { name: Some("b".to_owned()), ..Settings::default() };
-        let config = flags.over(file).config().unwrap();
+        let both = flags.over(file);
+        let config = both.config().unwrap();
         assert_eq!(
             (config.name.as_str(), config.founding.n.get(), config.repairs.read_repair),
             ("b", 5, false)
         );
-        assert_eq!(config.seeds, ["127.0.0.1:1".parse().unwrap()]);
+        assert_eq!(both.seed, ["127.0.0.1:1"]);
     }
 
     #[test]
@@ -555,11 +578,16 @@ mod tests {
             advertise: "192.0.2.10:7002".parse().ok(),
             gossip_listen: None,
         };
-        let mut config = settings("name = \"b\"\ngossip-listen = \"0.0.0.0:7102\"").config().unwrap();
-        listen_as_before(&mut config, Addresses::default());
-        assert_eq!(config.listen, "127.0.0.1:7001".parse().unwrap(), "a new directory knows none");
-        listen_as_before(&mut config, before);
-        assert_eq!((Some(config.listen), config.advertise), (before.listen, before.advertise));
+        let mut told = settings("name = \"b\"\ngossip-listen = \"0.0.0.0:7102\"");
+        told.listen_as_before(Addresses::default());
+        assert_eq!(
+            told.config().unwrap().listen,
+            "127.0.0.1:7001".parse().unwrap(),
+            "a new directory knows none"
+        );
+        told.listen_as_before(before.clone());
+        let config = told.config().unwrap();
+        assert_eq!((Some(config.listen), told.advertise), (before.listen, before.advertise));
         assert_eq!(config.gossip_listen, "0.0.0.0:7102".parse().ok(), "what is told wins");
     }
 

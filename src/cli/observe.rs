@@ -35,7 +35,7 @@ use super::threshold::Thresholds;
 /// an invariant broke.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ObserveCommand {
-    /// The scenario, a TOML file or the name of a shipped one: calm, halves, nemesis, one-way, quickstart, quiet,
+    /// The scenario, a TOML file or the name of a shipped one: calm, churn, halves, nemesis, one-way, quickstart, quiet,
     /// rolling-restart, slow-replica or storm
     scenario: PathBuf,
 

@@ -44,6 +44,11 @@ impl Progress {
         }
     }
 
+    /// Says something that stays, above the bar.
+    pub(crate) fn note(&self, text: &str) {
+        self.bar.suspend(|| output::note(text));
+    }
+
     pub(crate) fn clear(&self) {
         self.bar.finish_and_clear();
     }

@@ -19,8 +19,8 @@ const NOT_WHOLE: &str =
 
 /// Have a member compare its data with its fellow replicas now, and repair both sides
 ///
-/// Runs one round of anti-entropy with each member that may hold what the one that is asked lacks: those that own a
-/// partition with it, and those that did before it joined. All that they hold is compared, however lately it was written.
+/// Runs one round of anti-entropy with each member that owns a partition with the one that is asked.
+/// All that they hold is compared, however lately it was written.
 /// Exits with 1 if that could not be done with each of them, and names those: what they alone hold is missing. What was
 /// repaired by then stays repaired, as it does after Ctrl-C.
 #[derive(Debug, clap::Args)]

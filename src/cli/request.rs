@@ -18,6 +18,15 @@ struct ReadFailed(RequestError);
 #[error(transparent)]
 struct WriteFailed(RequestError);
 
+/// A decision was asked for in vain; the error says whether it may have been made.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct DecisionFailed(RequestError);
+
+pub(crate) fn decision_failed(error: RequestError) -> Failure {
+    DecisionFailed(error).into()
+}
+
 pub(crate) fn read_failed(error: RequestError) -> Failure {
     ReadFailed(error).into()
 }
@@ -29,6 +38,16 @@ pub(crate) fn write_failed(error: RequestError) -> Failure {
 impl Explained for ReadFailed {
     fn hint(&self) -> Option<String> {
         hint(&self.0)
+    }
+}
+
+impl Explained for DecisionFailed {
+    fn exit(&self) -> Exit {
+        if self.0.nothing_changed() { Exit::Failed } else { Exit::Unknown }
+    }
+
+    fn hint(&self) -> Option<String> {
+        if self.0.nothing_changed() { hint(&self.0) } else { Some("it is safe to repeat this".to_owned()) }
     }
 }
 

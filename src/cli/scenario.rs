@@ -11,8 +11,9 @@ use chinwag_observer::lab::Shape;
 use super::experiment::LabError;
 
 /// Every scenario in `scenarios/`, by the name of its file.
-const SHIPPED: [(&str, &str); 9] = [
+const SHIPPED: [(&str, &str); 10] = [
     ("calm", include_str!("../../scenarios/calm.toml")),
+    ("churn", include_str!("../../scenarios/churn.toml")),
     ("halves", include_str!("../../scenarios/halves.toml")),
     ("nemesis", include_str!("../../scenarios/nemesis.toml")),
     ("one-way", include_str!("../../scenarios/one-way.toml")),

@@ -213,8 +213,7 @@ async fn what_a_damaged_log_has_lost_is_told_and_taken_from_the_others() {
     about(&cluster, &["restore", "--from", text(&file), "--data", text(&data)]).await.text();
     cluster.restart(&["a"]).await;
     cluster.all_alive().await;
-    assert!(values(&cluster, "a").await.len() < before.len());
-    cluster.run("a", &["repair"]).await.text();
+    cluster.settled().await;
     for name in NAMES {
         assert_eq!(values(&cluster, name).await, before, "nothing is refused, and nothing taken from {name}");
     }

@@ -59,7 +59,8 @@ impl Cluster {
         cluster
     }
 
-    /// Members with `flags`; the first is the seed of the others, which all come at once. Returns when each knows all.
+    /// Members with `flags`; the first is the seed of the others, which all come at once. Returns when each knows all and
+    /// owns its share.
     pub(crate) async fn start(names: &[&str], flags: &[&str]) -> Self {
         let mut cluster = Self::empty().await;
         let (first, others) = names.split_first().expect("a cluster has a first member");
@@ -69,6 +70,7 @@ impl Cluster {
         let new = |&name: &&str| (name.to_owned(), Member::new(ANY_PORT, &flags));
         cluster.launch(others.iter().map(new).collect()).await;
         cluster.all_alive().await;
+        cluster.settled().await;
         cluster
     }
 
@@ -269,6 +271,19 @@ impl Cluster {
             })
             .await;
         }
+    }
+
+    /// Waits until one member hears from all that run, and finds nothing under way.
+    pub(crate) async fn settled(&self) {
+        let running = self.running();
+        let client = self.client(&[&running[0]]);
+        wait_until("nothing is under way", async || {
+            let status = client.status().await.map_err(|error| error.to_string())?;
+            let answering = status.members.iter().filter(|it| it.holds.is_some()).count();
+            satisfied(answering == running.len() && status.under_way.is_empty(), status)
+        })
+        .await;
+        client.close().await;
     }
 
     /// The preference list of `key`.

@@ -77,7 +77,7 @@ async fn reads_and_writes_through_every_member(cluster: &Cluster, key: &str) {
 
 #[tokio::test]
 async fn the_most_recent_value_is_alone_where_the_last_write_wins() {
-    let mut cluster = start(&["--last-write-wins"]).await;
+    let cluster = start(&["--last-write-wins"]).await;
     for (writer, value) in NAMES.into_iter().zip(["1", "2", "3", "4"]) {
         let put = cluster.run(writer, &["put", "7", value, "--consistency", "all"]).await;
         assert!(!put.text().contains("context"), "{put:?}");
@@ -88,13 +88,10 @@ async fn the_most_recent_value_is_alone_where_the_last_write_wins() {
     cluster.run("replica3", &["delete", "7", "--consistency", "all"]).await.text();
     assert_eq!(cluster.run("replica0", &["get", "7"]).await.code, Some(1));
 
-    // Whoever is started otherwise is told how the others were.
-    let seed = cluster.address("replica0").to_string();
-    cluster.interrupt("replica3").await;
-    let mut command = cluster.node("replica3");
-    command.args(["--preset", "four-node", "--listen", "127.0.0.1:0", "--seed", &seed, "--data"]);
-    let refused = Ran::to_end(command.arg(cluster.path("new")), b"").await;
-    refused.assert_failed(2, &["the cluster has `default: lww, n 3`", "start it with --last-write-wins"]);
+    assert_eq!(
+        cluster.run("replica1", &["bucket", "list", "--json"]).await.json()["buckets"][0]["kind"],
+        "lww"
+    );
 }
 
 #[tokio::test]

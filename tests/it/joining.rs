@@ -67,8 +67,8 @@ async fn a_member_joins_through_a_seed_that_comes_later() {
     })
     .await;
     assert!(!cluster.log("early").contains('\x1b'), "a log in a file has no colours");
-    // Alone, it serves what one replica can serve.
-    cluster.run("early", &["put", "k", "v", "--consistency", "one"]).await.text();
+    let alone = cluster.run("early", &["put", "k", "v", "--consistency", "one"]).await;
+    alone.assert_failed(2, &["waits to be admitted"]);
 
     drop(socket);
     cluster.add_at("late", seed, &[]).await;

@@ -6,6 +6,7 @@
 mod backup;
 mod beliefs;
 mod breach;
+mod changes;
 mod checking;
 mod cluster;
 mod console;
@@ -26,4 +27,5 @@ mod siblings;
 mod simulation;
 mod stores;
 mod sweeping;
+mod turnover;
 mod watching;

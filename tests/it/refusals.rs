@@ -93,12 +93,12 @@ async fn a_refused_start_does_not_lock_a_member_out_of_its_directory() {
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     cluster.interrupt("b").await;
     let (seed, data) = (cluster.address("a").to_string(), cluster.data("b"));
-    std::fs::write(cluster.path("more.toml"), "[buckets.carts]\nkind = \"lww\"\n").unwrap();
+    std::fs::write(cluster.path("more.toml"), "[buckets.default]\nkind = \"lww\"\n").unwrap();
     let mut command = cluster.node("b");
     command.args(["--n", "2", "--listen", "127.0.0.1:0", "--seed", &seed, "--config"]);
     command.arg(cluster.path("more.toml")).arg("--data").arg(&data);
     let refused = Ran::to_end(&mut command, b"").await;
-    refused.assert_failed(2, &["buckets = `carts: lww, n 2`, the cluster has nothing"]);
+    refused.assert_failed(2, &["this member is started with kind lww and n 2"]);
 
     // Neither the directory nor a copy of it insists on the bucket.
     let path = |name: &str| cluster.path(name).to_str().unwrap().to_owned();
@@ -117,7 +117,7 @@ async fn a_refused_start_does_not_lock_a_member_out_of_its_directory() {
 }
 
 #[tokio::test]
-async fn a_member_with_another_table_of_buckets_is_refused() {
+async fn a_member_takes_the_clusters_buckets_unless_it_was_told_another_kind_or_n() {
     let mut cluster = Cluster::empty().await;
     let file = |cluster: &Cluster, name: &str, text: &str| {
         let path = cluster.path(name);
@@ -125,22 +125,20 @@ async fn a_member_with_another_table_of_buckets_is_refused() {
         path.to_str().unwrap().to_owned()
     };
     let carts = file(&cluster, "carts.toml", "[buckets.carts]\nn = 1\n[buckets.seen]\nkind = \"lww\"\n");
-    let ttl =
-        file(&cluster, "ttl.toml", "[buckets.carts]\nn = 1\nttl = \"1h\"\n[buckets.seen]\nkind = \"lww\"\n");
+    let wider = file(&cluster, "wider.toml", "[buckets.carts]\nn = 2\n");
     cluster.add("a", &["--config", &carts]).await;
     let seed = cluster.address("a").to_string();
     for (name, flags, ours, theirs) in [
-        ("b", &["--config", &ttl][..], "`carts: siblings, n 1, ttl 3600000ms`", "`carts: siblings, n 1`"),
-        ("c", &[], "nothing", "`carts: siblings, n 1; seen: lww, n 3`"),
+        ("b", &["--config", &wider][..], "kind siblings and n 2", "carts with kind siblings and n 1"),
+        ("c", &["--last-write-wins"], "kind lww and n 3", "default with kind siblings and n 3"),
     ] {
         cluster.add(name, &[&["--seed", &seed], flags].concat()).await;
         let (status, log) = cluster.end(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
-        let says = format!("buckets = {ours}, the cluster has {theirs}");
-        assert_last_line(&log, &["error: ", &says, "the same [buckets]", &seed]);
+        assert_last_line(&log, &["error: ", ours, theirs, "so leave [buckets."]);
     }
-    cluster.add("d", &["--config", &carts, "--seed", &seed]).await;
-    cluster.seen_as("d", "alive").await;
+    cluster.add("d", &["--seed", &seed]).await;
+    cluster.settled().await;
 
     let run = async |arguments: &[&str]| cluster.run("d", arguments).await;
     run(&["put", "k", "v", "--bucket", "carts"]).await.text();

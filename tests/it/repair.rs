@@ -85,23 +85,19 @@ async fn a_repair_without_somebody_names_him_and_is_no_success() {
 }
 
 #[tokio::test]
-async fn a_wiped_member_is_refilled_by_a_repair() {
-    wiped(&NO_REPAIR, async |cluster| {
-        assert_eq!(cluster.dump("d").await, [], "the disk is empty and nobody fills it unasked");
-        cluster.run("d", &["repair"]).await.text();
-    })
-    .await;
+async fn a_wiped_member_is_refilled_with_all_repair_switched_off() {
+    wiped(&NO_REPAIR).await;
 }
 
 #[tokio::test]
-async fn a_wiped_member_is_refilled_by_anti_entropy() {
+async fn a_wiped_member_is_refilled_beside_anti_entropy() {
     let flags = ["--anti-entropy", "500ms", "--hinted-handoff", "off", "--read-repair", "off"];
-    wiped(&flags, async |_| {}).await;
+    wiped(&flags).await;
 }
 
 /// Kills `d`, deletes its directory, starts it again under its name, lets it be refilled: it must end up with all it
 /// held before.
-async fn wiped(flags: &[&str], refill: impl AsyncFnOnce(&Cluster)) {
+async fn wiped(flags: &[&str]) {
     let mut cluster = Cluster::start(&["a", "b", "c", "d"], flags).await;
     let client = cluster.client(&["a", "b"]);
     put_all(&client, (0..100).map(|it| format!("key-{it}")), Consistency::All).await;
@@ -112,7 +108,7 @@ async fn wiped(flags: &[&str], refill: impl AsyncFnOnce(&Cluster)) {
     std::fs::remove_dir_all(cluster.data("d")).unwrap();
     cluster.restart(&["d"]).await;
     cluster.all_alive().await;
-    refill(&cluster).await;
+
     wait_until("d holds what it held before", async || {
         let held = cluster.dump("d").await;
         satisfied(versions(&held) == versions(&before), format!("{} of {} keys", held.len(), before.len()))

@@ -40,6 +40,13 @@ fn storms_break_nothing() {
     search_in(STORM, "1..4", &["--members", "6", "--rate", "20", "--deletes", "0.3", "--sessions", "8"]);
 }
 
+#[test]
+fn a_ring_that_changes_all_the_time_breaks_nothing() {
+    let churn = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/churn.toml");
+    search_in(churn, "1..4", &["--rate", "40", "--deletes", "0.2", "--sessions", "12", "--primaries"]);
+    search_in(churn, "5..6", &["--rate", "40", "--deletes", "0.2", "--sessions", "12"]);
+}
+
 /// Seeds that once broke something: a member stopped before its last task had ended; one that had just started gave stamps
 /// by its own clock, which was wrong, as the only other it had met did not know the time either; and two that had lost their
 /// disks did so as their seeds were cut off, though other members spoke to them.

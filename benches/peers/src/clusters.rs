@@ -72,6 +72,7 @@ impl Cluster {
                     let members = client.members().await?;
                     let alive = members.iter().filter(|it| it.state == MemberState::Alive).count();
                     ensure!(alive == MEMBERS, "{alive} members are alive");
+                    ensure!(client.status().await?.under_way.is_empty(), "partitions move");
                     Ok(())
                 })
                 .await?;

@@ -1,5 +1,7 @@
 //! Requests to a cluster, and what comes of them.
 
+mod admin;
+
 use std::future::IntoFuture;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;

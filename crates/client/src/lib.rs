@@ -44,7 +44,7 @@ mod route;
 
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, Credential, CredentialError, DialError, Mismatch, Role, SecretError, Tls,
-    metrics, wire,
+    admin, metrics, wire,
 };
 pub use client::{Client, Get, Put, Receipt, RequestError, SetupError, Sibling, TIMEOUT_DEFAULT, Value};
 pub use context::{Context, ContextError};

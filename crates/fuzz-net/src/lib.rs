@@ -63,7 +63,7 @@ pub use link::{Corruption, Link, LinkStats, Verdict};
 pub use nemesis::Nemesis;
 pub use play::{Host, PlayError, play};
 pub use relay::TcpRelay;
-pub use scenario::{Action, LoadError, Phase, Problem, Scenario, ScenarioError, Step};
+pub use scenario::{Action, LoadError, Phase, Problem, RingChange, Scenario, ScenarioError, Step};
 pub use selector::Selector;
 pub use sim::{SimNet, SimRuntime, SimSocket, SimStats};
 pub use socket::FaultySocket;

@@ -27,6 +27,7 @@ const PER_MINUTE_MAX: f64 = 600.0;
 /// pause = { per_minute = 2, mean = "800ms" }
 /// clock_skew = { per_minute = 1, mean = "10s", max = "500ms" }
 /// clock_jump = { per_minute = 0.5, max = "2s" }
+/// ring = { per_minute = 10 }
 /// ```
 ///
 /// Faults come at random, independently of each other (a Poisson process), and last as long as chance will have it
@@ -39,6 +40,7 @@ const PER_MINUTE_MAX: f64 = 600.0;
 ///   left out) takes the disk, until `disks_lost_max` (1 if left out) have been lost.
 /// - `pause`: a node that is not down.
 /// - `clock_skew`, `clock_jump`: by `max` at most, either way; what a jump leaves is set right when the quiet begins.
+/// - `ring`: a node leaves, is removed while it is down, joins again, or takes the place of another; three always stay.
 ///
 /// [`Scenario::with_nemesis`](crate::Scenario::with_nemesis) draws it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,6 +65,15 @@ pub struct Nemesis {
     clock_skew: Option<Skews>,
     #[serde(skip_serializing_if = "Option::is_none")]
     clock_jump: Option<Jumps>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ring: Option<Changes>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Changes {
+    #[serde(deserialize_with = "per_minute")]
+    per_minute: f64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -128,6 +139,13 @@ impl Jumps {
     }
 }
 
+impl Changes {
+    /// Asking takes no time.
+    fn episodes(self) -> Episodes {
+        Episodes { per_minute: self.per_minute, mean: Duration::ZERO }
+    }
+}
+
 impl Nemesis {
     /// One that does nothing but crash nodes, to the very end.
     pub(crate) fn crashes(per_minute: f64, mean: Duration) -> Self {
@@ -142,15 +160,19 @@ impl Nemesis {
             pause: None,
             clock_skew: None,
             clock_jump: None,
+            ring: None,
         }
     }
 
     /// Whether nothing can ever strike.
     pub(crate) fn is_idle(&self) -> bool {
-        let Self { line: _, quiet: _, links, partition, block, crash, pause, clock_skew, clock_jump } = self;
+        let Self { line: _, quiet: _, links, partition, block, crash, pause, clock_skew, clock_jump, ring } =
+            self;
         let crash = crash.map(|it| it.episodes());
         let clocks = [clock_skew.map(|it| it.episodes()), clock_jump.map(|it| it.episodes())];
-        let all = [*links, *partition, *block, crash, *pause].into_iter().chain(clocks);
+        let all = [*links, *partition, *block, crash, *pause, ring.map(Changes::episodes)]
+            .into_iter()
+            .chain(clocks);
         all.flatten().all(|episodes| episodes.per_minute == 0.0)
     }
 }

@@ -2,7 +2,7 @@
 //! its host's.
 
 use crate::clock::ClockOffset;
-use crate::scenario::{Action, Scenario, Step};
+use crate::scenario::{Action, RingChange, Scenario, Step};
 use crate::selector::Selector;
 use crate::table::FaultTable;
 use std::collections::BTreeMap;
@@ -39,6 +39,11 @@ pub trait Host {
 
     /// Starts a crashed node again, on what its crash left. It is plugged in already.
     fn restart(&mut self, node: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Asks the cluster for a change of its ring, without waiting for it. A host whose nodes have no ring does nothing.
+    fn change_ring(&mut self, _change: &RingChange) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        async { Ok(()) }
+    }
 }
 
 /// Why a scenario stopped before its end. The table and the nodes stay as the steps so far left them.
@@ -73,6 +78,14 @@ pub enum PlayError<E: std::error::Error + 'static> {
     SetClock {
         /// The node.
         node: String,
+        /// The time of the step.
+        at: Duration,
+        /// What the host said.
+        source: E,
+    },
+    /// The host could not start a node that is to join.
+    #[error("cannot change the ring at {at:?}")]
+    Ring {
         /// The time of the step.
         at: Duration,
         /// What the host said.
@@ -133,6 +146,9 @@ async fn take<H: Host>(
         Action::ClearLinks => table.clear_links(),
         Action::Partition(groups) => table.partition(groups.iter().cloned()),
         Action::Block { from, to } => table.block(from, to),
+        Action::Ring(change) => {
+            host.change_ring(change).await.map_err(|source| PlayError::Ring { at, source })?
+        }
         Action::Heal => table.heal(),
         Action::Crash { node, lose_disk } => {
             table.unplug(node);

@@ -12,7 +12,7 @@ use crate::faults::LinkFaults;
 use crate::nemesis::{Field, Nemesis};
 use crate::plan::Plan;
 use crate::selector::Selector;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::RangeInclusive;
@@ -137,6 +137,23 @@ pub enum Action {
         /// How far it jumps; backwards if negative.
         by: ClockOffset,
     },
+    /// `ring = { join = ["a"], leave = ["b"], remove = ["c"] }`, any of the three: an operator asks for this.
+    Ring(RingChange),
+}
+
+/// Which nodes are to own keys from now on, and which no longer. The cluster may refuse, as it may an operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct RingChange {
+    /// They have left or were removed, and come back with an empty disk.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub join: Vec<String>,
+    /// They hand over what they hold.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub leave: Vec<String>,
+    /// They do not answer, and are given up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remove: Vec<String>,
 }
 
 /// A span of an experiment with one label.
@@ -311,7 +328,8 @@ impl Scenario {
                 Action::Links { .. }
                 | Action::ClearLinks
                 | Action::ClockSkew { .. }
-                | Action::ClockJump { .. } => {}
+                | Action::ClockJump { .. }
+                | Action::Ring(_) => {}
             }
             match (was_whole, !cut && down.is_empty()) {
                 (false, true) => last_heal = Some(step.at),
@@ -350,7 +368,8 @@ impl Scenario {
                 | Action::Restart(_)
                 | Action::Pause { .. }
                 | Action::ClockSkew { .. }
-                | Action::ClockJump { .. } => {}
+                | Action::ClockJump { .. }
+                | Action::Ring(_) => {}
             }
         }
         cut(&plan)
@@ -417,6 +436,9 @@ impl Action {
             | Self::Pause { node, .. }
             | Self::ClockSkew { node, .. }
             | Self::ClockJump { node, .. } => vec![node],
+            Self::Ring(RingChange { join, leave, remove }) => {
+                join.iter().chain(leave).chain(remove).map(String::as_str).collect()
+            }
             Self::ClearLinks | Self::Heal => Vec::new(),
         }
     }

@@ -1,9 +1,9 @@
 //! What must never be in a history, given what the replicas hold once the run is over and quiet. Each check is a function
 //! that names what it found; it trusts clients and replicas' contents, and no clock of the store.
 
-use crate::history::{Dot, Kind, Model, Operation, Outcome, Version};
+use crate::history::{Dot, Kind, Level, Model, Operation, Outcome, Version};
 use crate::ledger::Ledger;
-use crate::metrics::{Evidence, Order, Slots};
+use crate::metrics::{Evidence, Judge, Order, Slots, sweep};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +52,12 @@ pub enum Invariant {
     TasksEnded,
     /// No bounded queue of a member ever filled up.
     QueuesBounded,
+    /// All members that know an epoch know the same owners under it.
+    OneRingPerEpoch,
+    /// In the end nothing moves, and every member holds what it owns and nothing else.
+    RingSettled,
+    /// Where owners alone count, a read of a quorum knows every write that a quorum acknowledged before it.
+    QuorumsOverlap,
 }
 
 /// One breach of an invariant.
@@ -147,6 +153,51 @@ fn violation_of_loss(key: &str, write: &Operation) -> Violation {
         operations: vec![write.id],
         what,
     }
+}
+
+/// Reads at `quorum` or `all` that miss a write which was acknowledged at one of these levels before they were sent. For runs
+/// of siblings in which nobody stood in for an owner; reads that ended after `until`, in nanoseconds, are not judged.
+#[must_use]
+pub fn missed_by_quorums(ledger: &Ledger, until: u64) -> Vec<Violation> {
+    let is_quorum = |it: &Operation| matches!(it.level, Level::Quorum | Level::All);
+    let mut violations = Vec::new();
+    for (key, operations) in ledger.by_key() {
+        let order = Order::new(operations.iter().collect(), Evidence::ReturnedOrCovered);
+        let Judge { reads, mut acknowledged, .. } = Judge::new(&order);
+        let writes: BTreeMap<_, _> = order.writes().collect();
+        acknowledged.retain(|(_, slot)| is_quorum(writes[slot]));
+        let read = |at: usize| order.operations()[at];
+        let judged = reads.into_iter().filter(|&at| is_quorum(read(at)) && read(at).done <= Some(until));
+        sweep(&order, judged.map(|at| (read(at).sent, at)), &acknowledged, |at, missing, _| {
+            // Once a tombstone is gone, nothing that a read returns tells of it or of what it deleted.
+            let is_deleted = |slot| {
+                writes.iter().any(|(&delete, it)| {
+                    it.kind == Kind::Delete
+                        && Some(it.sent) < read(at).done
+                        && order.known_by(delete).contains(slot)
+                })
+            };
+            let is_undone = |slot| {
+                read(at)
+                    .returned
+                    .iter()
+                    .filter(|it| it.value.is_some())
+                    .filter_map(|it| order.slot_of(it))
+                    .any(|it| order.known_by(slot).contains(it))
+            };
+            let missed = missing.iter().find(|&&slot| !is_deleted(slot) || is_undone(slot));
+            violations.extend(missed.map(|slot| {
+                Violation {
+                    invariant: Invariant::QuorumsOverlap,
+                    key: key.to_owned(),
+                    operations: vec![writes[slot].id, read(at).id],
+                    what: "a read of a quorum of owners missed a write that such a quorum had acknowledged"
+                        .to_owned(),
+                }
+            }));
+        });
+    }
+    violations
 }
 
 /// Values that a read returned or a replica holds though no put wrote them on that key, or the put was refused, or the read

@@ -1,7 +1,7 @@
 //! SWIM membership and the ring: who is alive, and who owns what.
 //!
-//! Two independent halves. The **ring** ([`Ring`]) says which members own a key; it is a pure function of the
-//! members' tokens and never looks at liveness. The **view** ([`Membership`]) says which members are alive; it is a
+//! Two independent halves. The [`chain`] of configurations says which members own a key, starting from their
+//! tokens on the [`Ring`]; it never looks at liveness. The **view** ([`Membership`]) says which members are alive; it is a
 //! sans-IO machine: it is told the time, gets a seed, and answers every input with outputs to be polled. Neither
 //! opens a socket, reads a clock, or starts a task.
 //!
@@ -20,7 +20,6 @@
 //!     partitioner: Partitioner::Md5,
 //!     key_space: KeySpace::Bytes,
 //!     n: Copies::default(),
-//!     buckets: String::new(),
 //! };
 //! let me = MemberRecord {
 //!     name: Name::new("a")?,
@@ -42,6 +41,7 @@
 //! # }
 //! ```
 
+pub mod chain;
 mod identity;
 mod ring;
 mod swim;
@@ -50,8 +50,7 @@ pub use identity::{NAME_BYTES_MAX, Name, NameError, NodeId};
 pub use ring::{
     Copies, CopiesError, FALLBACKS_MAX, KEY_BYTES_MAX, KeyError, KeySpace, KeySpaceError, N_MAX,
     PARTITIONS_MAX, PartitionId, Partitioner, PartitionerError, Partitions, PartitionsError, Position,
-    Preset, PresetError, Replica, ReplicasError, Ring, RingVersion, TOKENS_MAX, Tokens, TokensError,
-    parse_replicas,
+    Preset, PresetError, Replica, ReplicasError, Ring, TOKENS_MAX, Tokens, TokensError, parse_replicas,
 };
 pub use swim::{
     CheckedConfig, Config, ConfigError, CounterError, Counters, DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX,

@@ -1,19 +1,18 @@
-//! The buckets of a cluster: which there are, and what each asks of its keys. Owns which tables make sense and how two are
-//! compared; refuses to read files.
+//! The buckets of a cluster: which there are, and what each asks of its keys. Owns which tables make sense; refuses to read
+//! files.
 //!
-//! All members have the same table: which one a client asks makes no difference. A bucket's kind and N are fixed once it has a key,
-//! as its records are made for them; they are noted in the data directory, and no bucket goes away. Buckets may be added
-//! and their limits changed when all members are stopped and started with the new table.
+//! The table is part of the cluster's configuration. A bucket's kind and N never change, as its records are made for them, and no
+//! bucket goes away.
 
 use std::collections::BTreeMap;
-use std::fmt;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::Copies;
+
+pub use chinwag_membership::chain::{Bucket, Kind};
 use chinwag_storage::{BucketId, Content};
-use serde::{Deserialize, Serialize};
 
 use crate::config::{ConfigError, VALUE_BYTES_LIMIT};
 
@@ -26,111 +25,36 @@ const NAME_BYTES_MAX: usize = 64;
 /// Most siblings a put may leave in a bucket that has no limit of its own. Each put stores and sends all of them.
 pub const SIBLINGS_MAX: usize = 100;
 
-/// What becomes of concurrent writes. Fixed for a bucket for ever.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Kind {
-    /// They stay side by side until somebody who has seen them writes.
-    #[default]
-    Siblings,
-    /// The last writer wins, by the members' clocks.
-    Lww,
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Siblings => "siblings",
-            Self::Lww => "lww",
-        })
+/// What a put of `value`, or a delete, at `now` writes.
+pub(crate) fn content(bucket: &Bucket, value: Option<Bytes>, now: u64) -> Content {
+    match (value, bucket.ttl) {
+        (None, _) => Content::Tombstone,
+        (Some(value), None) => Content::Value(value),
+        (Some(value), Some(ttl)) => {
+            let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+            Content::Expiring { value, expires_at: now.saturating_add(ttl) }
+        }
     }
 }
 
-/// One bucket.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bucket {
-    /// 1 to 64 letters, digits, `.`, `_` or `-`.
-    pub name: String,
-    /// What becomes of concurrent writes.
-    pub kind: Kind,
-    /// How many members own each key; the cluster's N if `None`.
-    pub n: Option<Copies>,
-    /// How long a value lives; for ever if `None`.
-    pub ttl: Option<Duration>,
-    /// Longest value in bytes; the member's own limit if `None`.
-    pub value_bytes_max: Option<usize>,
-    /// Most siblings a put may leave; [`SIBLINGS_MAX`] if `None`.
-    pub siblings_max: Option<usize>,
-}
-
-impl Bucket {
-    /// A bucket of siblings with the cluster's N and no limits of its own.
-    pub fn new(name: impl Into<String>) -> Self {
-        Self {
-            name: name.into(),
-            kind: Kind::default(),
-            n: None,
-            ttl: None,
-            value_bytes_max: None,
-            siblings_max: None,
-        }
+fn validate(bucket: &Bucket) -> Result<(), Reason> {
+    let is_plain = |c: u8| c.is_ascii_alphanumeric() || b"._-".contains(&c);
+    if bucket.name.is_empty() || bucket.name.len() > NAME_BYTES_MAX || !bucket.name.bytes().all(is_plain) {
+        return Err(Reason::Name);
     }
-
-    pub(crate) fn id(&self) -> BucketId {
-        BucketId::of(&self.name)
+    if bucket.name == DEFAULT && bucket.n.is_some() {
+        return Err(Reason::DefaultN);
     }
-
-    /// How many members own each key, in a cluster with this N.
-    pub(crate) fn copies(&self, n: Copies) -> Copies {
-        self.n.unwrap_or(n)
+    if bucket.ttl.is_some_and(|ttl| ttl < Duration::from_millis(1)) {
+        return Err(Reason::Ttl);
     }
-
-    /// What a put of `value`, or a delete, at `now` writes.
-    pub(crate) fn content(&self, value: Option<Bytes>, now: u64) -> Content {
-        match (value, self.ttl) {
-            (None, _) => Content::Tombstone,
-            (Some(value), None) => Content::Value(value),
-            (Some(value), Some(ttl)) => {
-                let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-                Content::Expiring { value, expires_at: now.saturating_add(ttl) }
-            }
-        }
+    if let Some(bytes) = bucket.value_bytes_max.filter(|it| !(1..=VALUE_BYTES_LIMIT).contains(it)) {
+        return Err(Reason::ValueBytes(bytes));
     }
-
-    fn validate(&self) -> Result<(), Reason> {
-        let is_plain = |c: u8| c.is_ascii_alphanumeric() || b"._-".contains(&c);
-        if self.name.is_empty() || self.name.len() > NAME_BYTES_MAX || !self.name.bytes().all(is_plain) {
-            return Err(Reason::Name);
-        }
-        if self.name == DEFAULT && self.n.is_some() {
-            return Err(Reason::DefaultN);
-        }
-        if self.ttl.is_some_and(|ttl| ttl < Duration::from_millis(1)) {
-            return Err(Reason::Ttl);
-        }
-        if let Some(bytes) = self.value_bytes_max.filter(|it| !(1..=VALUE_BYTES_LIMIT).contains(it)) {
-            return Err(Reason::ValueBytes(bytes));
-        }
-        match (self.kind, self.siblings_max) {
-            (Kind::Siblings, Some(0)) => Err(Reason::SiblingsNone),
-            (Kind::Lww, Some(_)) => Err(Reason::SiblingsOfLww),
-            _ => Ok(()),
-        }
-    }
-
-    /// All that members must agree on, in one line.
-    fn line(&self, n: Copies) -> String {
-        let mut line = format!("{}: {}, n {}", self.name, self.kind, self.copies(n));
-        if let Some(ttl) = self.ttl {
-            line += &format!(", ttl {}ms", ttl.as_millis());
-        }
-        if let Some(bytes) = self.value_bytes_max {
-            line += &format!(", value-bytes-max {bytes}");
-        }
-        if let Some(siblings) = self.siblings_max {
-            line += &format!(", siblings-max {siblings}");
-        }
-        line
+    match (bucket.kind, bucket.siblings_max) {
+        (Kind::Siblings, Some(0)) => Err(Reason::SiblingsNone),
+        (Kind::Lww, Some(_)) => Err(Reason::SiblingsOfLww),
+        _ => Ok(()),
     }
 }
 
@@ -183,25 +107,11 @@ pub enum Reason {
 
 /// The table of buckets. `default` is always in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Buckets(BTreeMap<String, Arc<Bucket>>);
+pub struct Buckets(BTreeMap<BucketId, Arc<Bucket>>);
 
 impl Default for Buckets {
     fn default() -> Self {
-        Self(BTreeMap::from([(DEFAULT.to_owned(), Arc::new(Bucket::new(DEFAULT)))]))
-    }
-}
-
-/// What is fixed of a bucket for ever, as it is noted in a data directory.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FixedBucket {
-    pub(crate) name: String,
-    pub(crate) kind: Kind,
-    pub(crate) n: Copies,
-}
-
-impl fmt::Display for FixedBucket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "kind {} and n {}", self.kind, self.n)
+        Self(BTreeMap::from([(BucketId::DEFAULT, Arc::new(Bucket::new(DEFAULT)))]))
     }
 }
 
@@ -211,17 +121,17 @@ impl Buckets {
     /// # Errors
     /// [`BucketsError`] names the one that cannot be.
     pub fn new(buckets: impl IntoIterator<Item = Bucket>) -> Result<Self, BucketsError> {
-        let mut table = BTreeMap::new();
+        let mut table: BTreeMap<_, Arc<Bucket>> = BTreeMap::new();
         for bucket in buckets {
-            bucket.validate().map_err(|reason| BucketsError::Bucket { name: bucket.name.clone(), reason })?;
-            if let Some(other) = table.values().find(|it: &&Arc<Bucket>| it.id() == bucket.id()) {
+            validate(&bucket).map_err(|reason| BucketsError::Bucket { name: bucket.name.clone(), reason })?;
+            if let Some(other) = table.get(&BucketId::of(&bucket.name)) {
                 let same_id = BucketsError::SameId(other.name.clone(), bucket.name.clone());
                 let is_twice = other.name == bucket.name;
                 return Err(if is_twice { BucketsError::Twice(bucket.name) } else { same_id });
             }
-            table.insert(bucket.name.clone(), Arc::new(bucket));
+            table.insert(BucketId::of(&bucket.name), Arc::new(bucket));
         }
-        table.entry(DEFAULT.to_owned()).or_insert_with(|| Arc::new(Bucket::new(DEFAULT)));
+        table.entry(BucketId::DEFAULT).or_insert_with(|| Arc::new(Bucket::new(DEFAULT)));
         if table.len() > BUCKETS_MAX { Err(BucketsError::TooMany(table.len())) } else { Ok(Self(table)) }
     }
 
@@ -244,46 +154,35 @@ impl Buckets {
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<&Arc<Bucket>> {
-        self.0.get(name)
+        self.with_id(BucketId::of(name)).filter(|it| it.name == name)
     }
 
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str)
+    pub(crate) fn with_id(&self, id: BucketId) -> Option<&Arc<Bucket>> {
+        self.0.get(&id)
+    }
+
+    /// All of them, in name order.
+    pub fn to_vec(&self) -> Vec<Bucket> {
+        let mut all: Vec<Bucket> = self.0.values().map(|it| Bucket::clone(it)).collect();
+        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        all
     }
 
     /// The name of the bucket that a key is of; its id if the table has none.
     pub(crate) fn name_of(&self, id: BucketId) -> String {
-        let bucket = self.0.values().find(|it| it.id() == id);
-        bucket.map_or_else(|| format!("{:08x}", id.0), |it| it.name.clone())
-    }
-
-    /// Every N in use, in a cluster with this one, in order.
-    pub(crate) fn every_n(&self, n: Copies) -> Vec<u8> {
-        let mut every_n: Vec<u8> = self.0.values().map(|it| it.copies(n).get()).collect();
-        every_n.sort_unstable();
-        every_n.dedup();
-        every_n
+        self.with_id(id).map_or_else(|| format!("{:08x}", id.0), |it| it.name.clone())
     }
 
     /// How many replicas the keys of each bucket with an N of its own have.
     pub(crate) fn own_n(&self) -> BTreeMap<BucketId, u8> {
-        self.0.values().filter_map(|it| Some((it.id(), it.n?.get()))).collect()
-    }
-
-    /// All that members must agree on, a line for each bucket: equal texts, equal tables.
-    pub(crate) fn text(&self, n: Copies) -> String {
-        let told = self.0.values().filter(|it| ***it != Bucket::new(DEFAULT));
-        told.map(|it| it.line(n)).collect::<Vec<_>>().join("\n")
-    }
-
-    pub(crate) fn fixed(&self, n: Copies) -> Vec<FixedBucket> {
-        let fixed = |it: &Arc<Bucket>| FixedBucket { name: it.name.clone(), kind: it.kind, n: it.copies(n) };
-        self.0.values().map(fixed).collect()
+        self.0.iter().filter_map(|(&id, it)| Some((id, it.n?.get()))).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use chinwag_membership::Copies;
+
     use super::*;
 
     fn refused(bucket: Bucket) -> String {
@@ -319,20 +218,5 @@ mod tests {
             .unwrap();
         let table = Buckets::new([Bucket::new(one.as_str()), Bucket::new(other.as_str())]);
         assert_eq!(table, Err(BucketsError::SameId(one, other)));
-    }
-
-    #[test]
-    fn equal_tables_have_equal_texts() {
-        let n = Copies::default();
-        assert_eq!(Buckets::default().text(n), "");
-        assert_eq!(Buckets::new([Bucket::new(DEFAULT)]), Ok(Buckets::default()));
-        let carts =
-            Bucket { ttl: Some(Duration::from_secs(3600)), siblings_max: Some(5), ..Bucket::new("carts") };
-        let table = Buckets::new([Bucket { kind: Kind::Lww, ..Bucket::new("a") }, carts.clone()]).unwrap();
-        let text = "a: lww, n 3\ncarts: siblings, n 3, ttl 3600000ms, siblings-max 5";
-        assert_eq!(table.text(n), text);
-        let spelled = Bucket { n: Some(n), ..carts };
-        let table = Buckets::new([spelled, Bucket { kind: Kind::Lww, ..Bucket::new("a") }]).unwrap();
-        assert_eq!(table.text(n), text, "in any order, and with the cluster's n spelled out");
     }
 }

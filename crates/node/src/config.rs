@@ -1,8 +1,10 @@
 //! A member's settings. Owns their defaults and which combinations make sense.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
+use chinwag_membership::chain::{Configuration, Identity};
 use chinwag_membership::{
     Copies, Founding, KeySpace, Name, Partitioner, Partitions, Preset, PresetError, Tokens,
 };
@@ -31,23 +33,37 @@ pub struct Config {
     /// Where it takes gossip (UDP); by default the address of `listen` with a port the system chooses. The others
     /// learn it from gossip: nobody has to be told.
     pub gossip_listen: Option<SocketAddr>,
-    /// Addresses of members to join through. They are retried for ever.
+    /// Addresses of members to join through. They are retried for ever. Without any, a member on an empty directory
+    /// founds a cluster; so does one that is the first of them, if most of them answer and none knows of a cluster.
     pub seeds: Vec<SocketAddr>,
     /// Whether there are others to join that are not known yet: see [`Node::join`](crate::Node::join). It then never takes itself
     /// for alone.
     pub more_seeds: bool,
-    /// What all members of a cluster share. Its text of the buckets is made from `buckets` at the start.
+    /// What all members of a cluster share.
     pub founding: Founding,
-    /// The buckets, the same for all members. `default` alone unless said otherwise.
+    /// The buckets of a cluster that this member founds. `default` alone unless said otherwise.
     pub buckets: Buckets,
-    /// A preset whose members own the ring whether they have been met or not.
-    pub preset: Option<Preset>,
-    /// The member's places on the ring.
-    pub tokens: Tokens,
+    /// The founders, if all of them are given this list: they own the ring from the start, whether they have met or not.
+    pub listed: Vec<(Name, Tokens)>,
+    /// What it asks of the ring.
+    pub share: Share,
     /// How it makes replicas equal that are not.
     pub repairs: Repairs,
     /// How much it takes.
     pub limits: Limits,
+}
+
+/// What a member asks of the ring.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Share {
+    /// Its places on the ring; fixed once it is admitted.
+    pub tokens: Tokens,
+    /// What fails together with it. `None` keeps the zone it has, which is none at first.
+    pub zone: Option<Name>,
+    /// How much it is to own, beside the others' weights. `None` keeps the weight it has, which is 1 at first.
+    pub weight: Option<NonZeroU16>,
+    /// Whether it waits until an operator admits it.
+    pub joins_manually: bool,
 }
 
 /// How a member makes replicas equal that are not: each way can be switched off, so that the others can be studied alone.
@@ -139,11 +155,10 @@ impl Config {
                 partitioner: Partitioner::Md5,
                 key_space: KeySpace::Bytes,
                 n: Copies::default(),
-                buckets: String::new(),
             },
             buckets: Buckets::default(),
-            preset: None,
-            tokens: Tokens::default(),
+            listed: Vec::new(),
+            share: Share::default(),
             repairs: Repairs::default(),
             limits: Limits::default(),
         }
@@ -154,15 +169,14 @@ impl Config {
     /// # Errors
     /// [`PresetError`] if the name is not one of the preset's.
     pub fn with_preset(mut self, preset: Preset) -> Result<Self, PresetError> {
-        self.tokens = preset.tokens(&self.name)?;
+        self.share.tokens = preset.tokens(&self.name)?;
         self.founding = Founding {
             partitions: preset.partitions(),
             partitioner: preset.partitioner(),
             key_space: preset.key_space(),
             n: preset.n(),
-            ..self.founding
         };
-        self.preset = Some(preset);
+        self.listed = preset.members();
         Ok(self)
     }
 
@@ -172,14 +186,14 @@ impl Config {
     /// [`ConfigError`] says what contradicts what.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let limits = &self.limits;
-        self.tokens.validate()?;
+        self.share.tokens.validate()?;
         if self.listen.ip().is_unspecified() && self.advertise.is_none() {
             return Err(ConfigError::Unspecified(self.listen));
         }
         if !(1..=VALUE_BYTES_LIMIT).contains(&limits.value_bytes) {
             return Err(ConfigError::ValueLimit(limits.value_bytes));
         }
-        if self.preset.is_some() && !self.buckets.is_default_alone() {
+        if self.founding.key_space == KeySpace::Integers && !self.buckets.is_default_alone() {
             return Err(ConfigError::PresetBuckets);
         }
         self.buckets.check_value_limit(limits.value_bytes)?;
@@ -195,6 +209,12 @@ impl Config {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The cluster that this member founds alone.
+    pub(crate) fn founded(&self, identity: Identity) -> Configuration {
+        let founder = (self.name.clone(), self.share.tokens.clone());
+        Configuration::founded(self.founding.clone(), self.buckets.to_vec(), founder, identity)
     }
 
     /// Where gossip is bound.

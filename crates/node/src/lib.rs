@@ -32,7 +32,7 @@ pub use ambient::Failure;
 pub use buckets::{Bucket, Buckets, BucketsError, Kind, SIBLINGS_MAX};
 pub use chinwag_membership as membership;
 pub use chinwag_storage as storage;
-pub use config::{Config, ConfigError, Limits, Repairs};
+pub use config::{Config, ConfigError, Limits, Repairs, Share};
 pub use count::QueueLoad;
 pub use node::{Activity, Node, Remains, StartError};
 pub use notes::Notes;

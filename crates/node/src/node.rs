@@ -16,8 +16,8 @@ use chinwag_protocol::{ClusterSecret, Role};
 use chinwag_storage::{
     CloseError, CommitError, ContextKey, Engine, Health, ReadError, Refusal, StoreOpenError, WriteError,
 };
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument;
@@ -25,11 +25,11 @@ use tracing::Instrument;
 use crate::ambient::{Ambient, Failure, Tasks};
 use crate::cluster::gossip::{self, GossipTask};
 use crate::cluster::view::View;
-use crate::cluster::{Cluster, time};
+use crate::cluster::{Cluster, chain, time};
 use crate::config::{Config, ConfigError};
 use crate::count::QueueLoad;
 use crate::parts::Parts;
-use crate::repair::{Repair, anti_entropy, hints, tending};
+use crate::repair::{Repair, anti_entropy, handover, hints, tending};
 use crate::replica::Replica;
 use crate::requests::Requests;
 use crate::service::{Doors, Member};
@@ -81,19 +81,9 @@ pub enum StartError {
     /// What the data directory holds belongs to a cluster with other founding facts.
     #[error("the data directory was written with {} = {}, and the member is started with {}: use the one or another directory", .0.field, .0.theirs, .0.ours)]
     Founding(FoundingMismatch),
-    /// The data directory has keys of a bucket as it was, and no others can take their place.
-    #[error(
-        "the data directory has keys of the bucket {name}, written with {stored}, and the member is started {asked}: \
-         kind and n are fixed once there is a key"
-    )]
-    Bucket {
-        /// Which bucket.
-        name: String,
-        /// As it was founded.
-        stored: String,
-        /// As the member is started.
-        asked: String,
-    },
+    /// A bucket has another kind or N than in the cluster, or than its keys were written for; the text says what to do.
+    #[error("{0}")]
+    Bucket(String),
     /// A note in the store does not make sense.
     #[error("the data directory holds a note that cannot be read ({0}): it was written by another version")]
     Note(String),
@@ -127,9 +117,9 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
-    pub async fn start(mut config: Config, secret: &ClusterSecret, parts: Parts) -> Result<Self, StartError> {
+    pub async fn start(config: Config, secret: &ClusterSecret, parts: Parts) -> Result<Self, StartError> {
         config.validate()?;
-        config.founding.buckets = config.buckets.text(config.founding.n);
+
         let mut rng = StdRng::from_seed(parts.seed);
         // A taken port is found before the store is touched.
         let name = config.name.as_str();
@@ -163,9 +153,19 @@ impl Node {
         self.member.queue_loads()
     }
 
-    /// Has it join through these members too, as if they were among its seeds.
-    pub async fn join(&self, seeds: Vec<SocketAddr>) {
+    /// Tells it its seeds as they are known now, in their order: `None` for one whose name has no address.
+    pub async fn join(&self, seeds: Vec<Option<SocketAddr>>) {
         self.member.cluster.join(seeds).await;
+    }
+
+    /// Has the others use another address for it from now on.
+    pub async fn advertise(&self, address: SocketAddr) {
+        self.member.cluster.advertise(address).await;
+    }
+
+    /// Waits until the member has left or was removed, has handed over all it held, and is needed no more.
+    pub async fn dismissed(&self) {
+        self.member.cluster.dismissed.cancelled().await;
     }
 
     /// Waits until the member cannot go on. Pending as long as all is well.
@@ -243,7 +243,7 @@ fn run(
     failed: mpsc::Sender<Failure>,
     rng: &mut StdRng,
 ) -> Arc<Member> {
-    let Founded { clocks, stamps, store, machine, gossip_address, dial_timeout } = founded;
+    let Founded { clocks, stamps, store, machine, ledger, gossip_address, dial_timeout } = founded;
     let tasks = Tasks::new(parts.runtime.clone());
     let ambient = Ambient::new(tasks, parts.clock.clone(), clocks, StdRng::from_rng(rng), failed);
     let (config, ambient, store) = (Arc::new(config), Arc::new(ambient), Arc::new(store));
@@ -251,9 +251,8 @@ fn run(
     let (datagrams, received) = mpsc::channel(gossip::DATAGRAMS_MAX);
     let [data, gossip] = endpoints.clone();
     let links = Links::new(data.clone(), ambient.tasks.clone(), ambient.queues.clone());
-    let view = View::of(&config, &machine, None);
-    let cluster =
-        Cluster::new(config.clone(), ambient.clone(), store.clone(), links, inputs, view, rng.random());
+    let view = View::new(ledger.configuration.clone()).believing(&machine);
+    let cluster = Cluster::new(config.clone(), ambient.clone(), store.clone(), links, inputs, view, ledger);
     let cluster = Arc::new(cluster);
     let witness = parts.witness.clone();
     let replica = Arc::new(Replica::new(cluster.me, ambient.clone(), store.clone(), stamps, witness));
@@ -311,6 +310,8 @@ fn start_tasks(
     tasks.spawn(async move { requests.watch_time().await }.instrument(span.clone()));
     tasks.spawn(async move { replica.watch_disk().await }.instrument(span.clone()));
     tasks.spawn(time::run(member.cluster.clone()).instrument(span.clone()));
+    tasks.spawn(chain::run(member.cluster.clone()).instrument(span.clone()));
+    tasks.spawn(handover::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(hints::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(anti_entropy::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(tending::run(member.repair.clone()).instrument(span.clone()));

@@ -4,31 +4,21 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use chinwag_membership::chain::Configuration;
 use chinwag_membership::{Founding, KeySpace, Remembered};
 use chinwag_storage::BucketId;
-use serde::{Deserialize, Serialize};
-
-use crate::buckets::FixedBucket;
-use crate::config::Config;
 
 /// Where the founding facts and the known members are noted in the store.
 pub(crate) const FOUNDING: &str = "founding";
 pub(crate) const MEMBERS: &str = "members";
+/// The newest configuration, followed by this member's vote on the next.
+pub(crate) const LEDGER: &str = "ledger";
+/// Who gave that vote. A directory that was restored, or has lost writes, has none and draws another.
+pub(crate) const IDENTITY: &str = "own/identity";
 
-/// The facts that a data directory was founded with.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct FoundingNote {
-    /// Without the text of the buckets: not all of it is fixed.
-    pub(crate) founding: Founding,
-    pub(crate) buckets: Vec<FixedBucket>,
-}
-
-impl FoundingNote {
-    pub(crate) fn of(config: &Config) -> Self {
-        let founding = Founding { buckets: String::new(), ..config.founding.clone() };
-        let buckets = config.buckets.fixed(founding.n);
-        Self { founding, buckets }
-    }
+/// The bytes of a note.
+pub(crate) fn encode(note: &impl serde::Serialize) -> Vec<u8> {
+    postcard::to_stdvec(note).expect("plain values always serialize")
 }
 
 /// What the notes of a stopped member say of its cluster. What is missing or damaged is left out.
@@ -45,12 +35,10 @@ pub struct Notes {
 impl Notes {
     /// Reads notes as [`inspect`](chinwag_storage::inspect) finds them.
     pub fn read(notes: &BTreeMap<String, Bytes>) -> Self {
-        let noted = notes.get(FOUNDING).and_then(|bytes| postcard::from_bytes::<FoundingNote>(bytes).ok());
-        let (founding, buckets) = match noted {
-            Some(FoundingNote { founding, buckets }) => (Some(founding), buckets),
-            None => (None, Vec::new()),
-        };
-        let buckets = buckets.into_iter().map(|it| (BucketId::of(&it.name), it.name)).collect();
+        let founding = notes.get(FOUNDING).and_then(|bytes| postcard::from_bytes(bytes).ok());
+        let configuration = notes.get(LEDGER).and_then(|bytes| postcard::from_bytes(bytes).ok());
+        let buckets = configuration.iter().flat_map(Configuration::buckets);
+        let buckets = buckets.map(|it| (BucketId::of(&it.name), it.name.clone())).collect();
         let members: Vec<Remembered> =
             notes.get(MEMBERS).and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default();
         let names = members.iter().map(|it| (it.record.name.id().0, it.record.name.to_string())).collect();

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chinwag_membership::Founding;
+use chinwag_membership::chain::Slot;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::{Consistency, Refusal};
-use chinwag_storage::StoreKey;
+use chinwag_storage::{BucketId, StoreKey};
 
-use crate::buckets::{self, Bucket};
-use crate::config::Config;
+use crate::buckets::{self, Bucket, Buckets};
 
 /// A key and where it lives.
 #[derive(Debug, Clone)]
@@ -19,24 +20,39 @@ pub(crate) struct Place {
     pub(crate) tree: TreeId,
 }
 
-impl Config {
+/// The slot of the ring whose keys a tree accounts for.
+pub(crate) const fn slot_of(TreeId { partition, n }: TreeId) -> Slot {
+    Slot { partition, n }
+}
+
+/// The other way round.
+pub(crate) const fn tree_of(Slot { partition, n }: Slot) -> TreeId {
+    TreeId { partition, n }
+}
+
+impl Buckets {
     /// The bucket of that name, `default` if none is given.
     pub(crate) fn bucket(&self, name: Option<&str>) -> Result<&Arc<Bucket>, Refusal> {
         let name = name.unwrap_or(buckets::DEFAULT);
-        self.buckets.named(name).ok_or_else(|| {
-            let known: Vec<_> = self.buckets.names().collect();
+        self.named(name).ok_or_else(|| {
+            let known: Vec<_> = self.to_vec().into_iter().map(|it| it.name).collect();
             Refusal::invalid(format!("there is no bucket {name:?}: there are {}", known.join(", ")))
         })
     }
 
     /// Where `key`, as a client writes it, lives.
-    pub(crate) fn place(&self, bucket: Option<&str>, key: &Bytes) -> Result<Place, Refusal> {
-        let (bucket, founding) = (self.bucket(bucket)?.clone(), &self.founding);
+    pub(crate) fn place(
+        &self,
+        founding: &Founding,
+        bucket: Option<&str>,
+        key: &Bytes,
+    ) -> Result<Place, Refusal> {
+        let bucket = self.bucket(bucket)?.clone();
         let key = founding.key_space.parse(key).map_err(|error| Refusal::invalid(error.to_string()))?;
         let position = founding.partitioner.position(&key);
         let partition = founding.partitions.of(position).0;
         let tree = TreeId { partition, n: bucket.copies(founding.n).get() };
-        Ok(Place { key: StoreKey::new(bucket.id(), position.0, key), bucket, tree })
+        Ok(Place { key: StoreKey::new(BucketId::of(&bucket.name), position.0, key), bucket, tree })
     }
 }
 

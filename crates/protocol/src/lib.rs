@@ -3,9 +3,10 @@
 //! Both ends of a connection link this crate: the client, and every member of a cluster. It owns the bytes of a message and
 //! the proof of a role; it refuses to ask or to answer anything.
 //!
-//! Reading order: [`secret`] and [`credential`] (who may enter), [`wire`] and [`metrics`] (what is said), [`codec`] (its
+//! Reading order: [`secret`] and [`credential`] (who may enter), [`wire`], [`admin`] and [`metrics`] (what is said), [`codec`] (its
 //! bytes), [`frame`] (many calls on one stream), [`socket`] (what carries it).
 
+pub mod admin;
 pub mod codec;
 pub mod credential;
 pub mod frame;

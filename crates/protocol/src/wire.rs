@@ -8,6 +8,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::admin::{BucketSettings, Plan, RingChange, Status};
 use crate::metrics::Metric;
 
 /// How many replicas must answer before a request is answered: R of a get, W of a put.
@@ -152,6 +153,21 @@ pub enum Request {
         /// The previous page's `next`, or `None` for the first page.
         after: Option<Bytes>,
     },
+    /// How the cluster stands.
+    Status,
+    /// Decide who comes and goes. Answered once that is decided; partitions move afterwards.
+    ChangeRing(RingChange),
+    /// Make this member the only voter, because a majority is lost for good.
+    Recover {
+        /// Say whether it would be done, and do nothing.
+        dry_run: bool,
+    },
+    /// Which buckets there are.
+    Buckets,
+    /// Make a bucket, unless it is there just so.
+    CreateBucket(BucketSettings),
+    /// Change the limits of a bucket.
+    SetBucket(BucketSettings),
 }
 
 /// What a coordinator answers.
@@ -186,6 +202,12 @@ pub enum Response {
     Metrics(Vec<Metric>),
     /// To `Watch`.
     Watched(Watched),
+    /// To `Status` and `Recover`.
+    Status(Box<Status>),
+    /// To `ChangeRing`.
+    Plan(Plan),
+    /// To what is about buckets: all of them, in name order.
+    Buckets(Vec<BucketSettings>),
 }
 
 /// A version's identity: the replica that coordinated it and its number there.

@@ -225,6 +225,9 @@ pub fn restore_backup(input: impl Read, path: &Path) -> Result<BackupSummary, Re
         let mut batch = Batch::default();
         for BackupRecord { table, key, record } in records {
             if let Some(&table) = ORDER.get(usize::from(table)) {
+                if format::is_own_note(table, &key) {
+                    continue;
+                }
                 if table == Table::Clocks {
                     clocks.remove(table, key.clone());
                 }

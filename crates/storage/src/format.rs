@@ -216,6 +216,11 @@ pub(crate) fn note_key(name: &str) -> Bytes {
     Bytes::from([b"note/", name.as_bytes()].concat())
 }
 
+/// Whether a note is here that holds only for the directory as it was written: not for a backup, nor once writes were lost.
+pub(crate) fn is_own_note(table: Table, place: &[u8]) -> bool {
+    table == Table::Meta && place.starts_with(b"note/own/")
+}
+
 /// The name of the note at `place`; `None` if none is there.
 pub(crate) fn parse_note_key(place: &[u8]) -> Option<String> {
     std::str::from_utf8(place.strip_prefix(b"note/")?).ok().map(str::to_owned)

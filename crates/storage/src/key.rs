@@ -65,6 +65,19 @@ impl Layout {
         1 << self.bits
     }
 
+    /// How many replicas keys have, unless their bucket has a number of its own.
+    pub(crate) const fn n(&self) -> u8 {
+        self.n
+    }
+
+    pub(crate) const fn own_n(&self) -> &BTreeMap<BucketId, u8> {
+        &self.own_n
+    }
+
+    pub(crate) fn set_own_n(&mut self, own_n: BTreeMap<BucketId, u8>) {
+        self.own_n = own_n;
+    }
+
     /// The tree that accounts for a key.
     pub(crate) fn tree_of(&self, key: &StoreKey) -> TreeId {
         TreeId { partition: self.partition_of(key.position), n: self.n_of(key.bucket) }

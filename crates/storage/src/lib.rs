@@ -60,8 +60,8 @@ pub use engine::{
 pub use format::BadRecord;
 pub use key::{BucketId, StoreKey};
 pub use store::{
-    Answer, Backlog, Bound, Change, Counters, Fault, Identity, Inspection, Item, Life, Merged, Outset,
-    ParkError, Parked, Purged, Scrubbed, Size, StatePage, Store, StoreOpenError, StoreOptions, Swap,
+    Answer, Backlog, Bound, Change, Counters, Dropped, Fault, Identity, Inspection, Item, Life, Merged,
+    Outset, ParkError, Parked, Purged, Scrubbed, Size, StatePage, Store, StoreOpenError, StoreOptions, Swap,
     SwapError, WriteError, Written, inspect,
 };
 pub use version::{

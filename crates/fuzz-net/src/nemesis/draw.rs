@@ -3,12 +3,12 @@
 //! changed rate of another kind nor an episode that cannot happen shifts what else is drawn.
 
 use super::trouble::trouble;
-use super::{Episodes, Nemesis};
+use super::{Changes, Episodes, Nemesis};
 use crate::clock::ClockOffset;
 use crate::faults::LinkFaults;
 use crate::link::nanos;
 use crate::random::{RandomStream, below};
-use crate::scenario::Action;
+use crate::scenario::{Action, RingChange};
 use crate::selector::Selector;
 use std::time::Duration;
 
@@ -40,6 +40,8 @@ struct Struck<'a>(Vec<(Duration, Duration, &'a str)>);
 
 /// Of the nodes that a partition's two groups can do without, the share that is in neither and bridges them.
 const BRIDGE: f64 = 0.1;
+/// So many nodes are always left in the ring.
+const STAYING: usize = 3;
 
 impl Nemesis {
     /// The faults and what ends them, in the order of their times.
@@ -50,6 +52,7 @@ impl Nemesis {
         drawn.extend(field.crashes(self, &mut down));
         drawn.extend(field.pauses(self, &down));
         drawn.extend(field.clocks(self));
+        drawn.extend(field.ring(self, &down));
         drawn.sort_by_key(|&(at, _)| at);
         drawn
     }
@@ -139,6 +142,33 @@ impl<'a> Field<'a> {
                 let by = offset(jumps.max, &mut episode.random);
                 drawn.push((episode.starts, Action::ClockJump { node: node.to_owned(), by }));
                 drawn.push((self.end, right(node)));
+            }
+        }
+        drawn
+    }
+
+    /// Drawn as if the cluster did all it is asked. Who has been out longest comes back first.
+    fn ring(&self, nemesis: &Nemesis, down: &Struck<'a>) -> Vec<Timed> {
+        let (mut inside, mut outside, mut drawn) = (self.nodes.to_vec(), Vec::new(), Vec::new());
+        for mut episode in self.episodes("ring", nemesis.ring.map(Changes::episodes)) {
+            let mut change = RingChange::default();
+            if !outside.is_empty() && episode.random.unit() < 0.6 {
+                change.join.push(outside.remove(0));
+            }
+            if inside.len() + change.join.len() > STAYING
+                && (change.join.is_empty() || episode.random.unit() < 0.5)
+            {
+                let crashed = inside
+                    .iter()
+                    .position(|it| down.has(it, &episode))
+                    .filter(|_| episode.random.unit() < 0.5);
+                let node = inside.remove(crashed.unwrap_or_else(|| index(inside.len(), &mut episode.random)));
+                outside.push(node.clone());
+                if down.has(&node, &episode) { &mut change.remove } else { &mut change.leave }.push(node);
+            }
+            inside.extend_from_slice(&change.join);
+            if change != RingChange::default() {
+                drawn.push((episode.starts, Action::Ring(change)));
             }
         }
         drawn

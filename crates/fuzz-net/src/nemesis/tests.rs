@@ -51,6 +51,7 @@ fn kind(step: &Step) -> &'static str {
         Action::Pause { .. } => "pause",
         Action::ClockSkew { .. } => "clock_skew",
         Action::ClockJump { .. } => "clock_jump",
+        Action::Ring(_) => "ring",
     }
 }
 

@@ -80,7 +80,7 @@ pub enum Problem {
     },
     /// A nemesis that never strikes.
     #[error(
-        "the nemesis does nothing: give it a rate of links, partition, block, crash, pause, clock_skew or clock_jump"
+        "the nemesis does nothing: give it a rate of links, partition, block, crash, pause, ring, clock_skew or clock_jump"
     )]
     IdleNemesis,
     /// Steps beside a nemesis, which might contradict each other.
@@ -91,7 +91,8 @@ pub enum Problem {
     },
     /// The step has no action.
     #[error(
-        "the step does nothing: give it one of links, clear_links, partition, block, heal, crash, restart, pause, clock_skew, clock_jump"
+        "the step does nothing: give it one of links, clear_links, partition, block, heal, crash, restart, pause, \
+         clock_skew, clock_jump, ring"
     )]
     NoAction,
     /// The step has more than one action.

@@ -61,7 +61,8 @@ impl Scenario {
             | Action::Block { .. }
             | Action::Crash { .. }
             | Action::Pause { .. }
-            | Action::ClockJump { .. } => true,
+            | Action::ClockJump { .. }
+            | Action::Ring(_) => true,
             Action::ClearLinks | Action::Heal | Action::Restart(_) => false,
         }
     }
@@ -81,6 +82,7 @@ impl<'a> Standing<'a> {
                 self.cut = true;
                 true
             }
+            Action::Ring(_) => true,
             Action::Heal => std::mem::take(&mut self.cut),
             Action::Crash { node, .. } => self.down.insert(node),
             Action::Restart(node) => self.down.remove(node.as_str()),

@@ -1,7 +1,7 @@
 //! Owns the TOML of a scenario: its fields, and the line each value stands on. Refuses what one step alone shows to be
 //! wrong; what needs the order of steps is `scenario`'s.
 
-use super::{Action, Problem, Scenario, ScenarioError, Step};
+use super::{Action, Problem, RingChange, Scenario, ScenarioError, Step};
 use crate::clock::ClockOffset;
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
@@ -104,6 +104,7 @@ struct StepWire {
     pause: Option<Spanned<PauseWire>>,
     clock_skew: Option<Spanned<ClockWire>>,
     clock_jump: Option<Spanned<ClockWire>>,
+    ring: Option<Spanned<RingChange>>,
 }
 
 /// The fields of [`LinkFaults`] beside the links they are for: serde can either flatten or refuse unknown fields on the
@@ -236,6 +237,9 @@ impl StepWire {
             }),
             find("clock_skew", self.clock_skew, |ClockWire { node, by }| Ok(Action::ClockSkew { node, by })),
             find("clock_jump", self.clock_jump, |ClockWire { node, by }| Ok(Action::ClockJump { node, by })),
+            find("ring", self.ring, |it| {
+                if it == RingChange::default() { Err(Problem::NoAction) } else { Ok(Action::Ring(it)) }
+            }),
         ];
         found.into_iter().flatten().collect()
     }
@@ -330,6 +334,7 @@ impl Serialize for Step {
             Action::Block { from, to } => {
                 map.serialize_entry("block", &BlockWire { from: from.clone(), to: to.clone() })?;
             }
+            Action::Ring(change) => map.serialize_entry("ring", change)?,
             Action::Heal => map.serialize_entry("heal", &true)?,
             Action::Crash { node, lose_disk: false } => map.serialize_entry("crash", node)?,
             Action::Crash { node, lose_disk: true } => {

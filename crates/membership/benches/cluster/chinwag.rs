@@ -39,7 +39,6 @@ impl Subject for Chinwag {
             partitioner: Partitioner::Md5,
             key_space: KeySpace::Bytes,
             n: Copies::default(),
-            buckets: String::new(),
         };
         let hosts = 0..Host::try_from(members).expect("members are counted in thousands");
         let members = hosts

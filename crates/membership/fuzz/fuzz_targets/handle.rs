@@ -86,7 +86,6 @@ fn founding() -> Founding {
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
         n: Copies::default(),
-        buckets: String::new(),
     }
 }
 

@@ -10,7 +10,7 @@ mod tokens;
 
 pub use key_space::{KEY_BYTES_MAX, KeyError, KeySpace, KeySpaceError};
 pub use partition::{PARTITIONS_MAX, PartitionId, Partitions, PartitionsError};
-pub use placement::{Copies, CopiesError, FALLBACKS_MAX, N_MAX, Ring, RingVersion};
+pub use placement::{Copies, CopiesError, FALLBACKS_MAX, N_MAX, Ring};
 pub use position::{Partitioner, PartitionerError, Position};
 pub use preset::{Preset, PresetError};
 pub use replicas::{Replica, ReplicasError, parse_replicas};

@@ -9,7 +9,7 @@ use thiserror::Error;
 
 use super::partition::{PartitionId, Partitions};
 use super::position::Position;
-use crate::identity::{NodeId, md5_prefix};
+use crate::identity::NodeId;
 
 /// Most copies a partition may have.
 pub const N_MAX: u8 = 7;
@@ -84,23 +84,7 @@ impl From<Copies> for u8 {
     }
 }
 
-/// A hash of everything a ring is made from: equal versions, equal rings.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct RingVersion(pub u64);
-
-impl fmt::Display for RingVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for RingVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RingVersion({self})")
-    }
-}
-
-/// Who owns what.
+/// Who would own what if tokens alone decided: what a [configuration](crate::chain::Configuration) starts from.
 ///
 /// A partition belongs to the first N distinct members met clockwise from its last position, that one included;
 /// the next distinct members are its fallbacks, in order. Liveness has no say.
@@ -108,7 +92,7 @@ impl fmt::Debug for RingVersion {
 pub struct Ring {
     partitions: Partitions,
     n: Copies,
-    version: RingVersion,
+
     /// All members that have a token, in order of their handles.
     members: Vec<NodeId>,
     /// For each partition in turn, `stride` distinct members clockwise from its last position.
@@ -137,34 +121,22 @@ impl Ring {
 
         let stride = members.len().min(usize::from(N_MAX) + FALLBACKS_MAX);
         let orders = orders(partitions, &tokens, &members, stride);
-        let version = version(partitions, n, &tokens);
-        Self { partitions, n, version, members, orders, stride }
+
+        Self { partitions, n, members, orders, stride }
     }
 
     /// The preference list: the members that own `partition`, the primary of all first. N of them, or all members
     /// if there are fewer. Empty for a partition that does not exist.
     #[must_use]
     pub fn owners(&self, partition: PartitionId) -> &[NodeId] {
-        self.owners_of(partition, self.n.get())
-    }
-
-    /// The same in a bucket whose keys have `n` copies.
-    #[must_use]
-    pub fn owners_of(&self, partition: PartitionId, n: u8) -> &[NodeId] {
         let order = self.order(partition);
-        &order[..order.len().min(usize::from(n))]
+        &order[..order.len().min(usize::from(self.n.get()))]
     }
 
     /// The members that stand in for owners of `partition`, in order; at least [`FALLBACKS_MAX`] if there are as many.
     #[must_use]
     pub fn fallbacks(&self, partition: PartitionId) -> &[NodeId] {
-        self.fallbacks_of(partition, self.n.get())
-    }
-
-    /// The same in a bucket whose keys have `n` copies.
-    #[must_use]
-    pub fn fallbacks_of(&self, partition: PartitionId, n: u8) -> &[NodeId] {
-        &self.order(partition)[self.owners_of(partition, n).len()..]
+        &self.order(partition)[self.owners(partition).len()..]
     }
 
     /// Owners and then fallbacks of `partition`, whatever N is: its first N members are the owners.
@@ -196,12 +168,6 @@ impl Ring {
     #[must_use]
     pub fn members(&self) -> &[NodeId] {
         &self.members
-    }
-
-    /// The hash of what this ring was made from.
-    #[must_use]
-    pub fn version(&self) -> RingVersion {
-        self.version
     }
 }
 
@@ -235,17 +201,6 @@ fn orders(
     }
     reversed.reverse();
     reversed
-}
-
-fn version(partitions: Partitions, n: Copies, tokens: &[(Position, NodeId)]) -> RingVersion {
-    let mut bytes = Vec::with_capacity(5 + tokens.len() * 24);
-    bytes.extend_from_slice(&partitions.count().to_be_bytes());
-    bytes.push(n.get());
-    for (position, member) in tokens {
-        bytes.extend_from_slice(&position.0.to_be_bytes());
-        bytes.extend_from_slice(&member.0.to_be_bytes());
-    }
-    RingVersion(md5_prefix(&bytes))
 }
 
 #[cfg(test)]

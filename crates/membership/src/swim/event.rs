@@ -9,7 +9,7 @@ use super::founding::FoundingMismatch;
 use super::member::{Life, State};
 use super::record::{Incarnation, MemberRecord};
 use super::time::Time;
-use crate::identity::Name;
+use crate::identity::{Name, NodeId};
 
 /// Tells exchanges apart: a request over a reliable stream and its one answer.
 ///
@@ -58,6 +58,8 @@ pub enum Input<'a> {
         /// When it came, which may be a while ago.
         at: Time,
     },
+    /// This member is no longer part of the cluster. If it is down it counts as having left: nobody looks for it any more.
+    Dismiss(NodeId),
     /// Say goodbye. The outputs that follow are the last ones; the machine hears nothing any more.
     Leave,
     /// Say that this member cannot go on: the others take it for down at once. Otherwise as [`Input::Leave`].

@@ -17,8 +17,6 @@ pub struct Founding {
     pub key_space: KeySpace,
     /// How many members own each partition by default.
     pub n: Copies,
-    /// The buckets and their settings: a line for each, in order of name. Empty for `default` alone as it is by default.
-    pub buckets: String,
 }
 
 /// A member was started with another setting than the cluster was founded with. It stays out; start it as the
@@ -69,18 +67,7 @@ impl Founding {
                 return Err(FoundingMismatch { field, ours, theirs, remedy });
             }
         }
-        if self.buckets != cluster.buckets {
-            let (ours, theirs) = (
-                lines_beyond(&self.buckets, &cluster.buckets),
-                lines_beyond(&cluster.buckets, &self.buckets),
-            );
-            let remedy = match (last_write_wins(&self.buckets), last_write_wins(&cluster.buckets)) {
-                (true, false) => format!("start it without --last-write-wins{ON_NEW_DIRECTORY}"),
-                (false, true) => format!("start it with --last-write-wins{ON_NEW_DIRECTORY}"),
-                _ => "give all members the same [buckets] in their configuration".to_owned(),
-            };
-            return Err(FoundingMismatch { field: "buckets", ours, theirs, remedy });
-        }
+
         Ok(())
     }
 
@@ -90,17 +77,6 @@ impl Founding {
             &postcard::to_stdvec(self).expect("a founding is made of plain values, which always encode"),
         )
     }
-}
-
-/// Whether the bucket that is always there is of that kind.
-fn last_write_wins(buckets: &str) -> bool {
-    buckets.lines().any(|line| line.starts_with("default: lww"))
-}
-
-/// The lines of `text` that `other` lacks.
-fn lines_beyond(text: &str, other: &str) -> String {
-    let lines: Vec<_> = text.lines().filter(|&line| !other.lines().any(|it| it == line)).collect();
-    if lines.is_empty() { "nothing".to_owned() } else { format!("`{}`", lines.join("; ")) }
 }
 
 #[cfg(test)]
@@ -114,7 +90,6 @@ mod tests {
             partitioner: Partitioner::Md5,
             key_space: KeySpace::Bytes,
             n: Copies::default(),
-            buckets: "a: lww, n 3\nb: siblings, n 5".to_owned(),
         };
         assert_eq!(cluster.compare(&cluster), Ok(()));
         let message = |member: Founding| member.compare(&cluster).unwrap_err().to_string();
@@ -131,19 +106,5 @@ mod tests {
             message(Founding { n: Copies::new(5).unwrap(), ..cluster.clone() })
                 .contains("n = 5, the cluster has 3")
         );
-        let buckets = "a: lww, n 3\nb: siblings, n 4".to_owned();
-        assert_eq!(
-            message(Founding { buckets, ..cluster.clone() }),
-            "this member has buckets = `b: siblings, n 4`, the cluster has `b: siblings, n 5`; give all members the same \
-             [buckets] in their configuration"
-        );
-        let text = message(Founding { buckets: String::new(), ..cluster.clone() });
-        assert!(
-            text.contains("buckets = nothing, the cluster has `a: lww, n 3; b: siblings, n 5`"),
-            "{text}"
-        );
-        let buckets = format!("{}\ndefault: lww, n 3", cluster.buckets);
-        let text = message(Founding { buckets, ..cluster.clone() });
-        assert!(text.contains("start it without --last-write-wins"), "{text}");
     }
 }

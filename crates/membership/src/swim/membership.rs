@@ -172,6 +172,10 @@ impl Membership {
                 self.reached(now, at);
                 Ok(())
             }
+            Input::Dismiss(member) => {
+                self.dismiss(now, member);
+                Ok(())
+            }
             Input::Leave => {
                 self.end(Claim::Left);
                 Ok(())

@@ -27,7 +27,7 @@ use crate::identity::{NameError, NodeId};
 pub(super) use self::roll::Introduction;
 
 /// The layout described above.
-const WIRE_VERSION: u8 = 3;
+const WIRE_VERSION: u8 = 4;
 
 /// Longest datagram that is sent or read: fits QUIC's before it has found out the path's MTU.
 pub const DATAGRAM_BYTES_MAX: usize = 1_100;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_membership::chain::Fence;
 use chinwag_merkle::{Cut, Roots, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
@@ -16,8 +17,8 @@ use chinwag_storage::{KeyState, StoreKey};
 use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
-use super::view::Target;
-use super::wire::{ForwardedPut, MemberRequest, MemberResponse};
+
+use super::wire::{ForwardedPut, MemberRequest, MemberResponse, Sizes};
 use crate::clocks::Told;
 use crate::transport::data::{Asker, CONNECT_PATIENCE, LinkError};
 
@@ -42,6 +43,9 @@ pub(crate) enum AskError {
     /// It arrived and the member has no room for it: it changed nothing, and the member takes no writes for a while.
     #[error("{0}")]
     NoSpace(String),
+    /// The member went by other owners, and nothing counts.
+    #[error("the members do not agree on the ring yet")]
+    OtherEpoch,
 }
 
 impl AskError {
@@ -54,7 +58,12 @@ impl AskError {
         match response {
             MemberResponse::Failed(reason) => Self::Failed(reason),
             MemberResponse::NoSpace(reason) => Self::NoSpace(reason),
+            MemberResponse::OtherEpoch => Self::OtherEpoch,
             MemberResponse::State(_)
+            | MemberResponse::Incomplete(_)
+            | MemberResponse::Greeted { .. }
+            | MemberResponse::Voted(_)
+            | MemberResponse::Sizes(_)
             | MemberResponse::Same
             | MemberResponse::Stored
             | MemberResponse::Coordinated(_)
@@ -125,13 +134,13 @@ impl Cluster {
     /// Hands a state to another member and waits until it is stored there.
     pub(crate) async fn write(
         &self,
-        target: Target,
+        owner: NodeId,
+        fence: Fence,
         key: StoreKey,
         state: &Arc<KeyState>,
-        trace: Option<u64>,
     ) -> Result<(), AskError> {
-        let request = MemberRequest::Write { key, state: state.clone(), hint_for: target.hint_for, trace };
-        match self.ask_for_room(target.replica, &request).await? {
+        let request = MemberRequest::Write { key, fence, state: state.clone(), hint_for: None, trace: None };
+        match self.ask_for_room(owner, &request).await? {
             MemberResponse::Stored => Ok(()),
             other => Err(AskError::instead(other)),
         }
@@ -141,9 +150,10 @@ impl Cluster {
     pub(crate) async fn coordinate(
         &self,
         member: NodeId,
+        fence: Fence,
         put: ForwardedPut,
     ) -> Result<Result<Written, Refusal>, AskError> {
-        match self.ask_for_room(member, &MemberRequest::Coordinate(put)).await? {
+        match self.ask_for_room(member, &MemberRequest::Coordinate(put, fence)).await? {
             MemberResponse::Coordinated(outcome) => Ok(outcome),
             other => Err(AskError::instead(other)),
         }
@@ -159,9 +169,18 @@ impl Cluster {
 
     /// Which trees differ from another member's.
     pub(crate) async fn compare(&self, member: NodeId, roots: Roots) -> Result<Compared, AskError> {
-        match self.ask(member, &MemberRequest::Compare { from: self.me, roots }).await? {
+        let fence = self.view().configuration.version().fence();
+        match self.ask(member, &MemberRequest::Compare { from: self.me, fence, roots }).await? {
             MemberResponse::Compared { differing, unsure } => Ok(Compared::Trees { differing, unsure }),
             MemberResponse::Earlier(cut) => Ok(Compared::Earlier(cut)),
+            other => Err(AskError::instead(other)),
+        }
+    }
+
+    /// How much another member holds.
+    pub(crate) async fn sizes(&self, member: NodeId) -> Result<Sizes, AskError> {
+        match self.ask(member, &MemberRequest::Sizes).await? {
+            MemberResponse::Sizes(sizes) => Ok(sizes),
             other => Err(AskError::instead(other)),
         }
     }
@@ -223,12 +242,24 @@ impl Cluster {
         Ok(answer)
     }
 
-    /// Asks a member and waits as long as the connection lives; callers bound it.
-    async fn ask(&self, member: NodeId, request: &MemberRequest) -> Result<MemberResponse, AskError> {
-        self.call(self.address(member)?, request).await
+    /// Asks a member and waits as long as the connection lives; callers bound it. If the two go by different
+    /// configurations, the one that is behind catches up, and it is asked once more.
+    pub(super) async fn ask(
+        &self,
+        member: NodeId,
+        request: &MemberRequest,
+    ) -> Result<MemberResponse, AskError> {
+        let address = self.address(member)?;
+        let answer = self.call(address, request).await?;
+        let has_caught_up = matches!(answer, MemberResponse::OtherEpoch) && self.catch_up(member).await;
+        if has_caught_up { self.call(address, request).await } else { Ok(answer) }
     }
 
-    async fn call(&self, address: SocketAddr, request: &MemberRequest) -> Result<MemberResponse, AskError> {
+    pub(super) async fn call(
+        &self,
+        address: SocketAddr,
+        request: &MemberRequest,
+    ) -> Result<MemberResponse, AskError> {
         self.calls.increment();
         understand(&self.links.call(address, codec::encode(request)).await?)
     }

@@ -53,11 +53,11 @@ impl Cluster {
     /// The members as clients are told of them, in name order.
     pub(crate) fn member_infos(&self) -> Vec<MemberInfo> {
         let view = self.view();
-        let info = |(&node, known): (&NodeId, &KnownMember)| MemberInfo {
+        let info = |(node, known): (NodeId, &KnownMember)| MemberInfo {
             refuses_writes: self.refuses_writes(node),
             ..known.info.clone()
         };
-        let mut infos: Vec<_> = view.members.iter().map(info).collect();
+        let mut infos: Vec<_> = view.listed().map(info).collect();
         infos.sort_by(|a, b| a.name.cmp(&b.name));
         infos
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::{
-    Counters, Event, ExchangeId, Incarnation, Input, Life, MemberRecord, Membership, NodeId, Output,
+    Counters, Event, ExchangeId, Incarnation, Input, Life, MemberRecord, Membership, Meta, NodeId, Output,
     Partitions, Remembered, Time, WireError,
 };
 use chinwag_protocol::wire::{ChangeKind, MemberChange, MemberState};
@@ -15,7 +15,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::Instrument;
 
-use super::view::View;
 use super::{AskError, Cluster, MEMBER_TIMEOUT};
 use crate::ambient::Failure;
 use crate::notes;
@@ -25,6 +24,9 @@ use crate::transport::gossip::{Gossip, Received};
 pub(crate) const INPUTS_MAX: usize = 256;
 /// Most datagrams that wait for the machine; more are dropped, as the network would.
 pub(crate) const DATAGRAMS_MAX: usize = 1024;
+
+/// Who is suspected so often has more than bad luck.
+const ACCUSATIONS_MANY: u64 = 4;
 
 /// What other tasks hand to the machine.
 #[derive(Debug)]
@@ -39,6 +41,8 @@ pub(crate) enum GossipInput {
     Leave { failed: bool, done: oneshot::Sender<()> },
     /// There are others to be met here.
     Join { seeds: Vec<SocketAddr> },
+    /// This member is to be reached here.
+    Advertise { address: SocketAddr },
     /// How is it going?
     Report { reply: oneshot::Sender<Report> },
 }
@@ -89,10 +93,16 @@ impl Cluster {
         timeout(MEMBER_TIMEOUT, reported).await.ok()?.ok()
     }
 
-    /// Takes further addresses at which others are to be met.
-    pub(crate) async fn join(&self, seeds: Vec<SocketAddr>) {
-        self.seeds.lock().extend(&seeds);
-        self.tell_gossip(GossipInput::Join { seeds }).await;
+    /// Takes the addresses at which others are to be met.
+    pub(crate) async fn join(&self, seeds: Vec<Option<SocketAddr>>) {
+        self.seeds.lock().clone_from(&seeds);
+        self.chain.wake();
+        self.tell_gossip(GossipInput::Join { seeds: seeds.into_iter().flatten().collect() }).await;
+    }
+
+    /// Tells the others where this member is from now on.
+    pub(crate) async fn advertise(&self, address: SocketAddr) {
+        self.tell_gossip(GossipInput::Advertise { address }).await;
     }
 
     /// Tells the others that this member goes, or that it has failed and is down; returns when that was handed to the
@@ -194,6 +204,7 @@ impl GossipTask {
                 // Before the queues, which a flood could keep full; a deadline that was handled has moved on.
                 () = due => {
                     self.machine.handle_deadline(self.now());
+                    self.dismiss_the_gone();
                     Occasion::Deadline
                 }
                 Some(input) = inputs.recv() => {
@@ -282,6 +293,7 @@ impl GossipTask {
             GossipInput::Join { seeds } => {
                 self.feed(Input::Join { seeds });
             }
+            GossipInput::Advertise { address } => self.advertise(address),
             GossipInput::Report { reply } => {
                 let report = Report { health: self.machine.health(), counters: self.machine.counters() };
                 // Who asked may have given up.
@@ -290,10 +302,29 @@ impl GossipTask {
         }
     }
 
+    fn advertise(&mut self, address: SocketAddr) {
+        let MemberRecord { address: before, mut gossip, tokens, version, .. } =
+            MemberRecord::clone(self.machine.me().record());
+        if gossip.ip() == before.ip() {
+            gossip.set_ip(address.ip());
+        }
+        match self.machine.set_meta(self.now(), Meta { address, gossip, tokens, version }) {
+            Ok(()) => self.publish(),
+            Err(error) => tracing::warn!(%error, "the address stays as it was"),
+        }
+    }
+
+    /// Has the machine stop looking for those that are down and no members any more.
+    fn dismiss_the_gone(&mut self) {
+        let view = self.cluster.view();
+        for (&member, _) in view.configuration.members().iter().filter(|(_, it)| it.is_gone()) {
+            self.feed(Input::Dismiss(member));
+        }
+    }
+
     /// Whether a stranger was met at every seed, but for this member's own address.
     fn is_refused_by_all(&self) -> bool {
-        let are_known = !self.cluster.config.more_seeds;
-        are_known && self.cluster.other_seeds().iter().all(|seed| self.strangers.contains(seed))
+        self.cluster.other_seeds().iter().all(|seed| seed.is_some_and(|it| self.strangers.contains(&it)))
     }
 
     /// Does what the machine asks for until it asks for nothing.
@@ -350,6 +381,15 @@ impl GossipTask {
             }
             Event::SelfAccused { as_state, life } => {
                 tracing::debug!(%as_state, "was accused");
+                let times = self.cluster.changes.count(ChangeKind::Accused) + 1;
+                if times >= ACCUSATIONS_MANY && times.is_power_of_two() {
+                    let MemberRecord { address, gossip, .. } = &**self.machine.me().record();
+                    tracing::warn!(
+                        times,
+                        "others keep suspecting this member: if they cannot reach it at {address} and {gossip} (UDP), \
+                         give an address that they can with --advertise"
+                    );
+                }
                 (ChangeKind::Accused, life)
             }
             Event::Refused(refused) => {
@@ -397,7 +437,7 @@ impl GossipTask {
     /// Makes the machine's beliefs the view; closes connections to members that went or came back as another process.
     fn publish(&mut self) {
         let old = self.cluster.view();
-        let view = View::of(&self.cluster.config, &self.machine, Some(&old));
+        let view = self.cluster.update_view(|it| it.believing(&self.machine));
         let mut returned = false;
         for (id, now) in &view.members {
             let Some(before) = old.members.get(id) else {
@@ -409,14 +449,15 @@ impl GossipTask {
             if (gone && before.info.state != now.info.state) || before.info.generation != now.info.generation
             {
                 self.cluster.links.disconnect(before.info.address);
-                self.gossip.disconnect(before.gossip);
+                self.gossip.disconnect(before.record.gossip);
             }
             returned |= now.info.state == MemberState::Alive && before.info.state != MemberState::Alive;
         }
-        self.advise(view.members.len());
-        self.cluster.set_view(view);
+        self.advise(view.listed().count());
+
         if returned {
             self.cluster.returned.notify_one();
+            self.cluster.chain.tell_news();
             self.cluster.ambient.clocks.due.notify_one();
         }
         self.note_members();
@@ -437,7 +478,7 @@ impl GossipTask {
         let me = self.cluster.me;
         let known: Vec<Remembered> =
             self.machine.members().filter(|it| it.id() != me).map(|it| it.remember()).collect();
-        let bytes = postcard::to_stdvec(&known).expect("member records always serialize");
+        let bytes = notes::encode(&known);
         if bytes == self.noted {
             return;
         }

@@ -1,10 +1,12 @@
 //! The other members: what this one believes of them, what became of them, and every request it makes of them. Refuses to
 //! know what keys hold.
 //!
-//! Reading order: `view` is what is believed, kept by `gossip`; `calls` are the requests, in the words of `wire`; `full` and
+//! Reading order: `view` is what is believed, kept by `gossip` (who is alive) and `chain` (who owns
+//! what); `calls` are the requests, in the words of `wire`; `full` and
 //! `time` are what members tell each other of their disks and clocks; `changes` is the log for whoever watches.
 
 mod calls;
+pub(crate) mod chain;
 mod changes;
 mod full;
 pub(crate) mod gossip;
@@ -21,12 +23,15 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::TreeId;
 use chinwag_storage::Store;
 use parking_lot::Mutex;
+use rand::RngExt;
 use tokio::sync::{Notify, mpsc};
+use tokio_util::sync::CancellationToken;
 
 use crate::ambient::Ambient;
 use crate::config::Config;
 use crate::count::Counter;
 use crate::transport::data::Links;
+use chain::{Chain, Ledger};
 use changes::Changes;
 use full::FullMembers;
 use gossip::GossipInput;
@@ -41,6 +46,10 @@ pub(crate) struct Cluster {
     pub(crate) changes: Changes,
     /// A member came back: hints for it may be delivered.
     pub(crate) returned: Notify,
+    /// The view is another: there may be partitions to fill or to hand over.
+    pub(crate) changed: Notify,
+    /// This member is none any more, and nothing depends on it.
+    pub(crate) dismissed: CancellationToken,
     /// Requests made of other members; exchanges count as none.
     pub(crate) calls: Counter,
     config: Arc<Config>,
@@ -50,17 +59,19 @@ pub(crate) struct Cluster {
     links: Links,
     gossip: mpsc::Sender<GossipInput>,
     view: Mutex<Arc<View>>,
+    chain: Chain,
+    /// Connections that other members have opened to this one.
+    visits: Counter,
     /// Other members whose disks are full.
     full: FullMembers,
     /// Where members have connected from that may know the time.
     visitors: Visitors,
-    /// Where others are to be met, as far as this member has been told.
-    seeds: Mutex<Vec<SocketAddr>>,
+    /// Where others are to be met, as far as this member has been told; `None` for a name without an address.
+    seeds: Mutex<Vec<Option<SocketAddr>>>,
 }
 
 impl Cluster {
-    /// A member that believes `view` and tells its membership machine what it hears through `gossip`. `run` tells this start
-    /// from every other.
+    /// A member that believes `view` and tells its membership machine what it hears through `gossip`.
     pub(crate) fn new(
         config: Arc<Config>,
         ambient: Arc<Ambient>,
@@ -68,12 +79,18 @@ impl Cluster {
         links: Links,
         gossip: mpsc::Sender<GossipInput>,
         view: View,
-        run: u64,
+        ledger: Ledger,
     ) -> Self {
+        let seeds =
+            config.more_seeds.then_some(None).into_iter().chain(config.seeds.iter().copied().map(Some));
         Self {
             me: config.name.id(),
-            seeds: Mutex::new(config.seeds.clone()),
-            changes: Changes::new(run),
+            seeds: Mutex::new(seeds.collect()),
+            changes: Changes::new(ambient.draw(|rng| rng.random())),
+            chain: Chain::new(ledger, config.name.id()),
+            changed: Notify::new(),
+            dismissed: CancellationToken::new(),
+            visits: Counter::default(),
             returned: Notify::new(),
             calls: Counter::default(),
             config,
@@ -92,14 +109,19 @@ impl Cluster {
         self.view.lock().clone()
     }
 
-    fn set_view(&self, view: View) {
-        *self.view.lock() = Arc::new(view);
+    /// Makes the next view from the present one, and wakes those that go by it.
+    fn update_view(&self, next: impl FnOnce(&View) -> View) -> Arc<View> {
+        let mut view = self.view.lock();
+        *view = Arc::new(next(&view));
+        self.changed.notify_one();
+        self.chain.wake();
+        view.clone()
     }
 
     /// The seeds so far but this member's own address.
-    fn other_seeds(&self) -> Vec<SocketAddr> {
+    fn other_seeds(&self) -> Vec<Option<SocketAddr>> {
         let own = self.view().address(self.me);
-        self.seeds.lock().iter().copied().filter(|seed| Some(*seed) != own).collect()
+        self.seeds.lock().iter().copied().filter(|seed| *seed != own).collect()
     }
 
     /// Whether this member has tried in vain for a while to connect to another. It goes on trying.

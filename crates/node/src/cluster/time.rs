@@ -39,6 +39,7 @@ pub(super) struct Visitors(Mutex<VecDeque<SocketAddr>>);
 impl Cluster {
     /// Takes in that a member has connected from `address`, where it takes requests as well.
     pub(crate) fn visited(&self, address: SocketAddr) {
+        self.visits.increment();
         if self.ambient.clocks.agreed().is_some() {
             return;
         }
@@ -57,9 +58,8 @@ impl Cluster {
 
     /// The other members that have not left.
     fn others(&self, view: &View) -> Vec<NodeId> {
-        let others =
-            view.members.iter().filter(|(id, it)| **id != self.me && it.info.state != MemberState::Left);
-        others.map(|(id, _)| *id).collect()
+        let others = view.listed().filter(|(id, it)| *id != self.me && it.info.state != MemberState::Left);
+        others.map(|(id, _)| id).collect()
     }
 
     /// Where to ask for the time.
@@ -85,7 +85,7 @@ async fn compare(cluster: &Cluster) {
     });
     let answers = join_all(asking).await.into_iter().flatten().collect();
     // Whoever was given a seed is not alone, though it has met nobody yet.
-    let has_seeds = cluster.config.more_seeds || !cluster.other_seeds().is_empty();
+    let has_seeds = !cluster.other_seeds().is_empty();
     let others_met = others.len().max(usize::from(has_seeds));
     clocks.conclude(began, &answers, others_met + 1);
     clocks.forget_all_but(&others);

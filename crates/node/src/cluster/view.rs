@@ -1,17 +1,21 @@
 //! What a member believes of the cluster at one moment: who is there, who is alive, who owns what. Liveness never
-//! changes ownership: the ring is built of every member known, whatever its state.
+//! changes ownership: that is the configuration's to say.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::{Membership, Name, NodeId, PartitionId, Preset, Ring, State, Tokens};
+use bytes::Bytes;
+use chinwag_membership::chain::{Configuration, Fence, Placement, Quorum, Rule};
+use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, Ring, State};
 use chinwag_merkle::TreeId;
-use chinwag_protocol::wire::{MemberInfo, MemberState};
+use chinwag_protocol::wire::{MemberInfo, MemberState, Refusal};
+use chinwag_storage::StoreKey;
 use tokio::time::Instant;
 
-use crate::config::Config;
+use crate::buckets::Buckets;
+use crate::place::{Place, slot_of};
 
 /// For so long after its start a member asks those it remembers for what they own, though it has not heard of them yet.
 /// Otherwise it would take them for down, stand in for them with nothing, and answer that there is nothing.
@@ -23,20 +27,23 @@ pub(crate) struct KnownMember {
     pub(crate) info: MemberInfo,
     /// Nothing was heard of it since this member started.
     pub(crate) is_remembered: bool,
-    pub(crate) gossip: SocketAddr,
+    /// Another that is believed alive has its address: whoever answers there might be counted as both.
+    is_shadowed: bool,
+    pub(crate) record: Arc<MemberRecord>,
 }
 
 /// An immutable snapshot; a new one is made at each change.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct View {
+    /// All that gossip knows of, admitted or not.
     pub(crate) members: BTreeMap<NodeId, KnownMember>,
-    pub(crate) ring: Arc<Ring>,
-    /// Names of all that the ring places, members that a preset names and nobody has met yet included.
-    pub(crate) names: Arc<BTreeMap<NodeId, String>>,
+    pub(crate) configuration: Arc<Configuration>,
+    /// The configuration's.
+    buckets: Buckets,
+    /// The order in which members stand in.
+    ring: Arc<Ring>,
     /// Until then, members that are only remembered are taken to be there.
     trusting_until: Instant,
-    /// What the ring was built of.
-    tokens: Arc<BTreeMap<NodeId, Tokens>>,
 }
 
 /// A replica to ask, and for whom it stands in.
@@ -58,28 +65,58 @@ pub(crate) struct Targets {
 }
 
 impl Targets {
-    /// How many stand-ins may count towards `needed` answers: only as many as there are primaries too few. While enough
-    /// primaries can be reached, reads and writes meet at them.
-    pub(crate) fn stand_ins_counted(&self, needed: usize) -> usize {
-        needed.saturating_sub(self.primaries.len()).min(self.stand_ins.len())
+    /// How many stand-ins may count towards a quorum: only as many as there are primaries too few. While enough primaries can
+    /// be reached, reads and writes meet at them.
+    pub(crate) fn stand_ins_counted(&self, quorum: &Quorum) -> usize {
+        quorum.needed.saturating_sub(among(&self.primaries, quorum)).min(among(&self.stand_ins, quorum))
     }
 
-    /// How many answers can be counted of a request that needs `needed`.
-    pub(crate) fn countable(&self, needed: usize) -> usize {
-        self.primaries.len() + self.stand_ins_counted(needed)
+    /// How many answers can be counted towards a quorum.
+    pub(crate) fn countable(&self, quorum: &Quorum) -> usize {
+        among(&self.primaries, quorum) + self.stand_ins_counted(quorum)
     }
 }
 
+/// How many of these are among a quorum's owners, or stand in for one.
+pub(crate) fn among(targets: &[Target], quorum: &Quorum) -> usize {
+    targets.iter().filter(|it| quorum.owners.contains(&it.hint_for.unwrap_or(it.replica))).count()
+}
+
+/// A configuration's buckets, which were checked before it was decided.
+pub(crate) fn buckets_of(configuration: &Configuration) -> Buckets {
+    Buckets::new(configuration.buckets().iter().cloned()).unwrap_or_default()
+}
+
 impl View {
-    /// What the machine's beliefs amount to. The ring is that of the view `before`, unless somebody joined or moved.
-    pub(crate) fn of(config: &Config, machine: &Membership, before: Option<&Self>) -> Self {
-        let mut members = BTreeMap::new();
-        let named = config.preset.map(Preset::members).unwrap_or_default();
-        let mut placed: BTreeMap<NodeId, (&Name, &Tokens)> =
-            named.iter().map(|(name, tokens)| (name.id(), (name, tokens))).collect();
+    /// Of a member that starts now and knows of nobody.
+    pub(crate) fn new(configuration: Arc<Configuration>) -> Self {
+        let (buckets, ring) = (buckets_of(&configuration), Arc::new(configuration.ring()));
+        Self {
+            members: BTreeMap::new(),
+            configuration,
+            buckets,
+            ring,
+            trusting_until: Instant::now() + TRUSTING,
+        }
+    }
+
+    /// The same under another configuration.
+    pub(crate) fn under(&self, configuration: Arc<Configuration>) -> Self {
+        Self {
+            members: self.members.clone(),
+            trusting_until: self.trusting_until,
+            ..Self::new(configuration)
+        }
+    }
+
+    /// The same with what the machine believes now.
+    pub(crate) fn believing(&self, machine: &Membership) -> Self {
+        let (mut members, mut live_at) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
+        for member in machine.members().filter(|it| it.is_live()) {
+            *live_at.entry(member.record().address).or_default() += 1;
+        }
         for member in machine.members() {
-            let record = member.record();
-            placed.insert(member.id(), (&record.name, &record.tokens));
+            let record = member.record().clone();
             let info = MemberInfo {
                 name: record.name.to_string(),
                 address: record.address,
@@ -88,29 +125,61 @@ impl View {
                 generation: record.generation.get(),
                 refuses_writes: None,
             };
-            let is_remembered = member.is_remembered();
-            members.insert(member.id(), KnownMember { info, is_remembered, gossip: record.gossip });
+            let is_shadowed = member.id() != machine.id()
+                && live_at.get(&record.address).is_some_and(|&live| live > usize::from(member.is_live()));
+            members.insert(
+                member.id(),
+                KnownMember { info, is_remembered: member.is_remembered(), is_shadowed, record },
+            );
         }
-        let trusting_until = before.map_or_else(|| Instant::now() + TRUSTING, |before| before.trusting_until);
-        let tokens = || placed.iter().map(|(id, (_, tokens))| (id, *tokens));
-        if let Some(before) = before.filter(|before| tokens().eq(before.tokens.iter())) {
-            let Self { ring, names, tokens, .. } = before;
-            let (ring, names, tokens) = (ring.clone(), names.clone(), tokens.clone());
-            return Self { members, ring, names, trusting_until, tokens };
+        Self { members, ..self.clone() }
+    }
+
+    /// The cluster's buckets; refused if no cluster is known.
+    pub(crate) fn buckets(&self) -> Result<&Buckets, Refusal> {
+        if self.configuration.members().is_empty() {
+            return Err(Refusal::unavailable(
+                "this member waits to be admitted, and has not heard from a cluster yet: ask another, or see that its --seed runs",
+            ));
         }
-        let positions = placed.iter().map(|(id, (name, tokens))| (*id, tokens.positions(name)));
-        Self {
-            members,
-            trusting_until,
-            ring: Arc::new(Ring::build(config.founding.partitions, config.founding.n, positions)),
-            names: Arc::new(placed.iter().map(|(id, (name, _))| (*id, name.to_string())).collect()),
-            tokens: Arc::new(tokens().map(|(id, tokens)| (*id, tokens.clone())).collect()),
-        }
+        Ok(&self.buckets)
+    }
+
+    /// The name of a key's bucket.
+    pub(crate) fn bucket_name(&self, key: &StoreKey) -> String {
+        self.buckets.name_of(key.bucket)
+    }
+
+    /// Where `key`, as a client writes it, lives.
+    pub(crate) fn place(&self, bucket: Option<&str>, key: &Bytes) -> Result<Place, Refusal> {
+        self.buckets()?.place(self.configuration.founding(), bucket, key)
+    }
+
+    /// The tree of a key that another member asks about, if that one goes by the same owners, and `owner` is one of them
+    /// where it is asked as one: it may have taken over another's address.
+    pub(crate) fn agrees_on(&self, key: &StoreKey, fence: Fence, owner: Option<NodeId>) -> Option<TreeId> {
+        let founding = self.configuration.founding();
+        let n = self.buckets.with_id(key.bucket)?.copies(founding.n).get();
+        let tree = TreeId { partition: founding.partitions.of(Position(key.position)).0, n };
+        let agree = self.fence(tree) == fence && owner.is_none_or(|it| self.is_owner(tree, it));
+        (agree || Rule::Refuse.is_off()).then_some(tree)
+    }
+
+    /// Those that are members or may become so. One that is none and does not run is nobody's concern.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = (NodeId, &KnownMember)> {
+        let all = self.members.iter().map(|(id, it)| (*id, it));
+        all.filter(|&(id, _)| self.is_reachable(id) || self.configuration.is_present(id))
+    }
+
+    /// All that a request is worth sending to, this member included.
+    pub(crate) fn reachable(&self) -> impl Iterator<Item = NodeId> {
+        self.members.keys().copied().filter(|&it| self.is_reachable(it))
     }
 
     /// Whether a request to this member is worth sending: it is not believed down, and did not leave.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|it| match it.info.state {
+            _ if it.is_shadowed => false,
             MemberState::Alive | MemberState::Suspect => true,
             MemberState::Down => it.is_remembered && Instant::now() < self.trusting_until,
             MemberState::Left => false,
@@ -124,44 +193,72 @@ impl View {
 
     /// The member's name, or its id if it has never been heard of.
     pub(crate) fn name(&self, node: NodeId) -> String {
-        self.names.get(&node).cloned().unwrap_or_else(|| node.to_string())
+        let admitted = self.configuration.members().get(&node).map(|it| &it.name);
+        let name = admitted.or_else(|| Some(&self.members.get(&node)?.record.name));
+        name.map_or_else(|| node.to_string(), |it| it.as_str().to_owned())
     }
 
-    /// The members that own the keys of `tree`, in preference order.
-    pub(crate) fn owners(&self, tree: TreeId) -> &[NodeId] {
-        self.ring.owners_of(PartitionId(tree.partition), tree.n)
+    pub(crate) fn placement(&self, tree: TreeId) -> &Placement {
+        self.configuration.placement(slot_of(tree))
+    }
+
+    /// What requests about `tree` carry.
+    pub(crate) fn fence(&self, tree: TreeId) -> Fence {
+        self.configuration.fence(slot_of(tree))
+    }
+
+    /// The members that own the keys of `tree`, in preference order: while it moves the former and the new ones, and
+    /// never one that was removed.
+    pub(crate) fn owners(&self, tree: TreeId) -> impl Iterator<Item = NodeId> {
+        self.placement(tree).owners().filter(|&it| self.configuration.is_present(it))
     }
 
     /// Who stands in for them, in order.
-    pub(crate) fn fallbacks(&self, tree: TreeId) -> &[NodeId] {
-        self.ring.fallbacks_of(PartitionId(tree.partition), tree.n)
+    pub(crate) fn fallbacks(&self, tree: TreeId) -> impl Iterator<Item = NodeId> {
+        self.ring
+            .order(PartitionId(tree.partition))
+            .iter()
+            .copied()
+            .filter(move |&it| !self.placement(tree).has(it))
     }
 
     pub(crate) fn is_owner(&self, tree: TreeId, member: NodeId) -> bool {
-        self.owners(tree).contains(&member)
+        self.placement(tree).has(member) && self.configuration.is_present(member)
+    }
+
+    /// Whether a member is to have a copy of `tree`: reads may ask a former owner until the move has ended.
+    pub(crate) fn keeps(&self, tree: TreeId, member: NodeId) -> bool {
+        self.is_owner(tree, member)
+            && (!Rule::DropLate.is_off() || self.placement(tree).replicas().contains(&member))
     }
 
     /// The owners of `tree` that can be reached, those nobody suspects first.
     pub(crate) fn reachable_owners(&self, tree: TreeId) -> Vec<NodeId> {
         let state = |node: &NodeId| self.members.get(node).map(|it| it.info.state);
-        let mut owners = self.owners(tree).to_vec();
-        owners.retain(|&it| self.is_reachable(it));
+        let mut owners: Vec<_> = self.owners(tree).filter(|&it| self.is_reachable(it)).collect();
         owners.sort_by_key(|it| state(it) == Some(MemberState::Suspect));
         owners
     }
 
-    /// The preference list of `tree` as it can be reached now, as if only those could be that are `fit` for the request;
+    /// The owners in `quorums` as they can be reached now, as if only those could be that are `fit` for the request;
     /// `sloppy` lets fallbacks stand in.
-    pub(crate) fn targets(&self, tree: TreeId, sloppy: bool, fit: impl Fn(NodeId) -> bool) -> Targets {
+    pub(crate) fn targets(
+        &self,
+        tree: TreeId,
+        quorums: &[Option<Quorum>],
+        sloppy: bool,
+        fit: impl Fn(NodeId) -> bool,
+    ) -> Targets {
         let mut targets = Targets::default();
-        let can_serve = |it| self.is_reachable(it) && fit(it);
-        let mut fallbacks = self.fallbacks(tree).iter().copied().filter(|&it| can_serve(it));
-        for &owner in self.owners(tree) {
+        let can_serve = |it| self.is_reachable(it) && self.configuration.is_present(it) && fit(it);
+        let mut fallbacks = self.fallbacks(tree).filter(|&it| can_serve(it));
+        let is_asked = |owner: &NodeId| quorums.iter().flatten().any(|it| it.owners.contains(owner));
+        for owner in self.placement(tree).owners().filter(is_asked) {
             if can_serve(owner) {
                 targets.primaries.push(Target { replica: owner, hint_for: None });
             } else if let Some(replica) = fallbacks.next().filter(|_| sloppy) {
                 targets.stand_ins.push(Target { replica, hint_for: Some(owner) });
-            } else {
+            } else if self.configuration.is_present(owner) {
                 targets.unserved.push(owner);
             }
         }
@@ -178,7 +275,7 @@ impl View {
     ) -> Vec<Target> {
         let is_free =
             |&it: &NodeId| self.is_reachable(it) && fit(it) && !asked.iter().any(|at| at.replica == it);
-        let fallbacks = self.fallbacks(tree).iter().copied().filter(is_free);
+        let fallbacks = self.fallbacks(tree).filter(is_free);
         fallbacks.zip(missed).map(|(replica, &owner)| Target { replica, hint_for: Some(owner) }).collect()
     }
 }
@@ -194,16 +291,22 @@ fn state(state: State) -> MemberState {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use chinwag_membership::{Copies, Generation, MemberRecord, Partitions, Position, Remembered, Time};
+    use chinwag_membership::{Copies, Generation, Name, Partitions, Remembered, Time, Tokens};
 
     use super::*;
+    use crate::buckets::Bucket;
+    use crate::config::Config;
 
     /// Five members on a ring of one partition, in the order of their tokens: three owners, two fallbacks.
     pub(crate) fn view(states: [MemberState; 5]) -> (View, Vec<NodeId>) {
-        let nodes: Vec<NodeId> = (0..5).map(|i| NodeId::of(&Name::new(format!("m{i}")).unwrap())).collect();
+        let names: Vec<Name> = (0..5).map(|i| Name::new(format!("m{i}")).unwrap()).collect();
+        let nodes: Vec<NodeId> = names.iter().map(Name::id).collect();
+        let mut founding = Config::new(names[0].clone(), ([127, 0, 0, 1], 1).into()).founding;
+        founding.partitions = Partitions::new(1).unwrap();
         // Clockwise from the end of the ring comes its beginning.
-        let tokens = (0..).zip(&nodes).map(|(i, &node)| (node, vec![Position(i)]));
-        let ring = Ring::build(Partitions::new(1).unwrap(), Copies::new(3).unwrap(), tokens);
+        let tokens = (0..).zip(names).map(|(i, name)| (name, Tokens::Explicit(vec![Position(i)])));
+        let buckets = [4, 7].map(|n| Bucket { n: Copies::new(n).ok(), ..Bucket::new(format!("n{n}")) });
+        let configuration = Configuration::listed(founding, buckets.into(), tokens);
         let member = |state| KnownMember {
             info: MemberInfo {
                 name: String::new(),
@@ -214,24 +317,28 @@ pub(crate) mod tests {
                 refuses_writes: None,
             },
             is_remembered: false,
-            gossip: SocketAddr::from(([127, 0, 0, 1], 2)),
+            is_shadowed: false,
+            record: record("any", 1, 1),
         };
         let members = nodes.iter().copied().zip(states.map(member)).collect();
-        let (names, tokens, trusting_until) = (Arc::default(), Arc::default(), Instant::now());
-        (View { members, ring: Arc::new(ring), names, trusting_until, tokens }, nodes)
+        (View { members, ..View::new(Arc::new(configuration)) }, nodes)
+    }
+
+    fn targets(view: &View, tree: TreeId, sloppy: bool) -> Targets {
+        view.targets(tree, &view.placement(tree).write_quorums(2), sloppy, |_| true)
     }
 
     pub(crate) const ALL: TreeId = TreeId { partition: 0, n: 3 };
 
-    fn record(name: &str, generation: u64, tokens: u16) -> Arc<MemberRecord> {
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+    fn record(name: &str, generation: u64, port: u16) -> Arc<MemberRecord> {
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
         Arc::new(MemberRecord {
             name: Name::new(name).unwrap(),
             directory: 1,
             generation: Generation::new(generation).unwrap(),
             address,
             gossip: address,
-            tokens: Tokens::Derived { count: tokens },
+            tokens: Tokens::default(),
             version: String::new(),
             revision: 0,
         })
@@ -240,26 +347,9 @@ pub(crate) mod tests {
     /// A machine of `a` that remembers `b` as it was.
     fn machine(config: &Config, b: Arc<MemberRecord>) -> Membership {
         let settings = chinwag_membership::Config::default().validate().unwrap();
-        let me = MemberRecord::clone(&record("a", 1, 64));
+        let me = MemberRecord::clone(&record("a", 1, 1));
         let known = vec![Remembered { record: b, left: false }];
         Membership::new(settings, me, config.founding.clone(), known, 1, Time::ORIGIN).unwrap()
-    }
-
-    #[test]
-    fn the_ring_is_built_anew_only_when_somebody_joins_or_moves() {
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let config = Config::new(Name::new("a").unwrap(), address);
-        let first = View::of(&config, &machine(&config, record("b", 1, 64)), None);
-        let restarted = View::of(&config, &machine(&config, record("b", 2, 64)), Some(&first));
-        let generations =
-            |view: &View| view.members.values().map(|it| it.info.generation).collect::<Vec<_>>();
-        assert_ne!(generations(&first), generations(&restarted));
-        assert!(Arc::ptr_eq(&first.ring, &restarted.ring), "a new generation places nothing anew");
-        let moved = View::of(&config, &machine(&config, record("b", 2, 65)), Some(&restarted));
-        assert!(!Arc::ptr_eq(&first.ring, &moved.ring), "other tokens do");
-        let joined = View::of(&config, &machine(&config, record("c", 1, 64)), Some(&first));
-        assert_eq!(joined.names.values().collect::<Vec<_>>().len(), 2);
-        assert!(!Arc::ptr_eq(&first.ring, &joined.ring), "another member does");
     }
 
     #[test]
@@ -270,11 +360,11 @@ pub(crate) mod tests {
             replica: nodes[replica],
             hint_for: hint_for.map(|it| nodes[it]),
         };
-        let sloppy = view.targets(ALL, true, |_| true);
+        let sloppy = targets(&view, ALL, true);
         assert_eq!(sloppy.primaries, [target(0, None)]);
         assert_eq!(sloppy.stand_ins, [target(3, Some(1)), target(4, Some(2))]);
         assert_eq!(sloppy.unserved, []);
-        let strict = view.targets(ALL, false, |_| true);
+        let strict = targets(&view, ALL, false);
         assert_eq!((strict.primaries, strict.unserved), (vec![target(0, None)], vec![nodes[1], nodes[2]]));
         assert_eq!(strict.stand_ins, []);
     }
@@ -283,7 +373,7 @@ pub(crate) mod tests {
     fn fallbacks_that_were_not_asked_yet_stand_in_for_owners_that_did_not_answer() {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
-        let asked = view.targets(ALL, true, |_| true);
+        let asked = targets(&view, ALL, true);
         let asked = [asked.primaries, asked.stand_ins].concat();
         let further = view.further_stand_ins(ALL, &[nodes[2], nodes[0]], &asked, |_| true);
         assert_eq!(further, [Target { replica: nodes[4], hint_for: Some(nodes[2]) }]);
@@ -294,28 +384,44 @@ pub(crate) mod tests {
     fn stand_ins_count_only_where_primaries_are_too_few() {
         use MemberState::{Alive, Down};
         let (view, _) = view([Alive, Alive, Down, Alive, Alive]);
-        let targets = view.targets(ALL, true, |_| true);
-        let counted = |needed| (targets.stand_ins_counted(needed), targets.countable(needed));
+        let targets = targets(&view, ALL, true);
+        let counted = |needed| {
+            let quorum = view.placement(ALL).read_quorum(needed);
+            (targets.stand_ins_counted(&quorum), targets.countable(&quorum))
+        };
         assert_eq!([counted(1), counted(2), counted(3)], [(0, 2), (0, 2), (1, 3)]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn members_that_are_only_remembered_are_asked_at_first() {
         let config = Config::new(Name::new("a").unwrap(), SocketAddr::from(([127, 0, 0, 1], 1)));
-        let machine = machine(&config, record("b", 1, 64));
+        let machine = machine(&config, record("b", 1, 2));
         let b = Name::new("b").unwrap().id();
-        let view = View::of(&config, &machine, None);
+        let view = View::new(Arc::new(Configuration::none(config.founding))).believing(&machine);
         assert_eq!(view.members[&b].info.state, MemberState::Down);
         assert!(view.is_reachable(b));
         tokio::time::advance(TRUSTING).await;
-        assert!(!view.is_reachable(b) && !View::of(&config, &machine, Some(&view)).is_reachable(b));
+        assert!(!view.is_reachable(b) && !view.believing(&machine).is_reachable(b));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_is_taken_for_the_member_whose_address_it_has() {
+        let config = Config::new(Name::new("a").unwrap(), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let (view, nodes) = view([MemberState::Alive; 5]);
+        let both_here = view.believing(&machine(&config, record("b", 1, 1)));
+        assert_eq!(Vec::from_iter(both_here.reachable()), [config.name.id()]);
+        let key = view.place(None, &Bytes::from_static(b"key")).unwrap().key;
+        assert_eq!(
+            [0, 3].map(|it| view.agrees_on(&key, view.fence(ALL), Some(nodes[it]))),
+            [Some(ALL), None]
+        );
     }
 
     #[test]
     fn owners_that_no_fallback_can_stand_in_for_are_named() {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Down, Down, Alive, Down, Alive]);
-        let targets = view.targets(ALL, true, |_| true);
+        let targets = targets(&view, ALL, true);
         assert_eq!(targets.unserved, [nodes[1]]);
         assert_eq!((targets.primaries.len(), targets.stand_ins.len()), (1, 1));
     }
@@ -325,10 +431,11 @@ pub(crate) mod tests {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
         let four = TreeId { n: 4, ..ALL };
-        assert_eq!((view.owners(four), view.fallbacks(four)), (&nodes[..4], &nodes[4..]));
+        assert_eq!(Vec::from_iter(view.owners(four)), nodes[..4]);
+        assert_eq!(Vec::from_iter(view.fallbacks(four)), nodes[4..]);
         assert!(view.is_owner(four, nodes[3]) && !view.is_owner(ALL, nodes[3]));
-        assert_eq!(view.targets(four, true, |_| true).stand_ins[0].replica, nodes[4]);
-        assert_eq!(view.owners(TreeId { n: 7, ..ALL }).len(), 5, "no more than there are");
+        assert_eq!(targets(&view, four, true).stand_ins[0].replica, nodes[4]);
+        assert_eq!(view.owners(TreeId { n: 7, ..ALL }).count(), 5, "no more than there are");
     }
 
     #[test]

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chinwag_consensus::{Answer, Ask};
 use chinwag_membership::NodeId;
+use chinwag_membership::chain::{Configuration, Fence, Report, Version};
 use chinwag_merkle::{Cut, Element, Message, Roots, TreeId};
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
 use chinwag_storage::{Causal, KeyState, StoreKey};
@@ -11,24 +13,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::clocks::Told;
 
-/// A request from one member to another.
+/// A request from one member to another. One with a `fence` is served only by who goes by the same owners.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum MemberRequest {
     /// What do you hold of this key, hints for others included? `seen` is the element of the record that the asker holds. `trace` is
     /// the number of the client's request, if an instrument follows it.
-    Read { key: StoreKey, seen: Option<Element>, trace: Option<u64> },
+    Read { key: StoreKey, fence: Fence, is_strict: bool, seen: Option<Element>, trace: Option<u64> },
     /// Take in `state`; for an absent primary, keep it as a hint until that one is back. `trace` as in `Read`.
-    Write { key: StoreKey, state: Arc<KeyState>, hint_for: Option<NodeId>, trace: Option<u64> },
+    Write { key: StoreKey, fence: Fence, state: Arc<KeyState>, hint_for: Option<NodeId>, trace: Option<u64> },
     /// Coordinate this put: you are a replica of the key and I am not.
-    Coordinate(ForwardedPut),
+    Coordinate(ForwardedPut, Fence),
     /// One push/pull of the membership protocol.
     Membership(Bytes),
     /// Which of these trees differ from yours? Those that do not tell each what the other has seen.
-    Compare { from: NodeId, roots: Roots },
+    Compare { from: NodeId, fence: Fence, roots: Roots },
     /// You said that you take no writes: do you now?
     Admit,
     /// What time is it?
     Time,
+    /// This is my newest configuration, whole if you lack it. Which is yours, and how do you stand?
+    Greet { version: Version, configuration: Option<Arc<Configuration>> },
+    /// Vote on the configuration that follows this one, if you are `voter`: an address may have changed hands.
+    Vote { voter: NodeId, after: Version, ask: Ask<Arc<Configuration>> },
+    /// How much do you hold?
+    Sizes,
 }
 
 /// A put on its way to a replica that coordinates it.
@@ -71,6 +79,25 @@ pub(crate) enum MemberResponse {
     NoSpace(String),
     /// To `Time`.
     Time(Told),
+    /// To what has a fence, and to `Vote`: this member goes by another configuration. Nothing counts; greet it and ask anew.
+    OtherEpoch,
+    /// To `Read`: what an owner holds whose copy is not complete.
+    Incomplete(Arc<KeyState>),
+    /// To `Greet`, with the configuration if the asker may lack it.
+    Greeted { member: NodeId, report: Box<Report>, configuration: Option<Arc<Configuration>> },
+    /// To `Vote`.
+    Voted(Answer<Arc<Configuration>>),
+    /// To `Sizes`.
+    Sizes(Sizes),
+}
+
+/// How much a member holds.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Sizes {
+    /// Of each tree that has any.
+    pub(crate) keys: Vec<(TreeId, u64)>,
+    /// Of a key with its values: the mean of a sample.
+    pub(crate) bytes_per_key: u64,
 }
 
 /// What travels on an exchange's own stream, in turns. The side that opened it is the initiator.
@@ -78,15 +105,15 @@ pub(crate) enum MemberResponse {
 pub(crate) enum ExchangeFrame {
     /// The initiator's first word: who it is, which tree, as of which cut, the tree's clock as it stands, and what of
     /// that is younger than the cut.
-    Open { from: NodeId, tree: TreeId, cut: Cut, clock: Causal, young: Causal },
+    Open { from: NodeId, tree: TreeId, fence: Fence, cut: Cut, clock: Causal, young: Causal },
     /// The responder's first word: its clock as it stands, and what of that is younger than the cut.
     Accepted { clock: Causal, young: Causal },
     /// The responder is in another exchange; ask again later.
     Busy,
     /// A step of the tree exchange, either way.
     Tree(Message),
-    /// Whole states for the other side to take in.
-    States(Vec<(StoreKey, Arc<KeyState>)>),
+    /// Whole states for the other side to take in, as `repair/page.rs` packs them.
+    States(Bytes),
     /// That was a page of what is offered. The other side answers with what it does not hold alike of it: any number of
     /// `States` and `Gone`, then `Answered`.
     Offered,
@@ -97,8 +124,8 @@ pub(crate) enum ExchangeFrame {
     /// That was all that this side offers; it is the other's turn. Instead of positions the responder is to offer all it
     /// holds, if the initiator lacks most of that.
     Over { everything: bool },
-    /// All differences were swapped. Said by both; if there were none, each may now take in the other's clock.
-    Complete,
+    /// All that was found was swapped. Said by both; if the exchange was whole, each now takes in the other's clock.
+    Complete { is_whole: bool },
     /// Many keys share this position, and some of them differ. What follows of `Tree` is an exchange over these keys alone,
     /// opened by who says this, before it offers what it found there.
     Place(#[serde(with = "postcard::fixint::le")] u128),

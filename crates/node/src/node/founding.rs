@@ -5,15 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_membership::chain::{Configuration, Identity};
 use chinwag_membership::{CheckedConfig, Generation, MemberRecord, Membership, Remembered, Time};
 use chinwag_protocol::ClusterSecret;
-use chinwag_storage::{BucketId, Store, StoreOptions};
+use chinwag_storage::{Store, StoreOptions};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{StartError, tree_key};
-use crate::buckets::FixedBucket;
 use crate::clocks::Clocks;
+use crate::cluster::chain::{Ledger, check_buckets, note};
 use crate::config::Config;
 use crate::notes;
 use crate::parts::Parts;
@@ -26,6 +27,7 @@ pub(super) struct Founded {
     pub(super) stamps: Arc<Stamps>,
     pub(super) store: Store,
     pub(super) machine: Membership,
+    pub(super) ledger: Ledger,
     /// What the others call its gossip endpoint.
     pub(super) gossip_address: SocketAddr,
     /// How long a probe may take, and so a dial for it.
@@ -57,7 +59,7 @@ pub(super) async fn found(
     let options = StoreOptions {
         partitions: config.founding.partitions.count(),
         n: config.founding.n.get(),
-        own_n: config.buckets.own_n(),
+
         stamps: Some(stamps.clone()),
         cache_bytes: config.limits.memory / 16,
         ..StoreOptions::new(tree_key(secret), rng.random(), parts.clock.now().as_secs())
@@ -73,11 +75,13 @@ pub(super) async fn found(
         revision: 0,
         address,
         gossip,
-        tokens: config.tokens.clone(),
+        tokens: config.share.tokens.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    match introduce(config, &store, settings, record, rng.random()).await {
-        Ok(machine) => Ok(Founded { clocks, stamps, store, machine, gossip_address: gossip, dial_timeout }),
+    match introduce(config, &store, settings, record, rng).await {
+        Ok((machine, ledger)) => {
+            Ok(Founded { clocks, stamps, store, machine, ledger, gossip_address: gossip, dial_timeout })
+        }
         Err(error) => {
             // A start that is refused leaves the directory as it was.
             store.close()?;
@@ -86,53 +90,63 @@ pub(super) async fn found(
     }
 }
 
-/// The membership machine of a member that may start: its directory was founded as its configuration says.
+/// The membership machine and the ledger of a member that may start: its directory was founded as its configuration says.
 async fn introduce(
     config: &Config,
     store: &Store,
     settings: CheckedConfig,
     record: MemberRecord,
-    seed: u64,
-) -> Result<Membership, StartError> {
-    check_founding(store, config).await?;
+    rng: &mut StdRng,
+) -> Result<(Membership, Ledger), StartError> {
+    let stored: Option<Ledger> = read(store, notes::LEDGER)?;
+    let has_fellows =
+        |it: &Ledger| it.configuration.version().epoch() > 0 && it.configuration.members().len() > 1;
+    // Facts that nobody else has agreed to bind nobody before something is stored.
+    let is_bound = store.bound()?.to_founding || stored.as_ref().is_some_and(has_fellows);
+    if let Some(noted) = read(store, notes::FOUNDING)?.filter(|_| is_bound) {
+        config.founding.compare(&noted).map_err(StartError::Founding)?;
+    }
+    let stored = stored.filter(|it| *it.configuration.founding() == config.founding);
+    // Who has lost its vote has lost the right to it.
+    let identity = read(store, notes::IDENTITY)?.filter(|_| stored.is_some()).unwrap_or_else(|| rng.random());
     let known = known_members(store)?;
-    Ok(Membership::new(settings, record, config.founding.clone(), known, seed, Time::ORIGIN)?)
+    let before = stored.unwrap_or_else(|| Ledger::new(Configuration::none(config.founding.clone())));
+    let first = first_configuration(config, &before.configuration, identity, known.is_empty());
+    let mut ledger = first.map_or_else(|| before.clone(), Ledger::new);
+    ledger.identity = identity;
+    check_buckets(config, store, &before.configuration, &ledger.configuration).map_err(StartError::Bucket)?;
+    let machine =
+        Membership::new(settings, record, config.founding.clone(), known, rng.random(), Time::ORIGIN)?;
+
+    drop(store.put_note(notes::FOUNDING, &notes::encode(&config.founding))?);
+    drop(store.put_note(notes::IDENTITY, &notes::encode(&identity))?);
+    note(store, config.name.id(), &before.configuration, &ledger)?;
+    store.barrier().await?;
+    Ok((machine, ledger))
 }
 
-/// Refuses a directory that holds what was written under other founding facts; notes those that it is started with. The
-/// cluster has not agreed to them yet, so that a note binds nobody before something is stored.
-async fn check_founding(store: &Store, config: &Config) -> Result<(), StartError> {
-    let note = notes::FoundingNote::of(config);
-    let noted = store.note(notes::FOUNDING)?;
-    let bound = store.bound()?;
-    if let Some(bytes) = noted.as_ref().filter(|_| bound.to_founding) {
-        let stored: notes::FoundingNote =
-            postcard::from_bytes(bytes).map_err(|_malformed| StartError::Note(notes::FOUNDING.to_owned()))?;
-        note.founding.compare(&stored.founding).map_err(StartError::Founding)?;
-        let has_keys = |it: &&FixedBucket| bound.to_buckets.contains(&BucketId::of(&it.name));
-        check_buckets(stored.buckets.iter().filter(has_keys), &note.buckets)?;
+/// What a member begins with that knows of no decision: its list of founders, or a cluster of its own if it has nobody to ask.
+fn first_configuration(
+    config: &Config,
+    known: &Configuration,
+    identity: Identity,
+    has_met_nobody: bool,
+) -> Option<Configuration> {
+    let (founding, buckets) = (config.founding.clone(), config.buckets.to_vec());
+    if known.version().epoch() > 0 {
+        None
+    } else if !config.listed.is_empty() {
+        Some(Configuration::listed(founding, buckets, config.listed.clone())).filter(|it| it != known)
+    } else {
+        let is_alone =
+            known.members().is_empty() && has_met_nobody && config.seeds.is_empty() && !config.more_seeds;
+        is_alone.then(|| config.founded(identity))
     }
-    let bytes = postcard::to_stdvec(&note).expect("founding facts always serialize");
-    if noted.is_some_and(|noted| noted == bytes) {
-        return Ok(());
-    }
-    Ok(store.put_note(notes::FOUNDING, &bytes)?.await?)
 }
 
-/// Refuses buckets that went, or became others.
-fn check_buckets<'a>(
-    stored: impl Iterator<Item = &'a FixedBucket>,
-    asked: &[FixedBucket],
-) -> Result<(), StartError> {
-    for was in stored {
-        let is = asked.iter().find(|it| it.name == was.name);
-        if is != Some(was) {
-            let name = was.name.clone();
-            let asked = is.map_or_else(|| "without it".to_owned(), |it| format!("with {it}"));
-            return Err(StartError::Bucket { name, stored: was.to_string(), asked });
-        }
-    }
-    Ok(())
+fn read<T: serde::de::DeserializeOwned>(store: &Store, name: &str) -> Result<Option<T>, StartError> {
+    let read = store.note(name)?.map(|bytes| postcard::from_bytes(&bytes));
+    read.transpose().map_err(|_malformed| StartError::Note(name.to_owned()))
 }
 
 fn known_members(store: &Store) -> Result<Vec<Remembered>, StartError> {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::ops::AddAssign;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use chinwag_membership::chain::{Configuration, Phase};
 use chinwag_protocol::wire::{MemberChange, WireDot};
 use chinwag_storage::{Content, ReadError};
 use tokio::time::Instant;
@@ -45,6 +47,20 @@ impl Node {
         self.member.cluster.changes.kept()
     }
 
+    /// The newest configuration it knows.
+    pub fn configuration(&self) -> Arc<Configuration> {
+        self.member.cluster.view().configuration.clone()
+    }
+
+    /// Whether nothing moves as far as it knows, it holds what it owns and nothing else, and it answers any read.
+    pub fn is_settled(&self) -> bool {
+        let (cluster, report) = (&self.member.cluster, self.member.cluster.own_report());
+        self.configuration().phase() == Phase::Resting
+            && cluster.is_confirmed()
+            && report.to_fill.is_empty()
+            && report.to_hand_over == 0
+    }
+
     /// What it has done since it started.
     pub fn activity(&self) -> Activity {
         let counts = &self.member.repair.counts;
@@ -70,7 +86,8 @@ impl Node {
     /// # Errors
     /// The store's, if the record cannot be read.
     pub fn versions(&self, key: &str) -> Result<BTreeSet<WireDot>, ReadError> {
-        let Ok(place) = self.member.config.place(None, &Bytes::copy_from_slice(key.as_bytes())) else {
+        let Ok(place) = self.member.cluster.view().place(None, &Bytes::copy_from_slice(key.as_bytes()))
+        else {
             return Ok(BTreeSet::new());
         };
         let state = self.member.store.get(&place.key)?.unwrap_or_default();

@@ -5,10 +5,12 @@
 //! exchange, from either side, is in [`super::exchange`].
 
 use std::collections::{BTreeMap, BTreeSet};
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::{NodeId, PartitionId};
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::{Fence, Rule};
 use chinwag_merkle::{Cut, ROOTS_MAX, Roots, Sum, TreeId, element};
 use chinwag_protocol::wire::{MemberState, NotCompared, Refusal, RepairReport, RepairScope};
 use chinwag_storage::{Causal, Life, WriteError};
@@ -23,6 +25,7 @@ use super::tending;
 use crate::cluster::view::View;
 use crate::cluster::wire::MemberResponse;
 use crate::cluster::{Compared, MEMBER_TIMEOUT};
+use crate::place::tree_of;
 
 /// Exchanges over different trees that run side by side, with the one partner of a round.
 pub(crate) const EXCHANGES_AT_ONCE: usize = 8;
@@ -56,7 +59,7 @@ pub(crate) async fn run(repair: Arc<Repair>) {
 async fn background_round(repair: &Repair, partner: NodeId) {
     let name = repair.cluster.view().name(partner);
     let mut report = RepairReport::default();
-    let cut = Cut::at(repair.ambient.clocks.now(), GRACE_MILLIS);
+    let cut = background_cut(repair);
     let trees = shared_trees(repair, partner);
     match round(repair, partner, cut, &trees, &mut report).await {
         Ok(()) => repair.replica.no_longer_owes(partner),
@@ -73,7 +76,13 @@ async fn background_round(repair: &Repair, partner: NodeId) {
 /// young. Those that are not there are reported: what they alone hold is missing.
 pub(crate) async fn repair(repair: &Repair, scope: &RepairScope) -> Result<RepairReport, Refusal> {
     let view = repair.cluster.view();
-    let mut others: Vec<NodeId> = view.names.keys().copied().filter(|&it| it != repair.cluster.me).collect();
+    if !view.configuration.is_present(repair.cluster.me) {
+        return Err(Refusal::unavailable(
+            "this member is not admitted, and owns nothing: `chinwag status` says more",
+        ));
+    }
+    let mut others: Vec<NodeId> =
+        view.configuration.present().filter(|&it| it != repair.cluster.me).collect();
     if let Some(name) = &scope.with {
         others.retain(|&it| view.name(it) == *name);
         if others.is_empty() {
@@ -92,7 +101,7 @@ pub(crate) async fn repair(repair: &Repair, scope: &RepairScope) -> Result<Repai
     }
     let mut report = RepairReport::default();
     for other in others {
-        let mut trees = trees_to_repair(repair, other);
+        let mut trees = shared_trees(repair, other);
         trees.retain(|tree| {
             scope.partitions.is_none_or(|(first, last)| (first..=last).contains(&tree.partition))
         });
@@ -125,8 +134,11 @@ fn why_unreachable(view: &View, member: NodeId) -> Option<&'static str> {
 }
 
 /// Answers which of another member's trees differ from this one's, once what it says of this one is durable.
-pub(crate) async fn compare(repair: &Repair, from: NodeId, roots: &Roots) -> MemberResponse {
-    let (cut, latest) = (roots.cut(), Cut::at(repair.ambient.clocks.now(), GRACE_MILLIS));
+pub(crate) async fn compare(repair: &Repair, from: NodeId, fence: Fence, roots: &Roots) -> MemberResponse {
+    if fence != repair.cluster.view().configuration.version().fence() && !Rule::FillSealed.is_off() {
+        return MemberResponse::OtherEpoch;
+    }
+    let (cut, latest) = (roots.cut(), background_cut(repair));
     if cut != Cut::NONE && latest < cut {
         return MemberResponse::Earlier(latest);
     }
@@ -137,11 +149,11 @@ pub(crate) async fn compare(repair: &Repair, from: NodeId, roots: &Roots) -> Mem
         return MemberResponse::Failed(error.to_string());
     }
     let mut seen = Seen::new(repair);
-    let (view, held) = (repair.cluster.view(), held_trees(repair));
-    let is_mine = |tree| view.is_owner(tree, repair.cluster.me) || held.contains(&tree);
+    let view = repair.cluster.view();
     let (mut known, mut unsure) = (Vec::new(), Vec::new());
     let compared = roots.differing(repair.exchanges.tree_key.id(), |tree| {
-        let root = if is_mine(tree) { repair.root(tree, cut, &mut seen) } else { None };
+        let root =
+            if view.is_owner(tree, repair.cluster.me) { repair.root(tree, cut, &mut seen) } else { None };
         if root.is_some() { &mut known } else { &mut unsure }.push(tree);
         root
     });
@@ -164,49 +176,33 @@ fn partners(repair: &Repair) -> Vec<NodeId> {
     others.filter(|&it| !shared_trees(repair, it).is_empty()).collect()
 }
 
-/// The trees of what `partner` owns and this member owns or holds. A ring change leaves records with members that no
-/// longer own them: this is how their new owners get them.
+/// The trees that this member and `partner` both own.
 fn shared_trees(repair: &Repair, partner: NodeId) -> Vec<TreeId> {
-    let (view, held) = (repair.cluster.view(), held_trees(repair));
-    let theirs = every_tree(repair).into_iter().filter(|&it| view.is_owner(it, partner));
-    theirs.filter(|&it| view.is_owner(it, repair.cluster.me) || held.contains(&it)).collect()
-}
-
-/// The trees of which `other` may hold what this member lacks, or the other way round: the shared ones, and all that this
-/// member owns and the other owned before a ring change. Of those the other says itself whether it holds anything; if it
-/// cannot be asked, its place among the fallbacks tells: nobody else is near enough on the ring.
-fn trees_to_repair(repair: &Repair, other: NodeId) -> Vec<TreeId> {
-    let (view, held) = (repair.cluster.view(), held_trees(repair));
-    let may_hold = |it| view.is_reachable(other) || view.fallbacks(it).contains(&other);
-    let mut trees = every_tree(repair);
-    trees.retain(|&it| match (view.is_owner(it, repair.cluster.me), view.is_owner(it, other)) {
-        (true, is_theirs) => is_theirs || may_hold(it),
-        (false, is_theirs) => is_theirs && held.contains(&it),
-    });
-    trees
+    let view = repair.cluster.view();
+    trees_of(&view, repair.cluster.me).filter(|&it| view.is_owner(it, partner)).collect()
 }
 
 /// Each tree that this member owns with each other owner: what is to be equal.
 pub(crate) fn owned_pairs(repair: &Repair) -> Vec<(TreeId, NodeId)> {
     let view = repair.cluster.view();
-    let mine = every_tree(repair).into_iter().filter(|&it| view.is_owner(it, repair.cluster.me));
-    let others =
-        |tree| view.owners(tree).iter().filter(|&&it| it != repair.cluster.me).map(move |&it| (tree, it));
-    mine.flat_map(others).collect()
+    let me = repair.cluster.me;
+    let others = |tree| view.owners(tree).filter(move |&it| it != me).map(move |it| (tree, it));
+    trees_of(&view, me).flat_map(others).collect()
 }
 
-fn every_tree(repair: &Repair) -> Vec<TreeId> {
-    let every_n = repair.config.buckets.every_n(repair.config.founding.n);
-    let partitions = repair.config.founding.partitions.iter();
-    let of_each = |partition: PartitionId| every_n.iter().map(move |&n| TreeId { partition: partition.0, n });
-    partitions.flat_map(of_each).collect()
+fn trees_of(view: &View, member: NodeId) -> impl Iterator<Item = TreeId> {
+    view.configuration
+        .placements()
+        .map(|(slot, _)| tree_of(slot))
+        .filter(move |&it| view.is_owner(it, member))
 }
 
-fn held_trees(repair: &Repair) -> BTreeSet<TreeId> {
-    repair.store.trees_with_data().into_iter().collect()
+/// The cut of rounds in the background.
+pub(super) fn background_cut(repair: &Repair) -> Cut {
+    Cut::at(repair.ambient.clocks.now(), GRACE_MILLIS)
 }
 
-/// Compares `trees` with `partner`, as of `cut` or the partner's if that is earlier, and repairs those that differ.
+/// One round, when its turn has come.
 async fn round(
     repair: &Repair,
     partner: NodeId,
@@ -217,19 +213,42 @@ async fn round(
     let _turn = repair.rounds.acquire().await.map_err(|_closed| "the member is stopping".to_owned())?;
     report.exchanges += 1;
     repair.counts.rounds.increment();
+    reconcile(repair, partner, cut, trees, report, &mut Vec::new()).await
+}
+
+/// Compares `trees` with `partner`, as of `cut` or the partner's if that is earlier, and repairs those that differ. Adds those to
+/// `whole` of which each now has all that the other had.
+pub(super) async fn reconcile(
+    repair: &Repair,
+    partner: NodeId,
+    cut: Cut,
+    trees: &[TreeId],
+    report: &mut RepairReport,
+    whole: &mut Vec<TreeId>,
+) -> Result<(), String> {
     let mut first_error = None;
     for trees in trees.chunks(ROOTS_MAX) {
-        let (cut, differing) = match ask_differing(repair, partner, cut, trees).await? {
+        let (cut, differing) = match ask_differing(repair, partner, cut, trees, whole).await? {
             Compared::Trees { differing, .. } => (cut, differing),
-            Compared::Earlier(cut) => match ask_differing(repair, partner, cut, trees).await? {
+            Compared::Earlier(cut) => match ask_differing(repair, partner, cut, trees, whole).await? {
                 Compared::Trees { differing, .. } => (cut, differing),
                 Compared::Earlier(_) => return Err("its clock goes back".to_owned()),
             },
         };
         report.partitions_differed += differing.len() as u64;
-        let exchanges = stream::iter(differing).map(|tree| exchange_whole(repair, partner, tree, cut));
+        // Without a cut all that is on its way differs, and in a move everything does.
+        let spaced = stream::iter(differing).then(|tree| async move {
+            if cut == Cut::NONE {
+                repair.exchanges.budget.make_way().await;
+            }
+            tree
+        });
+        let exchanges = spaced
+            .boxed()
+            .map(|tree| async move { (tree, exchange_whole(repair, partner, tree, cut).await) });
         let mut exchanges = exchanges.buffer_unordered(EXCHANGES_AT_ONCE);
-        while let Some((swapped, ended)) = exchanges.next().await {
+        while let Some((tree, (swapped, ended))) = exchanges.next().await {
+            whole.extend(swapped.is_whole.then_some(tree));
             report.keys_sent += swapped.sent;
             report.keys_received += swapped.received;
             // One tree that cannot be repaired is no reason to leave the others.
@@ -241,12 +260,13 @@ async fn round(
     first_error.map_or(Ok(()), |error| Err(error.to_string()))
 }
 
-/// Asks which of `trees` differ at `partner` as of `cut`.
+/// Asks which of `trees` differ at `partner` as of `cut`; adds the others to `equal`.
 async fn ask_differing(
     repair: &Repair,
     partner: NodeId,
     cut: Cut,
     trees: &[TreeId],
+    equal: &mut Vec<TreeId>,
 ) -> Result<Compared, String> {
     let salt = repair.ambient.draw(|rng| rng.random());
     let mut seen = Seen::new(repair);
@@ -259,6 +279,7 @@ async fn ask_differing(
     let compared = answer.map_err(|error| error.to_string())?;
     if let Compared::Trees { differing, unsure } = &compared {
         let known = totals.iter().map(|(tree, _)| *tree).filter(|tree| !unsure.contains(tree));
+        equal.extend(known.clone().filter(|tree| !differing.contains(tree)));
         repair.pairs.compared(partner, &known.collect::<Vec<_>>(), differing);
         seen.clocks.retain(|tree, _| !unsure.contains(tree));
         seen.by(repair, partner, differing);
@@ -268,8 +289,7 @@ async fn ask_differing(
 
 /// Exchanges over one tree until all of it was looked at; what was swapped before an error counts.
 ///
-/// An explicit repair looks at what it has repaired once more: the short hashes of one exchange hide a difference now and
-/// then, those of two do not. In the background that is left to the next round.
+/// Without a cut it goes on until one exchange was whole. In the background that is left to the next round.
 async fn exchange_whole(
     repair: &Repair,
     partner: NodeId,
@@ -277,7 +297,7 @@ async fn exchange_whole(
     cut: Cut,
 ) -> (Swapped, Result<(), ExchangeError>) {
     let mut total = Swapped::default();
-    let mut again = cut == Cut::NONE;
+
     let mut busy = 0;
     loop {
         match repair.exchange(partner, tree, cut, total.resume).await {
@@ -286,17 +306,14 @@ async fn exchange_whole(
                 repair.counts.bytes.add(swapped.bytes);
                 repair.counts.round_trips.add(swapped.round_trips);
                 total.add(&swapped);
-                total.resume = swapped.resume;
-                if swapped.resume.is_none() {
-                    if swapped.clean || !again {
-                        return (total, Ok(()));
-                    }
-                    again = false;
+                (total.resume, total.is_whole) = (swapped.resume, swapped.is_whole);
+                if swapped.is_whole || swapped.resume.is_none() && cut != Cut::NONE {
+                    return (total, Ok(()));
                 }
             }
             Err(ExchangeError::Busy) if busy < BUSY_RETRIES => {
                 busy += 1;
-                sleep(BUSY_PAUSE).await;
+                sleep(repair.ambient.draw(|rng| BUSY_PAUSE.mul_f64(rng.random_range(0.5..1.5)))).await;
             }
             Err(error) => return (total, Err(error)),
         }
@@ -368,10 +385,16 @@ impl Repair {
         Some(sum)
     }
 
-    /// The owners of a tree but this member, whether they are there or not; `None` if one was never met.
+    /// The owners of a tree but this member, whether they are there or not; `None` if one was never met, or this is none.
     fn lives_of_other_owners(&self, tree: TreeId) -> Option<Vec<Life>> {
         let view = self.cluster.view();
-        let others = view.owners(tree).iter().filter(|&&it| it != self.cluster.me);
-        others.map(|&it| self.life_of(it)).collect()
+        let (me, placement) = (self.cluster.me, view.placement(tree));
+        let is_awaited = |it: &NodeId| {
+            let is_new = placement.replicas().contains(it)
+                && (placement.prev().is_empty() || !Rule::PurgeNew.is_off());
+            *it != me && (is_new || placement.prev().contains(it) && !Rule::PurgeOld.is_off())
+        };
+        view.is_owner(tree, me)
+            .then(|| view.owners(tree).filter(is_awaited).map(|it| self.life_of(it)).collect())?
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::demand::Demand;
 
@@ -13,6 +13,9 @@ const FOREGROUND_SHARE: u32 = 4;
 /// While there are requests, repair rests this many times as long as it has worked: they wait for the same thread. `cargo bench
 /// -p chinwag --bench repair` shows what that does to them: with 7, their 99th percentile grew by up to a half.
 const REST: u32 = 24;
+/// While there are requests, the steps of a move begin this far apart. However little they carry, several at once keep requests
+/// waiting: `cargo bench -p chinwag --bench moves` shows it.
+const SPACING: Duration = Duration::from_millis(20);
 /// Nothing waits longer, however much it is: the other side would give up.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -36,6 +39,13 @@ impl Budget {
         let cost = |is_busy| Duration::from_nanos(nanos) * if is_busy { FOREGROUND_SHARE } else { 1 };
         let (start, _end) = self.charge(cost);
         sleep_until(start).await;
+    }
+
+    /// Lets requests go first, if there are any, before another step begins.
+    pub(crate) async fn make_way(&self) {
+        if self.demand.is_busy() {
+            sleep(SPACING).await;
+        }
     }
 
     /// Makes up for a stretch of work that kept the member's thread since `began`.

@@ -50,9 +50,9 @@ impl Side<'_> {
         self.stream.send(&ExchangeFrame::Place(position)).await?;
         let crowd = self.here.read_crowd(self.of.1, position).await?;
         let (salt, key_id) = (self.here.ambient.draw(|rng| rng.random()), self.here.tree_key.id());
-        let (mut exchange, first) = Exchange::initiate(self.of.1, crowd.snapshot(), key_id, salt, None);
+        let (exchange, first) = Exchange::initiate(self.of.1, crowd.snapshot(), key_id, salt, None);
         let mut steps = Steps::new(Held::Crowd(&crowd), false, first);
-        steps.carry_through(self, &mut exchange).await?;
+        steps.carry_through(self, &mut exchange.exact(self.is_exact)).await?;
         let own = steps.own;
         Ok(crowd.keys(&own))
     }
@@ -62,7 +62,8 @@ impl Side<'_> {
         // Who holds too much there compares nothing, is offered all the other has, and then hands over its own.
         let is_held = self.here.store.crowd(self.of.1, position) <= CROWD_KEYS_MAX;
         let crowd = if is_held { self.here.read_crowd(self.of.1, position).await? } else { Crowd::default() };
-        let mut exchange = Exchange::respond(self.of.1, crowd.snapshot(), self.here.tree_key.id());
+        let mut exchange =
+            Exchange::respond(self.of.1, crowd.snapshot(), self.here.tree_key.id()).exact(self.is_exact);
         let mut steps = Steps::new(Held::Crowd(&crowd), false, Vec::new());
         steps.carry_through(self, &mut exchange).await?;
         let own = steps.own;

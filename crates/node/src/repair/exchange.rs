@@ -1,45 +1,44 @@
 //! One exchange over one tree, from either side, on a stream of its own: finds the differing positions by tree, swaps
-//! the states there in both directions. If there were none, both sides take in the other's clock as it stood at the start.
+//! the states there in both directions. If it was whole, both sides take in the other's clock as it stood at the start:
+//! if there was no difference, or if it had no cut and went over all positions.
 //!
 //! What is handed over and what is made of it is `chinwag_storage::Swap`'s; here it is carried. Refuses to know where the
 //! frames come from, and who else there is.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_membership::chain::Fence;
 use chinwag_merkle::{self as merkle, Action, Cut, Exchange, Input, TreeId, TreeKey};
 use chinwag_protocol::codec::{self, DecodeError};
-use chinwag_protocol::frame::{Closed, Frame, FrameError, FrameReader, FrameSender};
+use chinwag_protocol::frame::{Closed, FrameError, FrameSender};
 use chinwag_storage::{
-    Causal, Change, CommitError, KeyState, Merged, Outset, ReadError, StatePage, Store, StoreKey, Swap,
-    SwapError,
+    Causal, Change, CommitError, Merged, Outset, ReadError, StatePage, Store, StoreKey, Swap, SwapError,
 };
-use futures_util::stream::{self, BoxStream, StreamExt};
+
+use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::Counts;
 use super::anti_entropy::EXCHANGES_AT_ONCE;
 use super::budget::Budget;
 use super::crowd::Crowd;
 use super::log::{self, RepairLog};
+use super::page;
+use super::stream::{Frames, Stream};
 use crate::ambient::Ambient;
 use crate::cluster::AskError;
 use crate::cluster::wire::ExchangeFrame;
 use crate::replica::Replica;
 use crate::witness::Source;
 
-/// The other side gets this long for one step: it may have to wait for its budget a few times.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Keys swapped at once: requests wait for no more.
 pub(super) const SWAP_KEYS: usize = 32;
-/// The call number of all frames after the opening one.
-const CALL: u64 = 1;
 
 /// An exchange broke off. What it had repaired stays repaired; no clock was taken in. The next round tries again.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +61,8 @@ pub(crate) enum ExchangeError {
     TooLong(usize),
     #[error(transparent)]
     Decode(#[from] DecodeError),
+    #[error("what came is no page of keys")]
+    NoPage,
     #[error("the member said something out of turn")]
     OutOfTurn,
     #[error(transparent)]
@@ -77,7 +78,7 @@ pub(crate) enum ExchangeError {
 impl ExchangeError {
     /// Whether what came was no exchange: whoever sent it loses the connection.
     pub(super) fn is_garbage(&self) -> bool {
-        matches!(self, Self::Decode(_) | Self::Frame(FrameError::TooLong(_)))
+        matches!(self, Self::Decode(_) | Self::NoPage | Self::Frame(FrameError::TooLong(_)))
     }
 }
 
@@ -86,6 +87,8 @@ impl ExchangeError {
 pub(crate) struct Swapped {
     /// Whether there was no difference.
     pub(crate) clean: bool,
+    /// Whether each side now has all that the other had at the cut.
+    pub(crate) is_whole: bool,
     /// Bytes of all frames, in both directions.
     pub(crate) bytes: u64,
     /// Turns of both sides.
@@ -122,6 +125,17 @@ pub(super) struct Exchanges {
     pub(super) budget: Budget,
     /// As many are served as one round of another member opens.
     serving: Semaphore,
+    /// The trees that are getting their first copy.
+    first_copies: Mutex<BTreeSet<TreeId>>,
+}
+
+/// As long as it is held no other exchange over the tree begins: each owner would send all of it.
+pub(super) struct FirstCopy<'a>(&'a Exchanges, TreeId);
+
+impl Drop for FirstCopy<'_> {
+    fn drop(&mut self) {
+        self.0.first_copies.lock().remove(&self.1);
+    }
 }
 
 /// An exchange that this member is about to open: its replica as it stood at a cut.
@@ -134,20 +148,12 @@ pub(super) struct Opening {
 
 impl Opening {
     /// The first frame's body.
-    pub(super) fn message(&self) -> Bytes {
+    pub(super) fn message(&self, fence: Fence) -> Bytes {
         let &Self { from, tree, cut, ref outset } = self;
         let (clock, young) = (outset.clock.clone(), outset.young.clone());
-        codec::encode(&ExchangeFrame::Open { from, tree, cut, clock, young })
+        codec::encode(&ExchangeFrame::Open { from, tree, fence, cut, clock, young })
     }
 }
-
-/// The frames of a stream as they come.
-pub(super) fn frames(reader: FrameReader) -> Frames {
-    let next = async |mut reader: FrameReader| reader.next().await.transpose().map(|frame| (frame, reader));
-    stream::unfold(reader, next).boxed()
-}
-
-pub(super) type Frames = BoxStream<'static, Result<Frame, FrameError>>;
 
 impl Exchanges {
     pub(super) fn new(
@@ -161,7 +167,28 @@ impl Exchanges {
     ) -> Self {
         let (log, budget) = (RepairLog::default(), Budget::new(bytes_per_second, ambient.demand.clone()));
         let serving = Semaphore::new(EXCHANGES_AT_ONCE);
-        Self { tree_key, log, me, ambient, replica, store, counts, budget, serving }
+        Self {
+            tree_key,
+            log,
+            me,
+            ambient,
+            replica,
+            store,
+            counts,
+            budget,
+            serving,
+            first_copies: Mutex::default(),
+        }
+    }
+
+    /// Lets an exchange over a tree begin, unless it is getting its first copy in another.
+    pub(super) fn enter(&self, tree: TreeId) -> Result<Option<FirstCopy<'_>>, ExchangeError> {
+        let mut first_copies = self.first_copies.lock();
+        if first_copies.contains(&tree) {
+            return Err(ExchangeError::Busy);
+        }
+        let is_first = self.store.filled(tree).is_none() && self.store.keys_in(tree) == 0;
+        Ok((is_first && first_copies.insert(tree)).then(|| FirstCopy(self, tree)))
     }
 
     /// Makes ready to open an exchange over a tree as of a cut.
@@ -189,8 +216,9 @@ impl Exchanges {
         hear(&clock);
         let swap = Swap::new(&outset, clock, young);
         let salt = self.ambient.draw(|rng| rng.random());
-        let (mut exchange, first) = Exchange::initiate(tree, outset.tree, self.tree_key.id(), salt, start);
-        let mut side = Side::new(self, (partner, tree), stream, swap);
+        let (exchange, first) = Exchange::initiate(tree, outset.tree, self.tree_key.id(), salt, start);
+        let mut exchange = exchange.exact(cut == Cut::NONE);
+        let mut side = Side::new(self, (partner, tree), cut, stream, swap);
         let mut steps = Steps::new(Held::Tree(tree, cut), true, first);
         steps.carry_through(&mut side, &mut exchange).await?;
         if !steps.is_clean() {
@@ -203,13 +231,18 @@ impl Exchanges {
             side.stream.send(&ExchangeFrame::Over { everything }).await?;
             side.take_offers().await?;
         }
-        side.stream.send(&ExchangeFrame::Complete).await?;
-        let ExchangeFrame::Complete = side.stream.next().await? else { return Err(ExchangeError::OutOfTurn) };
-        side.swap.conclude(&self.store, steps.is_clean())?.await?;
-        let Stream { bytes, turns, .. } = side.stream;
         let resume = steps.over.filter(|_| steps.bulk.is_none()).and_then(|done| done.resume);
         let clean = steps.is_clean();
-        Ok(Swapped { resume, bytes, round_trips: turns.div_ceil(2), clean, ..side.swapped })
+        let is_whole =
+            clean || cut == Cut::NONE && start.is_none() && resume.is_none() && steps.bulk.is_none();
+        side.swap.check(&self.store)?;
+        side.stream.send(&ExchangeFrame::Complete { is_whole }).await?;
+        let ExchangeFrame::Complete { .. } = side.stream.next().await? else {
+            return Err(ExchangeError::OutOfTurn);
+        };
+        side.swap.conclude(&self.store, is_whole)?.await?;
+        let Stream { bytes, turns, .. } = side.stream;
+        Ok(Swapped { resume, bytes, round_trips: turns.div_ceil(2), clean, is_whole, ..side.swapped })
     }
 
     /// This replica as it stood at a cut, once it is durable: others act upon what they are told of it.
@@ -219,28 +252,32 @@ impl Exchanges {
         Ok(outset)
     }
 
-    /// Serves an exchange that another member opened. `hear` is told what that member has seen of which tree.
+    /// Serves an exchange that another member opened. `hear` is told what that member has seen of which tree, and
+    /// says whether the two go by the same owners.
     pub(super) async fn respond(
         &self,
         opening: &Bytes,
         frames: Frames,
         writer: FrameSender,
-        hear: impl FnOnce(TreeId, NodeId, &Causal) + Send,
+        hear: impl FnOnce(TreeId, Fence, NodeId, &Causal) -> bool + Send,
     ) -> Result<(), ExchangeError> {
-        let ExchangeFrame::Open { from, tree, cut, clock, young } = codec::decode(opening)? else {
+        let ExchangeFrame::Open { from, tree, fence, cut, clock, young } = codec::decode(opening)? else {
             return Err(ExchangeError::OutOfTurn);
         };
         let mut stream = Stream::new(&self.budget, frames, writer);
-        let Ok(_turn) = self.serving.try_acquire() else {
+        if !hear(tree, fence, from, &clock) {
+            return Err(AskError::OtherEpoch.into());
+        }
+        let (Ok(_turn), Ok(_first)) = (self.serving.try_acquire(), self.enter(tree)) else {
             return stream.send(&ExchangeFrame::Busy).await;
         };
         let outset = self.outset(tree, cut).await?;
         let accepted = ExchangeFrame::Accepted { clock: outset.clock.clone(), young: outset.young.clone() };
         stream.send(&accepted).await?;
-        hear(tree, from, &clock);
+
         let swap = Swap::new(&outset, clock, young);
-        let mut exchange = Exchange::respond(tree, outset.tree, self.tree_key.id());
-        let mut side = Side::new(self, (from, tree), stream, swap);
+        let mut exchange = Exchange::respond(tree, outset.tree, self.tree_key.id()).exact(cut == Cut::NONE);
+        let mut side = Side::new(self, (from, tree), cut, stream, swap);
         let mut steps = Steps::new(Held::Tree(tree, cut), false, Vec::new());
         loop {
             match side.stream.next().await? {
@@ -248,7 +285,7 @@ impl Exchanges {
                     steps.todo.extend(exchange.on(Input::Message(message))?);
                     steps.carry_out(&mut side, &mut exchange).await?;
                 }
-                ExchangeFrame::States(states) => drop(side.take_in(states).await?),
+                ExchangeFrame::States(states) => drop(side.take_in(&states).await?),
                 ExchangeFrame::Offered => side.answer().await?,
                 ExchangeFrame::Place(position) => side.answer_crowd(position).await?,
                 ExchangeFrame::Over { everything } => {
@@ -259,9 +296,9 @@ impl Exchanges {
                     }
                     side.stream.send(&ExchangeFrame::Over { everything: false }).await?;
                 }
-                ExchangeFrame::Complete => {
-                    side.swap.conclude(&self.store, steps.is_clean())?.await?;
-                    return side.stream.send(&ExchangeFrame::Complete).await;
+                ExchangeFrame::Complete { is_whole } => {
+                    side.swap.conclude(&self.store, is_whole)?.await?;
+                    return side.stream.send(&ExchangeFrame::Complete { is_whole }).await;
                 }
                 ExchangeFrame::Open { .. }
                 | ExchangeFrame::Accepted { .. }
@@ -350,9 +387,7 @@ impl<'a> Steps<'a> {
         Ok(self.over.is_some())
     }
 
-    /// Whether both trees were equal at the cut: only that proves that this side has, or has seen
-    /// overwritten, everything that the other's clock covered then. Short hashes may have hidden a difference from an
-    /// exchange that repaired some; the next one will be clean.
+    /// Whether both trees were equal at the cut.
     fn is_clean(&self) -> bool {
         self.over.is_some_and(|done| done.clean)
     }
@@ -363,6 +398,8 @@ pub(super) struct Side<'a> {
     pub(super) here: &'a Exchanges,
     /// The other side, and the tree the exchange is over.
     pub(super) of: (NodeId, TreeId),
+    /// Whether no difference may be missed: in the background the next round finds it.
+    pub(super) is_exact: bool,
     pub(super) stream: Stream<'a>,
     swap: Swap,
     /// The keys that differ, of each position whose keys were compared one by one.
@@ -372,9 +409,18 @@ pub(super) struct Side<'a> {
 }
 
 impl<'a> Side<'a> {
-    fn new(here: &'a Exchanges, of: (NodeId, TreeId), stream: Stream<'a>, swap: Swap) -> Self {
+    fn new(here: &'a Exchanges, of: (NodeId, TreeId), cut: Cut, stream: Stream<'a>, swap: Swap) -> Self {
         let (swapped, logged) = (Swapped::default(), log::Logged::default());
-        Self { here, of, stream, swap, compared: BTreeMap::new(), swapped, logged }
+        Self {
+            here,
+            of,
+            is_exact: cut == Cut::NONE,
+            stream,
+            swap,
+            compared: BTreeMap::new(),
+            swapped,
+            logged,
+        }
     }
 
     /// Hands over all that this side holds at `positions`, a page at a time, and takes in what becomes of it. Where many
@@ -446,7 +492,7 @@ impl<'a> Side<'a> {
     async fn take_answer(&mut self) -> Result<(), ExchangeError> {
         loop {
             match self.stream.next().await? {
-                ExchangeFrame::States(states) => self.swapped.received += self.take_in(states).await?,
+                ExchangeFrame::States(states) => self.swapped.received += self.take_in(&states).await?,
                 ExchangeFrame::Gone(keys) => self.swapped.received += self.let_go(&keys)?,
                 ExchangeFrame::Answered => return Ok(()),
                 _ => return Err(ExchangeError::OutOfTurn),
@@ -458,7 +504,7 @@ impl<'a> Side<'a> {
     async fn take_offers(&mut self) -> Result<(), ExchangeError> {
         loop {
             match self.stream.next().await? {
-                ExchangeFrame::States(states) => self.swapped.received += self.take_in(states).await?,
+                ExchangeFrame::States(states) => self.swapped.received += self.take_in(&states).await?,
                 ExchangeFrame::Offered => self.answer().await?,
                 ExchangeFrame::Place(position) => self.answer_crowd(position).await?,
                 ExchangeFrame::Over { .. } => return Ok(()),
@@ -483,9 +529,13 @@ impl<'a> Side<'a> {
     }
 
     /// Merges another replica's states; returns how many changed what is held here.
-    async fn take_in(&mut self, states: Vec<(StoreKey, Arc<KeyState>)>) -> Result<u64, ExchangeError> {
+    async fn take_in(&mut self, states: &[u8]) -> Result<u64, ExchangeError> {
         let (began, mut changed) = (Instant::now(), 0);
-        for (key, state) in states {
+        for (key, state) in page::unpack(states)? {
+            // Of a bucket that this member has yet to hear of.
+            if self.here.store.tree_of(&key) != self.of.1 {
+                return Err(AskError::OtherEpoch.into());
+            }
             let merge = || self.swap.accept(&self.here.store, key.clone(), &state);
             let merged = self.here.ambient.clocks.merge_surely(merge).await?;
             self.here.replica.took_in(&key, &merged, Source::Exchange);
@@ -519,56 +569,6 @@ impl<'a> Side<'a> {
             }
         }
         u64::from(merged.change != Change::None)
-    }
-}
-
-/// The two halves of an exchange's stream, and what went over it.
-pub(super) struct Stream<'a> {
-    budget: &'a Budget,
-    frames: Frames,
-    writer: FrameSender,
-    bytes: u64,
-    /// How often the direction changed.
-    turns: u64,
-    sent_last: bool,
-}
-
-impl<'a> Stream<'a> {
-    /// A stream on which the initiator has spoken.
-    const fn new(budget: &'a Budget, frames: Frames, writer: FrameSender) -> Self {
-        Self { budget, frames, writer, bytes: 0, turns: 1, sent_last: true }
-    }
-
-    async fn send_states(&mut self, states: Vec<(StoreKey, Arc<KeyState>)>) -> Result<(), ExchangeError> {
-        if states.is_empty() { Ok(()) } else { self.send(&ExchangeFrame::States(states)).await }
-    }
-
-    /// Sends a frame, when the budget of repair allows.
-    pub(super) async fn send(&mut self, frame: &ExchangeFrame) -> Result<(), ExchangeError> {
-        let body = codec::encode(frame);
-        if body.len() > codec::MESSAGE_BYTES_MAX {
-            return Err(ExchangeError::TooLong(body.len()));
-        }
-        self.count(body.len(), true);
-        self.budget.spend(body.len()).await;
-        Ok(self.writer.send(Frame { call: CALL, body }).await?)
-    }
-
-    async fn next(&mut self) -> Result<ExchangeFrame, ExchangeError> {
-        match timeout(STEP_TIMEOUT, self.frames.next()).await {
-            Ok(frame) => {
-                let body = frame.ok_or(ExchangeError::Ended)??.body;
-                self.count(body.len(), false);
-                Ok(codec::decode(&body)?)
-            }
-            Err(_elapsed) => Err(ExchangeError::Timeout),
-        }
-    }
-
-    fn count(&mut self, bytes: usize, sent: bool) {
-        self.bytes += bytes as u64;
-        self.turns += u64::from(self.sent_last != sent);
-        self.sent_last = sent;
     }
 }
 

@@ -2,14 +2,15 @@
 //! in a hurry: it yields to requests.
 //!
 //! The hints that are left are the cursor: they lie in order of target and key, and each goes once its target has made it
-//! durable. A hint whose target no longer owns the key stands for one copy of a write all the same, so it goes to a member
-//! that owns the key now, the first that can be reached; anti-entropy brings it to the others. It is never just dropped.
+//! durable. A hint whose target no longer owns the key stands for one copy of a write all the same, so it goes to all that
+//! own the key now: any one of them may hold another of its copies already. It is never just dropped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::{NodeId, Ring};
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::{Fence, Rule};
 use chinwag_protocol::wire::MemberState;
 use chinwag_storage::{KeyState, StoreKey};
 use futures_util::future::join_all;
@@ -17,7 +18,7 @@ use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Repair;
-use crate::cluster::view::{Target, View};
+
 use crate::cluster::{AskError, MEMBER_TIMEOUT};
 
 /// Hints are tried this often even if nobody was seen to come back: a member may miss a write and never be suspected.
@@ -31,7 +32,7 @@ const SLOWER_MAX: u32 = 2;
 
 /// Delivers hints until the member stops.
 pub(crate) async fn run(repair: Arc<Repair>) {
-    // The ring by which each absent target's hints were last looked through for keys that are no longer its own.
+    // The configuration by which each absent target's hints were last looked through for keys that are no longer its own.
     let mut sorted = BTreeMap::new();
     let (ambient, cluster) = (&repair.ambient, &repair.cluster);
     loop {
@@ -48,16 +49,21 @@ pub(crate) async fn run(repair: Arc<Repair>) {
 }
 
 impl Repair {
-    /// Hints kept for members that are believed alive, and so owed to them.
+    /// Hints kept for members that are believed alive or are gone for good: those that need not wait.
     pub(crate) fn hints_owed(&self) -> u64 {
         let view = self.cluster.view();
         let alive =
             |target| view.members.get(&NodeId(target)).is_some_and(|it| it.info.state == MemberState::Alive);
-        self.store.backlogs().iter().filter(|it| alive(it.target)).map(|it| it.hints).sum()
+        self.store
+            .backlogs()
+            .iter()
+            .filter(|it| alive(it.target) || !view.configuration.is_present(NodeId(it.target)))
+            .map(|it| it.hints)
+            .sum()
     }
 }
 
-async fn deliver_all(repair: &Repair, sorted: &mut BTreeMap<NodeId, Arc<Ring>>) {
+async fn deliver_all(repair: &Repair, sorted: &mut BTreeMap<NodeId, Fence>) {
     let backlogs = repair.store.backlogs();
     sorted.retain(|member, _| backlogs.iter().any(|it| it.target == member.0));
     for backlog in backlogs {
@@ -66,7 +72,7 @@ async fn deliver_all(repair: &Repair, sorted: &mut BTreeMap<NodeId, Arc<Ring>>) 
         let is_alive = view.members.get(&member).is_some_and(|it| it.info.state == MemberState::Alive)
             && repair.cluster.takes_writes(member)
             && !repair.cluster.is_in_doubt(&view, member);
-        if !is_alive && sorted.get(&member).is_some_and(|ring| *ring == view.ring) {
+        if !is_alive && sorted.get(&member) == Some(&view.configuration.version().fence()) {
             continue;
         }
         let delivered = Delivery { repair, member, is_alive, pace: Pace::default() }.run().await;
@@ -76,7 +82,7 @@ async fn deliver_all(repair: &Repair, sorted: &mut BTreeMap<NodeId, Arc<Ring>>) 
                     tracing::info!(member = %view.name(member), hints, "delivered hints");
                 }
                 if !is_alive && !stuck {
-                    sorted.insert(member, view.ring.clone());
+                    sorted.insert(member, view.configuration.version().fence());
                 }
             }
             Err(reason) => {
@@ -102,16 +108,6 @@ struct Delivery<'a> {
     /// And takes writes, as far as is known. If not, only what others own by now is delivered.
     is_alive: bool,
     pace: Pace,
-}
-
-/// Where a hint goes.
-enum Way {
-    /// To its target, or to an owner in its place.
-    To(NodeId),
-    /// It waits for its target.
-    Waits,
-    /// Nobody who owns the key can be reached.
-    Nowhere,
 }
 
 impl Delivery<'_> {
@@ -150,16 +146,21 @@ impl Delivery<'_> {
     /// Stores one hint where it belongs and forgets it; false if it stays although it could have gone, `None` if it has
     /// to wait for its target.
     async fn settle(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, String> {
-        let owner = match self.way(&self.repair.cluster.view(), key) {
-            Way::To(owner) => owner,
-            Way::Waits => return Ok(None),
-            Way::Nowhere => return Ok(Some(false)),
+        let (cluster, tree) = (&self.repair.cluster, self.repair.store.tree_of(key));
+        let view = cluster.view();
+        let owners = match view.is_owner(tree, self.member) || Rule::Reroute.is_off() {
+            true if self.is_alive => vec![self.member],
+            true => return Ok(None),
+            false => view.owners(tree).collect(),
         };
-        if owner == self.repair.cluster.me {
+        if owners.is_empty() || !owners.iter().all(|&it| view.is_reachable(it) && cluster.takes_writes(it)) {
+            return Ok(Some(false));
+        }
+        if owners.contains(&cluster.me) {
             self.repair.replica.write(key, state, None, None).await?;
-        } else {
-            let target = Target { replica: owner, hint_for: None };
-            match timeout(MEMBER_TIMEOUT, self.repair.cluster.write(target, key.clone(), state, None)).await {
+        }
+        for owner in owners.into_iter().filter(|&it| it != cluster.me) {
+            match timeout(MEMBER_TIMEOUT, cluster.write(owner, view.fence(tree), key.clone(), state)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(AskError::Failed(reason))) => {
                     tracing::debug!(%reason, "a hint stays parked");
@@ -176,18 +177,6 @@ impl Delivery<'_> {
         }
         self.repair.counts.hints_delivered.increment();
         Ok(Some(true))
-    }
-
-    fn way(&self, view: &View, key: &StoreKey) -> Way {
-        let tree = self.repair.store.tree_of(key);
-        if view.is_owner(tree, self.member) {
-            return if self.is_alive { Way::To(self.member) } else { Way::Waits };
-        }
-        if view.is_owner(tree, self.repair.cluster.me) {
-            return Way::To(self.repair.cluster.me);
-        }
-        let mut owners = self.repair.cluster.owners_to_ask(view, tree).into_iter();
-        owners.find(|&it| self.repair.cluster.takes_writes(it)).map_or(Way::Nowhere, Way::To)
     }
 }
 

@@ -1,22 +1,27 @@
 //! Brings replicas together again: hints after an absence, anti-entropy always. Read repair is the coordinator's.
 //!
 //! Reading order: `anti_entropy` (which partitions differ), `exchange` (what differs in one, and swapping it), `crowd` (many
-//! keys at one position), `hints`, `tending` (trees and records beside the traffic), and what is kept of it all: `pairs`,
+//! keys at one position), `handover` (partitions that
+//! change hands), `hints`, `tending` (trees and records beside the traffic), and what is kept of it all: `pairs`,
 //! `log`, `budget`.
 
 pub(crate) mod anti_entropy;
 mod budget;
 mod crowd;
 mod exchange;
+pub(crate) mod handover;
 pub(crate) mod hints;
 pub(crate) mod log;
+mod page;
 mod pairs;
+mod stream;
 pub(crate) mod tending;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_membership::chain::Rule;
 use chinwag_merkle::{Cut, TreeId, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_storage::{Causal, Life, Store};
@@ -57,6 +62,8 @@ pub(crate) struct Counts {
     pub(crate) rounds: Counter,
     pub(crate) keys_repaired: Counter,
     pub(crate) tombstones_purged: Counter,
+    /// Keys that others own by now.
+    pub(crate) keys_dropped: Counter,
     /// Of exchanges that this member opened, in both directions.
     pub(crate) bytes: Counter,
     pub(crate) round_trips: Counter,
@@ -99,10 +106,11 @@ impl Repair {
         cut: Cut,
         start: Option<u128>,
     ) -> Result<Swapped, ExchangeError> {
+        let (_first, fence) = (self.exchanges.enter(tree)?, self.cluster.view().fence(tree));
         let opening = self.exchanges.open(tree, cut).await?;
-        let (reader, writer) = self.cluster.open_exchange(partner, opening.message()).await?;
+        let (reader, writer) = self.cluster.open_exchange(partner, opening.message(fence)).await?;
         let hear = |clock: &Causal| self.hear_clock(tree, partner, clock);
-        self.exchanges.initiate(partner, opening, exchange::frames(reader), writer, start, hear).await
+        self.exchanges.initiate(partner, opening, stream::frames(reader), writer, start, hear).await
     }
 
     /// Serves an exchange that another member opened with `opening`; `None` if what came over it is no exchange.
@@ -112,8 +120,14 @@ impl Repair {
         reader: FrameReader,
         writer: FrameSender,
     ) -> Option<()> {
-        let hear = |tree, partner, clock: &Causal| self.hear_clock(tree, partner, clock);
-        let served = self.exchanges.respond(opening, exchange::frames(reader), writer, hear).await;
+        let hear = |tree, fence, partner, clock: &Causal| {
+            let agree = self.cluster.view().fence(tree) == fence || Rule::FillSealed.is_off();
+            if agree {
+                self.hear_clock(tree, partner, clock);
+            }
+            agree
+        };
+        let served = self.exchanges.respond(opening, stream::frames(reader), writer, hear).await;
         if let Err(error) = &served {
             tracing::debug!(%error, "an exchange broke off");
         }

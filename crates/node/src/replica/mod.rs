@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tracing::Instrument;
 
 use crate::ambient::Ambient;
-use crate::buckets::{Kind, SIBLINGS_MAX};
+use crate::buckets::{Kind, SIBLINGS_MAX, content};
 use crate::config::VALUE_BYTES_LIMIT;
 use crate::count::HighWater;
 use crate::place::Place;
@@ -193,14 +193,14 @@ impl Replica {
         let now = self.ambient.clocks.now();
         if place.bucket.kind == Kind::Siblings {
             let value_bytes = value.as_ref().map_or(0, Bytes::len);
-            let content = place.bucket.content(value, self.ambient.now());
+            let content = content(&place.bucket, value, self.ambient.now());
             let may = |state: &KeyState| check_siblings(place, state, context, value_bytes);
             let written = self.store.put_if(&place.key, context, content, now, may);
             let written = written.map_err(|error| cannot_write(&error))??;
             self.note_siblings(&place.bucket.name, written.state.siblings().len());
             return Ok(written);
         }
-        let content = place.bucket.content(value, self.ambient.now());
+        let content = content(&place.bucket, value, self.ambient.now());
         let written = self.store.put_latest(&place.key, content).map_err(|error| cannot_write(&error))?;
         if let Some(stamp) = written.state.stamp() {
             self.stamps.take(stamp);

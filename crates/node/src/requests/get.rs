@@ -1,46 +1,72 @@
 //! A get: every reachable replica is asked, the first R answers are merged and returned, the rest still count for read
 //! repair.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use chinwag_protocol::wire::{Evidence, Got, GotSibling, Refusal, RequestOptions};
 use chinwag_storage::{Causal, Dot, KeyState};
+use tokio::time::Instant;
 
 use super::outcomes::Asker;
 use super::pending::{Client, Request, Work};
 use super::tally::Held;
 use super::{Requests, deadline};
 use crate::buckets::Kind;
+use crate::cluster::view::View;
 use crate::place::Place;
 
 impl Requests {
     /// Runs a get as its coordinator.
-    pub(crate) fn get(&self, place: Result<Place, Refusal>, options: RequestOptions, asker: Asker) {
-        let begun = place.and_then(|place| {
-            let needed = place.needed(options.consistency)?;
-            let view = self.cluster.view();
-            if !view.is_owner(place.tree, self.cluster.me) {
-                self.hops.increment();
+    pub(crate) fn get(&self, bucket: Option<&str>, key: &Bytes, options: RequestOptions, asker: Asker) {
+        let view = self.cluster.view();
+        match view.place(bucket, key) {
+            Ok(place) => {
+                if !view.is_owner(place.tree, self.cluster.me) {
+                    self.hops.increment();
+                }
+                self.get_until(place, view, options, deadline(options.timeout_ms), asker);
             }
-            let may_go_further = self.is_sloppy(options);
-            let targets = self.targets(&view, place.tree, may_go_further, needed, |_| true)?;
-            let stand_ins = &targets.stand_ins[..targets.stand_ins_counted(needed)];
-            Ok((place, view, needed, may_go_further, [&targets.primaries, stand_ins].concat()))
+            Err(refusal) => asker.refused(&self.outcomes, refusal),
+        }
+    }
+
+    /// Asks those that hold a key under `view`.
+    pub(super) fn get_until(
+        &self,
+        place: Place,
+        view: Arc<View>,
+        options: RequestOptions,
+        deadline: Instant,
+        asker: Asker,
+    ) {
+        let may_go_further = self.is_sloppy(options);
+        let begun = place.needed(options.consistency).and_then(|level| {
+            let quorum = view.placement(place.tree).read_quorum(level);
+            let mut targets =
+                self.targets(&view, place.tree, may_go_further, &[Some(quorum.clone())], |_| true)?;
+            let stand_ins = targets.stand_ins_counted(&quorum);
+            targets.primaries.extend(&targets.stand_ins[..stand_ins]);
+            Ok((quorum.needed, targets.primaries))
         });
         match begun {
             Err(refusal) => asker.refused(&self.outcomes, refusal),
-            Ok((place, view, needed, may_go_further, targets)) => {
-                let client = Client { asker: Some(asker), needed, may_go_further };
-                let work =
-                    Work::Get { client, held: Held::default(), repairs: self.config.repairs.read_repair };
-                let deadline = deadline(options.timeout_ms);
+            Ok((needed, targets)) => {
+                let client = Client { asker: Some(asker), options, may_go_further };
+                let work = Work::Get {
+                    client,
+                    held: Held::default(),
+                    needed,
+                    repairs: self.config.repairs.read_repair,
+                };
                 self.begin(Request { place, view, trace: options.trace, deadline, work }, &targets);
             }
         }
     }
 
     /// What this member holds itself, and asks nobody for.
-    pub(crate) fn get_here(&self, place: Result<Place, Refusal>, asker: Asker) {
-        let got = place.and_then(|place| {
+    pub(crate) fn get_here(&self, bucket: Option<&str>, key: &Bytes, asker: Asker) {
+        let got = self.cluster.view().place(bucket, key).and_then(|place| {
             let state = self.replica.read_own(&place.key);
             let state = state.map_err(|error| Refusal::internal(error.to_string()))?;
             let me = asker.evidence(&self.cluster.view(), vec![self.cluster.me]);

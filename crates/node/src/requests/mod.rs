@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_membership::chain::Quorum;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{Refusal, RequestOptions};
@@ -31,7 +32,7 @@ use crate::place::Place;
 use crate::replica::Replica;
 use crate::witness::Moment;
 use outcomes::{Asker, Outcomes};
-use pending::{Pending, Question, Request, Said, Step, Surroundings, Work};
+use pending::{Client, Pending, Question, Request, Said, Step, Surroundings, Work};
 
 /// This member as the coordinator of requests.
 #[derive(Debug)]
@@ -137,6 +138,7 @@ impl Requests {
                         Some(state) => self.write(&question, state, own, others),
                     }
                 }
+                Step::Again(request) => self.again(*request),
                 Step::Got { asker, place, view, known, replicas } => {
                     let got = self.render(&place, &known, asker.evidence(&view, replicas));
                     asker.got(&self.outcomes, Ok(got));
@@ -156,24 +158,46 @@ impl Requests {
         }
     }
 
+    /// Begins a request anew, under the newest configuration.
+    fn again(&self, Request { place, deadline, work, .. }: Request<Asker>) {
+        match work {
+            Work::Get { client: Client { asker: Some(asker), options, .. }, .. } => {
+                self.get_until(place, self.cluster.view(), options, deadline, asker)
+            }
+            Work::Put { client: Client { asker: Some(asker), options, .. }, state, written, .. } => {
+                self.put_again(place, state, written, options, deadline, asker)
+            }
+            Work::Get { .. } | Work::Put { .. } | Work::Repair { .. } => {}
+        }
+    }
+
+    /// Comes to terms with a replica that goes by other owners. Meanwhile the request goes on with the others.
+    fn catch_up(&self, tag: u64, replica: NodeId) {
+        let Some(this) = self.this.upgrade() else { return };
+        self.ambient.tasks.spawn(async move {
+            let (agree, view) = (this.cluster.catch_up(replica).await, this.cluster.view());
+            this.happened(|pending, around, steps| pending.caught_up(tag, &view, agree, around, steps));
+        });
+    }
+
     /// Asks replicas what they hold. This member is the first: those that hold the same need not send it.
     fn read(&self, question: &Question, own: Vec<(u64, Target)>, others: Vec<(u64, Target)>) {
-        let &Question { ref place, trace, .. } = question;
+        let &Question { ref place, ref view, trace, is_strict, .. } = question;
         let mut seen = None;
         for (tag, target) in own {
             self.replica.saw(trace, target.replica, Moment::Asked);
-            let said = match self.replica.read(&place.key, trace) {
-                Ok((state, element)) => {
-                    seen = element;
-                    Ok(Said::Holds(state))
-                }
-                Err(error) => Err(error.to_string()),
-            };
+            let said = self.cluster.is_complete(view, place.tree, is_strict).and_then(|is_complete| {
+                let (state, element) =
+                    self.replica.read(&place.key, trace).map_err(|error| error.to_string())?;
+                seen = element.filter(|_| is_complete && target.hint_for.is_none());
+                Ok(if is_complete { Said::Holds(state) } else { Said::HoldsSoFar(state) })
+            });
             self.replica.saw(trace, target.replica, Moment::Heard);
             self.answered(tag, said);
         }
         if !others.is_empty() {
-            let request = codec::encode(&MemberRequest::Read { key: place.key.clone(), seen, trace });
+            let (key, fence) = (place.key.clone(), view.fence(place.tree));
+            let request = codec::encode(&MemberRequest::Read { key, fence, is_strict, seen, trace });
             self.ask(question, others, |_| request.clone());
         }
     }
@@ -189,8 +213,8 @@ impl Requests {
         let &Question { ref place, trace, .. } = question;
         if !others.is_empty() {
             let request = |hint_for: Option<NodeId>| {
-                let (key, state) = (place.key.clone(), state.clone());
-                codec::encode(&MemberRequest::Write { key, state, hint_for, trace })
+                let (key, fence, state) = (place.key.clone(), question.view.fence(place.tree), state.clone());
+                codec::encode(&MemberRequest::Write { key, fence, state, hint_for, trace })
             };
             // All owners are sent the same bytes.
             let to_owners = request(None);
@@ -233,23 +257,24 @@ impl Requests {
         }
     }
 
-    /// Whom a request for `needed` answers goes to, of those that are `fit`. Where fallbacks may stand in, a member that this
+    /// Whom a request that needs `quorums` goes to, of those that are `fit`. Where fallbacks may stand in, a member that this
     /// one has tried in vain for a while is one that cannot be reached, whatever the others think of it.
     fn targets(
         &self,
         view: &View,
         tree: TreeId,
         sloppy: bool,
-        needed: usize,
+        quorums: &[Option<Quorum>],
         fit: impl Fn(NodeId) -> bool,
     ) -> Result<Targets, Refusal> {
-        let sure = || view.targets(tree, sloppy, |it| fit(it) && !self.cluster.is_in_doubt(view, it));
-        let sure = sloppy.then(sure).filter(|sure| sure.countable(needed) >= needed);
-        let targets = sure.unwrap_or_else(|| view.targets(tree, sloppy, &fit));
-        let countable = targets.countable(needed);
-        if countable < needed {
+        let short = |targets: &Targets| quorums.iter().flatten().find(|it| targets.countable(it) < it.needed);
+        let sure =
+            || view.targets(tree, quorums, sloppy, |it| fit(it) && !self.cluster.is_in_doubt(view, it));
+        let sure = sloppy.then(sure).filter(|sure| short(sure).is_none());
+        let targets = sure.unwrap_or_else(|| view.targets(tree, quorums, sloppy, &fit));
+        if let Some(quorum) = short(&targets) {
             let what = if sloppy { "replicas" } else { "primaries" };
-            return Err(too_few(countable, needed, what, view.members.len()));
+            return Err(too_few(targets.countable(quorum), quorum.needed, what, view.members.len()));
         }
         Ok(targets)
     }
@@ -266,6 +291,8 @@ impl Hearer for Requests {
         let said = match answer {
             Ok(MemberResponse::State(state)) => Ok(Said::Holds(state)),
             Ok(MemberResponse::Same) => Ok(Said::HoldsTheSame),
+            Ok(MemberResponse::Incomplete(state)) => Ok(Said::HoldsSoFar(state)),
+            Ok(MemberResponse::OtherEpoch) => return self.catch_up(tag, target.replica),
             Ok(MemberResponse::Stored) => Ok(Said::Stored),
             Ok(other) => Err(AskError::instead(other)),
             Err(error) => Err(error),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
-use chinwag_protocol::wire::{Refusal, WireDot};
+use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
 use chinwag_storage::{KeyState, Stamp};
 use tokio::time::Instant;
 
@@ -17,12 +17,12 @@ use super::tally::{Answer, Held, Stored};
 use crate::cluster::view::{Target, View};
 use crate::place::Place;
 
-/// How many members one request may ask: twice as many as a key has replicas, and a few bits of a tag.
-const ASKED_BITS: u32 = 4;
-const _: () = assert!(2 * N_MAX as usize <= 1 << ASKED_BITS);
+/// How many members one request may ask: former and new owners and a stand-in for each, in a few bits of a tag.
+const ASKED_BITS: u32 = 5;
+const _: () = assert!((4 * N_MAX as usize) < 1 << ASKED_BITS);
 
-const NO_OWNER: &str = "none of the key's owners answered, and whoever stands in for them has only what was written since they \
-                        are gone: nobody can say whether it has a value";
+const NO_OWNER: &str = "none of the key's owners answered from a complete copy, and whoever stands in for them \
+    has only what was written since they are gone: nobody can say whether it has a value";
 const TIME_IS_UP: &str = "no answer in time";
 
 /// A request as it begins.
@@ -43,12 +43,14 @@ pub(super) enum Work<A> {
     Get {
         client: Client<A>,
         held: Held,
+        /// How many answers must count.
+        needed: usize,
         /// Whether owners that lag behind are given what others hold.
         repairs: bool,
     },
     /// That they store this state. It is written at `here` already, the first of those that are asked, which answers once
-    /// it is durable.
-    Put { client: Client<A>, stored: Stored, state: Arc<KeyState>, here: NodeId, written: Version },
+    /// it is durable; a put that begins anew under other owners has no such member.
+    Put { client: Client<A>, stored: Stored, state: Arc<KeyState>, here: Option<NodeId>, written: Version },
     /// That they store this state, which others of them hold.
     Repair { state: Arc<KeyState> },
 }
@@ -58,8 +60,7 @@ pub(super) enum Work<A> {
 pub(super) struct Client<A> {
     /// None once it has its answer.
     pub(super) asker: Option<A>,
-    /// How many answers must count.
-    pub(super) needed: usize,
+    pub(super) options: RequestOptions,
     /// Whether fallbacks may stand in for owners that cannot be reached after all. They are asked once.
     pub(super) may_go_further: bool,
 }
@@ -78,6 +79,8 @@ pub(super) enum Said {
     Holds(Arc<KeyState>),
     /// The same as the first one that answered, which is this member.
     HoldsTheSame,
+    /// It is an owner that is being filled.
+    HoldsSoFar(Arc<KeyState>),
     Stored,
 }
 
@@ -85,6 +88,8 @@ pub(super) enum Said {
 #[derive(Debug)]
 pub(super) enum Step<A> {
     Ask(Question),
+    /// Begin it anew: its key has other owners by now.
+    Again(Box<Request<A>>),
     /// Tell a client what is known of its key, and by which replicas.
     Got {
         asker: A,
@@ -129,6 +134,8 @@ pub(super) struct Question {
     pub(super) view: Arc<View>,
     pub(super) trace: Option<u64>,
     pub(super) deadline: Instant,
+    /// Whether it is a read for which owners alone count.
+    pub(super) is_strict: bool,
     /// What they are to store; they are read if there is nothing.
     pub(super) state: Option<Arc<KeyState>>,
     /// Who, each with a tag that its answer is to bear.
@@ -211,6 +218,31 @@ impl<A> Pending<A> {
         }
     }
 
+    /// Takes in that somebody went by other owners than the request, and that the two have caught up since: `view` is this member's
+    /// now, and `agree` whether it is the other's too.
+    pub(super) fn caught_up(
+        &mut self,
+        tag: u64,
+        view: &View,
+        agree: bool,
+        around: &Surroundings<'_>,
+        steps: &mut Vec<Step<A>>,
+    ) {
+        let id = split(tag).0;
+        let Some(((target, _), row)) = self.asked(tag).zip(self.rows.get(&id)) else { return };
+        let Request { place, view: began_with, work, .. } = &row.request;
+        let is_outdated = view.fence(place.tree) != began_with.fence(place.tree);
+        let is_awaited =
+            matches!(work, Work::Get { client, .. } | Work::Put { client, .. } if client.asker.is_some());
+        if is_outdated && is_awaited {
+            steps.extend(self.remove(id).map(|row| Step::Again(Box::new(row.request))));
+        } else if agree && !is_outdated {
+            steps.push(row.question(vec![(tag, target)]));
+        } else {
+            self.answered(tag, Err("it goes by other owners".to_owned()), around, steps);
+        }
+    }
+
     /// Ends what takes longer than it may.
     pub(super) fn expire(&mut self, now: Instant, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
         while let Some(&(_, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now) {
@@ -233,10 +265,10 @@ impl<A> Pending<A> {
         *self = Self { is_over: true, ..Self::default() };
     }
 
-    fn remove(&mut self, id: u64) {
-        if let Some(row) = self.rows.remove(&id) {
-            self.deadlines.remove(&(row.request.deadline, id));
-        }
+    fn remove(&mut self, id: u64) -> Option<Box<Row<A>>> {
+        let row = self.rows.remove(&id)?;
+        self.deadlines.remove(&(row.request.deadline, id));
+        Some(row)
     }
 }
 
@@ -246,39 +278,43 @@ fn split(tag: u64) -> (u64, usize) {
 
 impl<A> Row<A> {
     fn ask(&mut self, id: u64, targets: &[Target]) -> Step<A> {
-        let Request { place, view, trace, deadline, work } = &self.request;
         let first = self.asked.len();
         let asked = (first..1 << ASKED_BITS).zip(targets);
-        let mut asked: Vec<_> =
-            asked.map(|(index, &target)| (id << ASKED_BITS | index as u64, target)).collect();
+        let asked: Vec<_> = asked.map(|(index, &target)| (id << ASKED_BITS | index as u64, target)).collect();
         self.asked.extend(asked.iter().map(|(_, target)| *target));
         self.waiting |= (1 << self.asked.len()) - (1 << first);
+        self.question(asked)
+    }
+
+    fn question(&self, mut asked: Vec<(u64, Target)>) -> Step<A> {
+        let Request { place, view, trace, deadline, work } = &self.request;
+        let is_strict = matches!(work, Work::Get { client, .. } if client.options.primaries);
         let state = match work {
             Work::Get { .. } => None,
             Work::Repair { state } => Some(state.clone()),
             Work::Put { state, here, .. } => {
-                asked.retain(|(_, target)| target.replica != *here);
+                asked.retain(|(_, target)| Some(target.replica) != *here);
                 Some(state.clone())
             }
         };
         let (place, view) = (place.clone(), view.clone());
-        Step::Ask(Question { place, view, trace: *trace, deadline: *deadline, state, asked })
+        Step::Ask(Question { place, view, trace: *trace, deadline: *deadline, is_strict, state, asked })
     }
 
     fn take(&mut self, target: Target, result: Result<Said, String>, steps: &mut Vec<Step<A>>) {
         match &mut self.request.work {
-            Work::Get { held, .. } => held.take(Answer {
-                target,
-                result: result.and_then(|said| {
-                    let state = match said {
-                        Said::Holds(state) => Some(state),
-                        Said::HoldsTheSame => held.first(),
-                        Said::Stored => None,
-                    };
-                    state.ok_or_else(|| "the member answered another question".to_owned())
-                }),
-            }),
-            Work::Put { client, here, .. } if target.replica == *here && result.is_err() => {
+            Work::Get { held, .. } => {
+                let another = || "the member answered another question".to_owned();
+                let result = match result {
+                    Ok(Said::Holds(state)) => Ok(state),
+                    Ok(Said::HoldsTheSame) => held.first().ok_or_else(another),
+                    Ok(Said::HoldsSoFar(state)) => return held.take_incomplete(target.replica, state),
+                    Ok(Said::Stored) => Err(another()),
+                    Err(reason) => Err(reason),
+                };
+                held.take(Answer { target, result });
+            }
+            Work::Put { client, here, .. } if Some(target.replica) == *here && result.is_err() => {
                 // A member that cannot store what it coordinates has no say in whether others have it.
                 let reason = result.err().unwrap_or_default();
                 let refusal = Refusal::internal(reason);
@@ -301,7 +337,7 @@ impl<A> Row<A> {
                 continue;
             }
             if let Work::Put { client, here, .. } = &mut self.request.work
-                && target.replica == *here
+                && Some(target.replica) == *here
             {
                 let refusal = Refusal::unknown("this member's disk did not store it in time");
                 steps.extend(client.asker.take().map(|asker| Step::Refuse { asker, refusal }));
@@ -322,8 +358,11 @@ impl<A> Row<A> {
         let Request { place, view, trace, work, .. } = &mut self.request;
         let further = match work {
             Work::Repair { .. } => return is_last,
-            Work::Get { client, held, repairs } => {
-                if let Some(asker) = client.asker.take_if(|_| held.counted() >= client.needed) {
+            Work::Get { client, held, needed, repairs } => {
+                if is_last && !client.options.primaries {
+                    held.count_incomplete();
+                }
+                if let Some(asker) = client.asker.take_if(|_| held.counted() >= *needed) {
                     let known = held.known(around.last_stamp);
                     if known.siblings().is_empty() && held.is_of_stand_ins_alone() {
                         steps.push(Step::Refuse { asker, refusal: Refusal::unavailable(NO_OWNER) });
@@ -345,17 +384,16 @@ impl<A> Row<A> {
                     // Whoever follows a request wants to know of its late answers too.
                     return is_last || !*repairs && trace.is_none();
                 }
-                let missed = held.missed(view, place.tree);
-                let fit = |_| true;
+
                 if is_last && std::mem::take(&mut client.may_go_further) {
-                    view.further_stand_ins(place.tree, &missed, &self.asked, fit)
+                    view.further_stand_ins(place.tree, &held.missed(view, place.tree), &self.asked, |_| true)
                 } else {
                     Vec::new()
                 }
             }
             Work::Put { client, stored, state, here, written } => {
-                let is_stored_here = stored.primaries.contains(here);
-                let is_enough = is_stored_here && stored.counted() >= client.needed;
+                let is_stored_here = here.is_none_or(|here| stored.have().any(|it| it == here));
+                let is_enough = is_stored_here && stored.shortfall().is_none();
                 if let Some(asker) = client.asker.take_if(|_| is_enough) {
                     let (view, version) = (view.clone(), written.clone());
                     steps.push(Step::Written { asker, view, version, replicas: stored.have().collect() });
@@ -368,7 +406,7 @@ impl<A> Row<A> {
                     return is_last;
                 }
                 if is_last && std::mem::take(&mut client.may_go_further) {
-                    stored.stand_ins_counted = client.needed.saturating_sub(stored.primaries.len());
+                    stored.go_further();
                     view.further_stand_ins(place.tree, &stored.missed, &self.asked, around.takes_writes)
                 } else {
                     Vec::new()
@@ -390,16 +428,16 @@ impl<A> Row<A> {
         let Request { view, work, .. } = &mut self.request;
         let (client, refusal) = match work {
             Work::Repair { .. } => return,
-            Work::Get { client, held, repairs } => {
+            Work::Get { client, held, needed, repairs } => {
                 *repairs = false;
                 let reasons =
                     held.failed.iter().map(|(member, why)| format!("{}: {why}", view.name(*member)));
-                let (have, needed) = (held.counted(), client.needed);
+                let have = held.counted();
                 let reasons = reasons.collect::<Vec<_>>().join("; ");
                 (client, format!("{have} of {needed} replicas answered in time ({reasons})"))
             }
             Work::Put { client, stored, .. } => {
-                let (have, needed) = (stored.counted(), client.needed);
+                let (have, needed) = stored.shortfall().unwrap_or_default();
                 let replicas: Vec<_> = stored.have().map(|it| view.name(it)).collect();
                 let reasons: String = stored.reasons.iter().map(|reason| format!("; {reason}")).collect();
                 let replicas = replicas.join(", ");

@@ -1,11 +1,12 @@
 //! A put or delete: the coordinator is a replica of the key, gives the version its dot, and sends the whole state to
 //! the other owners. An owner that cannot be reached gets a hint.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::wire::{Refusal, RefusalCode, Written};
-use chinwag_storage::Causal;
+use chinwag_protocol::wire::{Refusal, RefusalCode, RequestOptions, Written};
+use chinwag_storage::{Causal, KeyState};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
@@ -27,7 +28,7 @@ const NO_TIME: &str = "this member has just started and has not yet heard from t
 
 impl Requests {
     /// Runs a put: coordinates it if this member is a replica of the key, forwards it to one otherwise.
-    pub(crate) fn put(&self, put: ForwardedPut, asker: Asker) {
+    pub(crate) fn put(&self, mut put: ForwardedPut, asker: Asker) {
         let (place, context) = match self.check(&put) {
             Ok(checked) => checked,
             Err(refusal) => return asker.refused(&self.outcomes, refusal),
@@ -47,7 +48,10 @@ impl Requests {
             let time = if is_owner { this.await_time(&place).await } else { Ok(()) };
             match time {
                 Ok(()) if is_owner => this.coordinate(place, &context, put, asker),
-                time => asker.written(&this.outcomes, this.forward(&place, put, time.err()).await),
+                time => match this.forward(&place, &mut put, time.err()).await {
+                    Some(outcome) => asker.written(&this.outcomes, outcome),
+                    None => this.put(put, asker),
+                },
             }
         };
         self.ambient.tasks.spawn(putting.in_current_span());
@@ -55,12 +59,7 @@ impl Requests {
 
     /// Runs a put that another member has forwarded: it is coordinated here or refused, never forwarded again.
     pub(crate) fn put_forwarded(&self, put: ForwardedPut, asker: Asker) {
-        let checked = self.check(&put).and_then(|(place, context)| {
-            let is_owner = self.cluster.view().is_owner(place.tree, self.cluster.me);
-            let disagree = || Refusal::unavailable("the members do not agree on the ring yet: try again");
-            is_owner.then_some((place, context)).ok_or_else(disagree)
-        });
-        let (place, context) = match checked {
+        let (place, context) = match self.check(&put) {
             Ok(checked) => checked,
             Err(refusal) => return asker.refused(&self.outcomes, refusal),
         };
@@ -79,7 +78,7 @@ impl Requests {
 
     /// Refuses a bad put before anything is sent; finds its key's place and opens its context.
     fn check(&self, put: &ForwardedPut) -> Result<(Place, Causal), Refusal> {
-        let place = self.config.place(put.bucket.as_deref(), &put.key)?;
+        let place = self.cluster.view().place(put.bucket.as_deref(), &put.key)?;
         place.needed(put.options.consistency)?;
         let limit = place.bucket.value_bytes_max.unwrap_or(self.config.limits.value_bytes);
         if let Some(value) = put.value.as_ref().filter(|it| it.len() > limit) {
@@ -110,42 +109,53 @@ impl Requests {
     }
 
     /// Sends the put to the first owner that can be connected to, and then to no other unless that one has done nothing. If
-    /// none takes it the last refusal stands, at first that of this member.
+    /// none takes it the last refusal stands, at first that of this member. `None` if it is to begin anew, in the time it has left:
+    /// this member has just learned of other owners.
     async fn forward(
         &self,
         place: &Place,
-        put: ForwardedPut,
+        put: &mut ForwardedPut,
         mut refused: Option<Refusal>,
-    ) -> Result<Written, Refusal> {
+    ) -> Option<Result<Written, Refusal>> {
         let (cluster, deadline) = (&self.cluster, deadline(put.options.timeout_ms));
+        let left = || {
+            u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX)
+        };
         let view = cluster.view();
         for owner in cluster.owners_to_ask(&view, place.tree) {
             let may_take = owner != cluster.me && cluster.takes_writes(owner);
             if !may_take || !cluster.connects_by(owner, deadline).await {
                 continue;
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            let mut put = put.clone();
-            put.options.timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
-            match timeout_at(deadline, cluster.coordinate(owner, put)).await {
+            put.options.timeout_ms = left().max(1);
+            match timeout_at(deadline, cluster.coordinate(owner, view.fence(place.tree), put.clone())).await {
                 Ok(Ok(Err(refusal))) if refusal.code == RefusalCode::Unavailable => refused = Some(refusal),
-                Ok(Ok(outcome)) => return outcome,
-                Ok(Err(AskError::NoSpace(_))) => {}
+                Ok(Ok(outcome)) => return Some(outcome),
+                Ok(Err(AskError::OtherEpoch))
+                    if cluster.view().fence(place.tree) != view.fence(place.tree) =>
+                {
+                    put.options.timeout_ms = left().max(1);
+                    return None;
+                }
+                Ok(Err(AskError::NoSpace(_) | AskError::OtherEpoch)) => {}
                 Ok(Err(error)) if error.is_not_sent() => tracing::debug!(%error, "trying the next owner"),
-                Ok(Err(error)) => return Err(Refusal::unknown(error.to_string())),
+                Ok(Err(error)) => return Some(Err(Refusal::unknown(error.to_string()))),
                 Err(_elapsed) => {
-                    let name = view.name(owner);
-                    return Err(Refusal::unknown(format!("{name} did not answer in time")));
+                    return Some(Err(Refusal::unknown(format!(
+                        "{} did not answer in time",
+                        view.name(owner)
+                    ))));
                 }
             }
         }
-        Err(refused
-            .unwrap_or_else(|| self.with_refusals(&view, place, too_few(0, 1, "owners", view.members.len()))))
+        Some(Err(refused.unwrap_or_else(|| {
+            self.with_refusals(&view, place, too_few(0, 1, "owners", view.members.len()))
+        })))
     }
 
     /// The refusal of a put, with what the owners that take no writes say of it.
     fn with_refusals(&self, view: &View, place: &Place, mut refusal: Refusal) -> Refusal {
-        for &owner in view.owners(place.tree) {
+        for owner in view.owners(place.tree) {
             if let Some(reason) = self.cluster.refuses_writes(owner) {
                 refusal.message.push_str(&format!("; {} takes no writes: {reason}", view.name(owner)));
             }
@@ -167,30 +177,65 @@ impl Requests {
         Err(Refusal::unavailable(NO_TIME))
     }
 
+    /// What a write needs under `view`, and whom it goes to.
+    fn address(
+        &self,
+        view: &View,
+        place: &Place,
+        options: RequestOptions,
+    ) -> Result<(Stored, Vec<Target>), Refusal> {
+        let quorums = view.placement(place.tree).write_quorums(place.needed(options.consistency)?);
+        let targets = self
+            .targets(view, place.tree, self.is_sloppy(options), &quorums, |it| self.cluster.takes_writes(it));
+        let mut targets = targets.map_err(|refusal| self.with_refusals(view, place, refusal))?;
+        let stored = Stored::new(quorums, &targets);
+        targets.primaries.append(&mut targets.stand_ins);
+        Ok((stored, targets.primaries))
+    }
+
+    /// Hands a version that has its dot to the key's owners as they are now, and counts anew.
+    pub(super) fn put_again(
+        &self,
+        place: Place,
+        state: Arc<KeyState>,
+        written: Version,
+        options: RequestOptions,
+        deadline: Instant,
+        asker: Asker,
+    ) {
+        let view = self.cluster.view();
+        match self.address(&view, &place, options) {
+            Ok((stored, asked)) => {
+                let client = Client { asker: Some(asker), options, may_go_further: self.is_sloppy(options) };
+                let work = Work::Put { client, stored, state, here: None, written };
+                self.begin(Request { place, view, trace: options.trace, deadline, work }, &asked);
+            }
+            Err(refusal) => asker.refused(&self.outcomes, Refusal::unknown(refusal.message)),
+        }
+    }
+
     /// Writes a version here and hands it to the other replicas.
     fn coordinate(&self, place: Place, context: &Causal, put: ForwardedPut, asker: Asker) {
         let (me, view, options) = (self.cluster.me, self.cluster.view(), put.options);
-        let may_go_further = self.is_sloppy(options);
-        let begun = place.needed(options.consistency).and_then(|needed| {
-            let fit = |member| self.cluster.takes_writes(member);
-            let targets = self.targets(&view, place.tree, may_go_further, needed, fit);
-            let targets = targets.map_err(|refusal| self.with_refusals(&view, &place, refusal))?;
+        let begun = self.address(&view, &place, options).and_then(|(stored, asked)| {
+            // It may have waited for the time since it was found to be an owner.
+            if !view.is_owner(place.tree, me) {
+                return Err(Refusal::unavailable("the key has just got other owners: try again"));
+            }
             self.replica.saw(options.trace, me, Moment::Asked);
-            Ok((needed, targets, self.replica.put(&place, context, put.value)?))
+            Ok((stored, asked, self.replica.put(&place, context, put.value)?))
         });
-        let (needed, targets, written) = match begun {
+        let (stored, mut asked, written) = match begun {
             Ok(begun) => begun,
             Err(refusal) => return asker.refused(&self.outcomes, refusal),
         };
         self.replica.saw(options.trace, me, Moment::Served);
-        let stored = Stored::new(targets.stand_ins_counted(needed), targets.unserved);
         let context = self.seal(&place, &written.context);
         let version = Version { dot: (written.dot.actor.0, written.dot.seq), context };
-        let client = Client { asker: Some(asker), needed, may_go_further };
-        let work = Work::Put { client, stored, state: written.state, here: me, written: version };
-        let others = targets.primaries.iter().chain(&targets.stand_ins).filter(|it| it.replica != me);
-        let first = [Target { replica: me, hint_for: None }];
-        let asked: Vec<Target> = first.iter().chain(others).copied().collect();
+        let client = Client { asker: Some(asker), options, may_go_further: self.is_sloppy(options) };
+        let work = Work::Put { client, stored, state: written.state, here: Some(me), written: version };
+        asked.retain(|it| it.replica != me);
+        asked.insert(0, Target { replica: me, hint_for: None });
         let deadline = deadline(options.timeout_ms);
         let trace = options.trace;
         // The version is on its way to the others while this replica makes it durable.

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use chinwag_membership::NodeId;
+use chinwag_membership::chain::Quorum;
 use chinwag_merkle::TreeId;
 use chinwag_storage::{KeyState, Stamp};
 
-use crate::cluster::view::{Target, View};
+use crate::cluster::view::{Target, Targets, View, among};
 
 /// One replica's answer to a read or write.
 #[derive(Debug)]
@@ -20,11 +21,11 @@ pub(super) struct Answer<T> {
 #[derive(Debug, Default)]
 pub(super) struct Stored {
     /// Owners that have it.
-    pub(super) primaries: Vec<NodeId>,
+    primaries: Vec<Target>,
     /// Fallbacks that keep it as a hint.
-    stand_ins: Vec<NodeId>,
-    /// How many of them count.
-    pub(super) stand_ins_counted: usize,
+    stand_ins: Vec<Target>,
+    /// What it needs of the owners, and of the former ones while they change; each with how many stand-ins count.
+    quorums: [Option<(Quorum, usize)>; 2],
     /// Owners known not to have it, nor anybody in their place.
     pub(super) missed: Vec<NodeId>,
     /// Why, as they said themselves.
@@ -32,22 +33,37 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// Of a write that reaches all owners but those that are `missed`. So many stand-ins count as owners are too few.
-    pub(super) fn new(stand_ins_counted: usize, missed: Vec<NodeId>) -> Self {
-        Self { stand_ins_counted, missed, ..Self::default() }
+    /// Of a write to `targets`. So many stand-ins count as owners are too few.
+    pub(super) fn new(quorums: [Option<Quorum>; 2], targets: &Targets) -> Self {
+        let with_stand_ins = |quorum| {
+            let counted = targets.stand_ins_counted(&quorum);
+            (quorum, counted)
+        };
+        Self {
+            quorums: quorums.map(|it| it.map(with_stand_ins)),
+            missed: targets.unserved.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Lets stand-ins count for the owners that turned out not to store it.
+    pub(super) fn go_further(&mut self) {
+        for (quorum, stand_ins) in self.quorums.iter_mut().flatten() {
+            *stand_ins = quorum.needed.saturating_sub(among(&self.primaries, quorum));
+        }
     }
 
     /// Everyone who has it.
     pub(super) fn have(&self) -> impl Iterator<Item = NodeId> {
-        self.primaries.iter().chain(&self.stand_ins).copied()
+        self.primaries.iter().chain(&self.stand_ins).map(|it| it.replica)
     }
 
     /// Takes an answer in.
     pub(super) fn take(&mut self, Answer { target, result }: Answer<()>) {
         match (result, target.hint_for) {
-            (Ok(()), None) => self.primaries.push(target.replica),
+            (Ok(()), None) => self.primaries.push(target),
             (Ok(()), Some(owner)) => {
-                self.stand_ins.push(target.replica);
+                self.stand_ins.push(target);
                 self.missed.retain(|&it| it != owner);
             }
             (Err(reason), hint_for) => {
@@ -61,9 +77,12 @@ impl Stored {
         }
     }
 
-    /// The answers that count towards the consistency level.
-    pub(super) fn counted(&self) -> usize {
-        self.primaries.len() + self.stand_ins.len().min(self.stand_ins_counted)
+    /// Of a quorum that is not reached, how many answers count and how many must; `None` once all are.
+    pub(super) fn shortfall(&self) -> Option<(usize, usize)> {
+        let count = |(quorum, stand_ins): &(Quorum, usize)| {
+            (among(&self.primaries, quorum) + among(&self.stand_ins, quorum).min(*stand_ins), quorum.needed)
+        };
+        self.quorums.iter().flatten().map(count).find(|(counted, needed)| counted < needed)
     }
 }
 
@@ -73,6 +92,8 @@ pub(super) struct Held {
     /// What those have seen the end of that hold nothing: for the client alone.
     over: KeyState,
     answered: Vec<(Target, Arc<KeyState>)>,
+    /// Owners that are being filled: what they lack may be there all the same.
+    incomplete: Vec<(NodeId, Arc<KeyState>)>,
     pub(super) failed: Vec<(NodeId, String)>,
 }
 
@@ -110,7 +131,8 @@ impl Held {
 
     /// The owners that have not answered.
     pub(super) fn missed(&self, view: &View, tree: TreeId) -> Vec<NodeId> {
-        view.owners(tree)
+        view.placement(tree)
+            .readers()
             .iter()
             .copied()
             .filter(|&it| !self.replicas().any(|answered| answered == it))
@@ -141,6 +163,19 @@ impl Held {
         }
     }
 
+    /// Takes in the answer of an owner that is being filled. It does not count yet.
+    pub(super) fn take_incomplete(&mut self, owner: NodeId, state: Arc<KeyState>) {
+        self.failed.push((owner, "it is still being filled".to_owned()));
+        self.incomplete.push((owner, state));
+    }
+
+    /// Lets such owners stand in for themselves.
+    pub(super) fn count_incomplete(&mut self) {
+        for (replica, state) in std::mem::take(&mut self.incomplete) {
+            self.take(Answer { target: Target { replica, hint_for: Some(replica) }, result: Ok(state) });
+        }
+    }
+
     /// The answers that count towards the consistency level.
     pub(super) fn counted(&self) -> usize {
         self.answered.len()
@@ -165,8 +200,25 @@ mod tests {
         Answer { target, result: Err("no".to_owned()) }
     }
 
+    fn quorum(owners: [u64; 3], needed: usize) -> Quorum {
+        Quorum { owners: owners.map(NodeId).into(), needed }
+    }
+
+    #[test]
+    fn while_owners_change_a_write_needs_its_quorum_of_both_and_who_stays_counts_twice() {
+        let is_enough = |owners: &[u64]| {
+            let mut stored =
+                Stored::new([Some(quorum([2, 3, 4], 2)), Some(quorum([1, 2, 3], 2))], &Targets::default());
+            owners.iter().for_each(|&it| stored.take(Answer { target: owner(it), result: Ok(()) }));
+            stored.shortfall().is_none()
+        };
+        assert!(is_enough(&[2, 3]) && is_enough(&[1, 2, 4]));
+        assert!(!is_enough(&[1, 2]) && !is_enough(&[3, 4]));
+    }
+
     fn taken(stand_ins_counted: usize, answers: impl IntoIterator<Item = Answer<()>>) -> Stored {
-        let mut stored = Stored::new(stand_ins_counted, Vec::new());
+        let mut stored =
+            Stored { quorums: [Some((quorum([1, 2, 3], 3), stand_ins_counted)), None], ..Stored::default() };
         answers.into_iter().for_each(|answer| stored.take(answer));
         stored
     }
@@ -175,8 +227,8 @@ mod tests {
     fn stand_ins_count_only_as_far_as_owners_were_too_few() {
         let answers =
             || [owner(1), stand_in(4, 2), stand_in(5, 3)].map(|target| Answer { target, result: Ok(()) });
-        let counted = [0, 1, 2].map(|most| taken(most, answers()).counted());
-        assert_eq!(counted, [1, 2, 3]);
+        let counted = [0, 1, 2].map(|most| taken(most, answers()).shortfall());
+        assert_eq!(counted, [Some((1, 3)), Some((2, 3)), None]);
         assert_eq!(
             taken(0, answers()).have().collect::<Vec<_>>(),
             [1, 4, 5].map(NodeId),

@@ -22,6 +22,7 @@ pub(crate) async fn metrics(member: &Member) -> Vec<Metric> {
     clocks(member, &mut metrics);
     refused(member, &mut metrics).await;
     transport(member, &mut metrics);
+    ring(member, &mut metrics);
     repair(member, &mut metrics);
     hints(member, &mut metrics);
     anti_entropy(member, &mut metrics);
@@ -170,6 +171,30 @@ fn transport(member: &Member, metrics: &mut Metrics) {
         "chinwag_transport_datagrams_total",
         "Gossip datagrams that were sent, received, or dropped here because a queue was full or they were too long.",
         samples.map(|(what, count)| sample(&[("what", what)], count.value())).into(),
+    );
+}
+
+fn ring(member: &Member, metrics: &mut Metrics) {
+    let report = member.cluster.own_report();
+    metrics.gauge(
+        "chinwag_ring_epoch",
+        "Of the newest configuration that this member knows.",
+        report.version.epoch(),
+    );
+    metrics.gauge(
+        "chinwag_ring_partitions_to_fill",
+        "Partitions that this member owns and has yet to compare with all their other owners.",
+        report.to_fill.len() as u64,
+    );
+    metrics.gauge(
+        "chinwag_ring_partitions_to_hand_over",
+        "Partitions that this member holds and no longer owns.",
+        report.to_hand_over,
+    );
+    metrics.counter(
+        "chinwag_ring_keys_dropped_total",
+        "Keys that this member deleted once their new owners had them.",
+        member.repair.counts.keys_dropped.value(),
     );
 }
 

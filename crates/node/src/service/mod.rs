@@ -1,9 +1,12 @@
 //! Answers what arrives on streams, from clients and from other members: the one place that decides who may ask what.
 //!
-//! `pages` are answers that take many messages; `metrics` is what a member says of itself.
+//! `pages` are answers that take many messages; `metrics` is what a member says of itself, `status` of its
+//! cluster; `admin` is what an operator changes.
 
+mod admin;
 pub(crate) mod metrics;
 mod pages;
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::ambient::{Ambient, Tasks};
-use crate::buckets::Bucket;
+
 use crate::cluster::Cluster;
 use crate::cluster::gossip::Answer;
 use crate::cluster::wire::{ForwardedPut, MemberRequest, MemberResponse};
@@ -100,31 +103,56 @@ impl Member {
     /// Takes a member's request in hand. Those for data are answered in place, or by whoever waits for the replicas; the
     /// others have a task each.
     fn take_members(self: &Arc<Self>, request: MemberRequest, reply: Reply) {
-        let answer = |reply: Reply, response: &MemberResponse| {
-            reply.send(response, |why| MemberResponse::Failed(why.to_owned()));
-        };
+        let me = self.cluster.me;
         match request {
-            MemberRequest::Read { key, seen, trace } => {
+            MemberRequest::Read { key, fence, is_strict, seen, trace } => {
                 self.ambient.demand.asked();
-                let response = match self.replica.read(&key, trace) {
-                    Ok((_, held)) if held.is_some() && held == seen => MemberResponse::Same,
-                    Ok((state, _)) => MemberResponse::State(state),
-                    Err(error) => MemberResponse::Failed(error.to_string()),
+                let view = self.cluster.view();
+                let Some(tree) = view.agrees_on(&key, fence, is_strict.then_some(me)) else {
+                    return answer(reply, &MemberResponse::OtherEpoch);
                 };
-                answer(reply, &response);
+                let response = self.cluster.is_complete(&view, tree, is_strict).and_then(|is_complete| {
+                    Ok(match self.replica.read(&key, trace).map_err(|error| error.to_string())? {
+                        (state, _) if !is_complete => MemberResponse::Incomplete(state),
+                        (_, held) if held.is_some() && held == seen => MemberResponse::Same,
+                        (state, _) => MemberResponse::State(state),
+                    })
+                });
+                answer(reply, &response.unwrap_or_else(MemberResponse::Failed));
             }
-            MemberRequest::Write { key, state, hint_for, trace } => {
+            MemberRequest::Write { key, fence, state, hint_for, trace } => {
                 self.ambient.demand.asked();
+                let view = self.cluster.view();
+                let Some(tree) = view.agrees_on(&key, fence, hint_for.is_none().then_some(me)) else {
+                    return answer(reply, &MemberResponse::OtherEpoch);
+                };
                 if let Some(reason) = self.no_space() {
                     return answer(reply, &MemberResponse::NoSpace(reason));
                 }
+                if hint_for.is_some() && !view.configuration.is_present(me) {
+                    return answer(
+                        reply,
+                        &MemberResponse::Failed("it is no member, and may end at any time".to_owned()),
+                    );
+                }
+                let (cluster, fence) = (self.cluster.clone(), view.fence(tree));
                 self.replica.write_then(&key, &state, hint_for, trace, move |stored| {
-                    answer(reply, &stored.map_or_else(MemberResponse::Failed, |()| MemberResponse::Stored));
+                    let response = match stored {
+                        // It may have waited for the time, and was stored after a new owner had copied.
+                        Ok(()) if cluster.view().fence(tree) != fence => MemberResponse::OtherEpoch,
+                        Ok(()) => MemberResponse::Stored,
+                        Err(reason) => MemberResponse::Failed(reason),
+                    };
+                    answer(reply, &response);
                 });
             }
-            MemberRequest::Coordinate(put) => {
+            MemberRequest::Coordinate(put, fence) => {
                 self.ambient.demand.asked();
+                let view = self.cluster.view();
+                let agree =
+                    view.place(put.bucket.as_deref(), &put.key).is_ok_and(|it| view.fence(it.tree) == fence);
                 match self.no_space() {
+                    _ if !agree => answer(reply, &MemberResponse::OtherEpoch),
                     Some(reason) => answer(reply, &MemberResponse::NoSpace(reason)),
                     None => self.requests.put_forwarded(put, Asker::Member { reply }),
                 }
@@ -154,8 +182,18 @@ impl Member {
                 }
                 Answer::Garbage => return None,
             },
-            MemberRequest::Compare { from, roots } => anti_entropy::compare(&self.repair, from, &roots).await,
-            MemberRequest::Read { .. } | MemberRequest::Write { .. } | MemberRequest::Coordinate(_) => {
+            MemberRequest::Compare { from, fence, roots } => {
+                anti_entropy::compare(&self.repair, from, fence, &roots).await
+            }
+            MemberRequest::Greet { version, configuration } => {
+                self.cluster.answer_greeting(&version, configuration).await
+            }
+            MemberRequest::Vote { voter, after, ask } if voter == self.cluster.me => {
+                self.cluster.vote(&after, ask).await
+            }
+            MemberRequest::Vote { .. } => MemberResponse::Failed("this is another member".to_owned()),
+            MemberRequest::Sizes => MemberResponse::Sizes(self.sizes()),
+            MemberRequest::Read { .. } | MemberRequest::Write { .. } | MemberRequest::Coordinate(..) => {
                 return None;
             }
         })
@@ -176,12 +214,11 @@ impl Member {
         match request {
             Request::Get { bucket, key, options, local, evidence } => {
                 self.ambient.demand.asked();
-                let place = self.config.place(bucket.as_deref(), &key);
                 let asker = Asker::Get { reply, evidence };
                 if local {
-                    self.requests.get_here(place, asker);
+                    self.requests.get_here(bucket.as_deref(), &key, asker);
                 } else {
-                    self.requests.get(place, options, asker);
+                    self.requests.get(bucket.as_deref(), &key, options, asker);
                 }
             }
             Request::Put { bucket, key, value, context, options } => {
@@ -192,7 +229,11 @@ impl Member {
             request => {
                 let this = self.clone();
                 let answering = async move {
-                    let response = this.answer_client(request).await.unwrap_or_else(Response::Refused);
+                    let Some(response) = this.ambient.unless_stopped(this.answer_client(request)).await
+                    else {
+                        return;
+                    };
+                    let response = response.unwrap_or_else(Response::Refused);
                     reply.send(&response, |why| Response::Refused(Refusal::internal(why)));
                 };
                 self.ambient.tasks.spawn(answering.in_current_span());
@@ -205,20 +246,28 @@ impl Member {
         match request {
             Request::Get { .. } | Request::Put { .. } => Err(Refusal::internal("this is no such request")),
             Request::Members => Ok(Response::Members(self.cluster.member_infos())),
-            Request::Ring { bucket } => {
-                Ok(Response::Ring(self.ring_info(self.config.bucket(bucket.as_deref())?)))
-            }
+            Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => {
-                let place = self.config.place(bucket.as_deref(), &key)?;
                 let view = self.cluster.view();
-                let names = |nodes: &[_]| nodes.iter().map(|&it| view.name(it)).collect();
+                let place = view.place(bucket.as_deref(), &key)?;
                 Ok(Response::Located(Located {
                     position: place.key.position,
                     partition: place.tree.partition,
-                    owners: names(view.owners(place.tree)),
-                    fallbacks: names(view.fallbacks(place.tree)),
+                    owners: view.placement(place.tree).readers().iter().map(|&it| view.name(it)).collect(),
+                    fallbacks: view.fallbacks(place.tree).map(|it| view.name(it)).collect(),
                 }))
             }
+            Request::Status => Ok(self.status().await),
+            Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
+            Request::Recover { dry_run } => {
+                self.cluster.recover(dry_run).await?;
+                Ok(self.status().await)
+            }
+            Request::Buckets => self.buckets(),
+            Request::CreateBucket(settings) => {
+                self.create_bucket(&settings).await.and_then(|()| self.buckets())
+            }
+            Request::SetBucket(settings) => self.set_bucket(&settings).await.and_then(|()| self.buckets()),
             Request::Dump { after } => self.dump(after).map(Response::Dump),
             Request::Backup { after } => self.backup(after),
             Request::Repair(scope) => {
@@ -238,19 +287,24 @@ impl Member {
         }
     }
 
-    fn ring_info(&self, bucket: &Bucket) -> RingInfo {
+    /// Whom reads ask for the keys of a bucket.
+    fn ring_info(&self, bucket: Option<&str>) -> Result<RingInfo, Refusal> {
         let (view, founding) = (self.cluster.view(), &self.config.founding);
-        let nodes: Vec<_> = view.names.keys().copied().collect();
-        let index =
-            |node| u16::try_from(nodes.binary_search(&node).unwrap_or(nodes.len())).unwrap_or(u16::MAX);
-        let n = bucket.copies(founding.n).get();
-        let owners = |it| view.ring.owners_of(it, n).iter().map(|&node| index(node)).collect();
-        RingInfo {
+        let n = view.buckets()?.bucket(bucket)?.copies(founding.n).get();
+        let nodes: Vec<_> = view.configuration.present().collect();
+        let index = |node| u16::try_from(nodes.binary_search(node).ok()?).ok();
+        let placements = view.configuration.placements().filter(|(slot, _)| slot.n == n);
+        Ok(RingInfo {
             partitioner: founding.partitioner.to_string(),
             n,
             integer_keys: founding.key_space == KeySpace::Integers,
-            members: view.names.values().cloned().collect(),
-            owners: view.ring.partitions().iter().map(owners).collect(),
-        }
+            members: nodes.iter().map(|&it| view.name(it)).collect(),
+            owners: placements.map(|(_, it)| it.readers().iter().filter_map(index).collect()).collect(),
+        })
     }
+}
+
+/// Answers another member.
+fn answer(reply: Reply, response: &MemberResponse) {
+    reply.send(response, |why| MemberResponse::Failed(why.to_owned()));
 }

@@ -54,7 +54,7 @@ impl Member {
     fn entry(&self, key: &StoreKey, state: &KeyState, hint_for: Option<String>) -> DumpEntry {
         let (founding, now) = (&self.config.founding, self.ambient.now());
         DumpEntry {
-            bucket: self.config.buckets.name_of(key.bucket),
+            bucket: self.cluster.view().bucket_name(key),
             key: founding.key_space.display(&key.key).into(),
             partition: founding.partitions.of(Position(key.position)).0,
             hint_for,

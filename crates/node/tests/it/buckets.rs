@@ -118,7 +118,6 @@ async fn each_bucket_lives_on_as_many_members_as_its_n_and_is_repaired_on_all_of
     d.crash().await;
     let d = start_at(config("d", &[&a]), memory(), HandClock::off_by(5000)).await;
     acquainted(&[&a, &b, &c, &d]).await;
-    assert!(dump(&d).await.is_empty());
     repair_until_equal(&[&a, &b, &c, &d]).await;
     for (bucket, is_elsewhere) in [("default", true), ("wide", true), ("narrow", false)] {
         let owned = owned(&at(&a, bucket), "d").await;
@@ -359,7 +358,7 @@ async fn what_a_bucket_does_not_take_is_refused_in_words() {
 }
 
 #[tokio::test]
-async fn a_directory_keeps_the_kind_and_n_of_the_buckets_it_has_keys_of() {
+async fn a_cluster_keeps_its_buckets_whatever_a_member_is_started_with() {
     let engine = MemoryEngine::new();
     let config = |buckets| with(&buckets, quiet("a", 3, &[]));
     let first = config(table([own_n("carts", 2)]));
@@ -368,27 +367,16 @@ async fn a_directory_keeps_the_kind_and_n_of_the_buckets_it_has_keys_of() {
         client(&a).bucket(bucket).put("k", "v").consistency(Consistency::One).await.unwrap();
         a.shutdown().await.unwrap();
     };
-    // Buckets that a start brought and nobody used go as they came: the cluster may have refused them.
-    let unused = config(table([own_n("carts", 5), own_n("cart", 1)]));
-    start(unused, Arc::new(engine.reopen())).await.shutdown().await.unwrap();
     put_and_stop(&first, "default").await;
     put_and_stop(&first, "carts").await;
     for (buckets, says) in [
         (table([Bucket { kind: Kind::Lww, ..own_n("carts", 2) }]), "started with kind lww and n 2"),
         (table([own_n("carts", 5)]), "started with kind siblings and n 5"),
-        (Buckets::default(), "started without it"),
         (table([own_n("carts", 2), Bucket { kind: Kind::Lww, ..Bucket::new("default") }]), "bucket default"),
     ] {
         let refused = Node::start(config(buckets), &secret(), parts_on(Arc::new(engine.reopen()))).await;
         let error = refused.map(drop).unwrap_err();
         assert!(matches!(error, StartError::Bucket { .. }) && error.to_string().contains(says), "{error}");
     }
-    let more = [Bucket { ttl: Some(TTL), ..own_n("carts", 2) }, lww()];
-    put_and_stop(&config(table(more)), "seen").await;
-    let refused = Node::start(first, &secret(), parts_on(Arc::new(engine.reopen()))).await;
-    let error = refused.map(drop).unwrap_err().to_string();
-    assert!(
-        error.contains("the bucket seen, written with kind lww and n 3"),
-        "what was added counts too: {error}"
-    );
+    put_and_stop(&config(Buckets::default()), "carts").await;
 }

@@ -8,7 +8,7 @@ use chinwag_node::storage::{BucketId, Causal, Content, MemoryEngine, Store, Stor
 use chinwag_node::{Config, Node};
 
 use super::holdings;
-use super::support::{acquainted, client, quiet, start};
+use super::support::{acquainted, client, of_two, start};
 
 /// Keys of everybody else.
 const HONEST: u64 = 8_000;
@@ -20,7 +20,7 @@ const CHOSEN: u64 = 10_000;
 const PARTITIONS: u32 = 1;
 
 fn config(name: &str, seeds: &[&Node]) -> Config {
-    let mut config = quiet(name, 2, seeds);
+    let mut config = of_two(name, 2, seeds);
     config.founding.partitions = Partitions::new(PARTITIONS).unwrap();
     config.founding.partitioner = Partitioner::ByteOrdered;
     config

@@ -13,7 +13,7 @@ use chinwag_node::storage::{
 };
 
 use super::holdings;
-use super::support::{HandClock, acquainted, client, quiet, start, start_at, until};
+use super::support::{HandClock, acquainted, client, of_two, quiet, start, start_at, until};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const KEYS: usize = 40;
@@ -119,7 +119,8 @@ async fn a_cluster_that_deletes_everything_is_empty_and_stays_so() {
 #[tokio::test]
 async fn hints_go_to_whoever_owns_the_key_by_now() {
     let disk = MemoryEngine::new();
-    let store = open(&disk);
+    let options = StoreOptions { n: 1, ..StoreOptions::new(TreeKey::new([0; 16]), 77, 1) };
+    let store = Store::open(Arc::new(disk.reopen()), &options).unwrap();
     let target = NodeId::of(&Name::new("a").unwrap()).0;
     for number in 0..KEYS {
         let mut state = KeyState::default();
@@ -127,8 +128,8 @@ async fn hints_go_to_whoever_owns_the_key_by_now() {
         store.park(target, &store_key(&key(number)), &state, 1).unwrap().commit.await.unwrap();
     }
     store.close().unwrap();
-    let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let b = start(quiet("b", 1, &[&a]), Arc::new(disk.reopen())).await;
+    let a = start(of_two("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let b = start(of_two("b", 1, &[&a]), Arc::new(disk.reopen())).await;
     acquainted(&[&a, &b]).await;
     until("no hint is left", || b.activity().hints_delivered == KEYS as u64).await;
     let (of_a, of_b) = (holdings(&client(&a)).await, holdings(&client(&b)).await);

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chinwag_client::admin::RingChange;
 use chinwag_client::wire::{ChangeKind, MemberInfo};
 use chinwag_client::{Consistency, RequestError};
+use chinwag_node::membership::chain::Rule;
 use chinwag_node::storage::{
     Batch, CloseError, Commit, Engine, Health, MemoryEngine, Page, ReadError, Refusal, Table,
 };
@@ -210,4 +212,40 @@ async fn a_disk_that_hangs_or_breaks_ends_the_member_with_its_reason() {
             "it has not left, and nobody had to suspect it"
         );
     }
+}
+
+#[tokio::test]
+async fn a_member_whose_disk_is_full_starts_votes_and_leaves() {
+    let (mut nodes, disks) = cluster().await;
+    for key in 0..20 {
+        client(&nodes[0]).put(format!("key{key}"), "v").consistency(Consistency::All).await.unwrap();
+    }
+    nodes.remove(1).crash().await;
+    let disk = Disk { memory: disks[1].memory.reopen(), ..Disk::default() };
+    disk.set(FULL);
+    nodes.push(start(quiet("b", 3, &[&nodes[0]]), Arc::new(disk)).await);
+    acquainted(&nodes.iter().collect::<Vec<_>>()).await;
+    let full = client(&nodes[3]);
+    assert!(
+        full.status()
+            .await
+            .unwrap()
+            .obstacles
+            .iter()
+            .any(|it| it.starts_with("b holds moves up: the disk of /full is full"))
+    );
+    full.change_ring(RingChange { leave: vec!["b".to_owned()], ..RingChange::default() }).await.unwrap();
+    until("it has left", || nodes[3].configuration().present().count() == 3).await;
+}
+
+#[test]
+fn a_member_reports_nothing_that_its_disk_may_yet_lose() {
+    let reports = || {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let (nodes, disks) = cluster().await;
+            disks[3].set(SILENT);
+            client(&nodes[0]).status().await.unwrap().members[3].holds.is_some()
+        })
+    };
+    assert!(!reports() && Rule::SyncReport.switched_off(reports));
 }

@@ -15,18 +15,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_client::wire::{DumpEntry, RepairScope};
+use chinwag_client::wire::{DumpEntry, MemberState, RepairScope};
 use chinwag_client::{Client, Consistency};
 use chinwag_merkle::TreeKey;
 use chinwag_node::Node;
 use chinwag_node::membership::Partitioner;
 use chinwag_node::storage::{BucketId, Causal, Content, MemoryEngine, Store, StoreKey, StoreOptions};
-use support::{acquainted, application, client, quiet, start, until};
+use support::{acquainted, application, client, of_two, quiet, start, until};
 
 /// An engine that holds `keys`, each with the value given, as a member that has never met another would.
 fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) -> Arc<MemoryEngine> {
     let engine = Arc::new(MemoryEngine::new());
-    let options = StoreOptions::new(TreeKey::new([0; 16]), seed, 1);
+    let options = StoreOptions { n: 2, ..StoreOptions::new(TreeKey::new([0; 16]), seed, 1) };
     let store = Store::open(engine.clone(), &options).unwrap();
     for (key, value) in keys {
         let position = Partitioner::Md5.position(key.as_bytes()).0;
@@ -58,8 +58,8 @@ async fn one_round_of_anti_entropy_makes_disks_that_differ_in_a_thousand_keys_eq
     // 350 keys on one side only, 350 on the other only, 300 on both with versions that know nothing of each other.
     let one = engine_with(1, keys("one-", 350, "1").chain(keys("both-", 300, "1")));
     let two = engine_with(2, keys("two-", 350, "2").chain(keys("both-", 300, "2")));
-    let a = start(quiet("a", 2, &[]), one).await;
-    let b = start(quiet("b", 2, &[&a]), two).await;
+    let a = start(of_two("a", 2, &[]), one).await;
+    let b = start(of_two("b", 2, &[&a]), two).await;
     acquainted(&[&a, &b]).await;
     let (at_a, at_b) = (client(&a), client(&b));
     assert_eq!((holdings(&at_a).await.len(), holdings(&at_b).await.len()), (650, 650));
@@ -82,7 +82,7 @@ async fn one_round_of_anti_entropy_makes_disks_that_differ_in_a_thousand_keys_eq
 }
 
 #[tokio::test]
-async fn records_left_with_a_member_that_no_longer_owns_them_reach_their_owners() {
+async fn a_newcomer_is_given_its_share_unasked_and_the_former_owner_keeps_none_of_it() {
     let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     for i in 0..100 {
         client(&a).put(format!("key{i}"), "v").await.unwrap();
@@ -90,12 +90,10 @@ async fn records_left_with_a_member_that_no_longer_owns_them_reach_their_owners(
     let b = start(quiet("b", 1, &[&a]), Arc::new(MemoryEngine::new())).await;
     acquainted(&[&a, &b]).await;
     let at_b = client(&b);
-    assert!(holdings(&at_b).await.is_empty());
-
-    client(&a).repair().await.unwrap();
 
     let moved = holdings(&at_b).await.len();
     assert!((10..90).contains(&moved), "about half of the keys are b's now, not {moved}");
+    assert_eq!(holdings(&client(&a)).await.len(), 100 - moved);
     for i in 0..100 {
         assert_eq!(at_b.get(format!("key{i}")).await.unwrap().siblings.len(), 1);
     }
@@ -105,36 +103,21 @@ async fn records_left_with_a_member_that_no_longer_owns_them_reach_their_owners(
 }
 
 #[tokio::test]
-async fn a_new_member_is_filled_by_its_own_repair_or_told_who_could_not_be_asked() {
-    let engine = MemoryEngine::new();
-    let a = start(quiet("a", 1, &[]), Arc::new(engine.reopen())).await;
-    for i in 0..100 {
-        client(&a).put(format!("key{i}"), "v").await.unwrap();
-    }
-    let b = start(quiet("b", 1, &[&a]), Arc::new(MemoryEngine::new())).await;
+async fn a_repair_says_who_could_not_be_asked_and_is_refused_where_it_makes_no_sense() {
+    let a = start(quiet("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
+    let b = start(quiet("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
     acquainted(&[&a, &b]).await;
-    let at_b = client(&b);
-    let all_of_a = holdings(&client(&a)).await;
-
-    let report = at_b.repair().await.unwrap();
-
-    let filled = holdings(&at_b).await;
-    assert!((10..90).contains(&filled.len()), "about half of the keys are b's now, not {}", filled.len());
-    assert_eq!((report.failed, report.keys_received), (vec![], filled.len() as u64));
-    assert_eq!(holdings(&client(&a)).await, all_of_a, "a is given nothing that it neither owns nor holds");
-
-    // Another one comes when the only member that holds its keys is gone.
     a.shutdown().await.unwrap();
-    let c = start(quiet("c", 1, &[&b]), Arc::new(MemoryEngine::new())).await;
-    until("b knows c", || b.members().len() == 3).await;
-    until("c knows that a has left", || c.members().len() == 3).await;
-    let report = client(&c).repair().await.unwrap();
+    // Without its only voter the cluster admits nobody.
+    let c = start(quiet("c", 2, &[&b]), Arc::new(MemoryEngine::new())).await;
+    until("b knows that a has left", || b.members()[0].state == MemberState::Left).await;
+    let report = client(&b).repair().await.unwrap();
     let [failed] = &report.failed[..] else { panic!("{report:?}") };
-    assert_eq!((&*failed.member, &*failed.reason), ("a", "it has left"));
-    assert!((1..256).contains(&failed.partitions), "those that c owns: {failed:?}");
+    assert_eq!((&*failed.member, &*failed.reason, failed.partitions), ("a", "it has left", 256));
     let refused =
-        client(&c).repair_within(RepairScope { with: Some("c".to_owned()), partitions: None }).await;
-    assert!(refused.unwrap_err().to_string().contains("no other member named c"));
+        client(&b).repair_within(RepairScope { with: Some("b".to_owned()), partitions: None }).await;
+    assert!(refused.unwrap_err().to_string().contains("no other member named b"));
+    assert!(client(&c).repair().await.unwrap_err().to_string().contains("not admitted"));
     for node in [b, c] {
         node.shutdown().await.unwrap();
     }

@@ -11,7 +11,7 @@ use chinwag_node::storage::{
 };
 use chinwag_node::{Config, Node, StartError};
 
-use super::support::{acquainted, client, parts_on, quiet, secret, start, until};
+use super::support::{acquainted, client, of_two, parts_on, quiet, secret, start, until};
 
 fn memory() -> Arc<MemoryEngine> {
     Arc::new(MemoryEngine::new())
@@ -36,7 +36,7 @@ async fn a_member_that_learns_of_its_seed_later_joins_then() {
     let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     let b = start(Config { more_seeds: true, ..quiet("b", 1, &[]) }, Arc::new(MemoryEngine::new())).await;
     assert_eq!(b.members().len(), 1);
-    b.join(vec![a.address()]).await;
+    b.join(vec![Some(a.address())]).await;
     acquainted(&[&a, &b]).await;
 }
 
@@ -137,7 +137,7 @@ async fn hints_after_a_crash() -> Option<usize> {
 async fn anti_entropy_reaches_every_partition_of_a_finely_cut_ring() {
     let partitions = 32_768;
     let config = |name, seeds: &[&Node]| {
-        let mut config = quiet(name, 2, seeds);
+        let mut config = of_two(name, 3, seeds);
         config.founding.partitions = Partitions::new(partitions).unwrap();
         config
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chinwag_client::client::quic_config;
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, ClusterSecret, Credential, Role, Tls};
-use chinwag_node::membership::{Copies, Name};
+use chinwag_node::membership::{Copies, Name, Tokens};
 use chinwag_node::storage::Engine;
 use chinwag_node::{Config, Node, Parts, UdpSockets, WallClock};
 use rustls::pki_types::UnixTime;
@@ -77,6 +77,14 @@ pub(crate) fn quiet(name: &str, n: u8, seeds: &[&Node]) -> Config {
     config
 }
 
+/// The same with `a` and `b` as founders: neither is filled, so that their disks stay as different as they were made.
+pub(crate) fn of_two(name: &str, n: u8, seeds: &[&Node]) -> Config {
+    Config {
+        listed: ["a", "b"].map(|it| (Name::new(it).unwrap(), Tokens::default())).into(),
+        ..quiet(name, n, seeds)
+    }
+}
+
 pub(crate) async fn start(config: Config, engine: Arc<dyn Engine>) -> Node {
     start_at(config, engine, Arc::new(FixedClock)).await
 }
@@ -116,13 +124,21 @@ pub(crate) fn application(node: &Node) -> Client {
     Client::new(&[node.address()], &credential()).unwrap()
 }
 
-/// Waits until every member believes every other alive.
+/// Waits until every member believes every other alive, and all own their share.
 pub(crate) async fn acquainted(nodes: &[&Node]) {
     let alive = |node: &Node| {
         let members = node.members();
         members.iter().filter(|it| it.state == MemberState::Alive).count() == nodes.len()
     };
     until("the members know each other", || nodes.iter().all(|node| alive(node))).await;
+    let is_settled = |node: &&Node| {
+        let it = node.configuration();
+        // Too few of a list of founders decide nothing.
+        let can_decide = 2 * nodes.len() > it.voters().count();
+        let is_decided = it.version().epoch() > 0 && node.is_settled();
+        it == nodes[0].configuration() && it.active().count() >= nodes.len() && (is_decided || !can_decide)
+    };
+    until("the ring is settled", || nodes.iter().all(is_settled)).await;
 }
 
 pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {

@@ -1,21 +1,24 @@
 //! The members of an experiment: starts them, waits until they know each other, crashes and restarts them as the scenario
 //! says.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::wire::{MemberChange, MemberState};
-use chinwag_client::{Client, ClusterSecret, CredentialError, SetupError};
-use chinwag_fuzz_net::{ClockOffset, Host};
-use chinwag_node::membership::{Copies, KeySpace, Name, NodeId, Preset, Ring};
+use chinwag_client::{Client, ClusterSecret, CredentialError, SetupError, admin};
+use chinwag_fuzz_net::{ClockOffset, Host, RingChange};
+use chinwag_node::membership::chain::{Configuration, Slot};
+use chinwag_node::membership::{Copies, KeySpace, Name, NodeId, Preset, Tokens};
 use chinwag_node::{
     Activity, Bucket, Buckets, Config, Kind, Node, QueueLoad, Remains, Repaired, Repairs, StartError, buckets,
 };
+use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::divergence::Replicas;
@@ -27,6 +30,8 @@ use crate::summary::{Exchange, Queue};
 
 /// Members that do not all know each other by then never will.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// A change of the ring that is refused is asked of the next member, so often and after such a pause.
+const ASK_AGAIN: (usize, Duration) = (6, Duration::from_millis(500));
 /// How often a condition is looked at.
 const POLL: Duration = Duration::from_millis(20);
 
@@ -91,6 +96,15 @@ impl Shape {
         }
     }
 
+    /// How many members own each key.
+    pub(super) fn n(self) -> Copies {
+        match self {
+            Self::Preset(preset) => preset.n(),
+            Self::Members(_) => Copies::default(),
+            Self::Copies { n, .. } => n,
+        }
+    }
+
     fn key_space(self) -> KeySpace {
         match self {
             Self::Preset(preset) => preset.key_space(),
@@ -101,15 +115,18 @@ impl Shape {
     /// The keys of each preference list that owns any of `keys`, as the members will place them.
     pub fn by_preference_list(self, keys: &[String]) -> Vec<Vec<String>> {
         let anywhere = SocketAddr::from(([127, 0, 0, 1], 0));
-        let configs: Vec<Config> = self.names().iter().map(|name| self.config(name, anywhere)).collect();
-        let Some(founding) = configs.first().map(|it| &it.founding) else { return Vec::new() };
-        let tokens = configs.iter().map(|it| (it.name.id(), it.tokens.positions(&it.name)));
-        let ring = Ring::build(founding.partitions, founding.n, tokens);
+        let Some(Config { founding, listed, .. }) =
+            self.names().first().map(|name| self.config(name, anywhere))
+        else {
+            return Vec::new();
+        };
+        let ring = Configuration::listed(founding.clone(), Vec::new(), listed);
         let mut lists: BTreeMap<&[NodeId], Vec<String>> = BTreeMap::new();
         for key in keys {
             if let Ok(bytes) = founding.key_space.parse(key.as_bytes()) {
                 let partition = founding.partitions.of(founding.partitioner.position(&bytes));
-                lists.entry(ring.owners(partition)).or_default().push(key.clone());
+                let slot = Slot { partition: partition.0, n: founding.n.get() };
+                lists.entry(ring.placement(slot).replicas()).or_default().push(key.clone());
             }
         }
         lists.into_values().collect()
@@ -117,6 +134,8 @@ impl Shape {
 
     fn config(self, name: &Name, listen: SocketAddr) -> Config {
         let mut config = Config::new(name.clone(), listen);
+        config.listed = self.names().into_iter().map(|name| (name, Tokens::default())).collect();
+        config.share.joins_manually = true;
         match self {
             Self::Preset(preset) => {
                 config.with_preset(preset).expect("the member's name is the preset's own")
@@ -202,6 +221,10 @@ pub(super) struct Cluster {
     /// Tasks that outlived a crash, by the member that crashed.
     survivors: BTreeMap<String, usize>,
     replicas: Replicas,
+    /// Those that have left and were started anew: they found nothing.
+    newcomers: BTreeSet<String>,
+    /// Changes of the ring that are being asked for.
+    operators: JoinSet<()>,
 }
 
 /// A life that ended in a crash.
@@ -258,6 +281,8 @@ impl Cluster {
             queues: BTreeMap::new(),
             survivors: BTreeMap::new(),
             replicas: Replicas::default(),
+            newcomers: BTreeSet::new(),
+            operators: JoinSet::new(),
         };
         for (number, name) in (0..).zip(cluster.plan.shape.names()) {
             let listen = cluster.ground.listen(number);
@@ -398,7 +423,8 @@ impl Cluster {
 
     /// Stops all members gracefully. Returns how many tasks of a simulation run on all the same, by whose they are: none,
     /// unless something is broken.
-    pub(super) async fn shutdown(self) -> BTreeMap<String, usize> {
+    pub(super) async fn shutdown(mut self) -> BTreeMap<String, usize> {
+        self.operators.shutdown().await;
         for client in self.clients.values() {
             client.close().await;
         }
@@ -427,7 +453,7 @@ impl Cluster {
     async fn start_member(&mut self, name: &Name, listen: SocketAddr) -> Result<Node, ClusterError> {
         let parts = self.ground.parts(name.as_str(), &mut self.rng)?;
         let seed = self.members.iter().find(|(other, _)| *other != name.as_str()).map(|(_, it)| it.address);
-        let config = Config {
+        let mut config = Config {
             seeds: seed.into_iter().collect(),
             gossip_listen: self.ground.gossip_listen(listen),
             repairs: Repairs {
@@ -438,6 +464,10 @@ impl Cluster {
             buckets: self.plan.buckets(),
             ..self.plan.shape.config(name, listen)
         };
+        if self.newcomers.contains(name.as_str()) {
+            config.listed.clear();
+            config.seeds = self.members.values().map(|it| it.address).filter(|it| *it != listen).collect();
+        }
         Node::start(config, &self.secret, parts)
             .await
             .map_err(|source| ClusterError::Start { member: name.to_string(), source: Box::new(source) })
@@ -447,7 +477,11 @@ impl Cluster {
         let deadline = Instant::now() + JOIN_TIMEOUT;
         loop {
             let doubts = self.doubts();
-            let Some((member, _)) = doubts.first() else { return Ok(()) };
+            let Some(member) =
+                &doubts.first().map(|(who, _)| who.clone()).or_else(|| self.replicas.unsettled().pop())
+            else {
+                return Ok(());
+            };
             if Instant::now() > deadline {
                 let doubted =
                     |name: &&String| doubts.iter().any(|(who, whom)| who == member && whom == *name);
@@ -507,6 +541,30 @@ impl Host for Cluster {
 
     async fn set_clock(&mut self, node: &str, offset: ClockOffset) -> Result<(), ClusterError> {
         self.ground.set_clock(node, offset);
+        Ok(())
+    }
+
+    async fn change_ring(&mut self, change: &RingChange) -> Result<(), ClusterError> {
+        for name in &change.join {
+            let node = self.members.get(name).and_then(|it| it.node.as_ref());
+            if node.is_some_and(|it| it.dismissed().now_or_never().is_some()) {
+                self.newcomers.insert(name.clone());
+                self.crash(name).await?;
+                self.lose_disk(name).await?;
+                self.restart(name).await?;
+            }
+        }
+        let RingChange { join, leave, remove } = change.clone();
+        let change = admin::RingChange { join, leave, remove, ..admin::RingChange::default() };
+        let clients: Vec<Client> = self.running().map(|(name, _)| self.clients[name].clone()).collect();
+        let first = self.rng.random_range(0..=clients.len());
+        self.operators.spawn(async move {
+            for client in clients.iter().cycle().skip(first).take(ASK_AGAIN.0) {
+                let Err(error) = client.change_ring(change.clone()).await else { return };
+                tracing::debug!(%error, "the ring was not changed");
+                sleep(ASK_AGAIN.1).await;
+            }
+        });
         Ok(())
     }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::experiment::{Home, owners};
 use super::target::Target;
 use crate::invariants::{FinalState, not_converged};
 
@@ -36,16 +35,15 @@ pub(super) struct Agreement {
 /// Waits until all owners of each key hold the same versions of it and go on doing so until `is_over`, or `deadline` comes.
 pub(super) async fn wait_for_agreement<T: Target>(
     clients: &BTreeMap<String, T>,
-    homes: &BTreeMap<String, Home>,
+    owners: impl Fn() -> BTreeMap<String, Vec<String>>,
     is_over: impl Fn() -> bool,
     deadline: Instant,
 ) -> Agreement {
-    let owners = owners(homes);
-    let all: Vec<String> = owners.keys().cloned().collect();
+    let all: Vec<String> = owners().into_keys().collect();
     let mut since = None;
     let mut keys: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
-        let was_over = is_over();
+        let (was_over, owners) = (is_over(), owners());
         let state = peek(clients, &all).await;
         // Seen after the last answer, so the agreement is at least as old as this.
         let now = Instant::now();
@@ -58,7 +56,7 @@ pub(super) async fn wait_for_agreement<T: Target>(
                 keys.remove(key);
             }
         }
-        let agree = state.replicas.len() == clients.len() && apart.is_empty();
+        let agree = keys.len() == owners.len() && apart.is_empty();
         since = if agree { since.or(Some(now)) } else { None };
         let is_done = since.is_some() && was_over;
         if is_done || now >= deadline {

@@ -10,9 +10,10 @@ use chinwag_fuzz_net::{FaultTable, Host, Scenario, play};
 use tokio::time::{Instant, sleep_until};
 
 use super::convergence::wait_for_agreement;
+use super::divergence::Replicas;
 use super::driver::{Drive, Loaded, drive, preload};
 use super::events::Timeline;
-use super::experiment::{ExperimentError, Home};
+use super::experiment::{ExperimentError, Home, owners};
 use super::recorder::Recorder;
 use super::target::{Seat, Target};
 use crate::history::Event;
@@ -36,6 +37,8 @@ pub(super) struct Course<'a, T: Target> {
     pub(super) members: &'a BTreeMap<String, T>,
     /// Where each key lives.
     pub(super) homes: &'a BTreeMap<String, Home>,
+    /// The members themselves, if they run in this process: then keys may move.
+    pub(super) replicas: Option<Replicas>,
     /// Where sessions sit.
     pub(super) seats: &'a [Seat<T>],
     /// When the history begins.
@@ -65,7 +68,7 @@ impl<T: Target> Course<'_, T> {
         host: &mut H,
         mut tell: impl FnMut(&Drive, &Timeline<'_>),
     ) -> Result<Observed, ExperimentError> {
-        let Self { scenario, table, members, homes, seats, zero, recorder } = self;
+        let Self { scenario, table, members, homes, replicas, seats, zero, recorder } = self;
         let duration = scenario.duration();
         let last_heal = scenario.last_heal().unwrap_or(duration);
         let (loaded, how) = prepare(&mut plan, seats, &recorder, zero, (duration, last_heal)).await;
@@ -84,7 +87,9 @@ impl<T: Target> Course<'_, T> {
         let deadline = start + duration + CONVERGENCE_TIMEOUT;
         let watching = async {
             sleep_until(start + last_heal).await;
-            wait_for_agreement(members, homes, || is_driven.get(), deadline).await
+            let owners = || replicas.as_ref().map_or_else(|| owners(homes), |it| owners(&it.homes()));
+            let is_over = || is_driven.get() && replicas.as_ref().is_none_or(|it| it.unsettled().is_empty());
+            wait_for_agreement(members, owners, is_over, deadline).await
         };
         let telling = every(PROGRESS, || tell(&told, &timeline.borrow()));
         let running = async { tokio::join!(playing, driving, watching) };
@@ -97,7 +102,7 @@ impl<T: Target> Course<'_, T> {
         let after_heal = |at: Instant| at.saturating_duration_since(start + last_heal);
         let convergence = Convergence::new(homes.len() as u64, agreement.keys.into_iter().map(after_heal));
         let agreed = agreement.all.map(after_heal);
-        let disks_lost = timeline.into_inner().disks_lost;
+        let disks_lost = timeline.into_inner().disks_lost();
         Ok(Observed { start, deadline, disks_lost, pacing, agreed, convergence })
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
 use chinwag_node::Node;
+use chinwag_node::membership::chain::{Configuration, Epoch, Role, Slot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -24,6 +25,37 @@ pub(super) struct Replicas(Arc<Mutex<Looked>>);
 struct Looked {
     homes: BTreeMap<String, Home>,
     members: BTreeMap<String, Replica>,
+    /// All that any member was seen to go by.
+    configurations: BTreeMap<Epoch, Arc<Configuration>>,
+    /// Epochs of which two were seen.
+    forks: BTreeSet<Epoch>,
+}
+
+impl Looked {
+    fn running(&self) -> Vec<(String, Arc<Node>)> {
+        let running = |(name, replica): (&String, &Replica)| match replica {
+            Replica::Running(node) => Some((name.clone(), node.upgrade()?)),
+            Replica::Down(_) => None,
+        };
+        self.members.iter().filter_map(running).collect()
+    }
+
+    /// Notes what the members go by, and has keys live where the newest of it says.
+    fn follow_ring(&mut self) {
+        for (_, node) in self.running() {
+            let seen = node.configuration();
+            let (epoch, n) = (seen.version().epoch(), seen.founding().n.get());
+            if self.configurations.last_key_value().is_some_and(|(newest, _)| *newest < epoch) {
+                for home in self.homes.values_mut() {
+                    let owners = seen.placement(Slot { partition: home.partition, n }).readers();
+                    home.owners = owners.iter().map(|it| seen.members()[it].name.to_string()).collect();
+                }
+            }
+            if epoch > 0 && *self.configurations.entry(epoch).or_insert_with(|| seen.clone()) != seen {
+                self.forks.insert(epoch);
+            }
+        }
+    }
 }
 
 /// What there is to see of a member.
@@ -48,7 +80,34 @@ impl Replica {
 impl Replicas {
     /// Says which keys are looked at, and who owns them.
     pub(super) fn watch(&self, homes: &BTreeMap<String, Home>) {
-        self.0.lock().homes.clone_from(homes);
+        let mut looked = self.0.lock();
+        looked.homes.clone_from(homes);
+        looked.follow_ring();
+    }
+
+    /// Where the keys live by now.
+    pub(super) fn homes(&self) -> BTreeMap<String, Home> {
+        let mut looked = self.0.lock();
+        looked.follow_ring();
+        looked.homes.clone()
+    }
+
+    /// The epochs under which members went by different configurations: none, unless something is broken.
+    pub(super) fn forks(&self) -> BTreeSet<Epoch> {
+        self.0.lock().forks.clone()
+    }
+
+    /// The running members that are behind, have something to fill or to hand over, or wait for others that have.
+    pub(super) fn unsettled(&self) -> Vec<String> {
+        let running = self.0.lock().running();
+        let newest = running.iter().map(|(_, it)| it.configuration().version().epoch()).max();
+        let is_settled = |node: &Node| {
+            let it = node.configuration();
+            let is_decided = Some(it.version().epoch()) == newest
+                && it.present().all(|id| it.members()[&id].identity.is_some());
+            is_decided && it.present().all(|id| it.role(id) == Some(Role::Active)) && node.is_settled()
+        };
+        running.into_iter().filter(|(_, it)| !is_settled(it)).map(|(name, _)| name).collect()
     }
 
     /// A member was started.
@@ -58,7 +117,7 @@ impl Replicas {
 
     /// A member is about to crash: what it holds stays as it is until it is started again.
     pub(super) fn down(&self, member: &str) {
-        let Looked { homes, members } = &mut *self.0.lock();
+        let Looked { homes, members, .. } = &mut *self.0.lock();
         if let Some(replica) = members.get_mut(member) {
             *replica = Replica::Down(homes.keys().map(|key| (key.clone(), replica.versions(key))).collect());
         }
@@ -77,7 +136,7 @@ impl Replicas {
 
     /// How many keys are not held alike by all their owners.
     fn differing(&self) -> u64 {
-        let Looked { homes, members } = &*self.0.lock();
+        let Looked { homes, members, .. } = &*self.0.lock();
         let differs = |(key, home): &(&String, &Home)| {
             let mut held = home.owners.iter().map(|it| members.get(it).map(|it| it.versions(key)));
             let first = held.next();
@@ -103,6 +162,7 @@ impl Sampling {
 
     /// Looks if it is time to. A look that was missed is not made up for.
     pub(super) fn tick(&mut self) {
+        self.replicas.0.lock().follow_ring();
         let elapsed = self.start.elapsed();
         if elapsed >= self.next {
             self.look();

@@ -21,7 +21,9 @@ pub(super) struct Timeline<'a> {
     clocks: BTreeMap<String, ClockOffset>,
     /// What links suffer, in words, if it is other than what the scenario began with.
     links: Option<String>,
-    pub(super) disks_lost: usize,
+    disks_lost: usize,
+    /// Those that were to be removed.
+    removed: BTreeSet<String>,
     pub(super) phase: String,
 }
 
@@ -37,6 +39,7 @@ impl<'a> Timeline<'a> {
             clocks: BTreeMap::new(),
             links: None,
             disks_lost: 0,
+            removed: BTreeSet::new(),
             phase,
         }
     }
@@ -58,6 +61,7 @@ impl<'a> Timeline<'a> {
                 self.down.insert(node.clone());
                 self.disks_lost += usize::from(*lose_disk);
             }
+            Action::Ring(change) => self.removed.extend(change.remove.iter().cloned()),
             Action::Restart(node) => drop(self.down.remove(node)),
             Action::Pause { lasting, .. } => {
                 self.paused_until = self.paused_until.max(step.at().saturating_add(*lasting));
@@ -74,6 +78,11 @@ impl<'a> Timeline<'a> {
             what: describe(step.action()),
             fault: !self.in_force(step.at()).is_empty(),
         }
+    }
+
+    /// How many disks are gone: those of removed members too, unless they came back to hand over.
+    pub(super) fn disks_lost(&self) -> usize {
+        self.disks_lost + self.removed.intersection(&self.down).count()
     }
 
     /// The faults in force at a time after the last step, in words.
@@ -106,6 +115,13 @@ fn describe(action: &Action) -> String {
         Action::Heal => "the cut is healed".to_owned(),
         Action::Crash { node, lose_disk: false } => format!("{node} crashes"),
         Action::Crash { node, lose_disk: true } => format!("{node} crashes and loses its disk"),
+        Action::Ring(change) => {
+            let asked = [(&change.join, "join"), (&change.leave, "leave"), (&change.remove, "be removed")];
+            let asked = asked
+                .iter()
+                .flat_map(|(nodes, what)| nodes.iter().map(move |node| format!("{node} is to {what}")));
+            asked.collect::<Vec<_>>().join(", ")
+        }
         Action::Restart(node) => format!("{node} restarts"),
         Action::Pause { node, lasting } => format!("{node} pauses for {lasting:?}"),
         Action::ClockSkew { node, by: ClockOffset::NONE } => format!("the clock of {node} is right"),

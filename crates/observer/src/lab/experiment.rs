@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
-use chinwag_fuzz_net::{FaultTable, LinkReport, Scenario};
+use chinwag_fuzz_net::{Action, FaultTable, LinkReport, Scenario};
 use chinwag_node::{Activity, WallClock};
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
@@ -30,7 +30,8 @@ use crate::beliefs::Beliefs;
 use crate::history::{Header, History, Model};
 use crate::invariants::{
     FinalState, Invariant, Violation, dots_naming_two_values, false_concurrency, false_dominance,
-    lost_acknowledged_writes, not_converged, overwritten_yet_held, undone_by_older, values_nobody_wrote,
+    lost_acknowledged_writes, missed_by_quorums, not_converged, overwritten_yet_held, undone_by_older,
+    values_nobody_wrote,
 };
 use crate::ledger::Ledger;
 use crate::pacing::Load;
@@ -242,6 +243,7 @@ impl Experiment {
         on_progress: &mut dyn FnMut(Progress),
     ) -> Result<Findings, ExperimentError> {
         let Self { cluster, scenario, workload, mut keys, seed, configuration } = self;
+        let (primaries, quorum) = (workload.primaries, usize::from(cluster.shape.n().get() / 2 + 1));
         let plan = workload.plan()?;
         let scenario_name = Some(scenario.name.clone());
         let header =
@@ -261,6 +263,7 @@ impl Experiment {
             table: &table,
             members: &clients,
             homes: &homes,
+            replicas: Some(cluster.replicas().clone()),
             seats: &seats,
             zero,
             recorder: recorder.clone(),
@@ -275,7 +278,13 @@ impl Experiment {
 
         let state = peek(&clients, &keys).await;
         let (history, ledger) = recorder.finish().map_err(ExperimentError::History)?;
-        let mut violations = violations(&history, &ledger, &state, &homes, disks_lost);
+        let mut violations = violations(&history, &ledger, &state, &cluster.replicas().homes(), disks_lost);
+        violations.extend(violations_of_ring(&cluster));
+        if primaries && ledger.model() == Model::Siblings {
+            let until =
+                quorums_whole_until(&scenario, quorum).map_or(u64::MAX, |it| nanos(start - zero + it));
+            violations.extend(missed_by_quorums(&ledger, until));
+        }
         violations.extend(violations_of_members(&cluster));
         let (activity, queues) = (cluster.activity(), cluster.queues());
         violations.extend(violations_of_queues(&queues));
@@ -409,6 +418,36 @@ fn violations_of_members(cluster: &Cluster) -> impl Iterator<Item = Violation> {
         .map(|(who, what)| violation(Invariant::TreesHonest, format!("the trees of {who} {what}")));
     let survivors = violations_of_tasks(cluster.survivors().clone(), "after it had crashed");
     doubts.chain(hints).chain(trees).chain(survivors)
+}
+
+fn violations_of_ring(cluster: &Cluster) -> impl Iterator<Item = Violation> {
+    let fork = |epoch| {
+        violation(Invariant::OneRingPerEpoch, format!("members went by two configurations of epoch {epoch}"))
+    };
+    let unsettled = |who| {
+        violation(Invariant::RingSettled, format!("{who} is not done with the ring's changes at the end"))
+    };
+    cluster
+        .replicas()
+        .forks()
+        .into_iter()
+        .map(fork)
+        .chain(cluster.replicas().unsettled().into_iter().map(unsettled))
+}
+
+/// When a quorum of some key's copies may first be gone. Each lost disk counts, and so do removals, but for the one
+/// that the cluster would refuse.
+fn quorums_whole_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
+    let (mut lost, mut removed) = (0, 0);
+    let too_many = scenario.steps().iter().find(|step| {
+        match step.action() {
+            Action::Crash { lose_disk: true, .. } => lost += 1,
+            Action::Ring(change) => removed = (removed + change.remove.len()).min(quorum - 1),
+            _ => {}
+        }
+        lost + removed >= quorum
+    });
+    too_many.map(|step| step.at())
 }
 
 fn violations_of_queues(queues: &[Queue]) -> impl Iterator<Item = Violation> {

@@ -191,7 +191,8 @@ trait Member: Target {
                 member_fails(name, format!("does not let a key be deleted: {}", outcome.reason()))
             })?;
         }
-        let gone = wait_for_agreement(members, homes, || true, Instant::now() + CLEAR_TIMEOUT).await;
+        let gone =
+            wait_for_agreement(members, || owners(homes), || true, Instant::now() + CLEAR_TIMEOUT).await;
         let what = "and the others do not come to agree: are they replicas of one primary, named first?";
         gone.all.map(drop).ok_or_else(|| member_fails(name, what.to_owned()))
     }
@@ -219,6 +220,11 @@ impl Store {
         if scenario.steps().iter().any(|step| sets_clock(step.action())) {
             return Err(StoreError::Fault(
                 "the scenario sets members' clocks, which can only be done to chinwag's own members: take these steps out",
+            ));
+        }
+        if scenario.steps().iter().any(|step| matches!(step.action(), Action::Ring(_))) {
+            return Err(StoreError::Fault(
+                "the scenario changes the ring, which can only be done to chinwag's own members: take these steps out",
             ));
         }
         let loses_disk = |action: &Action| matches!(action, Action::Crash { lose_disk: true, .. });
@@ -368,6 +374,7 @@ impl Experiment {
         }
         let seats = seats(&members, plan.workload().sessions_at).await;
         let course = Course {
+            replicas: None,
             scenario: &scenario,
             table,
             members: &members,

@@ -16,8 +16,8 @@ use super::experiment::{Experiment, Findings};
 use crate::check::{Settings, check};
 use crate::history::{History, Kind, Level, Model, Operation, Version};
 use crate::invariants::{
-    FinalState, Invariant, dots_naming_two_values, false_concurrency, false_dominance, overwritten_yet_held,
-    values_nobody_wrote,
+    FinalState, Invariant, dots_naming_two_values, false_concurrency, false_dominance, missed_by_quorums,
+    overwritten_yet_held, values_nobody_wrote,
 };
 use crate::ledger::Ledger;
 use crate::workload::{Arrivals, Keys, SessionsAt, Spread, ValueBytes, Workload, Ycsb};
@@ -42,6 +42,37 @@ heal = true
 /// A cluster that is cut in two under load and healed, with or without all that brings replicas together again.
 fn cut_in_two(repairs: bool) -> Findings {
     run(CUT_IN_TWO, repairs)
+}
+
+#[test]
+fn a_move_that_never_ends_and_quorums_that_do_not_meet_are_found_out() {
+    let replaced = r#"
+        name = "two leave"
+        duration = "20s"
+        links = { latency = "2ms" }
+        step = [
+            { at = "1s", crash = "node4" },
+            { at = "10s", ring = { leave = ["node0", "node1"] } },
+            { at = "15s", restart = "node4" },
+        ]
+    "#;
+    let play = |scenario: &str, primaries| {
+        let plan = ClusterPlan { read_repair: false, ..ClusterPlan::new(Shape::Members(5)) };
+        run_under(plan, scenario, |it| (it.levels, it.primaries) = (vec![(Level::Quorum, 1.0)], primaries))
+    };
+    assert_eq!(play(replaced, true).violations, []);
+    let stuck = play(&replaced.replace("restart = \"node4\"", "heal = true"), true);
+    assert!(
+        stuck.violations.iter().any(|it| it.invariant == Invariant::RingSettled),
+        "{:?}",
+        stuck.violations
+    );
+    // With stand-ins each side of a cut has quorums of its own.
+    let sloppy = play(&CUT_IN_TWO.replace("\"node3\"", "\"node3\", \"node4\""), false);
+    assert!(
+        !missed_by_quorums(&sloppy.ledger, u64::MAX).is_empty()
+            && missed_by_quorums(&sloppy.ledger, 1_000_000_000).is_empty()
+    );
 }
 
 fn run(scenario: &str, repairs: bool) -> Findings {

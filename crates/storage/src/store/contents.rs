@@ -106,6 +106,11 @@ impl Contents {
         self.trees.values_mut().for_each(|tree| tree.settle(floor));
     }
 
+    /// See [`Tree::forget_past`].
+    pub(super) fn forget_past(&mut self, id: TreeId) {
+        self.trees.entry(id).and_modify(Tree::forget_past);
+    }
+
     /// The time that was told last; `None` if none was.
     pub(super) const fn now(&self) -> Option<u64> {
         self.now
@@ -130,6 +135,10 @@ impl Contents {
 
     pub(super) const fn layout(&self) -> &Layout {
         &self.layout
+    }
+
+    pub(super) const fn layout_mut(&mut self) -> &mut Layout {
+        &mut self.layout
     }
 
     pub(super) const fn tree_key(&self) -> &TreeKey {

@@ -10,7 +10,7 @@
 //!   accept(key, state), gone(key)          ◄─    answer(): what became of those that are not held alike now
 //!   accept(key, state), for each           ◄─    offer(its positions), but for keys that it was offered
 //!   answer()                               ─►    accept(key, state), gone(key)
-//!   conclude(clean)                       ◄─►    conclude(clean)
+//!   conclude(whole)                       ◄─►    conclude(whole)
 //! ```
 //!
 //! Both know what the other had seen when it began. A version that the other's clock covers and that is not in the
@@ -19,7 +19,8 @@
 //! *not* there is never concluded: the other side, which was offered the key, says so.
 //!
 //! If the trees were equal from the start, both replicas held the same, so each holds or has seen the end of everything
-//! that the other's clock covered then. Then, and only then, the clocks are merged.
+//! that the other's clock covered then. The same holds once all differences were swapped, if the comparison had no
+//! cut and could miss none. Such an exchange is **whole**: then, and only then, the clocks are merged.
 //!
 //! Trees are compared as of a cut: what was written since may still be on its way. The clocks that are merged are those of
 //! the cut too: without the dots of versions that were written since, and of versions that arrived when a younger one
@@ -27,6 +28,8 @@
 //!
 //! A record found damaged meanwhile is not one that was overwritten: it ends the exchange.
 
+use super::rule::Rule;
+use super::scan::PAGE_BYTES_MAX;
 use super::{Merged, StatePage, Store, WriteError};
 use crate::engine::{Commit, ReadError};
 use crate::key::StoreKey;
@@ -213,17 +216,21 @@ impl Swap {
         self.merge(store, key, &KeyState::default())
     }
 
-    /// What the other side is to know of keys that it sent, up to `limit` of them; `None` once it knows all.
+    /// What the other side is to know of keys that it sent, up to `limit` of them or 4 MiB; `None` once it knows all.
     ///
     /// # Errors
     /// See [`SwapError`].
     pub fn answer(&mut self, store: &Store, limit: usize) -> Result<Option<Answer>, SwapError> {
-        let mut answer = Answer::default();
+        let (mut answer, mut bytes) = (Answer::default(), 0);
         while answer.states.len() + answer.gone.len() < limit.max(1)
+            && bytes < PAGE_BYTES_MAX
             && let Some(key) = self.unlike.pop_first()
         {
             match store.get(&key)? {
-                Some(state) => answer.states.push((key, state)),
+                Some(state) => {
+                    bytes += state.weight();
+                    answer.states.push((key, state));
+                }
                 None => answer.gone.push(key),
             }
         }
@@ -231,18 +238,18 @@ impl Swap {
         Ok(Some(answer).filter(|answer| !answer.states.is_empty() || !answer.gone.is_empty()))
     }
 
-    /// Ends the exchange; if both trees were equal at the cut, this replica from now on vouches for what the other had
-    /// seen by then. The commit resolves when all it took in is durable.
+    /// Ends the exchange; if it was whole, this replica from now on vouches for what the other had
+    /// seen by the cut. The commit resolves when all it took in is durable.
     ///
     /// # Errors
     /// See [`SwapError`].
-    pub fn conclude(self, store: &Store, clean: bool) -> Result<Commit, SwapError> {
-        store.engine.admit().map_err(WriteError::from)?;
+    pub fn conclude(self, store: &Store, is_whole: bool) -> Result<Commit, SwapError> {
+        store.admit_from_reserve().map_err(WriteError::from)?;
         let mut replica = store.lock();
-        if clean && replica.losses(self.id) != self.losses {
+        if is_whole && replica.losses(self.id) != self.losses {
             return Err(SwapError::Lost);
         }
-        let mut vouched = if clean { self.theirs } else { Causal::EMPTY };
+        let mut vouched = if is_whole { self.theirs } else { Causal::EMPTY };
         vouched.subtract(&self.young);
         Ok(replica.merge_clock(self.id, &vouched))
     }
@@ -250,8 +257,7 @@ impl Swap {
     fn merge(&self, store: &Store, key: &StoreKey, state: &KeyState) -> Result<Merged, SwapError> {
         store.engine.admit().map_err(WriteError::from)?;
         let mut replica = store.lock();
-        #[cfg(test)]
-        if !replica.obeys(super::tests::Rule::HolderLearns) {
+        if !replica.obeys(Rule::HolderLearns) {
             return Ok(replica.merge(key, state, &Causal::EMPTY)?);
         }
         Ok(replica.merge(key, state, &self.theirs)?)

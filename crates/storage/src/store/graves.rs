@@ -27,6 +27,7 @@
 //! learned again after a restart.
 
 use super::replica::Replica;
+use super::rule::Rule;
 use super::{Store, WriteError};
 use crate::engine::{Batch, Commit, ReadError};
 use crate::key::StoreKey;
@@ -77,8 +78,7 @@ impl Store {
     pub fn hear_clock(&self, tree: TreeId, who: Life, clock: &Causal) {
         let mut replica = self.lock();
         replica.renew_actor_if_forgetful(tree, clock);
-        #[cfg(test)]
-        if !replica.obeys(super::tests::Rule::ClocksWhenClean) {
+        if !replica.obeys(Rule::ClocksWhenClean) {
             drop(replica.merge_clock(tree, clock));
         }
         if let Some(grave) = replica.graves.0.get_mut(&tree) {
@@ -114,12 +114,10 @@ impl Replica {
             let Some(state) = old.state.as_ref() else { continue };
             let is_over = |clock: &Causal| clock.includes(state.context());
             let is_known = is_over(self.clock(tree)) && heard.iter().all(is_over);
-            #[cfg(test)]
-            let is_known = is_known || !self.obeys(super::tests::Rule::PurgedOnProof);
             if state.over_at().is_none_or(|end| end > now) {
                 // It stood here for a record that rotted since.
                 self.graves.note(tree, &key, None, Some(state));
-            } else if is_known {
+            } else if is_known || !self.obeys(Rule::PurgedOnProof) {
                 (purged.commit, _) = self.write(&key, &old, None, Batch::default());
                 purged.keys += 1;
             }

@@ -4,7 +4,7 @@
 use super::replica::{Found, Replica};
 use super::scan::{PageInMaking, Records};
 use super::{StatePage, Store, WriteError};
-use crate::engine::{Batch, Commit, ReadError, Refusal, Table};
+use crate::engine::{Batch, Commit, ReadError, Table};
 use crate::format::{self, BadRecord, HintBody};
 use crate::key::StoreKey;
 use crate::version::KeyState;
@@ -102,11 +102,8 @@ impl Store {
         key: &StoreKey,
         delivered: &KeyState,
     ) -> Result<Option<Commit>, WriteError> {
-        match self.engine.admit() {
-            // A hint that goes makes room.
-            Ok(()) | Err(Refusal::NoSpace { .. }) => self.lock().unpark(target, key, delivered),
-            Err(refusal) => Err(refusal.into()),
-        }
+        self.admit_from_reserve()?;
+        self.lock().unpark(target, key, delivered)
     }
 
     /// What waits for whom, in order of target.

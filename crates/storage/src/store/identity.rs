@@ -7,9 +7,9 @@
 //! copy from its original. An actor that gives no dot leaves no trace; one that does costs a run in the clocks,
 //! and on disk a record of its own that no other's writes touch.
 
-use super::{Bound, StoreOptions};
 use crate::engine::{Batch, Table};
 use crate::format::{self, IDENTITY, IdentityBody, note_key};
+use crate::key::Layout;
 use crate::version::Actor;
 use bytes::Bytes;
 
@@ -25,23 +25,11 @@ pub struct Identity {
     pub actor: Actor,
 }
 
-/// Notes who the directory is now, and how its keys belong to trees: as it was `stored` before where records are `bound` to
-/// it, and as it is asked for otherwise.
-pub(super) fn put_identity(
-    batch: &mut Batch,
-    identity: &Identity,
-    stored: Option<IdentityBody>,
-    bound: &Bound,
-    options: &StoreOptions,
-) {
+/// Notes who the directory is now, and how its keys belong to trees.
+pub(super) fn put_identity(batch: &mut Batch, identity: &Identity, layout: &Layout) {
     let Identity { directory, generation, actor: _ } = *identity;
-    let (mut n, mut own_n) = (options.n, options.own_n.clone());
-    if let Some(stored) = stored.filter(|_| bound.to_founding) {
-        n = stored.n;
-        own_n.retain(|bucket, _| !bound.to_buckets.contains(bucket));
-        own_n.extend(stored.own_n.into_iter().filter(|(bucket, _)| bound.to_buckets.contains(bucket)));
-    }
-    let body = IdentityBody { directory, generation, partitions: options.partitions, n, own_n };
+    let (partitions, n, own_n) = (layout.partitions(), layout.n(), layout.own_n().clone());
+    let body = IdentityBody { directory, generation, partitions, n, own_n };
     batch.put(Table::Meta, IDENTITY, format::seal(Table::Meta, IDENTITY, &body));
 }
 

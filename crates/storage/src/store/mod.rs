@@ -11,7 +11,9 @@ mod identity;
 mod inspect;
 mod latest;
 mod opening;
+mod ownership;
 mod replica;
+mod rule;
 mod saved;
 mod scan;
 
@@ -22,6 +24,7 @@ pub use hints::{Backlog, ParkError, Parked};
 pub use identity::Identity;
 pub use inspect::{Fault, Inspection, Item, Size, inspect};
 pub use opening::{StoreOpenError, StoreOptions};
+pub use ownership::Dropped;
 pub use saved::Scrubbed;
 pub use scan::StatePage;
 
@@ -257,6 +260,14 @@ impl Store {
         self.engine.admit()
     }
 
+    /// The same for what is small or makes room, and may take from the reserve of a full disk.
+    fn admit_from_reserve(&self) -> Result<(), Refusal> {
+        match self.engine.admit() {
+            Err(Refusal::NoSpace { .. }) => Ok(()),
+            admitted => admitted,
+        }
+    }
+
     /// A page of everything that is stored, for a backup.
     ///
     /// # Errors
@@ -291,10 +302,13 @@ impl Store {
     /// Keeps a few bytes under a name, in place of what was there: what a member must remember besides its data. The
     /// commit resolves when they survive a loss of power.
     ///
+    /// A note whose name begins with `own/` holds for this directory alone: it is not restored from a backup, and
+    /// goes when the log or the tables are found damaged.
+    ///
     /// # Errors
     /// See [`WriteError`].
     pub fn put_note(&self, name: &str, note: &[u8]) -> Result<Commit, WriteError> {
-        self.engine.admit()?;
+        self.admit_from_reserve()?;
         let mut batch = Batch::default();
         identity::put_note(&mut batch, name, note);
         Ok(self.engine.commit(batch.synced()))

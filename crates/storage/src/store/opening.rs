@@ -12,7 +12,7 @@ use super::saved::Walk;
 use super::scan::Records;
 use crate::engine::{Batch, CommitError, Engine, ReadError, Table};
 use crate::format::{self, BadRecord, IDENTITY, IdentityBody};
-use crate::key::{BucketId, Layout};
+use crate::key::Layout;
 use crate::version::{Actor, Causal, StampClock};
 use bytes::Bytes;
 use chinwag_merkle::{TreeId, TreeKey};
@@ -27,10 +27,9 @@ use std::sync::Arc;
 pub struct StoreOptions {
     /// Into how many partitions the ring is cut: a power of two up to 65,536, fixed when the cluster is founded.
     pub partitions: u32,
-    /// How many replicas the keys of a bucket have, unless `own_n` says otherwise. Fixed like `partitions`.
+    /// How many replicas the keys of a bucket have, unless [`Store::set_own_n`](super::Store::set_own_n) says
+    /// otherwise. Fixed like `partitions`.
     pub n: u8,
-    /// How many replicas the keys of certain buckets have. Fixed for each bucket for ever.
-    pub own_n: BTreeMap<BucketId, u8>,
     /// The cluster's key for the hashes that replicas compare.
     pub tree_key: TreeKey,
     /// Seed of the ids this store draws, another one at every open: a directory and its copy that are opened with the same
@@ -55,7 +54,7 @@ impl StoreOptions {
         Self {
             partitions: 256,
             n: 3,
-            own_n: BTreeMap::new(),
+
             tree_key,
             seed,
             first_generation,
@@ -100,10 +99,15 @@ pub enum StoreOpenError {
 
 /// Opens or founds the replica on `engine`.
 pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<Replica, StoreOpenError> {
-    let layout = Layout::new(options.partitions, options.n, options.own_n.clone())
-        .ok_or(StoreOpenError::BadPartitions { asked: options.partitions })?;
     let stored = read_identity(&**engine)?;
     let bound = Bound::of(&**engine)?;
+    // Records stay in the trees that they were written for.
+    let (n, own_n) = match stored.as_ref().filter(|_| bound.to_founding) {
+        Some(stored) => (stored.n, stored.own_n.clone()),
+        None => (options.n, BTreeMap::new()),
+    };
+    let layout = Layout::new(options.partitions, n, own_n)
+        .ok_or(StoreOpenError::BadPartitions { asked: options.partitions })?;
     let differs = |stored: &&IdentityBody| bound.to_founding && stored.partitions != options.partitions;
     if let Some(stored) = stored.as_ref().filter(differs) {
         let (stored, asked) = (stored.partitions, options.partitions);
@@ -121,6 +125,7 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
         forgotten: BTreeMap::new(),
         unsaved: BTreeMap::new(),
         losses: BTreeMap::new(),
+        filled: BTreeMap::new(),
         contents: Contents::new(layout, options.tree_key.clone()),
         young: BTreeMap::new(),
         walk: Walk::new(),
@@ -134,6 +139,7 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
         #[cfg(test)]
         without: None,
     };
+    replica.recover_filled()?;
     let lost = replica.recover_clocks()?;
     for bucket in buckets_of_keys(&**engine)? {
         replica.contents.add_bucket(bucket);
@@ -142,7 +148,7 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
     replica.recover_hints()?;
     replica.identity.actor = replica.draw_actor();
     let mut batch = Batch::default();
-    put_identity(&mut batch, &replica.identity, stored, &bound, options);
+    put_identity(&mut batch, &replica.identity, replica.contents.layout());
     engine.commit(batch.synced()).wait()?;
     Ok(replica)
 }

@@ -8,7 +8,7 @@
 //! - a state that arrives adds the dots of its *siblings*, those included that are dropped at once: they were seen
 //!   overwritten. Its context adds nothing. Coordinators round contexts up over dots of other keys, and clients bring
 //!   contexts from anywhere: neither says that this replica saw anything;
-//! - another replica's clock is added whole after an exchange that found both equal ([`Swap`](super::Swap)).
+//! - another replica's clock is added after an exchange that left no difference ([`Swap`](super::Swap)).
 //!
 //! A dot that the clock covers and the key's state lacks was therefore overwritten or deleted, and is **not taken back**,
 //! whoever brings it and however late: a coordinator, a read repair, a hint, an exchange, a restored copy. So the record
@@ -18,6 +18,7 @@ use super::cache::{Hot, HotStates};
 use super::contents::Contents;
 use super::graves::Graves;
 use super::hints::Backlogs;
+use super::rule::Rule;
 use super::saved::Walk;
 use super::scan::{Records, element_of, read_state};
 use super::{Change, Counters, Identity, Merged, WriteError, Written};
@@ -47,6 +48,8 @@ pub(super) struct Replica {
     /// How often records of a tree were found bad, since the store was opened. An exchange that is under way then ends
     /// ([`Swap`](super::Swap)).
     pub(super) losses: BTreeMap<TreeId, u64>,
+    /// The copies that are complete, and for which epoch.
+    pub(super) filled: BTreeMap<TreeId, u64>,
     pub(super) contents: Contents,
     /// Dots the clocks learned lately, and from when on they count in comparisons: when what they stand for does.
     pub(super) young: BTreeMap<TreeId, Vec<Young>>,
@@ -61,7 +64,7 @@ pub(super) struct Replica {
     pub(super) stamps: Option<Arc<dyn StampClock>>,
     /// The rule that a test takes away, to see that it is needed.
     #[cfg(test)]
-    pub(super) without: Option<super::tests::Rule>,
+    pub(super) without: Option<Rule>,
 }
 
 /// A run of dots that a clock learned lately.
@@ -165,8 +168,7 @@ impl Replica {
             tracing::error!(dots = ?report.skewed, "a dot names two values: was a data directory used twice?");
         }
         let mut seen: Causal = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
-        #[cfg(test)]
-        if !self.obeys(super::tests::Rule::SiblingsOnly) {
+        if !self.obeys(Rule::SiblingsOnly) {
             seen = incoming.context().clone();
         }
         let news = self.clocks.entry(tree).or_default().learn(&seen);
@@ -248,9 +250,9 @@ impl Replica {
     /// lacks is over.
     fn refusing(&self, tree: TreeId, ours: Option<&KeyState>, incoming: &KeyState) -> Option<KeyState> {
         let clock = self.clock(tree);
-        let is_over = |dot| clock.covers(dot) && !ours.is_some_and(|ours| ours.has(dot));
-        #[cfg(test)]
-        let is_over = |dot| self.obeys(super::tests::Rule::NotTakenBack) && is_over(dot);
+        let is_over = |dot| {
+            clock.covers(dot) && !ours.is_some_and(|ours| ours.has(dot)) && self.obeys(Rule::NotTakenBack)
+        };
         if !incoming.siblings().iter().any(|theirs| is_over(theirs.dot)) {
             return None;
         }
@@ -259,7 +261,7 @@ impl Replica {
         Some(admitted)
     }
 
-    /// Adds another replica's clock. Sound after an exchange that found both equal, and then only.
+    /// Adds another replica's clock. Sound after a whole exchange, and then only.
     pub(super) fn merge_clock(&mut self, tree: TreeId, clock: &Causal) -> Commit {
         let mut batch = Batch::default();
         self.renew_actor_if_forgetful(tree, clock);
@@ -270,7 +272,15 @@ impl Replica {
         self.put_clock(&mut batch, tree, news.iter().map(|dot| dot.actor));
         // Nothing says when they were written; it was not after the other side vouched for them.
         let now = self.contents.now().unwrap_or(0);
-        self.note_young(tree, now, lacked.runs());
+        // Nor do they count before what overwrote them does.
+        let youngest = self
+            .young
+            .get(&tree)
+            .into_iter()
+            .flatten()
+            .filter(|_| !lacked.is_empty())
+            .map(|it| it.written_at);
+        self.note_young(tree, youngest.fold(now, u64::max), lacked.runs());
         self.engine.commit(batch)
     }
 
@@ -295,8 +305,7 @@ impl Replica {
     /// The dots of a tree's clock that do not count at a cut.
     pub(super) fn young_at(&self, tree: TreeId, cut: Cut) -> Causal {
         let mut young = Causal::default();
-        #[cfg(test)]
-        if !self.obeys(super::tests::Rule::ClocksAtTheCut) {
+        if !self.obeys(Rule::ClocksAtTheCut) {
             return young;
         }
         for it in self.young.get(&tree).into_iter().flatten().filter(|it| !cut.counts(it.written_at)) {
@@ -344,9 +353,9 @@ impl Replica {
         let gone = before.siblings().iter().map(|it| it.dot).filter(|&dot| !after.has(dot));
         let is_unsaved = |dot: &Dot| unsaved.get(&dot.actor).is_some_and(|&from| from <= dot.seq);
         let gone: SmallVec<[Actor; 4]> = gone.filter(is_unsaved).map(|dot| dot.actor).collect();
-        #[cfg(test)]
-        let gone = if self.obeys(super::tests::Rule::StoredBeforeGone) { gone } else { SmallVec::new() };
-        self.put_clock(batch, tree, gone);
+        if self.obeys(Rule::StoredBeforeGone) {
+            self.put_clock(batch, tree, gone);
+        }
     }
 
     /// What is stored of a key, from memory if it is hot.
@@ -453,13 +462,13 @@ impl Replica {
     /// the versions it lost. The clock is made anew from what is held: it then claims less than it did, which is the
     /// safe side, and exchanges teach it the rest again.
     ///
-    /// Nothing is written: as long as the record is bad the next open finds it too, and what replaces it is committed
+    /// The clock is not written: as long as the record is bad the next open finds it too, and what replaces it is committed
     /// together with this clock.
     fn forget(&mut self, tree: TreeId) {
-        #[cfg(test)]
-        if self.without == Some(super::tests::Rule::RebuiltWhenLost) {
+        if !self.obeys(Rule::RebuiltWhenLost) {
             return;
         }
+        self.set_filled(&[(tree, None)]);
         self.renew_actor(&Causal::EMPTY);
         self.forget_clock(tree);
         match self.held(tree) {
@@ -470,6 +479,10 @@ impl Replica {
 
     /// Begins the clock of a tree anew. What is stored of it goes with the next write of it.
     pub(super) fn forget_clock(&mut self, tree: TreeId) {
+        // Otherwise it would equal another at an earlier cut, and be taught a clock for what it no longer holds.
+        if self.obeys(Rule::PastGoesToo) {
+            self.contents.forget_past(tree);
+        }
         if let Some(clock) = self.clocks.remove(&tree) {
             self.forgotten.entry(tree).or_default().extend(clock.actors());
         }
@@ -588,11 +601,6 @@ impl Replica {
 
     pub(super) fn losses(&self, tree: TreeId) -> u64 {
         self.losses.get(&tree).copied().unwrap_or(0)
-    }
-
-    #[cfg(test)]
-    pub(super) fn obeys(&self, rule: super::tests::Rule) -> bool {
-        self.without != Some(rule)
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// Records read from the engine at once.
 const PAGE_RECORDS: usize = 32;
 /// Bytes of key states after which a page ends, however few they are.
-const PAGE_BYTES_MAX: usize = 4 << 20;
+pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Some of the store's keys, and where to go on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,6 +25,16 @@ pub struct StatePage {
     pub states: Vec<(StoreKey, Arc<KeyState>)>,
     /// The last of them, to be handed back for the next page; `None` if there are no more.
     pub next: Option<StoreKey>,
+}
+
+impl StatePage {
+    /// The bytes of its keys and values.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        let values =
+            |state: &KeyState| state.siblings().iter().map(|it| it.content.value_bytes()).sum::<usize>();
+        self.states.iter().map(|(key, state)| (key.key.len() + values(state)) as u64).sum()
+    }
 }
 
 impl Store {

@@ -10,10 +10,12 @@ mod hints;
 mod identity;
 mod latest;
 mod oracle;
+mod ownership;
 mod rot;
 mod saved;
 mod torn;
 
+use super::rule::Rule;
 use super::*;
 use crate::engine::{DiskEngine, DiskOptions, MemoryEngine};
 use crate::key::BucketId;
@@ -119,29 +121,6 @@ impl Store {
     fn tree<T>(&self, id: TreeId, look: impl FnOnce(&Directory) -> T) -> Option<T> {
         self.lock().contents.tree(id, |tree| look(tree.directory()))
     }
-}
-
-/// The rules that keep a deleted key deleted and everything else alive. Tests take one away and see what happens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rule {
-    /// What the clock covers and the state lacks is refused.
-    NotTakenBack,
-    /// Only siblings that arrive teach the clock, and no context does.
-    SiblingsOnly,
-    /// A tombstone is removed once all owners are known to have seen all of its context.
-    PurgedOnProof,
-    /// Clocks are merged after clean exchanges only.
-    ClocksWhenClean,
-    /// Of a clock that was compared at a cut, what is younger is not merged.
-    ClocksAtTheCut,
-    /// Who still holds what the other side of an exchange has seen the end of drops it.
-    HolderLearns,
-    /// The clock of a partition that lost a record is made anew.
-    RebuiltWhenLost,
-    /// What the stored clock lacks is held: whose versions go, their clock is stored with that.
-    StoredBeforeGone,
-    /// Every life of a directory has an actor of its own.
-    ActorPerLife,
 }
 
 fn contents(state: &KeyState) -> Vec<Content> {

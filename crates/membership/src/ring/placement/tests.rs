@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::{Just, Strategy, any, proptest};
-use proptest::{prop_assert, prop_assert_eq, prop_oneof};
+use proptest::{prop_assert_eq, prop_oneof};
 
 use super::*;
 use crate::identity::Name;
@@ -76,7 +76,6 @@ proptest! {
         let newcomer = NodeId(1_000);
         let before = Ring::build(q, n, members.clone());
         let after = Ring::build(q, n, members.into_iter().chain([(newcomer, tokens)]));
-        prop_assert!(before.version() != after.version());
         for partition in q.iter() {
             let rest: Vec<_> = after.order(partition).iter().filter(|id| **id != newcomer).copied().collect();
             prop_assert_eq!(before.order(partition), rest);

@@ -89,6 +89,13 @@ impl Membership {
         }
     }
 
+    /// Says goodbye for a member that is down. Should it run after all, it comes back with a new generation.
+    pub(super) fn dismiss(&mut self, now: Time, member: NodeId) {
+        if let Some(down) = self.view.member(member).filter(|it| it.state() == State::Down) {
+            self.learn(now, Update { claim: Claim::Left, ..down.update }, None, Source::Own);
+        }
+    }
+
     /// A suspicion that is known already, from another accuser. A view that was exchanged only repeats what its
     /// owner heard; it is no independent accusation.
     fn confirm(&mut self, now: Time, update: Update, source: Source) {

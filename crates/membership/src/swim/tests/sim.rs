@@ -28,7 +28,6 @@ pub(super) fn founding() -> Founding {
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
         n: Copies::default(),
-        buckets: String::new(),
     }
 }
 

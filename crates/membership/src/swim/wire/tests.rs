@@ -48,7 +48,6 @@ fn sync(record: MemberRecord, updates: Vec<Update>) -> Request {
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
         n: Copies::default(),
-        buckets: String::new(),
     };
     Request::Sync(SyncRequest { founding, standing: 1, joined: false, record, updates })
 }

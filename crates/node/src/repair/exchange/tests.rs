@@ -1,10 +1,12 @@
 //! Exchanges between two copies in memory, with no member around them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Buf;
-use chinwag_protocol::frame::{FrameQueue, frame_queue};
-use chinwag_storage::{BucketId, Content, MemoryEngine, StoreOptions};
+use chinwag_protocol::frame::{Frame, FrameQueue, frame_queue};
+use chinwag_storage::{BucketId, Content, KeyState, MemoryEngine, StoreOptions};
+use futures_util::stream::{self, StreamExt};
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -57,11 +59,11 @@ fn frames_of(queue: FrameQueue) -> Frames {
 /// One exchange over everything that the two hold, opened by `a`.
 async fn swap(a: &Exchanges, b: &Exchanges) -> Result<Swapped, ExchangeError> {
     let opening = a.open(TREE, Cut::NONE).await?;
-    let message = opening.message();
+    let message = opening.message(Fence::default());
     let ((to_b, from_a), (to_a, from_b)) = (frame_queue(), frame_queue());
     let (opened, served) = tokio::join!(
         a.initiate(b.me, opening, frames_of(from_b), to_b, None, |_| {}),
-        b.respond(&message, frames_of(from_a), to_a, |_, _, _| {}),
+        b.respond(&message, frames_of(from_a), to_a, |_, _, _, _| true),
     );
     served?;
     opened
@@ -95,6 +97,17 @@ async fn equal_copies_swap_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_answer_is_paged_however_small_the_offer_was() {
+    let (a, b) = (copy(1), copy(2));
+    for number in 0..10 {
+        let key = StoreKey::new(BucketId::DEFAULT, number, "key");
+        drop(a.store.put(&key, &Causal::EMPTY, Content::Tombstone, 1).unwrap());
+        drop(b.store.put(&key, &Causal::EMPTY, Content::Value(vec![0; 2 << 20].into()), 1).unwrap());
+    }
+    assert_eq!(swap(&a, &b).await.unwrap().received, 10);
+}
+
+#[tokio::test(start_paused = true)]
 async fn who_serves_enough_exchanges_says_that_it_is_busy() {
     let (a, b) = (copy(1), copy(2));
     let _turns = b.serving.acquire_many(u32::try_from(EXCHANGES_AT_ONCE).unwrap()).await.unwrap();
@@ -106,10 +119,10 @@ async fn what_is_no_exchange_is_told_from_one_that_broke_off() {
     let b = copy(2);
     let respond = async |opening: Bytes| {
         let ((_, nothing), (writer, _)) = (frame_queue(), frame_queue());
-        b.respond(&opening, frames_of(nothing), writer, |_, _, _| {}).await.unwrap_err()
+        b.respond(&opening, frames_of(nothing), writer, |_, _, _, _| true).await.unwrap_err()
     };
     assert!(respond(Bytes::from_static(b"garbage")).await.is_garbage());
-    let opening = copy(1).open(TREE, Cut::NONE).await.unwrap().message();
+    let opening = copy(1).open(TREE, Cut::NONE).await.unwrap().message(Fence::default());
     let error = respond(opening).await;
     assert!(matches!(error, ExchangeError::Closed(_) | ExchangeError::Ended), "{error}");
     assert!(!error.is_garbage());
@@ -117,9 +130,9 @@ async fn what_is_no_exchange_is_told_from_one_that_broke_off() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// Short hashes may hide a difference from one exchange, hardly from two.
+
     #[test]
-    fn copies_are_alike_after_exchanges_whatever_was_written(
+    fn copies_and_clocks_are_alike_after_one_exchange_whatever_was_written(
         writes in proptest::collection::vec(any::<Write>(), 0..60),
     ) {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -131,11 +144,8 @@ proptest! {
                     swap(&b, &a).await.unwrap();
                 }
             }
-            let mut rounds = 0;
-            while !swap(&a, &b).await.unwrap().clean {
-                rounds += 1;
-                assert!(rounds < 4, "they never find that they are alike");
-            }
+            assert!(swap(&a, &b).await.unwrap().is_whole);
+            assert_eq!(a.store.clock(TREE), b.store.clock(TREE));
             assert_eq!(contents(&a), contents(&b));
         });
     }

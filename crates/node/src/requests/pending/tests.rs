@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use chinwag_membership::Name;
-use chinwag_protocol::wire::{MemberState, RefusalCode};
+use chinwag_protocol::wire::{Consistency, MemberState, RefusalCode};
 use chinwag_storage::{Actor, Causal, Content, Dot};
 use proptest::prelude::*;
 
 use super::*;
+use crate::cluster::view::Targets;
 use crate::cluster::view::tests::{ALL, view};
-use crate::config::Config;
 
 const PATIENCE: Duration = Duration::from_secs(1);
+const OPTIONS: RequestOptions =
+    RequestOptions { consistency: Consistency::Quorum, primaries: false, timeout_ms: 1000, trace: None };
 
 /// One request and what has come of it.
 struct Table {
@@ -25,18 +26,12 @@ struct Table {
 }
 
 impl Table {
-    fn begin(work: impl FnOnce(&[NodeId]) -> Work<()>) -> Self {
+    fn begin(work: impl FnOnce(&View) -> Work<()>) -> Self {
         let (view, members) = view([MemberState::Alive; 5]);
-        let config = Config::new(Name::new("m0").unwrap(), ([127, 0, 0, 1], 1).into());
-        let place = Place { tree: ALL, ..config.place(None, &Bytes::from_static(b"key")).unwrap() };
+        let place = view.place(None, &Bytes::from_static(b"key")).unwrap();
         let (view, begun) = (Arc::new(view), Instant::now());
-        let request = Request {
-            place,
-            view: view.clone(),
-            trace: None,
-            deadline: begun + PATIENCE,
-            work: work(&members),
-        };
+        let request =
+            Request { place, view: view.clone(), trace: None, deadline: begun + PATIENCE, work: work(&view) };
         let mut table =
             Self { pending: Pending::default(), view, begun, asked: Vec::new(), steps: Vec::new(), members };
         let owners: Vec<_> =
@@ -50,15 +45,17 @@ impl Table {
     }
 
     fn get(needed: usize) -> Self {
-        let client = Client { asker: Some(()), needed, may_go_further: true };
-        Self::begin(|_| Work::Get { client, held: Held::default(), repairs: true })
+        let client = Client { asker: Some(()), options: OPTIONS, may_go_further: true };
+        Self::begin(|_| Work::Get { client, held: Held::default(), needed, repairs: true })
     }
 
     fn put(needed: usize) -> Self {
-        let client = Client { asker: Some(()), needed, may_go_further: true };
+        let client = Client { asker: Some(()), options: OPTIONS, may_go_further: true };
         let written = Version { dot: (1, 1), context: Bytes::new() };
-        let (stored, state) = (Stored::default(), state(1));
-        Self::begin(|members| Work::Put { client, stored, state, here: members[0], written })
+        Self::begin(|view| {
+            let stored = Stored::new(view.placement(ALL).write_quorums(needed), &Targets::default());
+            Work::Put { client, stored, state: state(1), here: view.owners(ALL).next(), written }
+        })
     }
 
     fn note(&mut self, steps: Vec<Step<()>>) {
@@ -193,6 +190,29 @@ fn whoever_stands_in_for_all_owners_cannot_say_that_there_is_nothing() {
 }
 
 #[test]
+fn an_owner_that_is_being_filled_counts_only_when_nobody_else_will() {
+    let mut get = Table::get(1);
+    get.answers(0, Ok(Said::HoldsSoFar(state(1))));
+    get.answers(1, Err("no"));
+    assert!(get.outcome().is_empty());
+    get.answers(2, Err("no"));
+    assert!(matches!(&get.outcome()[..], [Step::Got { known, .. }] if *known == state(1)));
+}
+
+#[test]
+fn who_was_behind_is_asked_again_and_a_request_that_was_begins_anew() {
+    let mut put = Table::put(2);
+    let (behind, view) = (put.asked[1], put.view.clone());
+    put.steps.clear();
+    put.happened(|pending, around, steps| pending.caught_up(behind.0, &view, true, around, steps));
+    assert!(matches!(&put.steps[..], [Step::Ask(question)] if question.asked == [behind]));
+    let newer = view.under(Arc::new(view.configuration.recovered(put.members[0], 1, 1)));
+    put.happened(|pending, around, steps| pending.caught_up(behind.0, &newer, true, around, steps));
+    assert!(matches!(&put.outcome()[..], [Step::Again(_)]));
+    assert_eq!(put.pending.next_deadline(), None, "nothing is left");
+}
+
+#[test]
 fn an_answer_counts_once_and_none_does_that_nobody_waits_for() {
     let mut get = Table::get(2);
     get.answers(0, Ok(Said::Holds(state(1))));
@@ -214,10 +234,9 @@ fn nothing_begins_once_the_member_stops() {
     get.pending.end();
     get.answers(0, Ok(Said::Holds(state(1))));
     assert!(get.outcome().is_empty());
-    let client = Client { asker: Some(()), needed: 1, may_go_further: false };
-    let work = Work::Get { client, held: Held::default(), repairs: false };
-    let place = Config::new(Name::new("m0").unwrap(), ([127, 0, 0, 1], 1).into());
-    let place = place.place(None, &Bytes::from_static(b"key")).unwrap();
+    let client = Client { asker: Some(()), options: OPTIONS, may_go_further: false };
+    let work = Work::Get { client, held: Held::default(), needed: 1, repairs: false };
+    let place = get.view.place(None, &Bytes::from_static(b"key")).unwrap();
     let request = Request { place, view: get.view.clone(), trace: None, deadline: get.begun, work };
     assert_eq!(get.pending.begin(request, &[], &mut Vec::new()), None);
 }

@@ -9,8 +9,8 @@ const FIVE: BucketId = BucketId(9);
 const TREE_OF_FIVE: TreeId = TreeId { partition: 0, n: 5 };
 
 fn store_with_five(engine: Arc<dyn Engine>) -> Store {
-    let options = StoreOptions { own_n: [(FIVE, 5)].into_iter().collect(), ..options() };
-    let store = Store::open(engine, &options).unwrap();
+    let store = Store::open(engine, &options()).unwrap();
+    store.set_own_n([(FIVE, 5)].into()).unwrap();
     look_through(&store);
     store
 }

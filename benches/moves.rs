@@ -1,0 +1,120 @@
+//! What moving partitions costs, with real processes: `cargo bench -p chinwag --bench moves`.
+//!
+//! First all machines of a small cluster are replaced under load, and latencies are compared. Then a member with many keys is
+//! replaced, and what that sends is compared with the keys and values themselves. Nothing fails for being slow.
+
+use std::error::Error;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::time::{Duration, Instant, SystemTime};
+
+use chinwag_client::admin::RingChange;
+use clap::Parser;
+
+use cluster::Cluster;
+use turnover::{KEYS, Seen, turn_over};
+
+#[path = "../tests/it/cluster.rs"]
+#[expect(
+    dead_code,
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stderr,
+    reason = "shared with the tests, which use all of it"
+)]
+mod cluster;
+#[path = "repair/load.rs"]
+#[expect(dead_code, reason = "shared with the benchmark of repair, which uses all of it")]
+mod load;
+#[path = "../tests/it/process.rs"]
+#[expect(dead_code, clippy::panic, reason = "shared with the tests, which use all of it")]
+mod process;
+#[path = "../tests/it/turnover.rs"]
+#[expect(clippy::unwrap_used, reason = "shared with the tests")]
+mod turnover;
+
+type Failed = Box<dyn Error>;
+
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// How often a machine is replaced under load; 0 leaves that out
+    #[arg(long, default_value_t = 10)]
+    rounds: usize,
+    /// Keys of 100 bytes that are moved; 0 leaves that out
+    #[arg(long, default_value_t = 1_000_000)]
+    keys: usize,
+    /// Given by cargo
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+fn main() -> Result<(), Failed> {
+    let Arguments { rounds, keys, bench: _ } = Arguments::parse();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if rounds > 0 {
+        writeln!(io::stdout(), "{}", tell(rounds, &runtime.block_on(turn_over(rounds))))?;
+    }
+    if keys > 0 {
+        writeln!(io::stdout(), "{}", runtime.block_on(replace(keys))?)?;
+    }
+    Ok(())
+}
+
+fn tell(rounds: usize, seen: &Seen) -> String {
+    let p99 = |times: &[Range<SystemTime>]| {
+        let during = seen.latencies.iter().filter(|(sent, _)| times.iter().any(|it| it.contains(sent)));
+        let mut took: Vec<Duration> = during.map(|(_, took)| *took).collect();
+        took.sort_unstable();
+        (took.get(took.len() * 99 / 100).map_or(f64::NAN, |it| it.as_secs_f64() * 1000.0), took.len())
+    };
+    let ((before, quiet), (during, moving)) = (p99(&seen.quiet), p99(&seen.moving));
+    format!(
+        "{rounds} machines replaced, {KEYS} keys, {} requests at one and quorum: {} missing, {} refused, {} without an answer\n\
+         p99 {before:.2} ms before ({quiet} requests), {during:.2} ms while partitions move ({moving}): {:.2} x (goal 1.25)",
+        seen.latencies.len(),
+        seen.missing,
+        seen.refused.len(),
+        seen.unanswered,
+        during / before,
+    )
+}
+
+/// Has `d` take the place of `a`, which holds all keys.
+async fn replace(keys: usize) -> Result<String, Failed> {
+    let mut cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+    let client = cluster.client(&["b"]);
+    load::fill(&client, keys).await?;
+    cluster.add("d", &["--seed", &cluster.address("b").to_string(), "--join", "manual"]).await;
+    cluster.all_alive().await;
+    let (began, before, mut filled) = (Instant::now(), loopback_bytes()?, None);
+    client
+        .change_ring(RingChange { join: vec!["d".into()], leave: vec!["a".into()], ..RingChange::default() })
+        .await?;
+    let status = loop {
+        let status = client.status().await?;
+        filled = filled.or_else(|| (status.moved == status.moving).then(|| began.elapsed()));
+        if status.under_way.is_empty() {
+            break status;
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    };
+    let held = status.members.last().and_then(|it| it.holds).map_or(0, |it| it.keys);
+    let sent = (loopback_bytes()? - before) as f64;
+    let least = (0..keys).map(|it| load::key(it).len() + load::value(0).len()).sum::<usize>() as f64;
+    let at_best = least / chinwag_node::Limits::default().repair_bandwidth as f64;
+    Ok(format!(
+        "{held} of {keys} keys moved in {:.1} s, and deleted where they were after {:.1} s; \
+         one member's --repair-bandwidth allows {at_best:.1} s\n\
+         {:.1} MB in all packets, for {:.1} MB of keys and values: {:.2} x (goal 1.3)",
+        filled.unwrap_or_default().as_secs_f64(),
+        began.elapsed().as_secs_f64(),
+        sent / 1e6,
+        least / 1e6,
+        sent / least,
+    ))
+}
+
+/// What all processes of this machine have sent to each other, as Linux counts it.
+fn loopback_bytes() -> Result<u64, Failed> {
+    Ok(std::fs::read_to_string("/sys/class/net/lo/statistics/tx_bytes")?.trim().parse()?)
+}

@@ -1,0 +1,83 @@
+//! An operator's requests. Each can be repeated after any error: what is so already is passed over.
+
+use std::time::Duration;
+
+use chinwag_protocol::admin::{BucketSettings, Plan, RingChange, Status};
+use chinwag_protocol::wire::{Request, Response};
+
+use super::{Client, RequestError, unexpected};
+
+/// Longer than a member tries to have something decided.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Client {
+    /// How the cluster stands: the coordinator asks all members.
+    ///
+    /// # Errors
+    /// [`RequestError`]; nothing was changed.
+    pub async fn status(&self) -> Result<Status, RequestError> {
+        self.ask_status(&Request::Status, self.timeout).await
+    }
+
+    /// Has the cluster decide who comes and goes. Partitions move afterwards, as [`status`](Self::status) shows.
+    ///
+    /// # Errors
+    /// [`RequestError::Invalid`] says why it cannot be; `Unavailable`, that no majority of the voters answers.
+    pub async fn change_ring(&self, change: RingChange) -> Result<Plan, RequestError> {
+        match self.ask(&Request::ChangeRing(change), DECISION_TIMEOUT).await? {
+            Response::Plan(plan) => Ok(plan),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// Makes the coordinator the only voter, or with `dry_run` finds out whether it would. What only the lost voters knew to
+    /// be decided is forgotten.
+    ///
+    /// # Errors
+    /// [`RequestError::Invalid`] while a majority of the voters answers, or if the coordinator is not a member.
+    pub async fn recover(&self, dry_run: bool) -> Result<Status, RequestError> {
+        self.ask_status(&Request::Recover { dry_run }, DECISION_TIMEOUT).await
+    }
+
+    /// All buckets, in name order.
+    ///
+    /// # Errors
+    /// [`RequestError`]; nothing was changed.
+    pub async fn buckets(&self) -> Result<Vec<BucketSettings>, RequestError> {
+        self.ask_buckets(&Request::Buckets, self.timeout).await
+    }
+
+    /// Makes a bucket; returns all of them.
+    ///
+    /// # Errors
+    /// As [`change_ring`](Self::change_ring); `Invalid` too if it is there with other settings.
+    pub async fn create_bucket(&self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
+        self.ask_buckets(&Request::CreateBucket(bucket), DECISION_TIMEOUT).await
+    }
+
+    /// Changes the limits of a bucket; returns all of them.
+    ///
+    /// # Errors
+    /// As [`change_ring`](Self::change_ring); `Invalid` too if there is no such bucket.
+    pub async fn set_bucket(&self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
+        self.ask_buckets(&Request::SetBucket(bucket), DECISION_TIMEOUT).await
+    }
+
+    async fn ask_status(&self, request: &Request, patience: Duration) -> Result<Status, RequestError> {
+        match self.ask(request, patience).await? {
+            Response::Status(status) => Ok(*status),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    async fn ask_buckets(
+        &self,
+        request: &Request,
+        patience: Duration,
+    ) -> Result<Vec<BucketSettings>, RequestError> {
+        match self.ask(request, patience).await? {
+            Response::Buckets(buckets) => Ok(buckets),
+            other => Err(unexpected(other)),
+        }
+    }
+}

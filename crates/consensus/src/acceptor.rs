@@ -1,0 +1,81 @@
+//! What an acceptor is asked, answers and remembers. Storing it is the caller's.
+
+use serde::{Deserialize, Serialize};
+
+/// Names one attempt of one proposer. Compared field by field, in this order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ballot {
+    /// Of the set of acceptors: any ballot of a later set outbids all of an earlier one.
+    pub epoch: u64,
+    /// From 1; raised to outbid another.
+    pub round: u64,
+    /// The proposer.
+    pub member: u64,
+    /// Which start of the proposer, so that it need not remember its rounds.
+    pub boot: u64,
+}
+
+/// What a proposer asks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ask<V> {
+    /// Accept nothing below this ballot, and say what you have accepted.
+    Prepare(Ballot),
+    /// Accept this value, unless you have promised a higher ballot.
+    Accept(Ballot, V),
+}
+
+/// What an acceptor answers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer<V> {
+    /// To `Prepare`, with what it accepted last.
+    Promise(Option<(Ballot, V)>),
+    /// To `Accept`.
+    Accepted,
+    /// To either: it has promised this ballot.
+    Refused(Ballot),
+}
+
+/// An answer, and when it may be sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub enum Reply<V> {
+    /// Now: the vote is as it was.
+    AtOnce(Answer<V>),
+    /// Once the vote would survive a loss of power.
+    Synced(Answer<V>),
+}
+
+/// All that an acceptor must remember of one decision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vote<V> {
+    promised: Ballot,
+    accepted: Option<(Ballot, V)>,
+}
+
+impl<V> Default for Vote<V> {
+    fn default() -> Self {
+        Self { promised: Ballot::default(), accepted: None }
+    }
+}
+
+impl<V: Clone> Vote<V> {
+    /// Promises, accepts or refuses. No ballot is promised twice, so one that is used twice cannot carry two values.
+    pub fn answer(&mut self, ask: Ask<V>) -> Reply<V> {
+        match ask {
+            Ask::Prepare(at) if at > self.promised => {
+                self.promised = at;
+                Reply::Synced(Answer::Promise(self.accepted.clone()))
+            }
+            Ask::Accept(at, value) if at >= self.promised => {
+                *self = Self { promised: at, accepted: Some((at, value)) };
+                Reply::Synced(Answer::Accepted)
+            }
+            Ask::Prepare(_) | Ask::Accept(..) => Reply::AtOnce(Answer::Refused(self.promised)),
+        }
+    }
+
+    /// The value that was accepted last. It may or may not have been chosen.
+    pub fn accepted(&self) -> Option<&V> {
+        self.accepted.as_ref().map(|(_, value)| value)
+    }
+}

@@ -1,0 +1,60 @@
+//! The bytes of a page of key states in an exchange. Of small values a third would be positions and the same few actors again and
+//! again: a position is left out where the key tells it, and the rest is compressed (LZ4).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chinwag_membership::Partitioner;
+use chinwag_protocol::codec::{self, MESSAGE_BYTES_MAX};
+use chinwag_storage::{BucketId, KeyState, StoreKey};
+use lz4_flex::block::{compress_prepend_size, decompress, uncompressed_size};
+
+use super::exchange::ExchangeError;
+
+/// Keys with their states.
+pub(super) type States = Vec<(StoreKey, Arc<KeyState>)>;
+
+/// A key's bucket, its position unless that is its MD5, the key, and its state.
+type Entry = (BucketId, Option<u128>, Bytes, Arc<KeyState>);
+
+fn md5(key: &[u8]) -> u128 {
+    Partitioner::Md5.position(key).0
+}
+
+pub(super) fn pack(states: States) -> Result<Bytes, ExchangeError> {
+    let entry = |(StoreKey { bucket, position, key }, state)| {
+        (bucket, Some(position).filter(|&it| it != md5(&key)), key, state)
+    };
+    let bytes = codec::encode(&states.into_iter().map(entry).collect::<Vec<Entry>>());
+    if bytes.len() > MESSAGE_BYTES_MAX {
+        return Err(ExchangeError::TooLong(bytes.len()));
+    }
+    Ok(compress_prepend_size(&bytes).into())
+}
+
+pub(super) fn unpack(packed: &[u8]) -> Result<States, ExchangeError> {
+    let sized = uncompressed_size(packed).ok().filter(|(size, _)| *size <= MESSAGE_BYTES_MAX);
+    let bytes = sized.and_then(|(size, rest)| decompress(rest, size).ok()).ok_or(ExchangeError::NoPage)?;
+    let state = |(bucket, position, key, state): Entry| {
+        (StoreKey::new(bucket, position.unwrap_or_else(|| md5(&key)), key), state)
+    };
+    Ok(codec::decode::<Vec<Entry>>(&bytes)?.into_iter().map(state).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_keep_their_positions_and_what_is_no_page_is_garbage() {
+        let states: States =
+            [md5(b"key"), 7].map(|at| (StoreKey::new(BucketId(3), at, "key"), Arc::default())).into();
+        let packed = pack(states.clone()).unwrap();
+        assert_eq!(unpack(&packed).unwrap(), states);
+        assert!((0..packed.len()).all(|cut| unpack(&packed[..cut]).unwrap_err().is_garbage()));
+        assert!(matches!(
+            unpack(&compress_prepend_size(&vec![0; MESSAGE_BYTES_MAX + 1])),
+            Err(ExchangeError::NoPage)
+        ));
+    }
+}

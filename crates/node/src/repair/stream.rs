@@ -1,0 +1,76 @@
+//! The stream that an exchange runs over: its frames, paid for from the budget and counted. Refuses to know what they mean.
+
+use std::time::Duration;
+
+use chinwag_protocol::codec;
+use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::time::timeout;
+
+use super::budget::Budget;
+use super::exchange::ExchangeError;
+use super::page::{self, States};
+use crate::cluster::wire::ExchangeFrame;
+
+/// The other side gets this long for one step: it may have to wait for its budget a few times.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The call number of all frames after the opening one.
+const CALL: u64 = 1;
+
+pub(super) type Frames = BoxStream<'static, Result<Frame, FrameError>>;
+
+/// The frames of a stream as they come.
+pub(super) fn frames(reader: FrameReader) -> Frames {
+    let next = async |mut reader: FrameReader| reader.next().await.transpose().map(|frame| (frame, reader));
+    stream::unfold(reader, next).boxed()
+}
+
+/// The two halves of an exchange's stream, and what went over it.
+pub(super) struct Stream<'a> {
+    budget: &'a Budget,
+    frames: Frames,
+    writer: FrameSender,
+    pub(super) bytes: u64,
+    /// How often the direction changed.
+    pub(super) turns: u64,
+    sent_last: bool,
+}
+
+impl<'a> Stream<'a> {
+    /// A stream on which the initiator has spoken.
+    pub(super) const fn new(budget: &'a Budget, frames: Frames, writer: FrameSender) -> Self {
+        Self { budget, frames, writer, bytes: 0, turns: 1, sent_last: true }
+    }
+
+    pub(super) async fn send_states(&mut self, states: States) -> Result<(), ExchangeError> {
+        if states.is_empty() { Ok(()) } else { self.send(&ExchangeFrame::States(page::pack(states)?)).await }
+    }
+
+    /// Sends a frame, when the budget of repair allows.
+    pub(super) async fn send(&mut self, frame: &ExchangeFrame) -> Result<(), ExchangeError> {
+        let body = codec::encode(frame);
+        if body.len() > codec::MESSAGE_BYTES_MAX {
+            return Err(ExchangeError::TooLong(body.len()));
+        }
+        self.count(body.len(), true);
+        self.budget.spend(body.len()).await;
+        Ok(self.writer.send(Frame { call: CALL, body }).await?)
+    }
+
+    pub(super) async fn next(&mut self) -> Result<ExchangeFrame, ExchangeError> {
+        match timeout(STEP_TIMEOUT, self.frames.next()).await {
+            Ok(frame) => {
+                let body = frame.ok_or(ExchangeError::Ended)??.body;
+                self.count(body.len(), false);
+                Ok(codec::decode(&body)?)
+            }
+            Err(_elapsed) => Err(ExchangeError::Timeout),
+        }
+    }
+
+    fn count(&mut self, bytes: usize, sent: bool) {
+        self.bytes += bytes as u64;
+        self.turns += u64::from(self.sent_last != sent);
+        self.sent_last = sent;
+    }
+}

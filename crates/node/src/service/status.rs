@@ -1,0 +1,187 @@
+//! How the cluster stands, from what all members report. One that does not answer counts as holding nothing.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU16;
+
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::{Change, Configuration, Phase, Placement, Reports, Role, Slot};
+use chinwag_protocol::admin::{Holdings, MemberStatus, Standing, Status};
+use chinwag_protocol::wire::Response;
+
+use super::Member;
+use crate::cluster::chain::{is_foreign, no_majority};
+use crate::cluster::view::View;
+
+impl Member {
+    pub(super) async fn status(&self) -> Response {
+        let (view, reports) = self.cluster.poll_all().await;
+        let newest = &*view.configuration;
+        let (foreign, reports) =
+            reports.into_iter().partition(|(_, it)| is_foreign(newest.version(), &it.version));
+        Response::Status(Box::new(Survey { view: &view, newest, reports, foreign }.status(self.cluster.me)))
+    }
+}
+
+struct Survey<'a> {
+    view: &'a View,
+    newest: &'a Configuration,
+    reports: Reports,
+    /// Of those that follow another chain.
+    foreign: Reports,
+}
+
+impl Survey<'_> {
+    fn status(&self, me: NodeId) -> Status {
+        let answering = self.reports.keys().chain(self.foreign.keys()).copied();
+        let all: BTreeSet<NodeId> = self.newest.present().chain(self.strangers()).chain(answering).collect();
+        let joining = self.newest.joining();
+        let mut members: Vec<MemberStatus> =
+            all.into_iter().map(|it| self.member(it, joining.contains(&it))).collect();
+        members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        let (mut moving, mut moved) = (0, 0);
+        for (slot, placement) in self.newest.placements().filter(|(_, it)| it.phase() != Phase::Resting) {
+            for newcomer in placement.replicas().iter().filter(|it| !placement.prev().contains(it)) {
+                moving += 1;
+                moved +=
+                    u64::from(self.reports.get(newcomer).is_some_and(|it| !it.to_fill.contains_key(&slot)));
+            }
+        }
+        Status {
+            member: self.view.name(me),
+            cluster: self.newest.version().cluster().map(|it| format!("{it:016x}")),
+            epoch: self.newest.version().epoch(),
+            members,
+            moving,
+            moved,
+            under_replicated: self
+                .partitions(|slot, it| self.holders(slot, it).count() < usize::from(slot.n)),
+            under_way: self.under_way(),
+            obstacles: self.obstacles(),
+            unsafe_to_stop: self.unsafe_to_stop(me),
+        }
+    }
+
+    fn member(&self, id: NodeId, is_joining: bool) -> MemberStatus {
+        let (report, member) =
+            (self.reports.get(&id), self.newest.members().get(&id).filter(|it| !it.is_gone()));
+        let n = self.newest.founding().n.get();
+        let partitions = self.partitions(|slot, it| slot.n == n && it.replicas().contains(&id));
+        let standing = match member.map(|it| it.role) {
+            _ if self.foreign.contains_key(&id) => Standing::Foreign,
+            Some(Role::Leaving) => Standing::Leaving,
+            Some(_) if is_joining => Standing::Joining,
+            Some(_) => Standing::Member,
+            None if report.is_some_and(|it| self.newest.has_dismissed(id, it.identity)) => Standing::Gone,
+            None => Standing::Waiting,
+        };
+        MemberStatus {
+            name: self.view.name(id),
+            standing,
+            is_voter: self.newest.voters().any(|it| it == id),
+            zone: member
+                .map_or_else(|| report?.zone.as_ref(), |it| it.zone.as_ref())
+                .map(ToString::to_string),
+            weight: member.map(|it| it.weight).or_else(|| report?.weight).map_or(1, NonZeroU16::get),
+            partitions,
+            holds: report
+                .or_else(|| self.foreign.get(&id))
+                .map(|it| Holdings { keys: it.keys, hints: it.hints }),
+        }
+    }
+
+    /// Those that gossip takes for alive, and that never were members.
+    fn strangers(&self) -> impl Iterator<Item = NodeId> {
+        self.view.reachable().filter(|&it| self.newest.role(it).is_none())
+    }
+
+    /// How many partitions have such a slot.
+    fn partitions(&self, is_such: impl Fn(Slot, &Placement) -> bool) -> u64 {
+        let such = self.newest.placements().filter(|&(slot, it)| is_such(slot, it));
+        such.map(|(slot, _)| slot.partition).collect::<BTreeSet<_>>().len() as u64
+    }
+
+    /// Those that would answer a read of a slot now.
+    fn holders(&self, slot: Slot, placement: &Placement) -> impl Iterator<Item = NodeId> {
+        let holds = move |id: &NodeId| {
+            self.newest.is_present(*id) && self.reports.get(id).is_some_and(|it| it.is_complete(slot))
+        };
+        placement.readers().iter().copied().filter(holds)
+    }
+
+    fn under_way(&self) -> Vec<String> {
+        if self.newest.members().is_empty() {
+            return vec!["this member waits to hear from a cluster".to_owned()];
+        }
+        let phase = Some(self.newest.phase()).filter(|it| *it != Phase::Resting);
+        let mut under_way = Vec::from_iter(phase.map(|it| it.to_string()));
+        for id in self.newest.present().filter(|&it| self.newest.role(it) == Some(Role::Leaving)) {
+            under_way.push(format!("{} is leaving", self.view.name(id)));
+        }
+        for (&id, report) in &self.reports {
+            let name = self.view.name(id);
+            if self.newest.awaits_admission(id, report) {
+                under_way.push(format!("{name} is about to be admitted"));
+            } else if report.to_hand_over > 0 {
+                under_way.push(format!("{name} hands over {} partitions", report.to_hand_over));
+            } else if phase.is_none() && !report.to_fill.is_empty() {
+                under_way.push(format!("{name} fills {} partitions", report.to_fill.len()));
+            }
+        }
+        if under_way.is_empty() && matches!(self.newest.after(&Change::default(), &self.reports), Ok(Some(_)))
+        {
+            under_way.push("a decision is due".to_owned());
+        }
+        under_way
+    }
+
+    fn obstacles(&self) -> Vec<String> {
+        if self.newest.members().is_empty() {
+            let how = "a member founds a cluster if it has no --seed, or is the first of its seeds and most of them answer";
+            return vec![format!("none of its seeds has told it of one: {how}")];
+        }
+        let mut obstacles = Vec::from_iter(no_majority(self.view, &self.reports));
+        let is_silent = |it: &NodeId| !self.reports.contains_key(it) && !self.foreign.contains_key(it);
+        for name in self.newest.present().filter(is_silent).map(|it| self.view.name(it)) {
+            obstacles.push(format!(
+                "{name} does not answer, and no partition of its own can move: \
+                 start it, or `chinwag remove {name}`"
+            ));
+        }
+        let troubles =
+            self.reports.iter().filter_map(|(&id, it)| Some((self.view.name(id), it.trouble.as_ref()?)));
+        obstacles.extend(troubles.map(|(name, trouble)| format!("{name} holds moves up: {trouble}")));
+        for name in self.strangers().filter(is_silent).map(|it| self.view.name(it)) {
+            obstacles.push(format!(
+                "{name} cannot be admitted, as it does not answer: if it runs, check its --advertise"
+            ));
+        }
+        for name in self.foreign.keys().map(|&it| self.view.name(it)) {
+            obstacles.push(format!(
+                "{name} follows another cluster, recovery or list of founders: \
+                 to have it here, start it like the others on an empty data directory"
+            ));
+        }
+        obstacles
+    }
+
+    fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {
+        let mut reasons = Vec::new();
+        let needs_me = |slot: Slot, it: &Placement| {
+            it.readers().contains(&me)
+                && self.holders(slot, it).filter(|&it| it != me).count() <= usize::from(slot.n / 2)
+        };
+        if let count @ 1.. = self.partitions(needs_me) {
+            reasons.push(format!("{count} partitions have no quorum without it"));
+        }
+        let mut others = self.reports.clone();
+        let own = others.remove(&me);
+        if self.newest.voters().any(|it| it == me) && !self.newest.has_majority(&others) {
+            reasons.push("the voters have no majority without it".to_owned());
+        }
+        let takes_part = self.newest.is_present(me) || own.is_some_and(|it| it.to_hand_over > 0);
+        if takes_part && !self.under_way().is_empty() {
+            reasons.push("a change is under way, and would wait for it".to_owned());
+        }
+        reasons
+    }
+}

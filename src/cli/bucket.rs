@@ -1,0 +1,131 @@
+//! `chinwag bucket`: makes, changes and lists the buckets of a running cluster.
+
+use std::time::Duration;
+
+use chinwag_client::admin::BucketSettings;
+use serde_json::{Value as Json, json};
+
+use super::connection::{Connection, Output};
+use super::failure::{Exit, Failure};
+use super::output;
+use super::request::decision_failed;
+use super::table::{Align, table};
+
+/// Make, change and list buckets: groups of keys with the same kind, number of replicas and limits
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum BucketCommand {
+    /// Make a bucket. Its kind and n never change, and it cannot be deleted
+    Create {
+        /// Whether concurrent values stay side by side, or the last writer wins [default: siblings]
+        #[arg(long, value_parser = ["siblings", "lww"])]
+        kind: Option<String>,
+        /// How many members own each key, 1 to 7 [default: the cluster's]
+        #[arg(long)]
+        n: Option<u8>,
+        #[command(flatten)]
+        limits: Limits,
+        #[command(flatten)]
+        asking: Asking,
+    },
+    /// Change the limits of a bucket, for what is put from now on; those that are not given stay
+    Set {
+        #[command(flatten)]
+        limits: Limits,
+        #[command(flatten)]
+        asking: Asking,
+    },
+    /// Show all buckets with their settings
+    List(Asking),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Limits {
+    /// The bucket: 1 to 64 letters, digits, `.`, `_` or `-`
+    name: String,
+    /// A value reads as deleted this long after it was put, e.g. 1h; `off` keeps it for ever, as at first
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    ttl: Option<Duration>,
+    /// Longest value, up to 2097152; at first each member's --value-limit
+    #[arg(long, value_name = "BYTES")]
+    value_bytes_max: Option<usize>,
+    /// A put that would leave more siblings is told to reconcile first; 100 at first
+    #[arg(long, value_name = "COUNT")]
+    siblings_max: Option<usize>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Asking {
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+fn ttl(text: &str) -> Result<Duration, String> {
+    if text == "off" {
+        return Ok(Duration::ZERO);
+    }
+    let ttl = humantime::parse_duration(text).ok().filter(|it| !it.is_zero());
+    ttl.ok_or_else(|| "give a number above 0 and a unit, e.g. 1h, or `off`".to_owned())
+}
+
+impl Limits {
+    fn settings(&self) -> BucketSettings {
+        let &Self { ref name, ttl, value_bytes_max, siblings_max } = self;
+        BucketSettings { name: name.clone(), is_lww: None, n: None, ttl, value_bytes_max, siblings_max }
+    }
+}
+
+impl BucketCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let (Self::Create { asking, .. } | Self::Set { asking, .. } | Self::List(asking)) = &self;
+        let client = asking.connection.client()?;
+        let buckets = match &self {
+            Self::Create { kind, n, limits, .. } => {
+                let is_lww = kind.as_ref().map(|it| it == "lww");
+                client.create_bucket(BucketSettings { is_lww, n: *n, ..limits.settings() }).await
+            }
+            Self::Set { limits, .. } => client.set_bucket(limits.settings()).await,
+            Self::List(_) => client.buckets().await,
+        };
+        client.close().await;
+        let buckets: Vec<Json> = buckets.map_err(decision_failed)?.iter().map(json).collect();
+        if asking.output.json {
+            output::print_json(&json!({ "buckets": buckets }))?;
+        } else {
+            output::print(&render(&buckets))?;
+        }
+        Ok(Exit::Done)
+    }
+}
+
+fn json(it: &BucketSettings) -> Json {
+    json!({
+        "name": it.name,
+        "kind": if it.is_lww == Some(true) { "lww" } else { "siblings" },
+        "n": it.n,
+        "ttl": it.ttl.map(|it| humantime::format_duration(it).to_string()),
+        "value_bytes_max": it.value_bytes_max,
+        "siblings_max": it.siblings_max,
+    })
+}
+
+fn render(buckets: &[Json]) -> String {
+    use Align::{Left, Right};
+    let headings = [
+        ("name", Left),
+        ("kind", Left),
+        ("n", Right),
+        ("ttl", Right),
+        ("value-bytes-max", Right),
+        ("siblings-max", Right),
+    ];
+    let cell = |it: &Json| match it {
+        Json::Null => "-".to_owned(),
+        Json::String(text) => text.clone(),
+        number => number.to_string(),
+    };
+    let row =
+        |bucket: &Json| headings.iter().map(|(name, _)| cell(&bucket[name.replace('-', "_")])).collect();
+    table(&headings, &buckets.iter().map(row).collect::<Vec<_>>())
+}

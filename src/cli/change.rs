@@ -1,0 +1,198 @@
+//! `chinwag join`, `leave`, `remove` and `replace`: four ways to ask for one decision, show what it moves, and wait for that.
+
+use bytesize::ByteSize;
+use chinwag_client::Client;
+use chinwag_client::admin::{Move, Plan, RingChange, Status};
+use chinwag_client::wire::MemberState;
+use serde_json::json;
+
+use super::connection::{Connection, Output};
+use super::failure::{Exit, Explained, Failure};
+use super::request::{decision_failed, read_failed};
+use super::table::{Align, table};
+use super::{output, status};
+
+/// Admit members that wait: they are filled first, and own their share after
+///
+/// For members that were started with --join manual; others are admitted unasked. One that is leaving stays after all.
+#[derive(Debug, clap::Args)]
+pub(crate) struct JoinCommand {
+    /// Who is admitted
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    #[command(flatten)]
+    how: How,
+}
+
+/// Have a member hand over all it holds, and end for good
+///
+/// Stopping a member is a pause, in which it keeps its partitions. After this it has none, and its process ends.
+#[derive(Debug, clap::Args)]
+pub(crate) struct LeaveCommand {
+    /// Who leaves [default: the member that is asked]
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+    #[command(flatten)]
+    how: How,
+}
+
+/// Give up members that will not come back: others are given their partitions
+///
+/// Writes that they alone had acknowledged, at level one, go with them. It is refused where that may be so of writes that a
+/// quorum had acknowledged.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RemoveCommand {
+    /// Who is given up
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    how: How,
+}
+
+/// Have a new member take the partitions of an old one, in one move
+///
+/// Start the new one with --join manual. The old one leaves if it runs, and is removed if it does not.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReplaceCommand {
+    /// Who goes
+    old: String,
+    /// Who comes
+    new: String,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    how: How,
+}
+
+#[derive(Debug, clap::Args)]
+struct Consent {
+    /// Go on even if writes that a quorum acknowledged may be lost; the partitions are named
+    #[arg(long)]
+    data_is_lost: bool,
+}
+
+#[derive(Debug, clap::Args)]
+struct How {
+    /// Show what would move, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Whoever answered would leave, and the next one if it were repeated.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} stands for several members: name the one that is to leave")]
+struct Ambiguous(String);
+
+impl Explained for Ambiguous {}
+
+impl JoinCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let client = self.how.connection.client()?;
+        self.how.run(client, RingChange { join: self.names, ..RingChange::default() }).await
+    }
+}
+
+impl LeaveCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let Self { names: mut leave, how } = self;
+        let client =
+            if leave.is_empty() { how.connection.client_of_first() } else { how.connection.client() }?;
+        if leave.is_empty() {
+            if how.connection.is_first_ambiguous() {
+                return Err(Ambiguous(how.connection.first().to_owned()).into());
+            }
+            leave.push(client.status().await.map_err(read_failed)?.member);
+        }
+        how.run(client, RingChange { leave, ..RingChange::default() }).await
+    }
+}
+
+impl RemoveCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let (client, data_is_lost) = (self.how.connection.client()?, self.consent.data_is_lost);
+        self.how.run(client, RingChange { remove: self.names, data_is_lost, ..RingChange::default() }).await
+    }
+}
+
+impl ReplaceCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let (client, data_is_lost) = (self.how.connection.client()?, self.consent.data_is_lost);
+        let Status { members, .. } = client.status().await.map_err(read_failed)?;
+        let runs = members.iter().any(|it| it.name == self.old && it.holds.is_some());
+        let mut change = RingChange { join: vec![self.new], data_is_lost, ..RingChange::default() };
+        if runs { &mut change.leave } else { &mut change.remove }.push(self.old);
+        self.how.run(client, change).await
+    }
+}
+
+impl How {
+    async fn run(&self, client: Client, change: RingChange) -> Result<Exit, Failure> {
+        let mut staying = client.members().await.map_err(read_failed)?;
+        staying.retain(|it| it.state == MemberState::Alive && !change.leave.contains(&it.name));
+        let plan = client
+            .change_ring(RingChange { dry_run: self.dry_run, ..change })
+            .await
+            .map_err(decision_failed)?;
+        if self.output.json {
+            output::print_json(&json!(plan))?;
+        } else {
+            output::print(&render(&plan))?;
+        }
+        client.close().await;
+        if self.dry_run {
+            output::note("nothing was changed");
+            return Ok(Exit::Done);
+        }
+        output::note(&format!(
+            "decided as of epoch {}; the cluster goes on with it if this command is interrupted",
+            plan.epoch
+        ));
+        let client = self.connection.client_and(staying.iter().map(|it| it.address))?;
+        let settled = status::settled(&client, plan.epoch).await;
+        client.close().await;
+        output::note(&format!("done as of epoch {}", settled.map_err(decision_failed)?.epoch));
+        Ok(Exit::Done)
+    }
+}
+
+fn render(plan: &Plan) -> String {
+    use Align::{Left, Right};
+    let row = |Move { member, gains, loses, keys, bytes }: &Move| {
+        vec![
+            member.clone(),
+            loses.to_string(),
+            gains.to_string(),
+            keys.to_string(),
+            ByteSize(*bytes).to_string(),
+        ]
+    };
+    let headings = [
+        ("name", Left),
+        ("partitions out", Right),
+        ("partitions in", Right),
+        ("keys in", Right),
+        ("about", Right),
+    ];
+    let mut out = match &plan.moves[..] {
+        [] => "no partition moves\n".to_owned(),
+        moves => table(&headings, &moves.iter().map(row).collect::<Vec<_>>()),
+    };
+    if !plan.endangered.is_empty() {
+        let range = |run: &[u16]| {
+            if run.len() == 1 { run[0].to_string() } else { format!("{}-{}", run[0], run[run.len() - 1]) }
+        };
+        let ranges: Vec<String> =
+            plan.endangered.chunk_by(|a, b| a.checked_add(1) == Some(*b)).map(range).collect();
+        out += &format!(
+            "acknowledged writes may be lost in partitions {}; `chinwag ring --key` tells a key's\n",
+            ranges.join(", ")
+        );
+    }
+    out
+}

@@ -1,0 +1,129 @@
+//! `chinwag status`: one screen for an operator, and waiting until it shows nothing under way.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chinwag_client::admin::{MemberStatus, Status};
+use chinwag_client::{Client, RequestError};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::connection::{Connection, Output};
+use super::failure::{Exit, Failure};
+use super::progress::Progress;
+use super::request::read_failed;
+use super::table::{Align, fields, table};
+use super::{output, text};
+
+/// Time between two looks.
+const POLL: Duration = Duration::from_millis(250);
+/// So many looks in a row may fail: the member that was asked may be the one that leaves.
+const FAILURES_MAX: u32 = 3;
+
+/// Show who is a member, what moves, and whether the member that is asked may be stopped now
+///
+/// It asks all the others. Exits with 0 if it is safe to stop it: every partition and the voters keep a majority without it,
+/// and no change is under way. Exits with 1 otherwise, and says why.
+#[derive(Debug, clap::Args)]
+pub(crate) struct StatusCommand {
+    /// First wait until nothing is under way: newcomers are admitted and filled, former owners have handed over
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl StatusCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let client = self.connection.client_of_first()?;
+        let status = if self.wait { settled(&client, 0).await } else { client.status().await };
+        client.close().await;
+        let status = status.map_err(read_failed)?;
+        if self.output.json {
+            output::print_json(&json!(status))?;
+        } else {
+            output::print(&render(&status))?;
+        }
+        Ok(if status.unsafe_to_stop.is_empty() { Exit::Done } else { Exit::NotFound })
+    }
+}
+
+/// Waits until nothing is under way as of `epoch` or later. Shows progress, and says once what holds it up.
+pub(super) async fn settled(client: &Client, epoch: u64) -> Result<Status, RequestError> {
+    let (progress, mut told, mut failures) = (Progress::new(100), BTreeSet::new(), 0);
+    let outcome = loop {
+        match client.status().await {
+            Ok(status) if status.under_way.is_empty() && status.epoch >= epoch => break Ok(status),
+            Ok(status) => {
+                failures = 0;
+                let done = (100 * status.moved).checked_div(status.moving).unwrap_or(100);
+                progress.show(done, &under_way(&status).join("; "));
+                for obstacle in status.obstacles.into_iter().filter(|it| told.insert(it.clone())) {
+                    progress.note(&format!("warning: {obstacle}"));
+                }
+            }
+            Err(error) if failures == FAILURES_MAX => break Err(error),
+            Err(_) => failures += 1,
+        }
+        sleep(POLL).await;
+    };
+    progress.clear();
+    outcome
+}
+
+fn under_way(status: &Status) -> Vec<String> {
+    let copied =
+        (status.moving > 0).then(|| format!("{} of {} partitions copied", status.moved, status.moving));
+    copied.into_iter().chain(status.under_way.iter().cloned()).collect()
+}
+
+pub(super) fn render(status: &Status) -> String {
+    use Align::{Left, Right};
+    let title = match &status.cluster {
+        Some(cluster) => format!("cluster {cluster}, epoch {}", status.epoch),
+        None => "nothing has been decided yet".to_owned(),
+    };
+    let headings = [
+        ("name", Left),
+        ("is", Left),
+        ("answers", Left),
+        ("zone", Left),
+        ("weight", Right),
+        ("partitions", Right),
+        ("keys", Right),
+        ("hints owed", Right),
+    ];
+    let members = table(&headings, &status.members.iter().map(row).collect::<Vec<_>>());
+    let (mut lines, stop) = (Vec::new(), format!("safe to stop {}", status.member));
+    let mut list = |name: &str, items: Vec<String>, otherwise: Option<&str>| {
+        let otherwise = otherwise.filter(|_| items.is_empty()).map(str::to_owned);
+        let names = std::iter::once(name).chain(std::iter::repeat("")).map(str::to_owned);
+        lines.extend(names.zip(items.into_iter().chain(otherwise)));
+    };
+    list("under way", under_way(status), Some("nothing"));
+    let few = text::counted(
+        usize::try_from(status.under_replicated).unwrap_or(usize::MAX),
+        "partition",
+        "partitions",
+    );
+    list("under-replicated", vec![few], None);
+    list("to see to", status.obstacles.clone(), None);
+    list(&stop, status.unsafe_to_stop.iter().map(|it| format!("no: {it}")).collect(), Some("yes"));
+    format!("{title}\n\n{members}\n{}", fields(&lines))
+}
+
+fn row(member: &MemberStatus) -> Vec<String> {
+    let or_dash = |it: Option<String>| it.unwrap_or_else(|| "-".to_owned());
+    vec![
+        member.name.clone(),
+        format!("{}{}", member.standing, if member.is_voter { ", voter" } else { "" }),
+        if member.holds.is_some() { "yes" } else { "no" }.to_owned(),
+        or_dash(member.zone.clone()),
+        member.weight.to_string(),
+        member.partitions.to_string(),
+        or_dash(member.holds.map(|it| it.keys.to_string())),
+        or_dash(member.holds.map(|it| it.hints.to_string())),
+    ]
+}
