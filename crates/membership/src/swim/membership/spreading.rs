@@ -56,12 +56,14 @@ impl Membership {
     ///
     /// A suspect hears of its suspicion first, before any room runs out (Lifeguard §4.3, the buddy system). So does a member
     /// in whose place another was accepted, which may otherwise not hear of it for a minute: all others have turned to that one.
+    /// And so does one that runs though it counts as left: nobody speaks to it but to answer.
     pub(super) fn send(&mut self, to: SocketAddr, id: NodeId, message: Message) {
         trace!(%to, %id, ?message, "sending");
         let mut writer = DatagramWriter::new(self.founding_digest, self.me.id(), message);
         let member = self.view.member(id);
         let is_suspect = member.is_some_and(|member| member.state() == State::Suspect);
-        if let Some(believed) = member.filter(|member| is_suspect || member.record.gossip != to) {
+        let has_left = member.is_some_and(|member| member.state() == State::Left);
+        if let Some(believed) = member.filter(|member| is_suspect || has_left || member.record.gossip != to) {
             writer.push(&believed.update);
         }
         // What a suspect is told may reach nobody. Where several of a few members are gone, the others would not hear of it.

@@ -8,7 +8,7 @@ use crate::swim::tests::lone::{Lone, MILLISECOND};
 use crate::swim::tests::sim::SECOND;
 use crate::swim::update::{Claim, Update};
 use crate::swim::wire::{Datagram, Identification, Message, ProbeNumber, Request, Response};
-use crate::swim::{Event, ExchangeId, Output, State, Time};
+use crate::swim::{Event, ExchangeId, Input, Output, State, Time};
 
 /// Something the machine said that is about probes.
 #[derive(Debug, PartialEq)]
@@ -167,6 +167,24 @@ fn relay(lone: &mut Lone) -> ProbeNumber {
     let said = run(lone, Duration::ZERO);
     let [(_, Said::Datagram(2, Message::Ping { seq, .. }))] = said[..] else { panic!("{said:?}") };
     seq
+}
+
+/// Found by seed 123 of the scenario `churn`.
+#[test]
+fn who_was_dismissed_and_runs_after_all_is_told_so_when_it_probes() {
+    let mut lone = Lone::new(5, 6);
+    let down = Update { claim: Claim::Down, ..lone.members[3].update };
+    lone.hear(1, Message::Gossip, &[down]);
+    lone.machine.handle(lone.now, Input::Dismiss(down.subject)).unwrap();
+
+    // Also when it is news no more.
+    for _ in 0..100 {
+        while lone.machine.poll().is_some() {}
+        lone.hear(3, Message::Ping { seq: THEIRS, target: lone.machine.id().into() }, &[]);
+        let Some(Output::Datagram { bytes, .. }) = lone.machine.poll() else { panic!("no answer") };
+        let told = Datagram::read(&bytes, lone.founding()).unwrap().updates;
+        assert!(told.contains(&Update { claim: Claim::Left, ..down }), "{told:?}");
+    }
 }
 
 #[test]
