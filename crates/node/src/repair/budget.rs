@@ -15,7 +15,7 @@ const FOREGROUND_SHARE: u32 = 4;
 const REST: u32 = 24;
 /// While there are requests, the steps of a move begin this far apart. However little they carry, several at once keep requests
 /// waiting: `cargo bench -p chinwag --bench moves` shows it.
-const SPACING: Duration = Duration::from_millis(20);
+const SPACING: Duration = Duration::from_millis(40);
 /// Nothing waits longer, however much it is: the other side would give up.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
