@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chinwag_client::Guarantees;
 use chinwag_fuzz_net::{Scenario, ScenarioError};
 use chinwag_observer::advise::{Candidate, Probed, Question};
 use chinwag_observer::predict::{Fit, Seen};
@@ -53,6 +54,11 @@ pub(crate) struct AdviseCommand {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     copies: u8,
 
+    /// Read in the writer's session, with this guarantee, such as causal or read-your-writes. A read then waits rather than
+    /// be stale, and one that gets no answer is not fresh
+    #[arg(long, value_name = "GUARANTEE,...")]
+    sessions_guarantee: Option<Guarantees>,
+
     /// Try this choice alone
     #[arg(long, value_name = "N,R,W", value_parser = parse_choice)]
     only: Option<[u8; 3]>,
@@ -91,9 +97,11 @@ struct Tried {
     /// The ends of its interval.
     low: f64,
     high: f64,
-    /// Reads that were answered.
+    /// Reads that were answered; in sessions all.
     reads: u64,
     unanswered: u64,
+    /// What 99 % of the answered ones took at most.
+    read_p99_ms: Option<f64>,
     /// What was asked for.
     wanted: f64,
     /// Whether the lower end is at least that.
@@ -144,7 +152,7 @@ impl AdviseCommand {
             let histories = on_all_cores(1..=runs, |seed| question.run([n, r, w], seed));
             let mut probed = Probed::default();
             for history in histories {
-                probed.add(&history.map_err(LabError::from)?);
+                probed.add(&history.map_err(LabError::from)?, self.sessions_guarantee.is_some());
             }
             tried.push(Tried::new(candidate, &probed, self.fresh));
             if tried.last().is_some_and(|it| it.meets) {
@@ -171,6 +179,7 @@ impl AdviseCommand {
         let question = |scenario, named| Question {
             fresh: self.fresh,
             after: self.within,
+            guarantees: self.sessions_guarantee,
             members,
             named,
             copies_min,
@@ -205,8 +214,10 @@ impl AdviseCommand {
     fn command(&self, members: u16, Candidate { n, r, w, .. }: &Candidate) -> String {
         let within = humantime::format_duration(self.within).to_string().replace(' ', "");
         let from = self.from.as_ref().map(|it| format!(" --from {}", it.display())).unwrap_or_default();
+        let session =
+            self.sessions_guarantee.map(|it| format!(" --sessions-guarantee {it}")).unwrap_or_default();
         format!(
-            "chinwag advise --fresh {}% --within {within}{from} --members {members} --only {n},{r},{w}",
+            "chinwag advise --fresh {}% --within {within}{from}{session} --members {members} --only {n},{r},{w}",
             self.percent()
         )
     }
@@ -222,8 +233,12 @@ impl AdviseCommand {
             humantime::format_duration(self.within)
         );
         match (tried.last(), command) {
-            (Some(Tried { candidate: Candidate { n, r, w, .. }, .. }), Some(command)) => {
-                format!("{text}\n{wanted}: N={n} R={r} W={w}, with --primaries\nto try it again: {command}\n")
+            (Some(Tried { candidate: Candidate { n, r, w, .. }, read_p99_ms, .. }), Some(command)) => {
+                let session = self.sessions_guarantee.zip(*read_p99_ms).map(|(it, took)| format!(" and {it} sessions, in which 99 % of reads took at most {took:.1} ms (the predictions are without)"));
+                let session = session.unwrap_or_default();
+                format!(
+                    "{text}\n{wanted}: N={n} R={r} W={w}, with --primaries{session}\nto try it again: {command}\n"
+                )
             }
             _ => format!("{text}\n{wanted}: none of these choices\n"),
         }
@@ -244,6 +259,7 @@ impl Tried {
             low: fresh.low,
             high: fresh.high,
             reads: fresh.n,
+            read_p99_ms: probed.read_p99_ms(),
             unanswered: probed.unanswered,
             wanted,
             meets: fresh.low >= wanted,

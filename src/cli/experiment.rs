@@ -211,6 +211,7 @@ pub(crate) fn summarize(findings: &Findings, command: String) -> Summary {
         convergence: findings.convergence.clone(),
         queues: findings.queues.clone(),
         beliefs: findings.beliefs.clone(),
+        sessions: findings.sessions.clone(),
     };
     Summary::new(&findings.history, measure(&findings.ledger, &Settings::default()), about)
 }

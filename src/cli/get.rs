@@ -10,6 +10,7 @@ use serde_json::{Map, Value as Json, json};
 use super::connection::{Connection, InBucket, Level, Output};
 use super::failure::{Exit, Explained, Failure};
 use super::request::read_failed;
+use super::session::InSession;
 use super::table::fields;
 use super::{output, text};
 
@@ -28,6 +29,13 @@ pub(crate) struct GetCommand {
 
     #[command(flatten)]
     level: Level,
+
+    #[command(flatten)]
+    session: InSession,
+
+    /// If the session depends on writes of which no copy is left, give them up, for all sessions, and answer
+    #[arg(long, requires = "session", conflicts_with = "local")]
+    accept_loss: bool,
 
     /// Show what the member itself holds; it asks nobody else and repairs nothing
     #[arg(long, conflicts_with_all = ["consistency", "primaries"])]
@@ -64,11 +72,12 @@ impl GetCommand {
         let key = Bytes::from(self.key.into_encoded_bytes());
         let client =
             if self.local { self.connection.client_of_first()? } else { self.connection.client()? };
-        let client = self.bucket.of(client);
-        let get = client.get(key.clone()).consistency(self.level.consistency).primaries(self.level.primaries);
-        let answer = get.local(self.local).evidence(self.evidence).await;
-        client.close().await;
+        let (mut asker, file) = self.session.open(self.bucket.of(client))?;
+        let get = asker.get(key.clone()).consistency(self.level.consistency).primaries(self.level.primaries);
+        let answer = get.local(self.local).evidence(self.evidence).accept_loss(self.accept_loss).await;
+        asker.client.close().await;
         let value = answer.map_err(read_failed)?;
+        file.save(&asker)?;
 
         match value.siblings.as_slice() {
             _ if self.output.json => output::print_json(&json(&key, &value))?,
@@ -171,6 +180,7 @@ mod tests {
             siblings: (1..).zip(values).map(sibling).collect(),
             context: "Y29udGV4dA".parse().unwrap(),
             evidence: None,
+            waited: None,
         }
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use chinwag_client::Guarantees;
 use chinwag_node::membership::Preset;
 use chinwag_observer::history::Level;
 use chinwag_observer::lab::{Shape, Shrunk};
@@ -54,6 +55,11 @@ pub(crate) struct LoadSettings {
     /// Which member a session asks: always the same one, each time the next, or the one with the shortest round trip
     #[arg(long, value_name = "PLACE", value_enum, default_value_t = Place::Pinned)]
     sessions_at: Place,
+
+    /// What each session is promised: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
+    /// writes-follow-reads. A read that breaks it breaks an invariant
+    #[arg(long, value_name = "GUARANTEE,...")]
+    sessions_guarantee: Option<Guarantees>,
 
     /// Consistency levels to ask at, each as often
     #[arg(long, value_name = "LEVEL,...", value_delimiter = ',', default_value = "one,quorum")]
@@ -266,6 +272,7 @@ impl LoadSettings {
             levels: self.levels.iter().map(|&level| (level, 1.0)).collect(),
             write_level: self.write_level,
             primaries: self.primaries,
+            guarantees: self.sessions_guarantee,
             delete_share: self.deletes.unwrap_or(DELETES),
             value_bytes: self.value_bytes.unwrap_or_default(),
             ramp: self.ramp,
@@ -312,6 +319,7 @@ impl LoadSettings {
             ("workload", json!(self.workload.to_string())),
             ("sessions", json!(self.sessions)),
             ("sessions_at", json!(word(&self.sessions_at))),
+            ("sessions_guarantee", json!(self.sessions_guarantee.map(|it| it.to_string()))),
             ("rate", if self.closed { Json::Null } else { json!(self.rate) }),
             ("arrivals", if self.closed { json!("closed") } else { json!(word(&self.arrivals)) }),
             ("think_ms", if self.closed { json!(self.think.as_secs_f64() * 1000.0) } else { Json::Null }),
@@ -355,6 +363,8 @@ impl LoadSettings {
         flag(self.arrivals != Gaps::Poisson, "arrivals", word(&self.arrivals));
         flag(self.closed, "closed --think", time(self.think));
         flag(self.sessions_at != Place::Pinned, "sessions-at", word(&self.sessions_at));
+        let guarantee = self.sessions_guarantee.map(|it| it.to_string());
+        flag(guarantee.is_some(), "sessions-guarantee", guarantee.unwrap_or_default());
         let levels = self.levels.iter().map(Level::to_string).collect::<Vec<_>>().join(",");
         flag(levels != "one,quorum", "levels", levels.clone());
         let write_level = self.write_level.map(|it| it.to_string());
@@ -410,7 +420,7 @@ mod tests {
             "--workload a --rate 1000 --arrivals fixed --value-bytes 100",
             "--workload d --records 1000 --value-bytes 10..20",
             "--workload probe --probe-until 1s500ms --levels one,2 --write-level all",
-            "--closed --think 5ms --sessions 3 --sessions-at roaming --primaries",
+            "--closed --think 5ms --sessions 3 --sessions-at roaming --sessions-guarantee causal --primaries",
             "--keys hotspot --pattern clustered --lists 1,2 --deletes 0.1",
             "--ramp 5s --warm-up 10s --sessions-at nearest --keys latest --pattern distributed",
         ];

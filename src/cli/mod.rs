@@ -43,6 +43,7 @@ pub(crate) mod ring;
 pub(crate) mod runs;
 pub(crate) mod scenario;
 pub(crate) mod secret;
+mod session;
 pub(crate) mod signals;
 pub(crate) mod soak;
 pub(crate) mod source;

@@ -8,6 +8,7 @@ use chinwag_observer::beliefs::Beliefs;
 use chinwag_observer::invariants::Violation;
 use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape};
 use chinwag_observer::metrics::{Rate, Settings, measure};
+use chinwag_observer::sessions::{Fared, Told};
 use chinwag_observer::summary::Repairs;
 use chinwag_observer::sweep::over_seeds;
 use indicatif::ProgressBar;
@@ -32,11 +33,11 @@ use super::threshold::Thresholds;
 ///
 /// A simulation runs the members' real code on simulated sockets, disks and clocks, as fast as it can: the same seed gives
 /// the same run, to the last byte of the last packet, and the trace printed at the end proves it. Exit code 1 means that
-/// an invariant broke.
+/// an invariant broke. With --sessions-guarantee a single run is followed by the same without it, to compare.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ObserveCommand {
     /// The scenario, a TOML file or the name of a shipped one: calm, churn, halves, nemesis, one-way, quickstart, quiet,
-    /// rolling-restart, slow-replica or storm
+    /// rolling-restart, sessions, slow-replica or storm
     scenario: PathBuf,
 
     /// Simulate (the default)
@@ -51,7 +52,7 @@ pub(crate) struct ObserveCommand {
     /// that runs, which is spared the faults: chinwag://HOST:PORT, redis://HOST:PORT,HOST:PORT (the primary first) or
     /// etcd://HOST:PORT,HOST:PORT
     #[arg(long, value_name = "STORE")]
-    #[arg(conflicts_with_all = ["sim", "live", "seeds", "read_repair", "hinted_handoff", "anti_entropy", "kind", "live_view", "primaries"])]
+    #[arg(conflicts_with_all = ["sim", "live", "seeds", "read_repair", "hinted_handoff", "anti_entropy", "kind", "live_view", "primaries", "sessions_guarantee"])]
     store: Option<Elsewhere>,
 
     /// The file with the secret of the cluster that --store chinwag://... names
@@ -114,16 +115,14 @@ impl ObserveCommand {
         }
         let mut results = Results::begin(&self.load)?;
         let format = self.output.format();
-        let findings = if self.is_live() {
-            let data = data_directory()?;
-            let world = match &self.store {
-                Some(store) => store.world(&self.secret, data.path().to_owned()).await?,
-                None => this_machine(&data),
-            };
-            run_live(experiment.clone(), world, results.history(), self.output.shown()).await?
-        } else {
-            simulate(&experiment, results.history(), self.output.shown()).map_err(LabError::from)?
-        };
+        let mut findings = self.play(&experiment, results.history()).await?;
+        if let Some((sessions, guarantees)) = findings.sessions.as_mut().zip(experiment.workload.guarantees) {
+            output::note("the same once more, without the guarantee");
+            let (mut plain, scratch) = (experiment.clone(), data_directory()?);
+            plain.workload.guarantees = None;
+            let plain = self.play(&plain, Keep::File(scratch.path().join("history"))).await?;
+            sessions.without = Some(Fared::of(&plain.ledger, guarantees));
+        }
         let summary = summarize(&findings, self.command(seed));
         let files = results.write(&summary)?;
         let text =
@@ -131,6 +130,19 @@ impl ObserveCommand {
         output::print(&text)?;
         self.explain(results.directory(), &experiment, &findings)?;
         self.thresholds.judge(&summary, verdict(&summary))
+    }
+
+    /// Runs it once, where it is wanted.
+    async fn play(&self, experiment: &Experiment, keep: Keep) -> Result<Findings, Failure> {
+        if !self.is_live() {
+            return Ok(simulate(experiment, keep, self.output.shown()).map_err(LabError::from)?);
+        }
+        let data = data_directory()?;
+        let world = match &self.store {
+            Some(store) => store.world(&self.secret, data.path().to_owned()).await?,
+            None => this_machine(&data),
+        };
+        Ok(run_live(experiment.clone(), world, keep, self.output.shown()).await?)
     }
 
     /// Says how to run again what broke, and makes it smaller if it was a simulation.
@@ -183,8 +195,8 @@ impl ObserveCommand {
         let breach = describe_breach(&findings);
         let stale = measure(&findings.ledger, &Settings::default()).stale.rate;
         let repairs = Repairs::of(findings.activity.values());
-        let Findings { beliefs, violations, .. } = findings;
-        Ok(Ended { stale, repairs, beliefs, violations, breach })
+        let Findings { beliefs, violations, sessions, .. } = findings;
+        Ok(Ended { stale, repairs, beliefs, violations, breach, told: sessions.map(|it| it.told) })
     }
 
     /// What became of all seeds, as JSON or as a line for each that broke something and the sum.
@@ -196,10 +208,14 @@ impl ObserveCommand {
             repairs: Repairs::default(),
             beliefs: Beliefs::default(),
             broken: Vec::new(),
+            sessions: None,
         };
         let mut text = String::new();
         for (seed, run) in ended {
-            let Ended { stale: _, repairs, beliefs, violations, breach } = run?;
+            let Ended { stale: _, repairs, beliefs, violations, breach, told } = run?;
+            if let Some(told) = told {
+                *sum.sessions.get_or_insert_default() += told;
+            }
             sum.beliefs.add(beliefs);
             sum.repairs += repairs;
             if let Some(breach) = breach {
@@ -208,12 +224,13 @@ impl ObserveCommand {
                 sum.broken.push(BrokenSeed { seed, breach, replay, violations });
             }
         }
-        let Many { runs, broken, stale, repairs, beliefs } = &sum;
+        let Many { runs, broken, stale, repairs, beliefs, sessions } = &sum;
         let failed = broken.len();
         let Rate { count, n, .. } = stale;
         text.push_str(&format!(
             "{runs} runs, {failed} broke an invariant; {count} of {n} reads stale: {stale}\n"
         ));
+        text.extend(sessions.as_ref().map(|told| format!("sessions: {}\n", told.in_words())));
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));
         text.push_str(&describe_beliefs(beliefs));
         if self.output.format().is_some() {
@@ -259,6 +276,9 @@ struct Many {
     beliefs: Beliefs,
     /// The seeds that broke something, in their order.
     broken: Vec<BrokenSeed>,
+    /// What sessions with a guarantee were told, over all runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sessions: Option<Told>,
 }
 
 #[derive(Debug, Serialize)]
@@ -278,6 +298,7 @@ struct Ended {
     beliefs: Beliefs,
     violations: Vec<Violation>,
     breach: Option<String>,
+    told: Option<Told>,
 }
 
 /// Simulates it, and shows how far it is.

@@ -82,10 +82,17 @@ fn hint(error: &RequestError) -> Option<String> {
         }
         RequestError::Connect { reason: DialError::Refused(_, Mismatch::Protocol), .. }
         | RequestError::Protocol(_) => "compare `chinwag --version` with the version the member runs",
+        RequestError::DependencyNotMet(_) => {
+            "try again, with a longer --timeout or at another member; outside the session an older value may be read"
+        }
+        RequestError::DependencyLost(_) => {
+            "begin a new session, or give these writes up for all sessions: `chinwag get KEY --session FILE --accept-loss`"
+        }
         // They say themselves what can be done.
         RequestError::Connect { reason: DialError::Refused(_, Mismatch::Clock), .. }
         | RequestError::Unavailable(_)
         | RequestError::Invalid(_)
+        | RequestError::TokenTooLarge(_)
         | RequestError::WrongKind(_)
         | RequestError::Unknown(_)
         | RequestError::Internal(_) => return None,

@@ -11,7 +11,7 @@ use chinwag_observer::lab::Shape;
 use super::experiment::LabError;
 
 /// Every scenario in `scenarios/`, by the name of its file.
-const SHIPPED: [(&str, &str); 10] = [
+const SHIPPED: [(&str, &str); 11] = [
     ("calm", include_str!("../../scenarios/calm.toml")),
     ("churn", include_str!("../../scenarios/churn.toml")),
     ("halves", include_str!("../../scenarios/halves.toml")),
@@ -20,6 +20,7 @@ const SHIPPED: [(&str, &str); 10] = [
     ("quickstart", include_str!("../../scenarios/quickstart.toml")),
     ("quiet", include_str!("../../scenarios/quiet.toml")),
     ("rolling-restart", include_str!("../../scenarios/rolling-restart.toml")),
+    ("sessions", include_str!("../../scenarios/sessions.toml")),
     ("slow-replica", include_str!("../../scenarios/slow-replica.toml")),
     ("storm", include_str!("../../scenarios/storm.toml")),
 ];

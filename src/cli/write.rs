@@ -4,13 +4,14 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use chinwag_client::{Client, Context, Put, Receipt, RequestError};
+use chinwag_client::{Context, Receipt, RequestError};
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use serde_json::{Value as Json, json};
 
 use super::connection::{Connection, InBucket, Level, Output};
 use super::failure::{Exit, Explained, Failure};
 use super::request::write_failed;
+use super::session::InSession;
 use super::table::fields;
 use super::{output, text};
 
@@ -64,6 +65,9 @@ struct Common {
     level: Level,
 
     #[command(flatten)]
+    session: InSession,
+
+    #[command(flatten)]
     output: Output,
 
     #[command(flatten)]
@@ -111,43 +115,37 @@ impl PutCommand {
         } else {
             Bytes::from(self.value.into_encoded_bytes())
         };
-        let client = self.common.client()?;
-        let mut put = client.put(key.clone(), value);
-        if let Some(context) = self.context {
-            put = put.context(context);
-        }
-        let answer = self.common.level.apply(put).await;
-        client.close().await;
-        show(&key, &answer.map_err(write_failed)?, &self.common.output)
+        self.common.write(key, Some(value), self.context).await
     }
 }
 
 impl DeleteCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let key = Bytes::from(self.key.into_encoded_bytes());
-        let has_context = self.context.is_some();
-        let client = self.common.client()?;
-        let answer = self.common.level.apply(client.delete(key.clone(), self.context)).await;
-        client.close().await;
+        self.common.write(Bytes::from(self.key.into_encoded_bytes()), None, self.context).await
+    }
+}
+
+impl Common {
+    /// Puts, or without a value deletes.
+    async fn write(
+        &self,
+        key: Bytes,
+        value: Option<Bytes>,
+        context: Option<Context>,
+    ) -> Result<Exit, Failure> {
+        let has_context = context.is_some();
+        let (mut asker, file) = self.session.open(self.bucket.of(self.connection.client()?))?;
+        let put = asker.write(key.clone(), value, context);
+        let answer = put.consistency(self.level.consistency).primaries(self.level.primaries).await;
+        asker.client.close().await;
         let receipt = answer.map_err(|error| match error {
             RequestError::WrongKind(_) if !has_context => {
                 WriteError::ContextMissing { key: text::readable(&key).into_owned() }.into()
             }
             error => write_failed(error),
         })?;
-        show(&key, &receipt, &self.common.output)
-    }
-}
-
-impl Common {
-    fn client(&self) -> Result<Client, Failure> {
-        Ok(self.bucket.of(self.connection.client()?))
-    }
-}
-
-impl Level {
-    fn apply<'a>(&self, put: Put<'a>) -> Put<'a> {
-        put.consistency(self.consistency).primaries(self.primaries)
+        file.save(&asker)?;
+        show(&key, &receipt, &self.output)
     }
 }
 

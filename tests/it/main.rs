@@ -23,6 +23,7 @@ mod refusals;
 mod repair;
 mod requests;
 mod restart;
+mod sessions;
 mod siblings;
 mod simulation;
 mod stores;

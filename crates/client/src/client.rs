@@ -1,10 +1,10 @@
 //! Requests to a cluster, and what comes of them.
 
 mod admin;
+mod request;
+mod session;
 
-use std::future::IntoFuture;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,14 +15,15 @@ use chinwag_protocol::frame::CallError;
 use chinwag_protocol::metrics::Metric;
 use chinwag_protocol::socket;
 use chinwag_protocol::wire::{
-    Consistency, DumpPage, Evidence, Got, Located, MemberInfo, PairStatus, Refusal, RefusalCode,
-    RepairReport, RepairScope, Request, RequestOptions, Response, RingInfo, WatchCursor, Watched, WireDot,
-    Written,
+    Consistency, DumpPage, Located, MemberInfo, PairStatus, Refusal, RefusalCode, RepairReport, RepairScope,
+    Request, RequestOptions, Response, RingInfo, WatchCursor, Watched,
 };
 use tokio::time::{Instant, timeout_at};
 
 use crate::connections::{Connections, Contact};
 use crate::context::Context;
+pub use request::{Get, Put, Receipt, Sibling, Value};
+pub use session::{Session, Token, TokenError};
 
 /// How long a coordinator may take unless a request says otherwise.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
@@ -86,12 +87,32 @@ pub enum RequestError {
     /// The answer is not of this protocol; the member is of another version.
     #[error("the member answered with something else than was asked for: {0}")]
     Protocol(String),
+    /// No owner that could be reached in time had what the [`Session`] depends on; the text names the partition and the
+    /// versions. Safe to retry, here or at another member.
+    #[error("dependency not met: {0}")]
+    DependencyNotMet(String),
+    /// The session depends on writes whose every copy is gone. Repeating it gives the same answer, until somebody
+    /// [accepts the loss](Get::accept_loss).
+    #[error("dependency lost: {0}")]
+    DependencyLost(String),
+    /// The session's token would pass 16 KiB; nothing was changed. It shrinks once all owners are up to date.
+    #[error("{0}")]
+    TokenTooLarge(String),
 }
 
 impl RequestError {
     /// Whether a write that failed so is known to have changed nothing.
     pub fn nothing_changed(&self) -> bool {
-        matches!(self, Self::Connect { .. } | Self::Invalid(_) | Self::WrongKind(_) | Self::Unavailable(_))
+        match self {
+            Self::Connect { .. }
+            | Self::Invalid(_)
+            | Self::WrongKind(_)
+            | Self::Unavailable(_)
+            | Self::DependencyNotMet(_)
+            | Self::DependencyLost(_)
+            | Self::TokenTooLarge(_) => true,
+            Self::Unknown(_) | Self::Internal(_) | Self::Protocol(_) => false,
+        }
     }
 }
 
@@ -170,21 +191,19 @@ impl Client {
 
     /// Reads `key`. Await the request, or set its options first.
     pub fn get(&self, key: impl Into<Bytes>) -> Get<'_> {
-        Get { client: self, key: key.into(), options: self.options(), local: false, evidence: false }
+        Get::new(self, key.into())
     }
 
     /// Writes `value` to `key`. Without a context the value becomes a sibling of whatever is there; in a bucket in which the
     /// last writer wins it takes its place.
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put<'_> {
-        let value = Some(value.into());
-        Put { client: self, key: key.into(), value, context: None, options: self.options() }
+        Put::new(self, key.into(), Some(value.into()), None)
     }
 
     /// Deletes what `context` has seen of `key`; a concurrent value survives. In a bucket in which the last writer wins give
     /// `None`.
     pub fn delete(&self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
-        let context = context.into();
-        Put { client: self, key: key.into(), value: None, context, options: self.options() }
+        Put::new(self, key.into(), None, context.into())
     }
 
     /// The members the coordinator knows, in name order.
@@ -424,6 +443,9 @@ impl From<Refusal> for RequestError {
             RefusalCode::Unavailable => Self::Unavailable(refusal.message),
             RefusalCode::Unknown => Self::Unknown(refusal.message),
             RefusalCode::Internal => Self::Internal(refusal.message),
+            RefusalCode::DependencyNotMet => Self::DependencyNotMet(refusal.message),
+            RefusalCode::DependencyLost => Self::DependencyLost(refusal.message),
+            RefusalCode::TokenTooLarge => Self::TokenTooLarge(refusal.message),
         }
     }
 }
@@ -445,172 +467,4 @@ fn unexpected(response: Response) -> RequestError {
 /// A timeout as it travels: from 1 ms to 49 days.
 fn whole_milliseconds(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1)
-}
-
-type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
-
-/// A read in preparation; await it to send it.
-#[derive(Debug)]
-#[must_use = "a request is sent when it is awaited"]
-pub struct Get<'a> {
-    client: &'a Client,
-    key: Bytes,
-    options: RequestOptions,
-    local: bool,
-    evidence: bool,
-}
-
-/// A write in preparation; await it to send it.
-#[derive(Debug)]
-#[must_use = "a request is sent when it is awaited"]
-pub struct Put<'a> {
-    client: &'a Client,
-    key: Bytes,
-    value: Option<Bytes>,
-    context: Option<Context>,
-    options: RequestOptions,
-}
-
-/// What a get found.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Value {
-    /// The concurrent values in a stable order; none if the key is absent, deleted or expired, more than one if it needs
-    /// reconciling.
-    pub siblings: Vec<Sibling>,
-    /// Covers every sibling: a put with it replaces them all. Empty in a bucket in which the last writer wins.
-    pub context: Context,
-    /// The causal facts, if [`Get::evidence`] was asked for.
-    pub evidence: Option<Evidence>,
-}
-
-/// One concurrent value.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sibling {
-    /// The version's identity, the same on every replica.
-    pub dot: WireDot,
-    /// The bytes that were put.
-    pub value: Bytes,
-}
-
-/// What a put left behind.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Receipt {
-    /// The context supplied plus exactly this write. Empty in a bucket in which the last writer wins.
-    pub context: Context,
-    /// The new version's identity.
-    pub dot: WireDot,
-    /// Names of the replicas that had it when the answer was given, fallbacks included.
-    pub replicas: Vec<String>,
-}
-
-macro_rules! request_options {
-    ($request:ident) => {
-        impl $request<'_> {
-            /// How many replicas must answer; [`Consistency::Quorum`] unless said otherwise.
-            pub fn consistency(mut self, consistency: Consistency) -> Self {
-                self.options.consistency = consistency;
-                self
-            }
-
-            /// Counts primaries only: no fallback may stand in for an unreachable replica.
-            pub fn primaries(mut self, primaries: bool) -> Self {
-                self.options.primaries = primaries;
-                self
-            }
-
-            /// How long the coordinator may take, from 1 ms to 49 days; [`TIMEOUT_DEFAULT`] unless said otherwise.
-            pub fn timeout(mut self, timeout: Duration) -> Self {
-                self.options.timeout_ms = whole_milliseconds(timeout);
-                self
-            }
-
-            /// A number by which members that were handed a witness tell it of this request's messages, for measuring.
-            pub fn trace(mut self, number: u64) -> Self {
-                self.options.trace = Some(number);
-                self
-            }
-
-            fn patience(&self) -> Duration {
-                Duration::from_millis(self.options.timeout_ms.into())
-            }
-        }
-    };
-}
-request_options!(Get);
-request_options!(Put);
-
-impl Get<'_> {
-    /// Asks the coordinator for what it holds itself, and nobody else.
-    pub fn local(mut self, local: bool) -> Self {
-        self.local = local;
-        self
-    }
-
-    /// Asks for the causal facts behind the answer, for measuring.
-    pub fn evidence(mut self, evidence: bool) -> Self {
-        self.evidence = evidence;
-        self
-    }
-}
-
-impl Put<'_> {
-    /// What the writer has seen of the key: the siblings it covers are replaced.
-    pub fn context(mut self, context: Context) -> Self {
-        self.context = Some(context);
-        self
-    }
-}
-
-impl<'a> IntoFuture for Get<'a> {
-    type Output = Result<Value, RequestError>;
-    type IntoFuture = Answer<'a, Value>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let patience = self.patience();
-            let is_about_contact = self.local || self.evidence;
-            let owners =
-                if is_about_contact { Vec::new() } else { self.client.owners(&self.key, &self.options) };
-            let request = Request::Get {
-                bucket: self.client.bucket.clone(),
-                key: self.key,
-                options: self.options,
-                local: self.local,
-                evidence: self.evidence,
-            };
-            match self.client.ask_in_turn(owners, &request, patience).await? {
-                Response::Got(got) => Ok(got.into()),
-                other => Err(unexpected(other)),
-            }
-        })
-    }
-}
-
-impl<'a> IntoFuture for Put<'a> {
-    type Output = Result<Receipt, RequestError>;
-    type IntoFuture = Answer<'a, Receipt>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let patience = self.patience();
-            let owners = self.client.owners(&self.key, &self.options);
-            let context = self.context.as_ref().map(Context::sealed);
-            let bucket = self.client.bucket.clone();
-            let request =
-                Request::Put { bucket, key: self.key, value: self.value, context, options: self.options };
-            match self.client.ask_in_turn(owners, &request, patience).await? {
-                Response::Written(Written { context, dot, replicas }) => {
-                    Ok(Receipt { context: Context::from_sealed(context), dot, replicas })
-                }
-                other => Err(unexpected(other)),
-            }
-        })
-    }
-}
-
-impl From<Got> for Value {
-    fn from(got: Got) -> Self {
-        let siblings = got.siblings.into_iter().map(|it| Sibling { dot: it.dot, value: it.value }).collect();
-        Self { siblings, context: Context::from_sealed(got.context), evidence: got.evidence }
-    }
 }

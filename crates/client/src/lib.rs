@@ -31,6 +31,8 @@
 //! # }
 //! ```
 //!
+//! In a [`Session`] a client never sees less than it has seen or written, whichever member it asks.
+//!
 //! A request that times out may have been applied: it fails with [`RequestError::Unknown`], never with "failed".
 //!
 //! Reading order: [`client`] (requests), [`context`], and of `chinwag-protocol` what their answers are made of: [`wire`]
@@ -43,8 +45,11 @@ mod first;
 mod route;
 
 pub use chinwag_protocol::{
-    ClusterSecret, Consistency, Credential, CredentialError, DialError, Mismatch, Role, SecretError, Tls,
-    admin, metrics, wire,
+    ClusterSecret, Consistency, Credential, CredentialError, DialError, Guarantees, GuaranteesError,
+    Mismatch, Role, SecretError, Tls, admin, metrics, wire,
 };
-pub use client::{Client, Get, Put, Receipt, RequestError, SetupError, Sibling, TIMEOUT_DEFAULT, Value};
+pub use client::{
+    Client, Get, Put, Receipt, RequestError, Session, SetupError, Sibling, TIMEOUT_DEFAULT, Token,
+    TokenError, Value,
+};
 pub use context::{Context, ContextError};

@@ -36,6 +36,7 @@ pub use metric::{Metric, MetricError};
 pub use reads::{Ages, KtCell, LevelReport, SiblingReport, Sides};
 pub(crate) use register::NoTexts;
 pub use register::{Amounts, Linearizable, Registers};
+pub use sessions::SESSIONS_MAX;
 pub use text::render;
 pub use transactions::{Isolation, Phenomenon, check_transactions};
 pub use verdict::{Undecided, Verdict};

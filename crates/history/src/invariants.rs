@@ -58,6 +58,8 @@ pub enum Invariant {
     RingSettled,
     /// Where owners alone count, a read of a quorum knows every write that a quorum acknowledged before it.
     QuorumsOverlap,
+    /// No read of a session breaks what the session was promised.
+    SessionGuarantees,
 }
 
 /// One breach of an invariant.

@@ -29,9 +29,10 @@ use crate::cluster::{Cluster, chain, time};
 use crate::config::{Config, ConfigError};
 use crate::count::QueueLoad;
 use crate::parts::Parts;
-use crate::repair::{Repair, anti_entropy, handover, hints, tending};
+use crate::repair::{Repair, anti_entropy, handover, hints, pull, tending};
 use crate::replica::Replica;
 use crate::requests::Requests;
+use crate::requests::tokens::Tokens;
 use crate::service::{Doors, Member};
 use crate::transport::data::Links;
 use crate::transport::endpoint::{Channel, Endpoint, EndpointError};
@@ -262,6 +263,12 @@ fn run(
         cluster.clone(),
         replica.clone(),
         ContextKey::new(half(secret.derive("context"))),
+        Tokens::new(
+            ContextKey::new(half(secret.derive("session"))),
+            cluster.clone(),
+            store.clone(),
+            replica.settled.clone(),
+        ),
     );
     let answering = Tasks::new(parts.runtime.clone());
     let repair = Repair::new(
@@ -307,13 +314,14 @@ fn start_tasks(
     tasks.spawn(gossiping.instrument(span.clone()));
     tasks.spawn(serve(member.clone(), data).instrument(span.clone()));
     let (requests, replica) = (member.requests.clone(), member.replica.clone());
-    tasks.spawn(async move { requests.watch_time().await }.instrument(span.clone()));
+    tasks.spawn(async move { requests.run().await }.instrument(span.clone()));
     tasks.spawn(async move { replica.watch_disk().await }.instrument(span.clone()));
     tasks.spawn(time::run(member.cluster.clone()).instrument(span.clone()));
     tasks.spawn(chain::run(member.cluster.clone()).instrument(span.clone()));
     tasks.spawn(handover::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(hints::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(anti_entropy::run(member.repair.clone()).instrument(span.clone()));
+    tasks.spawn(pull::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(tending::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(watch_store(member.cluster.clone(), member.ambient.clone(), engine).instrument(span));
 }

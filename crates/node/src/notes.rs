@@ -15,6 +15,8 @@ pub(crate) const MEMBERS: &str = "members";
 pub(crate) const LEDGER: &str = "ledger";
 /// Who gave that vote. A directory that was restored, or has lost writes, has none and draws another.
 pub(crate) const IDENTITY: &str = "own/identity";
+/// What sessions depended on, was lost, and is waited for no more.
+pub(crate) const GIVEN_UP: &str = "given-up";
 
 /// The bytes of a note.
 pub(crate) fn encode(note: &impl serde::Serialize) -> Vec<u8> {

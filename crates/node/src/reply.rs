@@ -61,6 +61,11 @@ impl Reply {
         }
     }
 
+    /// Whether who asked has gone.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.line.connection.close_reason().is_some()
+    }
+
     /// Ends the connection: what came was no request.
     pub(crate) fn refuse(self) {
         self.line.refuse();

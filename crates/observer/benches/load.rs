@@ -211,6 +211,8 @@ fn answers() -> (Bytes, Bytes) {
     let replicas = || vec!["node0".to_owned(), "node1".to_owned()];
     let context = Bytes::from_static(&[9; 40]);
     let got = Got {
+        session: Default::default(),
+        waited: None,
         siblings: vec![GotSibling { dot, value: vec![b'x'; 100].into() }],
         context: context.clone(),
         evidence: Some(Evidence {
@@ -220,7 +222,7 @@ fn answers() -> (Bytes, Bytes) {
             replicas: replicas(),
         }),
     };
-    let written = Written { context, dot, replicas: replicas() };
+    let written = Written { session: Default::default(), context, dot, replicas: replicas() };
     (codec::encode(&Response::Got(got)), codec::encode(&Response::Written(written)))
 }
 

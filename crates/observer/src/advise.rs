@@ -8,6 +8,7 @@
 use std::num::NonZeroU8;
 use std::time::Duration;
 
+use chinwag_client::Guarantees;
 use chinwag_fuzz_net::{Latency, LinkFaults, Scenario};
 use chinwag_node::membership::{Copies, N_MAX};
 use serde::Serialize;
@@ -15,7 +16,7 @@ use serde::Serialize;
 use crate::history::{History, Level};
 use crate::lab::{ClusterPlan, Experiment, ExperimentError, Shape};
 use crate::ledger::Ledger;
-use crate::metrics::{Evidence, Judge, Order, Place, Rate, Trials};
+use crate::metrics::{Evidence, Judge, Order, Place, Rate, Trials, nearest_rank};
 use crate::predict::{PredictError, Seen};
 use crate::workload::{Keys, Workload};
 
@@ -47,6 +48,8 @@ pub struct Question {
     pub copies_min: u8,
     /// What network and members suffer.
     pub scenario: Scenario,
+    /// With these, each read is of its write's session, at another member.
+    pub guarantees: Option<Guarantees>,
 }
 
 /// One choice of N, R and W, and what the model says of it.
@@ -70,6 +73,8 @@ pub struct Probed {
     fresh: Trials,
     /// Reads without an answer.
     pub unanswered: u64,
+    /// How long the others took, in nanoseconds.
+    took: Vec<u64>,
 }
 
 impl Question {
@@ -157,6 +162,7 @@ impl Question {
             levels: vec![(level(r), 1.0)],
             write_level: Some(level(w)),
             primaries: true,
+            guarantees: self.guarantees,
             probe: Some(self.after..=self.after),
             ..Workload::new(Keys::uniform(keys.clone()).expect("there are keys"), seed)
         };
@@ -169,8 +175,8 @@ impl Question {
 }
 
 impl Probed {
-    /// Adds the reads of one run.
-    pub fn add(&mut self, history: &History) {
+    /// Adds the reads of one run. A session is refused what would be stale: of those `in_sessions`, one without an answer is not fresh.
+    pub fn add(&mut self, history: &History, in_sessions: bool) {
         let ledger = Ledger::of(history);
         for key in 0..ledger.keys() {
             let operations = ledger.operations(key);
@@ -180,9 +186,25 @@ impl Probed {
                 self.fresh
                     .add(Place::new(key, verdict.sent, ledger.end()), verdict.acknowledged.missing == 0);
             }
+            for read in operations.iter().filter(|it| !it.is_write()) {
+                if read.is_answered_read() {
+                    self.took.extend(read.done.map(|done| done.saturating_sub(read.sent)));
+                    continue;
+                }
+                self.unanswered += 1;
+                if in_sessions {
+                    self.fresh.add(Place::new(key, read.sent, ledger.end()), false);
+                }
+            }
         }
-        let reads = history.operations.iter().filter(|it| !it.is_write());
-        self.unanswered += reads.filter(|it| !it.is_answered_read()).count() as u64;
+    }
+
+    /// What 99 % of the answered reads took at most, in milliseconds.
+    #[must_use]
+    pub fn read_p99_ms(&self) -> Option<f64> {
+        let mut took = self.took.clone();
+        took.sort_unstable();
+        nearest_rank(&took, 990).map(|&it| it as f64 / 1e6)
     }
 
     /// The share of reads that were fresh. Its interval knows that reads of one key and moment resemble each other.

@@ -27,7 +27,7 @@ pub use pulse::LevelPulse;
 pub use recorder::{Keep, Recorder};
 pub use shrink::{Shrunk, shrink};
 pub use stores::{NoStore, Store, StoreError, refuse_faults};
-pub use target::{Holdings, Seat, Target};
+pub use target::{Guaranteed, Holdings, Seat, Target};
 pub use validation::{LAST_READ_MS, Ladder, Validation};
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ pub mod beliefs;
 pub mod formats;
 pub mod lab;
 pub mod report;
+pub mod sessions;
 pub mod summary;
 pub mod sweep;
 pub mod table;

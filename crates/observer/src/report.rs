@@ -40,6 +40,7 @@ pub fn report(summary: &Summary) -> String {
         spoilt,
         course::over_time(summary),
         findings::levels(summary),
+        findings::sessions(summary),
         findings::visibility(summary),
         findings::latency(summary),
         findings::distributions(summary),

@@ -8,6 +8,7 @@ use crate::invariants::Violation;
 use crate::metrics::{Estimate, Latency, LevelMetrics, MemberMetrics, Metrics, Rate};
 use crate::pacing::Load;
 use crate::predict::{Comparison, Settings, Witnessed};
+use crate::sessions::Sessions;
 use chinwag_node::{Activity, QueueLoad};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -94,6 +95,9 @@ pub struct Summary {
     /// One of the worst stale reads for each kind of cause.
     #[serde(default)]
     pub worst_reads: Vec<Explanation>,
+    /// What a guarantee did for sessions, if they had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sessions: Option<Sessions>,
 }
 
 /// What brought replicas together, over all members and all their lives.
@@ -273,6 +277,8 @@ pub struct About {
     pub queues: Vec<Queue>,
     /// What the members believed of each other.
     pub beliefs: Beliefs,
+    /// What a guarantee did for sessions, if they had one.
+    pub sessions: Option<Sessions>,
 }
 
 impl Summary {
@@ -311,6 +317,7 @@ impl Summary {
             convergence: about.convergence,
             queues: about.queues,
             beliefs: about.beliefs,
+            sessions: about.sessions,
             predictions: witnessed.compare(&Settings::default()),
             worst_reads: worst_by_cause(history),
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use crate::history::Model;
 use crate::metrics::{AfterWrite, LevelMetrics, Quantiles, Rate, wilson};
 use crate::pacing::Load;
+use crate::sessions::Sessions;
 use crate::steady::{Steadiness, Verdict};
 use crate::summary::{Queue, Summary};
 use crate::text::{aligned, decimal, interval, milliseconds, percent, reached};
@@ -89,6 +90,7 @@ pub fn table(summary: &Summary) -> String {
     }
     let mut text = aligned(&lines);
     text.push('\n');
+    text.extend(summary.sessions.as_ref().map(Sessions::table));
     if summary.model == Model::Register {
         text.push_str("model: register (a put overwrites whatever is there)\n");
         text.push_str(&stale_after(summary));

@@ -2,7 +2,9 @@
 //! less; closed loop, each session has a plan of its own and no times. It decides from its seed alone and refuses to send
 //! anything.
 
+use crate::check::SESSIONS_MAX;
 use crate::history::{Kind, Level};
+use chinwag_client::Guarantees;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;
@@ -29,6 +31,9 @@ const SIZES: u64 = 0x73_697a_6573;
 /// So are keys, of which some choosers draw several times.
 const KEYS: u64 = 0x6b65_7973;
 
+/// The most sessions with a guarantee. The checker has room for those that put the records first, too.
+const GUARANTEED_MAX: usize = SESSIONS_MAX / 2;
+
 /// What load to plan. Shares and weights are drawn independently for each operation.
 #[derive(Debug, Clone)]
 pub struct Workload {
@@ -46,6 +51,8 @@ pub struct Workload {
     pub preload: bool,
     /// Which member a session asks.
     pub sessions_at: SessionsAt,
+    /// What each session is promised. The reader of a probe then resumes its writer's session.
+    pub guarantees: Option<Guarantees>,
     /// The share of gets, 0 to 1.
     pub read_share: f64,
     /// The share of deletes among writes, 0 to 1.
@@ -107,6 +114,9 @@ pub enum WorkloadError {
     /// No sessions.
     #[error("a workload needs at least one session")]
     NoSessions,
+    /// Their histories could not be judged.
+    #[error("a guarantee is checked for {GUARANTEED_MAX} sessions at most")]
+    TooManySessions,
     /// A probe's reader is not its writer.
     #[error("probes need at least two sessions: one writes, the other reads")]
     NoReader,
@@ -264,6 +274,7 @@ impl Workload {
             warm_up: Duration::ZERO,
             preload: false,
             sessions_at: SessionsAt::Pinned,
+            guarantees: None,
             read_share: 0.6,
             delete_share: 0.03,
             insert_share: 0.0,
@@ -286,6 +297,9 @@ impl Workload {
     pub fn plan(self) -> Result<Plan, WorkloadError> {
         if self.sessions == 0 {
             return Err(WorkloadError::NoSessions);
+        }
+        if self.guarantees.is_some() && self.sessions as usize > GUARANTEED_MAX {
+            return Err(WorkloadError::TooManySessions);
         }
         if self.probe.is_some() && self.sessions == 1 {
             return Err(WorkloadError::NoReader);

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 /// First byte of every message, and part of the protocol's name in the handshake. A change that old builds would misread
 /// raises it: builds of different versions refuse each other.
-pub const PROTOCOL_VERSION: u8 = 10;
+pub const PROTOCOL_VERSION: u8 = 11;
 
 /// Longest message accepted from the network, in bytes. Larger ones end the connection.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -84,7 +84,7 @@ mod tests {
                 trace: Some(timeout_ms.into()),
             };
             let request =
-                Request::Put { bucket, key: key.into(), value: value.map(Bytes::from), context: None, options };
+                Request::Put { bucket, key: key.into(), value: value.map(Bytes::from), context: None, options, session: None };
             let bytes = encode(&request);
             prop_assert_eq!(decode(&bytes), Ok(request));
             prop_assert_eq!(decode::<Request>(&bytes[..bytes.len() - 1]).ok(), None);

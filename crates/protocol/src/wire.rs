@@ -4,12 +4,14 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU8;
 use std::str::FromStr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{BucketSettings, Plan, RingChange, Status};
 use crate::metrics::Metric;
+use crate::session::WireToken;
 
 /// How many replicas must answer before a request is answered: R of a get, W of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Default)]
@@ -98,6 +100,10 @@ pub enum Request {
         local: bool,
         /// Return [`Evidence`] too: for instruments that measure the cluster.
         evidence: bool,
+        /// The session that it is part of.
+        session: Option<WireToken>,
+        /// If the session depends on writes that are lost for good, give them up for all sessions and answer.
+        accept_loss: bool,
     },
     /// Write a value, or a tombstone where `value` is `None`.
     Put {
@@ -112,6 +118,8 @@ pub enum Request {
         context: Option<Bytes>,
         /// Level, strictness, timeout.
         options: RequestOptions,
+        /// The session that it is part of.
+        session: Option<WireToken>,
     },
     /// The members this member knows.
     Members,
@@ -222,6 +230,10 @@ pub struct Got {
     pub context: Bytes,
     /// What instruments asked for.
     pub evidence: Option<Evidence>,
+    /// What the session's next request is to carry; empty outside of one.
+    pub session: Bytes,
+    /// How long it waited for what its session depends on, after enough replicas had answered; `None` if it did not.
+    pub waited: Option<Duration>,
 }
 
 /// One concurrent value.
@@ -255,6 +267,8 @@ pub struct Written {
     pub dot: WireDot,
     /// Names of the replicas that had it when the answer was given, fallbacks included.
     pub replicas: Vec<String>,
+    /// What the session's next request is to carry; empty outside of one.
+    pub session: Bytes,
 }
 
 /// What a member is believed to be.
@@ -508,7 +522,7 @@ pub struct Refusal {
 
 impl Refusal {
     /// A refusal of this class.
-    fn new(code: RefusalCode, message: impl Into<String>) -> Self {
+    pub fn new(code: RefusalCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
@@ -551,6 +565,12 @@ pub enum RefusalCode {
     Unknown,
     /// The member cannot serve (its disk fails, it is stopping); a write may have been applied.
     Internal,
+    /// No owner that could be reached in time had what the session depends on; safe to retry.
+    DependencyNotMet,
+    /// No member has what the session depends on, and none will.
+    DependencyLost,
+    /// The session's token would be too large; nothing was changed. It shrinks once all owners are up to date.
+    TokenTooLarge,
 }
 
 #[cfg(test)]

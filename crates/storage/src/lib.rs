@@ -52,7 +52,7 @@ pub use backup::{
     BackupCursor, BackupError, BackupPage, BackupRecord, BackupSummary, BackupWriter, RestoreError,
     backup_page, restore_backup, verify_backup,
 };
-pub use chinwag_merkle::TreeKey;
+pub use chinwag_merkle::{TreeId, TreeKey};
 pub use engine::{
     Batch, CloseError, Commit, CommitError, DiskEngine, DiskOptions, Durability, Engine, Health,
     MemoryEngine, OpenError, Page, ReadError, Refusal, Table,
@@ -65,6 +65,6 @@ pub use store::{
     SwapError, WriteError, Written, inspect,
 };
 pub use version::{
-    Actor, Causal, Content, ContextError, ContextKey, Dot, KeyState, MergeReport, Sibling, Stamp, StampClock,
-    WrittenAt,
+    Actor, Causal, Content, ContextError, ContextKey, Dot, Draft, Floors, KeyState, MergeReport, SessionPast,
+    Sibling, Stamp, StampClock, TreeClocks, WrittenAt,
 };

@@ -1,8 +1,8 @@
 //! The console's commands: what can be typed, what it means, and the help about it. Pure.
 
 use bytes::Bytes;
-use chinwag_client::Consistency;
 use chinwag_client::wire::ConsistencyError;
+use chinwag_client::{Consistency, Guarantees, GuaranteesError};
 
 use super::words::{self, Word, WordError};
 use crate::cli::table::fields;
@@ -16,6 +16,8 @@ pub(super) enum Command {
     Siblings { key: Bytes },
     Resolve { key: Bytes, choice: Choice },
     Consistency(Option<Consistency>),
+    ShowSession,
+    NewSession(Option<Guarantees>),
     Members,
     Ring { key: Option<Bytes> },
     Help(Option<&'static Entry>),
@@ -30,6 +32,8 @@ impl Command {
             Self::Get { .. }
             | Self::Siblings { .. }
             | Self::Consistency(_)
+            | Self::ShowSession
+            | Self::NewSession(_)
             | Self::Members
             | Self::Ring { .. }
             | Self::Help(_)
@@ -65,6 +69,9 @@ pub(super) enum ParseError {
     /// Not a consistency level.
     #[error(transparent)]
     Consistency(#[from] ConsistencyError),
+    /// Not a guarantee.
+    #[error(transparent)]
+    Guarantee(#[from] GuaranteesError),
 }
 
 /// What `help` says of one command.
@@ -85,7 +92,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         usage: "get [--local] KEY",
         summary: "read a key",
         detail: "Shows the value, or all siblings, and remembers the context for the next put, delete or resolve of\n\
-                 the key. --local shows what the coordinator itself holds.",
+                 the key. --local shows what the coordinator itself holds, outside the session.",
     },
     Entry {
         name: "put",
@@ -119,6 +126,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         usage: "consistency [one|quorum|all|NUMBER]",
         summary: "show or choose how many replicas must answer",
         detail: "It holds for reads and writes from here on. Reads and writes at quorum overlap in a replica.",
+    },
+    Entry {
+        name: "session",
+        usage: "session [off|GUARANTEE,...]",
+        summary: "show the session and its token, or begin another",
+        detail: "A read waits, or fails, rather than break the guarantee: causal (as at first), or any of read-your-writes,\n\
+                 monotonic-reads, monotonic-writes and writes-follow-reads. Put the token into a file, and `--session FILE`\n\
+                 goes on with it. With `off` reads may be stale, and fallbacks may answer them.",
     },
     Entry {
         name: "members",
@@ -181,6 +196,9 @@ fn command(entry: &'static Entry, options: &[&str], arguments: &[&Word]) -> Resu
         ("consistency", [], [level]) => {
             Command::Consistency(Some(String::from_utf8_lossy(&level.bytes).parse()?))
         }
+        ("session", [], []) => Command::ShowSession,
+        ("session", [], [word]) if word.bare() == Some("off") => Command::NewSession(None),
+        ("session", [], [word]) => Command::NewSession(Some(String::from_utf8_lossy(&word.bytes).parse()?)),
         ("members", [], []) => Command::Members,
         ("ring", [], []) => Command::Ring { key: None },
         ("ring", [], [key]) => Command::Ring { key: Some(bytes(key)) },

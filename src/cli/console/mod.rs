@@ -18,8 +18,9 @@ use super::{output, text};
 
 /// Talk to a cluster at a prompt
 ///
-/// get, put, delete, siblings, resolve, consistency, members, ring; `help` explains them. The console remembers the
-/// context of the last answer about each key, so that a put replaces what you have seen, and says so.
+/// get, put, delete, siblings, resolve, consistency, session, members, ring; `help` explains them. The console remembers the
+/// context of the last answer about each key, so that a put replaces what you have seen, and says so. It is a causal
+/// session: but for `get --local` it never sees less than it has seen or written.
 ///
 /// Commands are also read from a pipe, one per line; then it exits with the worst outcome of any of them.
 #[derive(Debug, clap::Args)]

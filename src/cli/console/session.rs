@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Receipt, Sibling, Value};
+use chinwag_client::{Client, Consistency, Guarantees, Receipt, Sibling, Value};
 
 use super::command::{self, Choice, Command, ParseError};
 use super::memory::{Memory, Seen, SeenBy};
 use crate::cli::failure::{Exit, Explained, Failure};
 use crate::cli::get::numbered;
 use crate::cli::request::{HINT_UNKNOWN, read_failed, write_failed};
+use crate::cli::session::Asker;
 use crate::cli::table::{Align, fields, table};
 use crate::cli::text::{self, readable};
 use crate::cli::{members, ring};
@@ -17,7 +18,7 @@ use crate::cli::{members, ring};
 /// The coordinator, and what this session knows.
 #[derive(Debug)]
 pub(super) struct Session {
-    client: Client,
+    asker: Asker,
     consistency: Consistency,
     memory: Memory,
 }
@@ -82,7 +83,8 @@ impl Explained for CommandError {
 
 impl Session {
     pub(super) fn new(client: Client, consistency: Consistency) -> Self {
-        Self { client, consistency, memory: Memory::default() }
+        let session = Some(client.session(Guarantees::CAUSAL));
+        Self { asker: Asker { client, session }, consistency, memory: Memory::default() }
     }
 
     /// The consistency level of the requests to come.
@@ -112,7 +114,7 @@ impl Session {
             }
             Command::Delete { key } => {
                 let seen = self.known(&key)?;
-                let delete = self.client.delete(key.clone(), seen.context());
+                let delete = self.asker.write(key.clone(), None, seen.context());
                 let receipt = delete.consistency(self.consistency).await.map_err(write_failed)?;
                 Ok(self.written("deleted", key, &receipt, Some(&seen)))
             }
@@ -120,10 +122,17 @@ impl Session {
                 self.consistency = level.unwrap_or(self.consistency);
                 Ok(format!("consistency is {}\n", self.consistency))
             }
-            Command::Members => Ok(members::render(&self.client.members().await.map_err(read_failed)?)),
-            Command::Ring { key: None } => Ok(ring::render(&self.client.ring().await.map_err(read_failed)?)),
+            Command::ShowSession => Ok(self.describe()),
+            Command::NewSession(guarantees) => {
+                self.asker.session = guarantees.map(|it| self.asker.client.session(it));
+                Ok(self.describe())
+            }
+            Command::Members => Ok(members::render(&self.asker.client.members().await.map_err(read_failed)?)),
+            Command::Ring { key: None } => {
+                Ok(ring::render(&self.asker.client.ring().await.map_err(read_failed)?))
+            }
             Command::Ring { key: Some(key) } => {
-                Ok(ring::render_located(&self.client.locate(key).await.map_err(read_failed)?))
+                Ok(ring::render_located(&self.asker.client.locate(key).await.map_err(read_failed)?))
             }
             Command::Help(None) => Ok(command::help()),
             Command::Help(Some(entry)) => Ok(command::help_about(entry)),
@@ -132,22 +141,29 @@ impl Session {
     }
 
     pub(super) async fn close(&self) {
-        self.client.close().await;
+        self.asker.client.close().await;
+    }
+
+    fn describe(&self) -> String {
+        match &self.asker.session {
+            Some(it) => {
+                fields(&[("session", it.guarantees().to_string()), ("token", it.token().to_string())])
+            }
+            None => "there is no session\n".to_owned(),
+        }
     }
 
     async fn read(&mut self, key: &Bytes, local: bool) -> Result<Value, Failure> {
-        let get = self.client.get(key.clone()).consistency(self.consistency).local(local);
-        let value = get.await.map_err(read_failed)?;
+        let get =
+            if local { self.asker.client.get(key.clone()).local(true) } else { self.asker.get(key.clone()) };
+        let value = get.consistency(self.consistency).await.map_err(read_failed)?;
         self.memory.has_read(key.clone(), &value, Instant::now());
         Ok(value)
     }
 
     async fn put(&mut self, key: Bytes, value: Bytes, seen: Option<Seen>) -> Result<String, CommandError> {
-        let mut put = self.client.put(key.clone(), value).consistency(self.consistency);
-        if let Some(context) = seen.as_ref().and_then(Seen::context) {
-            put = put.context(context);
-        }
-        let receipt = put.await.map_err(write_failed)?;
+        let put = self.asker.write(key.clone(), Some(value), seen.as_ref().and_then(Seen::context));
+        let receipt = put.consistency(self.consistency).await.map_err(write_failed)?;
         Ok(self.written("replaced", key, &receipt, seen.as_ref()))
     }
 
@@ -224,7 +240,7 @@ mod tests {
             .zip(values)
             .map(|(seq, &value)| Sibling { dot: (0xab, seq), value: value.into() })
             .collect();
-        Value { siblings, context: "YQ".parse().unwrap(), evidence: None }
+        Value { siblings, context: "YQ".parse().unwrap(), evidence: None, waited: None }
     }
 
     #[test]

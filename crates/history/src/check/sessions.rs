@@ -8,7 +8,7 @@ use crate::ledger::{Entry, Ledger};
 use std::collections::BTreeMap;
 
 /// With more sessions than this, causality is not looked into: a vector for each would not fit.
-pub(crate) const SESSIONS_MAX: usize = 4096;
+pub const SESSIONS_MAX: usize = 4096;
 
 /// Where each operation stands in its session.
 #[derive(Debug)]

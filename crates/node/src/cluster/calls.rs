@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::Fence;
+use chinwag_membership::chain::{Epoch, Fence};
 use chinwag_merkle::{Cut, Roots, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::wire::{Refusal, Written};
-use chinwag_storage::{KeyState, StoreKey};
+use chinwag_storage::{Actor, KeyState, StoreKey, TreeClocks};
 use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
 
-use super::wire::{ForwardedPut, MemberRequest, MemberResponse, Sizes};
+use super::wire::{Clocks, ForwardedPut, MemberRequest, MemberResponse, Sizes};
 use crate::clocks::Told;
 use crate::transport::data::{Asker, CONNECT_PATIENCE, LinkError};
 
@@ -65,6 +65,8 @@ impl AskError {
             | MemberResponse::Voted(_)
             | MemberResponse::Sizes(_)
             | MemberResponse::Same
+            | MemberResponse::Vouched(..)
+            | MemberResponse::Clocks(_)
             | MemberResponse::Stored
             | MemberResponse::Coordinated(_)
             | MemberResponse::Membership(_)
@@ -182,6 +184,44 @@ impl Cluster {
         match self.ask(member, &MemberRequest::Sizes).await? {
             MemberResponse::Sizes(sizes) => Ok(sizes),
             other => Err(AskError::instead(other)),
+        }
+    }
+
+    /// What a member that goes by the configuration of `fence` has seen of some actors. It may be this one.
+    pub(crate) async fn clocks(
+        &self,
+        member: NodeId,
+        fence: Fence,
+        actors: Vec<(TreeId, Actor)>,
+    ) -> Result<Clocks, AskError> {
+        let answer = if member == self.me {
+            self.tell_clocks(fence, &actors).await
+        } else {
+            self.ask(member, &MemberRequest::Clocks { member, fence, actors }).await?
+        };
+        match answer {
+            MemberResponse::Clocks(clocks) => Ok(clocks),
+            other => Err(AskError::instead(other)),
+        }
+    }
+
+    /// The answer to that, once it is durable.
+    pub(crate) async fn tell_clocks(&self, fence: Fence, actors: &[(TreeId, Actor)]) -> MemberResponse {
+        if fence != self.view().configuration.version().fence() {
+            return MemberResponse::OtherEpoch;
+        }
+        let (seen, is_sure) = self.store.clocks_of(actors);
+        let clocks = Clocks { seen, is_all: is_sure && self.store.backlogs().is_empty() };
+        match self.store.barrier().await {
+            Ok(()) => MemberResponse::Clocks(clocks),
+            Err(error) => MemberResponse::Failed(error.to_string()),
+        }
+    }
+
+    /// Tells another member what sessions are to wait for no more.
+    pub(crate) async fn give_up(&self, member: NodeId, versions: TreeClocks, epoch: Epoch) {
+        if let Err(error) = self.ask(member, &MemberRequest::GiveUp { versions, epoch }).await {
+            tracing::warn!(%error, "a member was not told that a loss is accepted, and goes on reporting it");
         }
     }
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_consensus::{Answer, Ask};
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Fence, Report, Version};
+use chinwag_membership::chain::{Configuration, Epoch, Fence, Report, Version};
 use chinwag_merkle::{Cut, Element, Message, Roots, TreeId};
+use chinwag_protocol::session::WireToken;
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
-use chinwag_storage::{Causal, KeyState, StoreKey};
+use chinwag_storage::{Actor, Causal, KeyState, StoreKey, TreeClocks};
 use serde::{Deserialize, Serialize};
 
 use crate::clocks::Told;
@@ -18,7 +19,7 @@ use crate::clocks::Told;
 pub(crate) enum MemberRequest {
     /// What do you hold of this key, hints for others included? `seen` is the element of the record that the asker holds. `trace` is
     /// the number of the client's request, if an instrument follows it.
-    Read { key: StoreKey, fence: Fence, is_strict: bool, seen: Option<Element>, trace: Option<u64> },
+    Read { key: StoreKey, fence: Fence, reading: Reading, seen: Option<Element>, trace: Option<u64> },
     /// Take in `state`; for an absent primary, keep it as a hint until that one is back. `trace` as in `Read`.
     Write { key: StoreKey, fence: Fence, state: Arc<KeyState>, hint_for: Option<NodeId>, trace: Option<u64> },
     /// Coordinate this put: you are a replica of the key and I am not.
@@ -37,6 +38,29 @@ pub(crate) enum MemberRequest {
     Vote { voter: NodeId, after: Version, ask: Ask<Arc<Configuration>> },
     /// How much do you hold?
     Sizes,
+    /// What have you seen of these actors, if you are `member`?
+    Clocks { member: NodeId, fence: Fence, actors: Vec<(TreeId, Actor)> },
+    /// These versions are lost, and so is any configuration up to this one that you lack: let no session wait for them.
+    GiveUp { versions: TreeClocks, epoch: Epoch },
+}
+
+/// On what terms a replica is read.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Reading {
+    /// Owners alone count, and only those that know their ring to be the newest.
+    pub(crate) is_strict: bool,
+    /// An owner is to tell what it holds itself, and the clock of the key's tree.
+    pub(crate) is_of_session: bool,
+    /// The session has asked in vain before: the owner is to fetch what the others have.
+    pub(crate) pulls: bool,
+}
+
+/// What a member has seen of some actors.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Clocks {
+    pub(crate) seen: TreeClocks,
+    /// Whether it surely has nothing else of them, not as a hint either.
+    pub(crate) is_all: bool,
 }
 
 /// A put on its way to a replica that coordinates it.
@@ -52,6 +76,8 @@ pub(crate) struct ForwardedPut {
     pub(crate) context: Option<Bytes>,
     /// The client's options; the timeout is what is left of it.
     pub(crate) options: RequestOptions,
+    /// Its session, unopened.
+    pub(crate) session: Option<WireToken>,
 }
 
 /// The answer to a [`MemberRequest`].
@@ -61,7 +87,7 @@ pub(crate) enum MemberResponse {
     State(Arc<KeyState>),
     /// To `Read`: the same as the asker.
     Same,
-    /// To `Write`: it is as durable as this member is configured to make it. To `Admit`: writes are taken.
+    /// To `Write`: it is as durable as this member is configured to make it. To `Admit`: writes are taken. To `GiveUp`.
     Stored,
     /// To `Coordinate`.
     Coordinated(Result<Written, Refusal>),
@@ -89,6 +115,10 @@ pub(crate) enum MemberResponse {
     Voted(Answer<Arc<Configuration>>),
     /// To `Sizes`.
     Sizes(Sizes),
+    /// To the `Read` of a session, from a complete copy: the state unless it is the asker's, and the clock of its tree.
+    Vouched(Option<Arc<KeyState>>, Causal),
+    /// To `Clocks`.
+    Clocks(Clocks),
 }
 
 /// How much a member holds.

@@ -333,7 +333,8 @@ async fn purge(repair: &Repair) {
 
 async fn purge_tree(repair: &Repair, tree: TreeId, others: &[Life]) -> Result<(), WriteError> {
     loop {
-        let purged = repair.store.purge(tree, others, repair.surely_over())?;
+        let purged =
+            repair.store.purge(tree, others, repair.surely_over(), |it| repair.replica.settled.frees(it))?;
         repair.counts.tombstones_purged.add(purged.keys);
         if !purged.more {
             return Ok(());

@@ -2,6 +2,7 @@
 //! a write. Refuses to ask another member.
 
 mod durable;
+pub(crate) mod settled;
 pub(crate) mod stamps;
 
 use std::collections::BTreeSet;
@@ -10,13 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::Element;
+use chinwag_merkle::{Element, TreeId};
 use chinwag_protocol::wire::Refusal;
 use chinwag_storage::{
-    Causal, Change, Commit, KeyState, Merged, ParkError, ReadError, Stamp, StampClock, Store, StoreKey,
-    WriteError, Written,
+    Causal, Change, Commit, Draft, KeyState, Merged, ParkError, ReadError, Stamp, StampClock, Store,
+    StoreKey, WriteError, Written,
 };
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tracing::Instrument;
 
 use crate::ambient::Ambient;
@@ -26,6 +28,7 @@ use crate::count::HighWater;
 use crate::place::Place;
 use crate::witness::{Moment, Source, Witness};
 use durable::Durable;
+use settled::Settled;
 use stamps::Stamps;
 
 /// What a sibling takes besides its value, at most: its dot and its length.
@@ -43,9 +46,12 @@ pub(crate) struct Replica {
     witness: Option<Arc<dyn Witness>>,
     /// Members that miss a write for which no hint could be kept.
     owed: Mutex<BTreeSet<NodeId>>,
+    /// Trees that a session waits for, and the news that there are any.
+    wanted: (Mutex<BTreeSet<TreeId>>, Notify),
     durable: Durable,
     /// The most siblings that a put has left here.
     pub(crate) siblings: HighWater,
+    pub(crate) settled: Arc<Settled>,
 }
 
 impl Replica {
@@ -63,8 +69,10 @@ impl Replica {
             stamps,
             witness,
             owed: Mutex::default(),
+            wanted: Default::default(),
             durable: Durable::new(),
             siblings: HighWater::default(),
+            settled: Arc::default(),
         }
     }
 
@@ -99,6 +107,34 @@ impl Replica {
     /// As [`Replica::read`], without what it keeps for others.
     pub(crate) fn read_own(&self, key: &StoreKey) -> Result<Arc<KeyState>, ReadError> {
         self.store.read(key)
+    }
+
+    /// The same with the clock of the key's tree, for a session. A hint may be of what has been deleted since.
+    pub(crate) fn vouch(
+        &self,
+        key: &StoreKey,
+        trace: Option<u64>,
+    ) -> Result<(Arc<KeyState>, Option<Element>, Causal), ReadError> {
+        let held = self.store.read_with_clock(key)?;
+        self.saw(trace, self.me, Moment::Served);
+        Ok(held)
+    }
+
+    /// Notes that a session waits for something of a tree.
+    pub(crate) fn want(&self, tree: TreeId) {
+        self.wanted.0.lock().insert(tree);
+        self.wanted.1.notify_one();
+    }
+
+    /// The trees that were wanted since the last call, once there are any.
+    pub(crate) async fn wanted(&self) -> BTreeSet<TreeId> {
+        self.wanted.1.notified().await;
+        std::mem::take(&mut self.wanted.0.lock())
+    }
+
+    /// Makes the stamps of all further writes later than this one, unless it is from too far ahead.
+    pub(crate) fn write_after(&self, stamp: Stamp) {
+        self.stamps.take(stamp);
     }
 
     /// Takes in `state`, or keeps it as a hint for an absent primary; returns once it is durable. A version whose stamp is
@@ -189,19 +225,19 @@ impl Replica {
         place: &Place,
         context: &Causal,
         value: Option<Bytes>,
+        dependencies: Bytes,
     ) -> Result<Written, Refusal> {
         let now = self.ambient.clocks.now();
+        let draft = Draft { content: content(&place.bucket, value, self.ambient.now()), dependencies };
         if place.bucket.kind == Kind::Siblings {
-            let value_bytes = value.as_ref().map_or(0, Bytes::len);
-            let content = content(&place.bucket, value, self.ambient.now());
+            let value_bytes = draft.content.value_bytes();
             let may = |state: &KeyState| check_siblings(place, state, context, value_bytes);
-            let written = self.store.put_if(&place.key, context, content, now, may);
+            let written = self.store.put_if(&place.key, context, draft, now, may);
             let written = written.map_err(|error| cannot_write(&error))??;
             self.note_siblings(&place.bucket.name, written.state.siblings().len());
             return Ok(written);
         }
-        let content = content(&place.bucket, value, self.ambient.now());
-        let written = self.store.put_latest(&place.key, content).map_err(|error| cannot_write(&error))?;
+        let written = self.store.put_latest(&place.key, draft).map_err(|error| cannot_write(&error))?;
         if let Some(stamp) = written.state.stamp() {
             self.stamps.take(stamp);
         }
@@ -262,8 +298,9 @@ fn check_siblings(
     value_bytes: usize,
 ) -> Result<(), Refusal> {
     let left = state.siblings().iter().filter(|it| !context.covers(it.dot));
-    let (count, bytes) =
-        left.fold((0, 0), |(count, bytes), it| (count + 1, bytes + SIBLING_BYTES + it.content.value_bytes()));
+    let (count, bytes) = left.fold((0, 0), |(count, bytes), it| {
+        (count + 1, bytes + SIBLING_BYTES + it.content.value_bytes() + it.dependencies.len())
+    });
     let is_few = count < place.bucket.siblings_max.unwrap_or(SIBLINGS_MAX);
     if count == 0 || is_few && bytes + value_bytes <= VALUE_BYTES_LIMIT {
         return Ok(());

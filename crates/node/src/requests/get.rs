@@ -4,30 +4,57 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chinwag_protocol::session::WireToken;
 use chinwag_protocol::wire::{Evidence, Got, GotSibling, Refusal, RequestOptions};
 use chinwag_storage::{Causal, Dot, KeyState};
 use tokio::time::Instant;
 
 use super::outcomes::Asker;
 use super::pending::{Client, Request, Work};
+use super::session::SessionRead;
 use super::tally::Held;
-use super::{Requests, deadline};
+use super::tokens::check_size;
+use super::{Requests, deadline, names};
 use crate::buckets::Kind;
-use crate::cluster::view::View;
+use crate::cluster::view::{Target, View};
 use crate::place::Place;
+
+/// A client's get; `chinwag_protocol::wire::Request` says what its parts mean.
+#[derive(Debug)]
+pub(crate) struct Get {
+    pub(crate) bucket: Option<String>,
+    pub(crate) key: Bytes,
+    pub(crate) options: RequestOptions,
+    pub(crate) local: bool,
+    pub(crate) session: Option<WireToken>,
+    pub(crate) accept_loss: bool,
+}
 
 impl Requests {
     /// Runs a get as its coordinator.
-    pub(crate) fn get(&self, bucket: Option<&str>, key: &Bytes, options: RequestOptions, asker: Asker) {
+    pub(crate) fn get(&self, get: &Get, asker: Asker) {
         let view = self.cluster.view();
-        match view.place(bucket, key) {
-            Ok(place) => {
+        let session = get.session.as_ref().map(|token| self.tokens.open(token)).transpose();
+        match (view.place(get.bucket.as_deref(), &get.key), session) {
+            (Err(refusal), _) | (_, Err(refusal)) => asker.refused(&self.outcomes, refusal),
+            (Ok(place), Ok(None)) if get.local => self.get_here(&place, &view, asker),
+            (Ok(place), Ok(session)) => {
                 if !view.is_owner(place.tree, self.cluster.me) {
                     self.hops.increment();
                 }
-                self.get_until(place, view, options, deadline(options.timeout_ms), asker);
+                let read = session.map(|session| {
+                    Box::new(SessionRead {
+                        session,
+                        is_local: get.local,
+                        accepts_loss: get.accept_loss,
+                        given_up: self.tokens.given_up(),
+                        attempts: 0,
+                        waiting: None,
+                        seat: None,
+                    })
+                });
+                self.get_until(place, view, get.options, deadline(get.options.timeout_ms), read, asker);
             }
-            Err(refusal) => asker.refused(&self.outcomes, refusal),
         }
     }
 
@@ -38,10 +65,15 @@ impl Requests {
         view: Arc<View>,
         options: RequestOptions,
         deadline: Instant,
+        session: Option<Box<SessionRead>>,
         asker: Asker,
     ) {
-        let may_go_further = self.is_sloppy(options);
+        // A fallback cannot vouch for what tokens have dropped.
+        let may_go_further = self.is_sloppy(options) && session.is_none();
         let begun = place.needed(options.consistency).and_then(|level| {
+            if session.as_ref().is_some_and(|it| it.is_local) {
+                return Ok((1, vec![self.as_owner(&view, &place)?]));
+            }
             let quorum = view.placement(place.tree).read_quorum(level);
             let mut targets =
                 self.targets(&view, place.tree, may_go_further, &[Some(quorum.clone())], |_| true)?;
@@ -53,26 +85,33 @@ impl Requests {
             Err(refusal) => asker.refused(&self.outcomes, refusal),
             Ok((needed, targets)) => {
                 let client = Client { asker: Some(asker), options, may_go_further };
-                let work = Work::Get {
-                    client,
-                    held: Held::default(),
-                    needed,
-                    repairs: self.config.repairs.read_repair,
-                };
+                let repairs = self.config.repairs.read_repair;
+                let work = Work::Get { client, held: Held::default(), needed, repairs, session };
                 self.begin(Request { place, view, trace: options.trace, deadline, work }, &targets);
             }
         }
     }
 
+    /// This member as the only one that a session asks.
+    fn as_owner(&self, view: &View, place: &Place) -> Result<Target, Refusal> {
+        let (me, owners) = (self.cluster.me, view.placement(place.tree).readers());
+        if owners.contains(&me) && view.is_owner(place.tree, me) {
+            return Ok(Target { replica: me, hint_for: None });
+        }
+        let owners = names(view, owners.iter().copied()).join(", ");
+        Err(Refusal::unavailable(format!(
+            "a session reads locally only at an owner of the key: ask one of {owners}"
+        )))
+    }
+
     /// What this member holds itself, and asks nobody for.
-    pub(crate) fn get_here(&self, bucket: Option<&str>, key: &Bytes, asker: Asker) {
-        let got = self.cluster.view().place(bucket, key).and_then(|place| {
-            let state = self.replica.read_own(&place.key);
-            let state = state.map_err(|error| Refusal::internal(error.to_string()))?;
-            let me = asker.evidence(&self.cluster.view(), vec![self.cluster.me]);
-            Ok(self.render(&place, &state, me))
-        });
-        asker.got(&self.outcomes, got);
+    fn get_here(&self, place: &Place, view: &View, asker: Asker) {
+        let me = asker.evidence(view, vec![self.cluster.me]);
+        let state = self.replica.read_own(&place.key).map_err(|error| Refusal::internal(error.to_string()));
+        asker.got(
+            &self.outcomes,
+            state.map(|it| self.render(place, &it, self.ambient.now(), it.context(), me)),
+        );
     }
 
     /// The context a client is given: none where the last writer wins, whatever it has seen.
@@ -83,9 +122,35 @@ impl Requests {
         }
     }
 
-    /// The client's form of `state`; with evidence if the replicas that gave it are named.
-    pub(super) fn render(&self, place: &Place, state: &KeyState, replicas: Option<Vec<String>>) -> Got {
-        let now = self.ambient.now();
+    /// What a session is told of `state`, by replicas that have `seen` so much of its tree.
+    pub(super) fn render_for(
+        &self,
+        read: SessionRead,
+        place: &Place,
+        state: &KeyState,
+        mut seen: Causal,
+        replicas: Option<Vec<String>>,
+    ) -> Result<Got, Refusal> {
+        let SessionRead { mut session, waiting, .. } = read;
+        // A clock that is ahead of the cluster's would end values for this session at all members.
+        let now = self.ambient.now().min(self.ambient.clocks.now());
+        let now = session.read(place.tree, state, now, self.replica.last_stamp());
+        let session = self.tokens.seal(&mut session);
+        check_size(session.len())?;
+        let waited = waiting.map(|(since, _)| since.elapsed()).inspect(|_| self.outcomes.waited.increment());
+        seen.unite(state.context());
+        Ok(Got { session, waited, ..self.render(place, state, now, &seen, replicas) })
+    }
+
+    /// The client's form of `state` at the wall time `now`; if the replicas that gave it are named, with evidence of what they have `seen`.
+    pub(super) fn render(
+        &self,
+        place: &Place,
+        state: &KeyState,
+        now: u64,
+        seen: &Causal,
+        replicas: Option<Vec<String>>,
+    ) -> Got {
         let mut siblings = Vec::with_capacity(state.siblings().len());
         let mut tombstones = Vec::new();
         for sibling in state.siblings() {
@@ -97,16 +162,16 @@ impl Requests {
         }
         let context = self.seal(place, state.context());
         let evidence = replicas.map(|replicas| {
-            let beyond = state.context().runs().filter(|(first, _)| first.seq > 1);
+            let beyond = seen.runs().filter(|(first, _)| first.seq > 1);
             let dots =
                 beyond.flat_map(|(Dot { actor, seq }, last)| (seq..=last).map(move |it| (actor.0, it)));
             Evidence {
-                vv: state.context().vector().map(|(actor, seq)| (actor.0, seq)).collect(),
+                vv: seen.vector().map(|(actor, seq)| (actor.0, seq)).collect(),
                 dots: dots.collect(),
                 tombstones,
                 replicas,
             }
         });
-        Got { siblings, context, evidence }
+        Got { siblings, context, evidence, session: Bytes::new(), waited: None }
     }
 }

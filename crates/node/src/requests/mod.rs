@@ -1,12 +1,15 @@
 //! Runs client requests as their coordinator. `pending` is the machine that knows them all; here is what it stands on: who is
 //! asked, and how it is told. `get` and `put` are how requests begin and what clients are told in the end; which answers
-//! count is `tally`'s.
+//! count is `tally`'s. For sessions there are `session` (what the guarantees ask), `waiting` and `tokens`.
 
 mod get;
 pub(crate) mod outcomes;
 mod pending;
 mod put;
+mod session;
 mod tally;
+pub(crate) mod tokens;
+mod waiting;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,25 +17,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::Quorum;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::{Element, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{Refusal, RequestOptions};
-use chinwag_storage::{ContextKey, KeyState};
+use chinwag_storage::{ContextKey, KeyState, StoreKey};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use crate::ambient::Ambient;
 use crate::cluster::view::{Target, Targets, View};
-use crate::cluster::wire::{MemberRequest, MemberResponse};
+use crate::cluster::wire::{MemberRequest, MemberResponse, Reading};
 use crate::cluster::{AskError, Cluster, Hearer, MEMBER_TIMEOUT};
 use crate::config::Config;
 use crate::count::Counter;
 use crate::place::Place;
 use crate::replica::Replica;
 use crate::witness::Moment;
+pub(crate) use get::Get;
 use outcomes::{Asker, Outcomes};
 use pending::{Client, Pending, Question, Request, Said, Step, Surroundings, Work};
+use tokens::Tokens;
 
 /// This member as the coordinator of requests.
 #[derive(Debug)]
@@ -42,6 +47,7 @@ pub(crate) struct Requests {
     pub(crate) outcomes: Outcomes,
     /// Requests of clients for keys that this member does not own.
     pub(crate) hops: Counter,
+    pub(crate) tokens: Tokens,
     this: Weak<Self>,
     config: Arc<Config>,
     ambient: Arc<Ambient>,
@@ -51,6 +57,8 @@ pub(crate) struct Requests {
     pending: Mutex<Pending<Asker>>,
     /// Something is to be ended sooner than was known.
     sooner: Notify,
+    /// For reads that wait for what their sessions depend on.
+    seats: Arc<Semaphore>,
 }
 
 impl Requests {
@@ -60,11 +68,13 @@ impl Requests {
         cluster: Arc<Cluster>,
         replica: Arc<Replica>,
         context_key: ContextKey,
+        tokens: Tokens,
     ) -> Arc<Self> {
         let requests = Arc::new_cyclic(|this: &Weak<Self>| Self {
             read_repairs: Counter::default(),
             outcomes: Outcomes::default(),
             hops: Counter::default(),
+            tokens,
             this: this.clone(),
             config,
             ambient,
@@ -73,14 +83,15 @@ impl Requests {
             context_key,
             pending: Mutex::default(),
             sooner: Notify::new(),
+            seats: Arc::new(Semaphore::new(waiting::WAITING_MAX)),
         });
         let hearer: Weak<Self> = Arc::downgrade(&requests);
         requests.cluster.answers_go_to(hearer);
         requests
     }
 
-    /// Ends requests whose time is over, until the member stops; then it drops them all.
-    pub(crate) async fn watch_time(&self) {
+    /// Ends requests whose time is over and keeps tokens small, until the member stops; then it drops all requests.
+    pub(crate) async fn run(&self) {
         let watching = async {
             loop {
                 let deadline = self.pending.lock().next_deadline();
@@ -93,7 +104,8 @@ impl Requests {
                 }
             }
         };
-        let never: Option<()> = self.ambient.unless_stopped(watching).await;
+        let both = async { tokio::join!(biased; watching, self.tokens.watch_owners()) };
+        let never: Option<((), ())> = self.ambient.unless_stopped(both).await;
         debug_assert!(never.is_none());
         self.pending.lock().end();
     }
@@ -122,6 +134,7 @@ impl Requests {
         let around = Surroundings {
             last_stamp: self.replica.last_stamp(),
             takes_writes: &|member| self.cluster.takes_writes(member),
+            now: &Instant::now,
         };
         what(&mut self.pending.lock(), &around, &mut steps);
         self.carry_out(steps);
@@ -139,9 +152,17 @@ impl Requests {
                     }
                 }
                 Step::Again(request) => self.again(*request),
-                Step::Got { asker, place, view, known, replicas } => {
-                    let got = self.render(&place, &known, asker.evidence(&view, replicas));
-                    asker.got(&self.outcomes, Ok(got));
+                Step::WaitForOthers { id, since } => self.wait_for_others(id, since),
+                Step::TryLater(request) => self.try_later(*request),
+                Step::Got { asker, place, view, known, replicas, session } => {
+                    let replicas = asker.evidence(&view, replicas);
+                    let got = match session {
+                        Some((read, clock)) => self.render_for(*read, &place, &known, clock, replicas),
+                        None => {
+                            Ok(self.render(&place, &known, self.ambient.now(), known.context(), replicas))
+                        }
+                    };
+                    asker.got(&self.outcomes, got);
                 }
                 Step::Written { asker, view, version, replicas } => {
                     asker.written(&self.outcomes, Ok(put::written(&view, version, replicas)));
@@ -161,8 +182,8 @@ impl Requests {
     /// Begins a request anew, under the newest configuration.
     fn again(&self, Request { place, deadline, work, .. }: Request<Asker>) {
         match work {
-            Work::Get { client: Client { asker: Some(asker), options, .. }, .. } => {
-                self.get_until(place, self.cluster.view(), options, deadline, asker)
+            Work::Get { client: Client { asker: Some(asker), options, .. }, session, .. } => {
+                self.get_until(place, self.cluster.view(), options, deadline, session, asker)
             }
             Work::Put { client: Client { asker: Some(asker), options, .. }, state, written, .. } => {
                 self.put_again(place, state, written, options, deadline, asker)
@@ -182,24 +203,52 @@ impl Requests {
 
     /// Asks replicas what they hold. This member is the first: those that hold the same need not send it.
     fn read(&self, question: &Question, own: Vec<(u64, Target)>, others: Vec<(u64, Target)>) {
-        let &Question { ref place, ref view, trace, is_strict, .. } = question;
+        let &Question { ref place, ref view, trace, reading, .. } = question;
         let mut seen = None;
         for (tag, target) in own {
             self.replica.saw(trace, target.replica, Moment::Asked);
-            let said = self.cluster.is_complete(view, place.tree, is_strict).and_then(|is_complete| {
-                let (state, element) =
-                    self.replica.read(&place.key, trace).map_err(|error| error.to_string())?;
-                seen = element.filter(|_| is_complete && target.hint_for.is_none());
-                Ok(if is_complete { Said::Holds(state) } else { Said::HoldsSoFar(state) })
-            });
+            let said = self.read_here(view, place.tree, &place.key, reading, trace).and_then(
+                |(response, element)| {
+                    seen = element.filter(|_| target.hint_for.is_none());
+                    said(response).map_err(|error| error.to_string())
+                },
+            );
             self.replica.saw(trace, target.replica, Moment::Heard);
             self.answered(tag, said);
         }
         if !others.is_empty() {
             let (key, fence) = (place.key.clone(), view.fence(place.tree));
-            let request = codec::encode(&MemberRequest::Read { key, fence, is_strict, seen, trace });
+            let request = codec::encode(&MemberRequest::Read { key, fence, reading, seen, trace });
             self.ask(question, others, |_| request.clone());
         }
+    }
+
+    /// This member's answer to a read, and the element of the record if it is from a complete copy.
+    pub(crate) fn read_here(
+        &self,
+        view: &View,
+        tree: TreeId,
+        key: &StoreKey,
+        reading: Reading,
+        trace: Option<u64>,
+    ) -> Result<(MemberResponse, Option<Element>), String> {
+        let held = if reading.is_of_session {
+            self.replica.vouch(key, trace).map(|(state, element, clock)| (state, element, Some(clock)))
+        } else {
+            self.replica.read(key, trace).map(|(state, element)| (state, element, None))
+        };
+        let (state, element, clock) = held.map_err(|error| error.to_string())?;
+        // Asked afterwards: the read may have found the record damaged.
+        if !self.cluster.is_complete(view, tree, reading.is_strict)? {
+            return Ok((MemberResponse::Incomplete(state), None));
+        }
+        if reading.pulls {
+            self.replica.want(tree);
+        }
+        Ok(match clock {
+            Some(clock) => (MemberResponse::Vouched(Some(state), clock), element),
+            None => (MemberResponse::State(state), element),
+        })
     }
 
     /// Hands a state to replicas.
@@ -288,21 +337,28 @@ impl Requests {
 impl Hearer for Requests {
     fn heard(&self, tag: u64, answer: Result<MemberResponse, AskError>) {
         let Some((target, trace)) = self.pending.lock().asked(tag) else { return };
-        let said = match answer {
-            Ok(MemberResponse::State(state)) => Ok(Said::Holds(state)),
-            Ok(MemberResponse::Same) => Ok(Said::HoldsTheSame),
-            Ok(MemberResponse::Incomplete(state)) => Ok(Said::HoldsSoFar(state)),
-            Ok(MemberResponse::OtherEpoch) => return self.catch_up(tag, target.replica),
-            Ok(MemberResponse::Stored) => Ok(Said::Stored),
-            Ok(other) => Err(AskError::instead(other)),
-            Err(error) => Err(error),
-        };
+        if let Ok(MemberResponse::OtherEpoch) = answer {
+            return self.catch_up(tag, target.replica);
+        }
+        let said = answer.and_then(said);
         match &said {
             Ok(_) => self.replica.saw(trace, target.replica, Moment::Heard),
             Err(AskError::NoSpace(reason)) => self.cluster.note_full(target.replica, reason),
             Err(_) => {}
         }
         self.answered(tag, said.map_err(|error| error.to_string()));
+    }
+}
+
+/// What a replica's answer means to the machine.
+fn said(response: MemberResponse) -> Result<Said, AskError> {
+    match response {
+        MemberResponse::State(state) => Ok(Said::Holds(state)),
+        MemberResponse::Same => Ok(Said::HoldsTheSame),
+        MemberResponse::Incomplete(state) => Ok(Said::HoldsSoFar(state)),
+        MemberResponse::Vouched(state, clock) => Ok(Said::Vouches(state, clock)),
+        MemberResponse::Stored => Ok(Said::Stored),
+        other => Err(AskError::instead(other)),
     }
 }
 

@@ -14,6 +14,8 @@ pub(crate) struct Outcomes {
     pub(crate) gets: Outcome,
     pub(crate) puts: Outcome,
     pub(crate) deletes: Outcome,
+    /// Gets that were answered after they had waited for what their session depends on.
+    pub(crate) waited: Counter,
 }
 
 /// Of one kind of request.
@@ -24,6 +26,8 @@ pub(crate) struct Outcome {
     pub(crate) unavailable: Counter,
     pub(crate) unknown: Counter,
     pub(crate) internal: Counter,
+    pub(crate) dependency_not_met: Counter,
+    pub(crate) dependency_lost: Counter,
 }
 
 /// Who waits.
@@ -42,6 +46,11 @@ impl Asker {
     pub(super) fn evidence(&self, view: &View, replicas: Vec<NodeId>) -> Option<Vec<String>> {
         let wants_it = matches!(self, Self::Get { evidence: true, .. });
         wants_it.then(|| super::names(view, replicas))
+    }
+
+    pub(super) fn has_gone(&self) -> bool {
+        let (Self::Get { reply, .. } | Self::Put { reply, .. } | Self::Member { reply }) = self;
+        reply.is_abandoned()
     }
 
     pub(super) fn got(self, outcomes: &Outcomes, got: Result<Got, Refusal>) {
@@ -81,9 +90,11 @@ impl Outcome {
         let outcome = match refused {
             None => &self.ok,
             Some(RefusalCode::Invalid | RefusalCode::WrongKind) => &self.invalid,
-            Some(RefusalCode::Unavailable) => &self.unavailable,
+            Some(RefusalCode::Unavailable | RefusalCode::TokenTooLarge) => &self.unavailable,
             Some(RefusalCode::Unknown) => &self.unknown,
             Some(RefusalCode::Internal) => &self.internal,
+            Some(RefusalCode::DependencyNotMet) => &self.dependency_not_met,
+            Some(RefusalCode::DependencyLost) => &self.dependency_lost,
         };
         outcome.increment();
     }

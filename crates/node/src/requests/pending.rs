@@ -10,11 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
 use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
-use chinwag_storage::{KeyState, Stamp};
+use chinwag_storage::{Causal, KeyState, Stamp};
 use tokio::time::Instant;
 
+use super::session::{Missing, SessionRead};
 use super::tally::{Answer, Held, Stored};
 use crate::cluster::view::{Target, View};
+use crate::cluster::wire::Reading;
 use crate::place::Place;
 
 /// How many members one request may ask: former and new owners and a stand-in for each, in a few bits of a tag.
@@ -47,6 +49,8 @@ pub(super) enum Work<A> {
         needed: usize,
         /// Whether owners that lag behind are given what others hold.
         repairs: bool,
+        /// Until the client has its answer.
+        session: Option<Box<SessionRead>>,
     },
     /// That they store this state. It is written at `here` already, the first of those that are asked, which answers once
     /// it is durable; a put that begins anew under other owners has no such member.
@@ -71,6 +75,8 @@ pub(super) struct Version {
     pub(super) dot: WireDot,
     /// What its client has seen now, sealed.
     pub(super) context: Bytes,
+    /// What its session has, likewise.
+    pub(super) session: Bytes,
 }
 
 /// What a replica has done.
@@ -81,6 +87,8 @@ pub(super) enum Said {
     HoldsTheSame,
     /// It is an owner that is being filled.
     HoldsSoFar(Arc<KeyState>),
+    /// To a session: what it holds unless that is the same, and what it has seen of the tree.
+    Vouches(Option<Arc<KeyState>>, Causal),
     Stored,
 }
 
@@ -90,6 +98,13 @@ pub(super) enum Step<A> {
     Ask(Question),
     /// Begin it anew: its key has other owners by now.
     Again(Box<Request<A>>),
+    /// A session needs more than the answers so far: [end its attempt](Pending::end_attempt) in a while.
+    WaitForOthers {
+        id: u64,
+        since: Instant,
+    },
+    /// A session's attempt was in vain: begin it anew after a pause, if there is time.
+    TryLater(Box<Request<A>>),
     /// Tell a client what is known of its key, and by which replicas.
     Got {
         asker: A,
@@ -97,6 +112,8 @@ pub(super) enum Step<A> {
         view: Arc<View>,
         known: Arc<KeyState>,
         replicas: Vec<NodeId>,
+        /// With what these replicas have seen of the tree.
+        session: Option<(Box<SessionRead>, Causal)>,
     },
     /// Tell a client that its write is stored, and where.
     Written {
@@ -134,8 +151,8 @@ pub(super) struct Question {
     pub(super) view: Arc<View>,
     pub(super) trace: Option<u64>,
     pub(super) deadline: Instant,
-    /// Whether it is a read for which owners alone count.
-    pub(super) is_strict: bool,
+    /// If it is a read.
+    pub(super) reading: Reading,
     /// What they are to store; they are read if there is nothing.
     pub(super) state: Option<Arc<KeyState>>,
     /// Who, each with a tag that its answer is to bear.
@@ -147,6 +164,7 @@ pub(super) struct Surroundings<'a> {
     /// The last stamp that can have been given by now.
     pub(super) last_stamp: Option<Stamp>,
     pub(super) takes_writes: &'a dyn Fn(NodeId) -> bool,
+    pub(super) now: &'a dyn Fn() -> Instant,
 }
 
 /// All requests under way.
@@ -214,7 +232,7 @@ impl<A> Pending<A> {
         row.waiting &= !(1 << index);
         row.take(target, result, steps);
         if row.go_on(id, around, steps) {
-            self.remove(id);
+            self.conclude(id, steps);
         }
     }
 
@@ -230,11 +248,9 @@ impl<A> Pending<A> {
     ) {
         let id = split(tag).0;
         let Some(((target, _), row)) = self.asked(tag).zip(self.rows.get(&id)) else { return };
-        let Request { place, view: began_with, work, .. } = &row.request;
+        let Request { place, view: began_with, .. } = &row.request;
         let is_outdated = view.fence(place.tree) != began_with.fence(place.tree);
-        let is_awaited =
-            matches!(work, Work::Get { client, .. } | Work::Put { client, .. } if client.asker.is_some());
-        if is_outdated && is_awaited {
+        if is_outdated && row.is_awaited() {
             steps.extend(self.remove(id).map(|row| Step::Again(Box::new(row.request))));
         } else if agree && !is_outdated {
             steps.push(row.question(vec![(tag, target)]));
@@ -246,13 +262,30 @@ impl<A> Pending<A> {
     /// Ends what takes longer than it may.
     pub(super) fn expire(&mut self, now: Instant, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
         while let Some(&(_, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now) {
-            if let Some(row) = self.rows.get_mut(&id) {
-                row.give_up(steps);
-                let is_over = row.go_on(id, around, steps);
-                debug_assert!(is_over, "nobody is left to answer");
-            }
-            self.remove(id);
+            self.give_up(id, around, steps);
         }
+    }
+
+    /// Ends a session's attempt, unless it was served meanwhile.
+    pub(super) fn end_attempt(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
+        if self.rows.get(&id).is_some_and(|row| row.is_awaited()) {
+            self.give_up(id, around, steps);
+        }
+    }
+
+    fn give_up(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
+        if let Some(row) = self.rows.get_mut(&id) {
+            row.give_up(steps);
+            let is_over = row.go_on(id, around, steps);
+            debug_assert!(is_over, "nobody is left to answer");
+        }
+        self.conclude(id, steps);
+    }
+
+    /// Removes a row from which nothing more follows. Only a session's read can still be without its answer.
+    fn conclude(&mut self, id: u64, steps: &mut Vec<Step<A>>) {
+        let unanswered = self.remove(id).filter(|row| row.is_awaited());
+        steps.extend(unanswered.map(|row| Step::TryLater(Box::new(row.request))));
     }
 
     /// When something is to be ended, if nothing happens before.
@@ -277,6 +310,10 @@ fn split(tag: u64) -> (u64, usize) {
 }
 
 impl<A> Row<A> {
+    fn is_awaited(&self) -> bool {
+        matches!(&self.request.work, Work::Get { client, .. } | Work::Put { client, .. } if client.asker.is_some())
+    }
+
     fn ask(&mut self, id: u64, targets: &[Target]) -> Step<A> {
         let first = self.asked.len();
         let asked = (first..1 << ASKED_BITS).zip(targets);
@@ -288,9 +325,14 @@ impl<A> Row<A> {
 
     fn question(&self, mut asked: Vec<(u64, Target)>) -> Step<A> {
         let Request { place, view, trace, deadline, work } = &self.request;
-        let is_strict = matches!(work, Work::Get { client, .. } if client.options.primaries);
+        let mut reading = Reading::default();
         let state = match work {
-            Work::Get { .. } => None,
+            Work::Get { client, session, .. } => {
+                let pulls = session.as_ref().is_some_and(|it| it.attempts > 0 && !it.is_local);
+                reading =
+                    Reading { is_strict: client.options.primaries, is_of_session: session.is_some(), pulls };
+                None
+            }
             Work::Repair { state } => Some(state.clone()),
             Work::Put { state, here, .. } => {
                 asked.retain(|(_, target)| Some(target.replica) != *here);
@@ -298,7 +340,7 @@ impl<A> Row<A> {
             }
         };
         let (place, view) = (place.clone(), view.clone());
-        Step::Ask(Question { place, view, trace: *trace, deadline: *deadline, is_strict, state, asked })
+        Step::Ask(Question { place, view, trace: *trace, deadline: *deadline, reading, state, asked })
     }
 
     fn take(&mut self, target: Target, result: Result<Said, String>, steps: &mut Vec<Step<A>>) {
@@ -309,6 +351,12 @@ impl<A> Row<A> {
                     Ok(Said::Holds(state)) => Ok(state),
                     Ok(Said::HoldsTheSame) => held.first().ok_or_else(another),
                     Ok(Said::HoldsSoFar(state)) => return held.take_incomplete(target.replica, state),
+                    Ok(Said::Vouches(state, clock)) => state
+                        .or_else(|| held.first())
+                        .inspect(|_| {
+                            held.clock.unite(&clock);
+                        })
+                        .ok_or_else(another),
                     Ok(Said::Stored) => Err(another()),
                     Err(reason) => Err(reason),
                 };
@@ -355,11 +403,14 @@ impl<A> Row<A> {
     /// Does what follows from the answers so far; true once nothing more can.
     fn go_on(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) -> bool {
         let is_last = self.waiting == 0;
+        if self.must_wait(id, around, steps) {
+            return is_last;
+        }
         let Request { place, view, trace, work, .. } = &mut self.request;
         let further = match work {
             Work::Repair { .. } => return is_last,
-            Work::Get { client, held, needed, repairs } => {
-                if is_last && !client.options.primaries {
+            Work::Get { client, held, needed, repairs, session } => {
+                if is_last && !client.options.primaries && session.is_none() {
                     held.count_incomplete();
                 }
                 if let Some(asker) = client.asker.take_if(|_| held.counted() >= *needed) {
@@ -370,7 +421,8 @@ impl<A> Row<A> {
                     }
                     let (place, view) = (place.clone(), view.clone());
                     let (known, replicas) = (held.seen(known), held.replicas().collect());
-                    steps.push(Step::Got { asker, place, view, known, replicas });
+                    let session = session.take().map(|it| (it, std::mem::take(&mut held.clock)));
+                    steps.push(Step::Got { asker, place, view, known, replicas, session });
                 }
                 if client.asker.is_none() {
                     if is_last {
@@ -423,12 +475,44 @@ impl<A> Row<A> {
         false
     }
 
+    /// Whether it is a session's read that the answers so far cannot serve, and later ones may.
+    fn must_wait(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) -> bool {
+        let Request { place, view, work, .. } = &mut self.request;
+        let Work::Get { client, held, needed, session: Some(read), .. } = work else { return false };
+        if client.asker.is_none() {
+            return false;
+        }
+        if !held.will_count(*needed) {
+            return read.waiting.is_some();
+        }
+        let missing = if held.counted() < *needed {
+            Ok(Some(Missing::default()))
+        } else {
+            let known = held.seen(held.known(around.last_stamp));
+            read.admit(place.tree, &known, &held.clock, view.configuration.version().epoch())
+        };
+        match missing {
+            Ok(None) => false,
+            Ok(Some(missing)) => {
+                let since = read.wait_for(missing, (around.now)());
+                if !std::mem::replace(&mut held.is_behind, true) && self.waiting != 0 {
+                    steps.push(Step::WaitForOthers { id, since });
+                }
+                true
+            }
+            Err(refusal) => {
+                steps.extend(client.asker.take().map(|asker| Step::Refuse { asker, refusal }));
+                false
+            }
+        }
+    }
+
     /// Tells the client that too few have answered.
     fn refuse(&mut self, steps: &mut Vec<Step<A>>) {
         let Request { view, work, .. } = &mut self.request;
         let (client, refusal) = match work {
             Work::Repair { .. } => return,
-            Work::Get { client, held, needed, repairs } => {
+            Work::Get { client, held, needed, repairs, .. } => {
                 *repairs = false;
                 let reasons =
                     held.failed.iter().map(|(member, why)| format!("{}: {why}", view.name(*member)));

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::{Refusal, RefusalCode, RequestOptions, Written};
 use chinwag_storage::{Causal, KeyState};
@@ -13,6 +14,7 @@ use tracing::Instrument;
 use super::outcomes::Asker;
 use super::pending::{Client, Request, Said, Version, Work};
 use super::tally::Stored;
+use super::tokens::check_size;
 use super::{Requests, deadline, names, too_few};
 use crate::buckets::Kind;
 use crate::cluster::AskError;
@@ -23,6 +25,8 @@ use crate::witness::Moment;
 
 /// How long a put waits for its owner to hear the time, before another is asked.
 const TIME_PATIENCE: Duration = Duration::from_secs(1);
+/// The most that one write adds to a token: an actor, a tree, a run and a stamp, to each of its two floors.
+const TOKEN_GROWTH_MAX: usize = 128;
 const NO_TIME: &str = "this member has just started and has not yet heard from the others what time it is, by which the last \
                        writer wins: try again, or another member";
 
@@ -214,6 +218,29 @@ impl Requests {
         }
     }
 
+    /// Gives a put its version; with it what its session carries from now on.
+    fn write_here(
+        &self,
+        place: &Place,
+        context: &Causal,
+        put: ForwardedPut,
+    ) -> Result<(chinwag_storage::Written, Bytes), Refusal> {
+        let Some(token) = &put.session else {
+            return Ok((self.replica.put(place, context, put.value, Bytes::new())?, Bytes::new()));
+        };
+        let mut session = self.tokens.open(token)?;
+        // Once it is written it is too late to refuse.
+        check_size(self.tokens.seal(&mut session).len() + TOKEN_GROWTH_MAX)?;
+        if let Some(stamp) = session.past.stamp() {
+            self.replica.write_after(stamp);
+        }
+        let written = self.replica.put(place, context, put.value, session.dependencies())?;
+        for version in written.state.siblings().iter().filter(|it| it.dot == written.dot) {
+            session.wrote(place.tree, version, self.replica.last_stamp());
+        }
+        Ok((written, self.tokens.seal(&mut session)))
+    }
+
     /// Writes a version here and hands it to the other replicas.
     fn coordinate(&self, place: Place, context: &Causal, put: ForwardedPut, asker: Asker) {
         let (me, view, options) = (self.cluster.me, self.cluster.view(), put.options);
@@ -223,15 +250,15 @@ impl Requests {
                 return Err(Refusal::unavailable("the key has just got other owners: try again"));
             }
             self.replica.saw(options.trace, me, Moment::Asked);
-            Ok((stored, asked, self.replica.put(&place, context, put.value)?))
+            Ok((stored, asked, self.write_here(&place, context, put)?))
         });
-        let (stored, mut asked, written) = match begun {
+        let (stored, mut asked, (written, session)) = match begun {
             Ok(begun) => begun,
             Err(refusal) => return asker.refused(&self.outcomes, refusal),
         };
         self.replica.saw(options.trace, me, Moment::Served);
         let context = self.seal(&place, &written.context);
-        let version = Version { dot: (written.dot.actor.0, written.dot.seq), context };
+        let version = Version { dot: (written.dot.actor.0, written.dot.seq), context, session };
         let client = Client { asker: Some(asker), options, may_go_further: self.is_sloppy(options) };
         let work = Work::Put { client, stored, state: written.state, here: Some(me), written: version };
         asked.retain(|it| it.replica != me);
@@ -250,6 +277,10 @@ impl Requests {
 }
 
 /// What the client of a put is told.
-pub(super) fn written(view: &View, Version { dot, context }: Version, replicas: Vec<NodeId>) -> Written {
-    Written { context, dot, replicas: names(view, replicas) }
+pub(super) fn written(
+    view: &View,
+    Version { dot, context, session }: Version,
+    replicas: Vec<NodeId>,
+) -> Written {
+    Written { context, dot, replicas: names(view, replicas), session }
 }

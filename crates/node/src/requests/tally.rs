@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::Quorum;
 use chinwag_merkle::TreeId;
-use chinwag_storage::{KeyState, Stamp};
+use chinwag_storage::{Causal, KeyState, Stamp};
 
 use crate::cluster::view::{Target, Targets, View, among};
 
@@ -95,6 +95,10 @@ pub(super) struct Held {
     /// Owners that are being filled: what they lack may be there all the same.
     incomplete: Vec<(NodeId, Arc<KeyState>)>,
     pub(super) failed: Vec<(NodeId, String)>,
+    /// What those that answered a session have seen of the key's tree, together.
+    pub(super) clock: Causal,
+    /// Whether enough have answered, and the session needs more.
+    pub(super) is_behind: bool,
 }
 
 impl Held {
@@ -169,6 +173,11 @@ impl Held {
         self.incomplete.push((owner, state));
     }
 
+    /// Whether the answers would be so many, once those owners are filled.
+    pub(super) fn will_count(&self, needed: usize) -> bool {
+        self.counted() + self.incomplete.len() >= needed
+    }
+
     /// Lets such owners stand in for themselves.
     pub(super) fn count_incomplete(&mut self) {
         for (replica, state) in std::mem::take(&mut self.incomplete) {
@@ -184,7 +193,7 @@ impl Held {
 
 #[cfg(test)]
 mod tests {
-    use chinwag_storage::{Actor, Causal, Content, Dot};
+    use chinwag_storage::{Actor, Content, Dot};
 
     use super::*;
 

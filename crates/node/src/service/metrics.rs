@@ -35,13 +35,16 @@ fn requests(member: &Member, metrics: &mut Metrics) {
     let outcomes = &member.requests.outcomes;
     let kinds = [("get", &outcomes.gets), ("put", &outcomes.puts), ("delete", &outcomes.deletes)];
     let samples = kinds.into_iter().flat_map(|(kind, outcome)| {
-        let Outcome { ok, invalid, unavailable, unknown, internal } = outcome;
+        let Outcome { ok, invalid, unavailable, unknown, internal, dependency_not_met, dependency_lost } =
+            outcome;
         let named = [
             ("ok", ok),
             ("invalid", invalid),
             ("unavailable", unavailable),
             ("unknown", unknown),
             ("internal", internal),
+            ("dependency_not_met", dependency_not_met),
+            ("dependency_lost", dependency_lost),
         ];
         named.map(|(outcome, count)| sample(&[("request", kind), ("outcome", outcome)], count.value()))
     });
@@ -49,6 +52,11 @@ fn requests(member: &Member, metrics: &mut Metrics) {
         "chinwag_requests_total",
         "Requests of clients that this member answered, by how they came out.",
         samples.collect(),
+    );
+    metrics.counter(
+        "chinwag_requests_waited_total",
+        "Reads of sessions that were answered after they had waited for what they depend on.",
+        outcomes.waited.value(),
     );
     metrics.counter(
         "chinwag_requests_hops_total",

@@ -30,8 +30,8 @@ use crate::config::Config;
 use crate::repair::{Repair, anti_entropy};
 use crate::replica::Replica;
 use crate::reply::Reply;
-use crate::requests::Requests;
 use crate::requests::outcomes::Asker;
+use crate::requests::{Get, Requests};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::Datagrams;
 use crate::transport::serve::Service;
@@ -105,20 +105,22 @@ impl Member {
     fn take_members(self: &Arc<Self>, request: MemberRequest, reply: Reply) {
         let me = self.cluster.me;
         match request {
-            MemberRequest::Read { key, fence, is_strict, seen, trace } => {
+            MemberRequest::Read { key, fence, reading, seen, trace } => {
                 self.ambient.demand.asked();
                 let view = self.cluster.view();
-                let Some(tree) = view.agrees_on(&key, fence, is_strict.then_some(me)) else {
+                let as_owner = reading.is_strict || reading.is_of_session;
+                let Some(tree) = view.agrees_on(&key, fence, as_owner.then_some(me)) else {
                     return answer(reply, &MemberResponse::OtherEpoch);
                 };
-                let response = self.cluster.is_complete(&view, tree, is_strict).and_then(|is_complete| {
-                    Ok(match self.replica.read(&key, trace).map_err(|error| error.to_string())? {
-                        (state, _) if !is_complete => MemberResponse::Incomplete(state),
-                        (_, held) if held.is_some() && held == seen => MemberResponse::Same,
-                        (state, _) => MemberResponse::State(state),
-                    })
-                });
-                answer(reply, &response.unwrap_or_else(MemberResponse::Failed));
+                let response = match self.requests.read_here(&view, tree, &key, reading, trace) {
+                    Ok((MemberResponse::State(_), held @ Some(_))) if held == seen => MemberResponse::Same,
+                    Ok((MemberResponse::Vouched(_, clock), held @ Some(_))) if held == seen => {
+                        MemberResponse::Vouched(None, clock)
+                    }
+                    Ok((response, _)) => response,
+                    Err(reason) => MemberResponse::Failed(reason),
+                };
+                answer(reply, &response);
             }
             MemberRequest::Write { key, fence, state, hint_for, trace } => {
                 self.ambient.demand.asked();
@@ -191,7 +193,16 @@ impl Member {
             MemberRequest::Vote { voter, after, ask } if voter == self.cluster.me => {
                 self.cluster.vote(&after, ask).await
             }
-            MemberRequest::Vote { .. } => MemberResponse::Failed("this is another member".to_owned()),
+            MemberRequest::Clocks { member, fence, actors } if member == self.cluster.me => {
+                self.cluster.tell_clocks(fence, &actors).await
+            }
+            MemberRequest::Vote { .. } | MemberRequest::Clocks { .. } => {
+                MemberResponse::Failed("this is another member".to_owned())
+            }
+            MemberRequest::GiveUp { versions, epoch } => {
+                self.requests.tokens.give_up(versions, epoch);
+                MemberResponse::Stored
+            }
             MemberRequest::Sizes => MemberResponse::Sizes(self.sizes()),
             MemberRequest::Read { .. } | MemberRequest::Write { .. } | MemberRequest::Coordinate(..) => {
                 return None;
@@ -212,19 +223,15 @@ impl Member {
     /// Takes a client's request in hand, likewise.
     fn take_clients(self: &Arc<Self>, request: Request, reply: Reply) {
         match request {
-            Request::Get { bucket, key, options, local, evidence } => {
+            Request::Get { bucket, key, options, local, evidence, session, accept_loss } => {
                 self.ambient.demand.asked();
                 let asker = Asker::Get { reply, evidence };
-                if local {
-                    self.requests.get_here(bucket.as_deref(), &key, asker);
-                } else {
-                    self.requests.get(bucket.as_deref(), &key, options, asker);
-                }
+                self.requests.get(&Get { bucket, key, options, local, session, accept_loss }, asker);
             }
-            Request::Put { bucket, key, value, context, options } => {
+            Request::Put { bucket, key, value, context, options, session } => {
                 self.ambient.demand.asked();
                 let asker = Asker::Put { reply, is_delete: value.is_none() };
-                self.requests.put(ForwardedPut { bucket, key, value, context, options }, asker);
+                self.requests.put(ForwardedPut { bucket, key, value, context, options, session }, asker);
             }
             request => {
                 let this = self.clone();

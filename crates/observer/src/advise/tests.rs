@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use chinwag_client::Guarantees;
 use chinwag_fuzz_net::{Latency, LinkFaults, Scenario};
 
 use super::{Probed, Question};
@@ -19,6 +20,7 @@ fn question(fresh: f64) -> Question {
         members: 4,
         named: "node",
         copies_min: 3,
+        guarantees: None,
         scenario: Scenario::steady("slow", Duration::from_secs(10), links),
     }
 }
@@ -55,7 +57,7 @@ fn a_run_tells_what_will_do_from_what_will_not() {
     let probed = |choice| {
         let mut probed = Probed::default();
         for seed in 1..=2 {
-            probed.add(&question.run(choice, seed).unwrap());
+            probed.add(&question.run(choice, seed).unwrap(), false);
         }
         (probed.fresh(), probed.unanswered)
     };
@@ -64,4 +66,13 @@ fn a_run_tells_what_will_do_from_what_will_not() {
     assert_eq!(unanswered, 0);
     let (overlapping, _) = probed([3, 2, 2]);
     assert_eq!(overlapping.rate, Some(1.0), "{overlapping:?}");
+}
+
+#[test]
+fn in_a_session_one_answer_will_do_and_reads_pay_for_it() {
+    let (question, mut probed) =
+        (Question { guarantees: Some(Guarantees::READ_YOUR_WRITES), ..question(0.9) }, Probed::default());
+    probed.add(&question.run([3, 1, 1], 1).unwrap(), true);
+    assert_eq!(probed.fresh().rate, Some(1.0));
+    assert!(probed.read_p99_ms() >= Some(40.0), "{probed:?}");
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
 use super::session::{Known, Session};
-use super::target::{Seat, Target};
+use super::target::{Guaranteed, Seat, Target};
 use crate::history::Kind;
 use crate::pacing::Pacing;
 use crate::workload::{Arrivals, Basis, Plan, PlannedKey, PlannedOperation, Records, SessionsAt, ThenRead};
@@ -124,11 +124,11 @@ pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, 
     let seats: Arc<[Seat<T>]> = seats.into();
     let session = |place| Session::new(seats.clone(), place, roams, drive.zero, drive.timeout, known.clone());
     let records = Arc::new(plan.records(drive.duration));
-    let driver = |place| Driver {
-        session: session(place),
-        drive: drive.clone(),
-        records: records.clone(),
-        pacing: Pacing::default(),
+    let guaranteed = plan.workload().guarantees.map(|it| Guaranteed::new(it, drive.recorder.clone()));
+    let driver = |place| {
+        let mut session = session(place);
+        session.guaranteed.clone_from(&guaranteed);
+        Driver { session, drive: drive.clone(), records: records.clone(), pacing: Pacing::default() }
     };
     let sessions = plan.workload().sessions;
     let mut running = JoinSet::new();
@@ -274,6 +274,7 @@ impl<T: Target> Driver<T> {
         ThenRead { session, after }: ThenRead,
     ) {
         let (planned, _) = planned.choose_key(&self.records);
+        let session = if self.session.guaranteed.is_some() { planned.session } else { session };
         let read = PlannedOperation { session, kind: Kind::Get, value: None, ..planned.clone() };
         let put = self.session.perform(2 * id, planned, Instant::now()).await;
         let acknowledged = put.done.filter(|_| put.is_acknowledged_write());
@@ -282,7 +283,9 @@ impl<T: Target> Driver<T> {
         let due = self.drive.zero + Duration::from_nanos(acknowledged) + after;
         sleep_until(due).await;
         if self.may_send(Kind::Get) {
+            reader.guaranteed = self.session.guaranteed.take();
             let get = reader.perform(2 * id + 1, read, due).await;
+            self.session.guaranteed = reader.guaranteed.take();
             self.drive.recorder.operation(get);
         } else {
             self.pacing.unsent += 1;

@@ -35,6 +35,7 @@ use crate::invariants::{
 };
 use crate::ledger::Ledger;
 use crate::pacing::Load;
+use crate::sessions::Sessions;
 use crate::summary::{Convergence, Divergence, Exchange, Queue};
 use crate::workload::{Plan, Workload, WorkloadError};
 
@@ -197,6 +198,8 @@ pub struct Findings {
     pub links: Vec<LinkReport>,
     /// Of a simulated run, the hash over every packet's time, ends and bytes.
     pub trace: Option<String>,
+    /// What a guarantee did for sessions, if they had one.
+    pub sessions: Option<Sessions>,
 }
 
 impl Experiment {
@@ -244,10 +247,8 @@ impl Experiment {
     ) -> Result<Findings, ExperimentError> {
         let Self { cluster, scenario, workload, mut keys, seed, configuration } = self;
         let (primaries, quorum) = (workload.primaries, usize::from(cluster.shape.n().get() / 2 + 1));
-        let plan = workload.plan()?;
-        let scenario_name = Some(scenario.name.clone());
-        let header =
-            Header { seed: Some(seed), scenario: scenario_name, configuration, model: cluster.model };
+        let (guarantees, plan) = (workload.guarantees, workload.plan()?);
+        let header = header(&scenario, seed, configuration, &cluster);
         let recorder = Recorder::new(keep, header).map_err(ExperimentError::History)?;
         keys.extend(plan.inserted(scenario.duration()));
         let mut cluster = Cluster::start(cluster, ground, seed).await?;
@@ -277,15 +278,16 @@ impl Experiment {
         let divergence = sampling.end();
 
         let state = peek(&clients, &keys).await;
+        let told = recorder.told(std::mem::take);
         let (history, ledger) = recorder.finish().map_err(ExperimentError::History)?;
         let mut violations = violations(&history, &ledger, &state, &cluster.replicas().homes(), disks_lost);
-        violations.extend(violations_of_ring(&cluster));
+        let sessions = guarantees.map(|it| Sessions::judge(&ledger, it, told, &mut violations));
+        violations.extend(violations_of_ring(&cluster).chain(violations_of_members(&cluster)));
         if primaries && ledger.model() == Model::Siblings {
             let until =
                 quorums_whole_until(&scenario, quorum).map_or(u64::MAX, |it| nanos(start - zero + it));
             violations.extend(missed_by_quorums(&ledger, until));
         }
-        violations.extend(violations_of_members(&cluster));
         let (activity, queues) = (cluster.activity(), cluster.queues());
         violations.extend(violations_of_queues(&queues));
         let beliefs = Beliefs::new(&cluster.lives(start), &scenario);
@@ -295,6 +297,7 @@ impl Experiment {
         violations.extend(violations_of_tasks(cluster.shutdown().await, "after all members had stopped"));
         Ok(Findings {
             leader: None,
+            sessions,
             load: pacing.summary(&ledger),
             history,
             ledger,
@@ -340,6 +343,15 @@ impl Experiment {
     ) -> Result<Findings, ExperimentError> {
         virtual_time().block_on(self.run(World::Simulated, keep, on_progress))
     }
+}
+
+pub(super) fn header(
+    scenario: &Scenario,
+    seed: u64,
+    configuration: serde_json::Value,
+    cluster: &ClusterPlan,
+) -> Header {
+    Header { seed: Some(seed), scenario: Some(scenario.name.clone()), configuration, model: cluster.model }
 }
 
 /// A runtime whose clock jumps to the next timer once nothing is left to do.

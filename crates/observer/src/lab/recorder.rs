@@ -16,6 +16,7 @@ use super::legs::Followed;
 use super::pulse::{LevelPulse, Pulse};
 use crate::history::{Event, Header, History, HistoryWriter, Operation};
 use crate::ledger::Ledger;
+use crate::sessions::Told;
 
 /// Where an experiment's history is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +49,7 @@ struct Recording {
     waiting: VecDeque<(Instant, Operation)>,
     /// Of operations in a file, those stay in memory whose keys have so many zeros at the end of their hashes.
     zeros: u32,
+    told: Told,
 }
 
 impl Recording {
@@ -134,7 +136,16 @@ impl Recorder {
         };
         let (ledger, waiting) = (Ledger::new(header.model), VecDeque::new());
         let history = History { header, ..History::default() };
-        let recording = Recording { history, file, ledger, followed: None, pulse: None, waiting, zeros: 0 };
+        let recording = Recording {
+            history,
+            file,
+            ledger,
+            followed: None,
+            pulse: None,
+            waiting,
+            zeros: 0,
+            told: Told::default(),
+        };
         Ok(Self(Arc::new(Mutex::new(recording))))
     }
 
@@ -163,6 +174,11 @@ impl Recorder {
         recording.waiting.push_back((Instant::now(), operation));
         let wait = if recording.followed.is_some() { SETTLED } else { Duration::ZERO };
         recording.settle(|waited| waited >= wait);
+    }
+
+    /// Counts or takes what sessions with a guarantee were told.
+    pub(super) fn told<T>(&self, with: impl FnOnce(&mut Told) -> T) -> T {
+        with(&mut self.0.lock().told)
     }
 
     /// Takes a step of the scenario.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::course::nanos;
-use super::target::{Seat, Target};
+use super::target::{Guaranteed, Seat, Target};
 use crate::history::{Kind, Operation};
 use crate::workload::{Basis, PlannedOperation, value_of};
 
@@ -29,6 +29,7 @@ pub(super) struct Session<T: Target> {
     last: Known<T::Context>,
     /// What is known to all from before.
     loaded: Arc<Known<T::Context>>,
+    pub(super) guaranteed: Option<Guaranteed>,
 }
 
 impl<T: Target> Session<T> {
@@ -41,7 +42,7 @@ impl<T: Target> Session<T> {
         timeout: Duration,
         loaded: Arc<Known<T::Context>>,
     ) -> Self {
-        Self { seats, place, roams, zero, timeout, last: Known::new(), loaded }
+        Self { seats, place, roams, zero, timeout, last: Known::new(), loaded, guaranteed: None }
     }
 
     /// The contexts it got.
@@ -62,11 +63,11 @@ impl<T: Target> Session<T> {
         operation.intended = self.since_zero(due);
         operation.sent = self.since_zero(Instant::now());
         let result = match kind {
-            Kind::Get => client.get(&mut operation, self.timeout).await,
+            Kind::Get => client.get(&mut operation, self.timeout, self.guaranteed.as_mut()).await,
             Kind::Put | Kind::Delete => {
                 operation.value = planned.value.filter(|_| kind == Kind::Put);
                 let value = operation.value.as_ref().map(|name| value_of(name, planned.value_bytes));
-                client.write(&mut operation, value, basis, self.timeout).await
+                client.write(&mut operation, value, basis, self.timeout, self.guaranteed.as_mut()).await
             }
         };
         operation.done = Some(self.since_zero(Instant::now()));

@@ -186,7 +186,7 @@ trait Member: Target {
         let (name, client) = members.iter().next().expect("a store has members");
         for key in homes.keys() {
             let mut delete = Operation::new(0, 0, name, Kind::Delete, Level::One, key);
-            let deleted = client.write(&mut delete, None, None, CLEAR_TIMEOUT).await;
+            let deleted = client.write(&mut delete, None, None, CLEAR_TIMEOUT, None).await;
             deleted.map_err(|outcome| {
                 member_fails(name, format!("does not let a key be deleted: {}", outcome.reason()))
             })?;

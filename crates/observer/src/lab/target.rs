@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use chinwag_client::{Client, Consistency, Context, RequestError};
+use chinwag_client::{Client, Consistency, Context, Guarantees, RequestError, Session, Token};
 
+use super::recorder::Recorder;
 use crate::history::{Clock, Dot, Level, Operation, Outcome, Version};
 use crate::workload::name_of;
 
 /// One member of a store, as clients ask it. Clones share their connections.
 ///
 /// An answer that did not come is told as an [`Outcome`]: refused if nothing happened and nothing will, unknown otherwise.
+/// Only chinwag's own members are asked in a `session`.
 pub trait Target: Clone + Debug + Send + Sync + 'static {
     /// What an answer has for a write that replaces what the answer told of; `()` where a write replaces whatever is there.
     type Context: Clone + Debug + Send + Sync + 'static;
@@ -22,6 +24,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         &self,
         operation: &mut Operation,
         timeout: Duration,
+        session: Option<&mut Guaranteed>,
     ) -> impl Future<Output = Result<Self::Context, Outcome>> + Send;
 
     /// Puts `value` on the operation's key at its level, or deletes without one; `basis` is an earlier operation with what
@@ -32,6 +35,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         value: Option<Vec<u8>>,
         basis: Option<(u64, Self::Context)>,
         timeout: Duration,
+        session: Option<&mut Guaranteed>,
     ) -> impl Future<Output = Result<Self::Context, Outcome>> + Send;
 
     /// Whether this member answers; it asks no other for it.
@@ -39,6 +43,24 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
 
     /// What this member itself holds of `keys`, and perhaps of others; `None` if it does not say.
     fn holdings(&self, keys: &[String]) -> impl Future<Output = Option<Holdings>> + Send;
+}
+
+/// A session with a guarantee, whichever member it asks.
+#[derive(Debug, Clone)]
+pub struct Guaranteed {
+    guarantees: Guarantees,
+    token: Option<Token>,
+    recorder: Recorder,
+}
+
+impl Guaranteed {
+    pub(super) fn new(guarantees: Guarantees, recorder: Recorder) -> Self {
+        Self { guarantees, token: None, recorder }
+    }
+
+    fn at(&self, client: &Client) -> Session {
+        self.token.clone().map_or_else(|| client.session(self.guarantees), |token| client.resume(token))
+    }
 }
 
 /// Versions by key.
@@ -56,10 +78,29 @@ pub struct Seat<T> {
 impl Target for Client {
     type Context = Context;
 
-    async fn get(&self, operation: &mut Operation, timeout: Duration) -> Result<Context, Outcome> {
-        let request = Self::get(self, operation.key.clone()).evidence(true).trace(operation.id);
-        let value =
-            request.consistency(consistency(operation.level)).timeout(timeout).await.map_err(outcome)?;
+    async fn get(
+        &self,
+        operation: &mut Operation,
+        timeout: Duration,
+        session: Option<&mut Guaranteed>,
+    ) -> Result<Context, Outcome> {
+        let (key, mut resumed) = (operation.key.clone(), session.as_ref().map(|it| it.at(self)));
+        let request = match &mut resumed {
+            Some(resumed) => resumed.get(key),
+            None => Self::get(self, key),
+        };
+        let request = request.evidence(true).trace(operation.id);
+        let answer = request.consistency(consistency(operation.level)).timeout(timeout).await;
+        if let Some((session, resumed)) = session.zip(resumed) {
+            let token = session.token.insert(resumed.token());
+            session.recorder.told(|told| match &answer {
+                Ok(value) => told.answered(value.waited, token.size()),
+                Err(RequestError::DependencyNotMet(_)) => told.not_met += 1,
+                Err(RequestError::DependencyLost(_)) => told.lost += 1,
+                Err(_) => {}
+            });
+        }
+        let value = answer.map_err(outcome)?;
         operation.outcome = if value.siblings.is_empty() { Outcome::NotFound } else { Outcome::Ok };
         let siblings = value.siblings.iter();
         operation.returned =
@@ -80,18 +121,27 @@ impl Target for Client {
         value: Option<Vec<u8>>,
         basis: Option<(u64, Context)>,
         timeout: Duration,
+        session: Option<&mut Guaranteed>,
     ) -> Result<Context, Outcome> {
         operation.basis = basis.as_ref().map(|(id, _)| *id);
         let key = operation.key.clone();
         // Where the last writer wins there is none to give.
         let context = basis.map(|(_, context)| context).filter(|context| !context.is_empty());
-        let request = match (value, context) {
-            (Some(value), None) => self.put(key, value),
-            (Some(value), Some(context)) => self.put(key, value).context(context),
-            (None, context) => self.delete(key, context),
+        let mut resumed = session.as_ref().map(|it| it.at(self));
+        let mut request = match (&mut resumed, value) {
+            (Some(resumed), Some(value)) => resumed.put(key, value),
+            (Some(resumed), None) => resumed.delete(key, None),
+            (None, Some(value)) => self.put(key, value),
+            (None, None) => self.delete(key, None),
         };
+        if let Some(context) = context {
+            request = request.context(context);
+        }
         let request = request.consistency(consistency(operation.level)).timeout(timeout);
         let receipt = request.trace(operation.id).await.map_err(outcome)?;
+        if let Some(session) = session {
+            session.token = resumed.map(|it| it.token());
+        }
         operation.outcome = Outcome::Ok;
         operation.dot = Some(Dot::from(receipt.dot));
         operation.replicas = receipt.replicas;

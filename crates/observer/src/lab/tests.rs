@@ -3,6 +3,7 @@
 mod delays;
 mod doubles;
 mod explained;
+mod sessions;
 mod unreachable;
 
 use std::collections::{BTreeMap, BTreeSet};

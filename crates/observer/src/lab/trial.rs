@@ -9,10 +9,10 @@ use super::cluster::Cluster;
 use super::course::{nanos, prepare};
 use super::driver::drive;
 use super::events::Timeline;
-use super::experiment::{Experiment, ExperimentError, begin, virtual_time};
+use super::experiment::{Experiment, ExperimentError, begin, header, virtual_time};
 use super::ground::Ground;
 use super::recorder::{Keep, Recorder};
-use crate::history::{Event, Header, History};
+use crate::history::{Event, History};
 
 impl Experiment {
     /// Simulates scenario and load, and gives the history. Unlike in [`simulate`](Self::simulate) writes go on to the end:
@@ -30,9 +30,7 @@ impl Experiment {
     async fn load_alone(self) -> Result<History, ExperimentError> {
         let Self { cluster, scenario, workload, seed, configuration, .. } = self;
         let mut plan = workload.plan()?;
-        let scenario_name = Some(scenario.name.clone());
-        let header =
-            Header { seed: Some(seed), scenario: scenario_name, configuration, model: cluster.model };
+        let header = header(&scenario, seed, configuration, &cluster);
         let recorder = Recorder::new(&Keep::Memory, header).map_err(ExperimentError::History)?;
         let table = FaultTable::new(seed);
         let mut cluster = Cluster::start(cluster, Ground::simulated(table.clone()), seed).await?;

@@ -34,6 +34,17 @@ pub(super) fn levels(summary: &Summary) -> String {
     )
 }
 
+/// What a guarantee did and cost, if sessions had one.
+pub(super) fn sessions(summary: &Summary) -> String {
+    let Some(sessions) = &summary.sessions else { return String::new() };
+    let (heads, rows) = sessions.cells();
+    format!(
+        "<section>\n<h2>What sessions were promised</h2>\n<p>{}.</p>\n{}</section>\n",
+        typeset(&sessions.in_words()),
+        table("", &heads, rows.into_iter())
+    )
+}
+
 pub(super) fn visibility(summary: &Summary) -> String {
     let kinds = [("line points", "measured"), ("swatch band", "95 % interval"), ("line", "monotone fit")];
     let plot = |caption: &str, of: fn(&LevelMetrics) -> &Curve| {

@@ -47,6 +47,7 @@ pub(crate) fn small() -> Summary {
         ..History::default()
     };
     let about = About {
+        sessions: None,
         leader: None,
         unsent: 7,
         load: Load { late: 40, behind: 30, free: 1000, lateness_p99_ms: Some(5.0), ..Load::default() },

@@ -4,6 +4,7 @@
 // Helpers of tests are tests to the lints.
 #![cfg(test)]
 
+mod sessions;
 mod stage;
 
 use chinwag_client::Consistency::{All, One, Quorum};

@@ -87,21 +87,33 @@ impl Store {
     }
 
     /// Removes the records of keys that are deleted, or expired at `now`, and that this replica and all `others`, the
-    /// tree's owners as they live now, are known to have seen the end of. Looks at 256 keys at most.
+    /// tree's owners as they live now, are known to have seen the end of, if they `may_go` otherwise. Looks at 256 keys at most.
     ///
     /// What one replica removes is over for all: `now`, in milliseconds of wall time since 1970, lags behind the clock by
     /// what clocks may differ.
     ///
     /// # Errors
     /// See [`WriteError`]; nothing was removed.
-    pub fn purge(&self, tree: TreeId, others: &[Life], now: u64) -> Result<Purged, WriteError> {
+    pub fn purge(
+        &self,
+        tree: TreeId,
+        others: &[Life],
+        now: u64,
+        may_go: impl Fn(&KeyState) -> bool,
+    ) -> Result<Purged, WriteError> {
         self.engine.admit()?;
-        Ok(self.lock().purge(tree, others, now)?)
+        Ok(self.lock().purge(tree, others, now, may_go)?)
     }
 }
 
 impl Replica {
-    fn purge(&mut self, tree: TreeId, others: &[Life], now: u64) -> Result<Purged, ReadError> {
+    fn purge(
+        &mut self,
+        tree: TreeId,
+        others: &[Life],
+        now: u64,
+        may_go: impl Fn(&KeyState) -> bool,
+    ) -> Result<Purged, ReadError> {
         let mut purged = Purged { keys: 0, more: false, commit: self.engine.commit(Batch::default()) };
         let Some(grave) = self.graves.0.get_mut(&tree) else { return Ok(purged) };
         let Some(heard) = grave.heard_of(others) else { return Ok(purged) };
@@ -113,7 +125,7 @@ impl Replica {
             // A key of which nothing can be read is nobody's to remove.
             let Some(state) = old.state.as_ref() else { continue };
             let is_over = |clock: &Causal| clock.includes(state.context());
-            let is_known = is_over(self.clock(tree)) && heard.iter().all(is_over);
+            let is_known = is_over(self.clock(tree)) && heard.iter().all(is_over) && may_go(state);
             if state.over_at().is_none_or(|end| end > now) {
                 // It stood here for a record that rotted since.
                 self.graves.note(tree, &key, None, Some(state));

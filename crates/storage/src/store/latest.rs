@@ -15,7 +15,7 @@
 use super::replica::Replica;
 use crate::engine::Batch;
 use crate::key::StoreKey;
-use crate::version::{Dot, KeyState, Stamp, Wronged};
+use crate::version::{Dot, Draft, KeyState, Stamp, Wronged};
 
 impl Replica {
     /// The stamp of a version that is written now over the one held.
@@ -40,7 +40,7 @@ impl Replica {
         batch: &mut Batch,
     ) -> Dot {
         let (tree, dot) = (self.tree_of(key), self.next_dot(key));
-        state.put_latest(dot, due, version.content);
+        state.put_latest(dot, due, Draft { content: version.content, dependencies: version.dependencies });
         self.clocks.entry(tree).or_default().insert(dot);
         self.put_clock(batch, tree, [dot.actor]);
         self.counters.written_again += 1;

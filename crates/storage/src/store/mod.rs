@@ -31,7 +31,7 @@ pub use scan::StatePage;
 use crate::backup::{BackupCursor, BackupPage, backup_page};
 use crate::engine::{Batch, CloseError, Commit, Engine, ReadError, Refusal};
 use crate::key::StoreKey;
-use crate::version::{Causal, Content, Dot, KeyState, Stamp};
+use crate::version::{Actor, Causal, Dot, Draft, KeyState, Stamp, TreeClocks};
 use bytes::Bytes;
 use chinwag_merkle::{Element, TreeId};
 use replica::{Loaded, Replica};
@@ -193,11 +193,20 @@ impl Store {
     /// # Errors
     /// See [`ReadError`].
     pub fn read_with_element(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+        self.lock().for_reader(key)
+    }
+
+    /// The same with the clock of the key's tree at that very moment: what a session holds against its floor.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn read_with_clock(
+        &self,
+        key: &StoreKey,
+    ) -> Result<(Arc<KeyState>, Option<Element>, Causal), ReadError> {
         let mut replica = self.lock();
-        // Loaded first: a record that is found bad takes its versions out of the clock.
-        let Loaded { state, element } = replica.load(key)?;
-        let vacant = || KeyState::vacant(replica.clock(replica.tree_of(key)).clone());
-        Ok((state.unwrap_or_else(|| Arc::new(vacant())), element))
+        let (state, element) = replica.for_reader(key)?;
+        Ok((state, element, replica.clock(replica.tree_of(key)).clone()))
     }
 
     /// Coordinates a write: gives it a dot of this store's own and adds it to the key's state, dropping the siblings
@@ -209,10 +218,10 @@ impl Store {
         &self,
         key: &StoreKey,
         seen: &Causal,
-        content: Content,
+        draft: impl Into<Draft>,
         now: u64,
     ) -> Result<Written, WriteError> {
-        let put = self.put_if(key, seen, content, now, |_| Ok::<_, Infallible>(()))?;
+        let put = self.put_if(key, seen, draft, now, |_| Ok::<_, Infallible>(()))?;
         let Ok(written) = put;
         Ok(written)
     }
@@ -225,12 +234,12 @@ impl Store {
         &self,
         key: &StoreKey,
         seen: &Causal,
-        content: Content,
+        draft: impl Into<Draft>,
         now: u64,
         may: impl FnOnce(&KeyState) -> Result<(), E>,
     ) -> Result<Result<Written, E>, WriteError> {
         self.engine.admit()?;
-        self.lock().put(key, seen, content, now, may)
+        self.lock().put(key, seen, draft.into(), now, may)
     }
 
     /// Coordinates a write in a bucket that keeps the latest version: gives it a dot of this store's own and a stamp above
@@ -238,9 +247,9 @@ impl Store {
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn put_latest(&self, key: &StoreKey, content: Content) -> Result<Written, WriteError> {
+    pub fn put_latest(&self, key: &StoreKey, draft: impl Into<Draft>) -> Result<Written, WriteError> {
         self.engine.admit()?;
-        self.lock().put_latest(key, content)
+        self.lock().put_latest(key, draft.into())
     }
 
     /// Takes in what another replica knows of a key, but for what this one has seen the end of.
@@ -286,6 +295,18 @@ impl Store {
     #[must_use]
     pub fn clock(&self, tree: TreeId) -> Causal {
         self.lock().clocks.get(&tree).cloned().unwrap_or_default()
+    }
+
+    /// What this replica has seen of some actors in some trees, and whether it is sure to hold no more of them: after a
+    /// crash it is not until its trees are [mended](Self::mend).
+    #[must_use]
+    pub fn clocks_of(&self, actors: &[(TreeId, Actor)]) -> (TreeClocks, bool) {
+        let (replica, mut clocks) = (self.lock(), TreeClocks::new());
+        for &(tree, actor) in actors {
+            clocks.entry(tree).or_default().unite(&replica.clock(tree).of(actor));
+        }
+        let is_sure = clocks.keys().all(|&tree| replica.contents.is_sure(tree));
+        (clocks, is_sure)
     }
 
     /// Resolves when everything this store has said so far is durable.
@@ -335,6 +356,15 @@ impl Store {
 
     fn lock(&self) -> MutexGuard<'_, Replica> {
         self.replica.lock().expect("no code panics while it holds the replica")
+    }
+}
+
+impl Replica {
+    fn for_reader(&mut self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+        // Loaded first: a record that is found bad takes its versions out of the clock.
+        let Loaded { state, element } = self.load(key)?;
+        let vacant = || KeyState::vacant(self.clock(self.tree_of(key)).clone());
+        Ok((state.unwrap_or_else(|| Arc::new(vacant())), element))
     }
 }
 

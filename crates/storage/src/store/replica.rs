@@ -25,7 +25,7 @@ use super::{Change, Counters, Identity, Merged, WriteError, Written};
 use crate::engine::{Batch, Commit, Engine, ReadError, Table};
 use crate::format::{self, BadRecord};
 use crate::key::StoreKey;
-use crate::version::{Actor, Causal, Content, Dot, KeyState, Sibling, StampClock};
+use crate::version::{Actor, Causal, Dot, Draft, KeyState, Sibling, StampClock};
 use bytes::Bytes;
 use chinwag_merkle::{Cut, Element, TreeId};
 use rand::Rng;
@@ -88,7 +88,7 @@ impl Replica {
         &mut self,
         key: &StoreKey,
         seen: &Causal,
-        content: Content,
+        draft: Draft,
         now: u64,
         may: impl FnOnce(&KeyState) -> Result<(), E>,
     ) -> Result<Result<Written, E>, WriteError> {
@@ -99,18 +99,18 @@ impl Replica {
         self.renew_actor_if_forgetful(self.tree_of(key), seen);
         let mut state = old.state.as_deref().cloned().unwrap_or_default();
         let dot = self.next_dot(key);
-        state.put(seen, dot, content, now);
+        state.put(seen, dot, draft, now);
         let mut context = seen.clone();
         context.insert(dot);
         Ok(Ok(self.coordinated(key, &old, dot, context, state)))
     }
 
-    pub(super) fn put_latest(&mut self, key: &StoreKey, content: Content) -> Result<Written, WriteError> {
+    pub(super) fn put_latest(&mut self, key: &StoreKey, draft: Draft) -> Result<Written, WriteError> {
         let old = self.load(key)?;
         let mut state = old.state.as_deref().cloned().unwrap_or_default();
         let stamp = self.next_stamp(state.stamp());
         let dot = self.next_dot(key);
-        state.put_latest(dot, stamp, content);
+        state.put_latest(dot, stamp, draft);
         Ok(self.coordinated(key, &old, dot, [dot].into_iter().collect(), state))
     }
 

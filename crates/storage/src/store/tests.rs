@@ -13,13 +13,14 @@ mod oracle;
 mod ownership;
 mod rot;
 mod saved;
+mod sessions;
 mod torn;
 
 use super::rule::Rule;
 use super::*;
 use crate::engine::{DiskEngine, DiskOptions, MemoryEngine};
 use crate::key::BucketId;
-use crate::version::{Actor, Sibling};
+use crate::version::{Content, Sibling};
 use chinwag_merkle::{Cut, Directory, TreeKey};
 use std::cell::RefCell;
 use tempfile::TempDir;
@@ -275,7 +276,7 @@ fn a_closed_store_refuses() {
         let refused = WriteError::Refused(Refusal::Closed);
         assert_eq!(store.put(&key("k"), &blind(), value("1"), NOW).unwrap_err(), refused);
         assert_eq!(store.merge(&key("k"), &KeyState::default()).unwrap_err(), refused);
-        assert_eq!(store.purge(tree(0), &[], NOW).unwrap_err(), refused);
+        assert_eq!(store.purge(tree(0), &[], NOW, |_| true).unwrap_err(), refused);
         assert_eq!(store.put_note("n", b"").unwrap_err(), refused);
     }
 }

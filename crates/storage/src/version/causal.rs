@@ -109,10 +109,17 @@ impl Causal {
     }
 
     /// Takes every dot of `other` away.
-    pub(crate) fn subtract(&mut self, other: &Self) {
+    pub fn subtract(&mut self, other: &Self) {
         for (first, last) in other.runs() {
             self.remove_run(first.actor, first.seq, last);
         }
+    }
+
+    /// Keeps the dots that `other` has too.
+    pub fn intersect(&mut self, other: &Self) {
+        let mut ours_alone = self.clone();
+        ours_alone.subtract(other);
+        self.subtract(&ours_alone);
     }
 
     fn remove_run(&mut self, actor: Actor, first: u64, last: u64) {
@@ -174,7 +181,7 @@ impl Causal {
     }
 
     /// The last run of the dot's actor that starts at or before the dot, as (first seq, last seq).
-    fn run_at_or_before(&self, dot: Dot) -> Option<(u64, u64)> {
+    pub(super) fn run_at_or_before(&self, dot: Dot) -> Option<(u64, u64)> {
         let after = self.runs.partition_point(|(first, _)| *first <= dot);
         let (first, last) = self.runs[..after].last().filter(|(first, _)| first.actor == dot.actor)?;
         Some((first.seq, *last))

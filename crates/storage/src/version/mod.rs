@@ -2,16 +2,20 @@
 //! the network: everything here is a value with pure operations.
 
 mod causal;
+mod floors;
 mod latest;
+mod session;
 mod stamp;
 mod state;
 mod token;
 mod wire;
 
 pub use causal::Causal;
+pub use floors::{Floors, TreeClocks};
 pub(crate) use latest::Wronged;
+pub use session::SessionPast;
 pub use stamp::{Stamp, StampClock};
-pub use state::{Content, KeyState, MergeReport, Sibling, WrittenAt};
+pub use state::{Content, Draft, KeyState, MergeReport, Sibling, WrittenAt};
 pub use token::{ContextError, ContextKey};
 
 use serde::{Deserialize, Serialize};

@@ -53,8 +53,23 @@ impl Content {
     }
 }
 
+/// A version that has yet to be given its dot.
+#[derive(Debug, Clone)]
+pub struct Draft {
+    /// What it says.
+    pub content: Content,
+    /// See [`Sibling::dependencies`].
+    pub dependencies: Bytes,
+}
+
+impl From<Content> for Draft {
+    fn from(content: Content) -> Self {
+        Self { content, dependencies: Bytes::new() }
+    }
+}
+
 /// One of a key's concurrent versions.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sibling {
     /// The version's name.
     pub dot: Dot,
@@ -62,10 +77,12 @@ pub struct Sibling {
     pub written: WrittenAt,
     /// What it says.
     pub content: Content,
+    /// The [`Floors`](super::Floors) that its writer's session passed on, encoded: only sessions look into them. Empty if it passed on nothing.
+    pub dependencies: Bytes,
 }
 
 /// When a version was written, by its coordinator's clock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WrittenAt {
     /// In milliseconds of wall time since 1970. It tells young versions from old ones and decides nothing.
     Wall(u64),
@@ -147,13 +164,14 @@ impl KeyState {
     ///
     /// # Panics
     /// If `dot` was seen before: the caller would be giving one name to two values.
-    pub fn put(&mut self, seen: &Causal, dot: Dot, content: Content, now: u64) {
+    pub fn put(&mut self, seen: &Causal, dot: Dot, draft: impl Into<Draft>, now: u64) {
+        let Draft { content, dependencies } = draft.into();
         assert!(!self.context.covers(dot) && !seen.covers(dot), "dot {dot:?} already names a version");
         self.siblings.retain(|sibling| !seen.covers(sibling.dot));
         self.context.unite(seen);
         self.context.advance(dot);
         let place = self.siblings.partition_point(|sibling| sibling.dot < dot);
-        self.siblings.insert(place, Sibling { dot, written: WrittenAt::Wall(now), content });
+        self.siblings.insert(place, Sibling { dot, written: WrittenAt::Wall(now), content, dependencies });
     }
 
     /// Applies a write that this replica coordinates in a bucket that keeps the latest version: it takes the place of all
@@ -161,11 +179,12 @@ impl KeyState {
     ///
     /// # Panics
     /// If `dot` was seen before, or `stamp` is not above that of the version held.
-    pub fn put_latest(&mut self, dot: Dot, stamp: Stamp, content: Content) {
+    pub fn put_latest(&mut self, dot: Dot, stamp: Stamp, draft: impl Into<Draft>) {
+        let Draft { content, dependencies } = draft.into();
         assert!(!self.context.covers(dot), "dot {dot:?} already names a version");
         let is_later = self.stamp().is_none_or(|held| held < stamp) || stamp.is_last();
         assert!(is_later, "a later version is held than {stamp:?}");
-        self.siblings = vec![Sibling { dot, written: WrittenAt::Stamp(stamp), content }];
+        self.siblings = vec![Sibling { dot, written: WrittenAt::Stamp(stamp), content, dependencies }];
         self.context.advance(dot);
     }
 
@@ -250,7 +269,7 @@ impl KeyState {
         const SIBLING: usize = size_of::<Sibling>();
         const RUN: usize = 32;
         let contents: usize =
-            self.siblings.iter().map(|sibling| sibling.content.value_bytes() + SIBLING).sum();
+            self.siblings.iter().map(|it| it.content.value_bytes() + it.dependencies.len() + SIBLING).sum();
         size_of::<Self>() + contents + self.context.runs().len() * RUN
     }
 

@@ -41,6 +41,7 @@ fn all_dots() -> impl Iterator<Item = Dot> {
 /// Any state that keeps the invariants, a dot with two contents among them.
 fn states() -> impl Strategy<Value = KeyState> {
     let sibling = (0u64..3, 1u64..6, 0u8..3).prop_map(|(actor, seq, content)| Sibling {
+        dependencies: Bytes::new(),
         dot: Dot::new(Actor(actor), seq),
         written: WrittenAt::Wall(0),
         content: if content == 0 { Content::Tombstone } else { value(&content.to_string()) },
@@ -59,6 +60,7 @@ fn latest_states() -> impl Strategy<Value = KeyState> {
         (0u64..3).prop_map(|expires_at| Content::Expiring { value: "w".into(), expires_at }),
     ];
     let sibling = (0u64..3, 1u64..6, 0u64..3, content).prop_map(|(actor, seq, millis, content)| Sibling {
+        dependencies: Bytes::new(),
         dot: Dot::new(Actor(actor), seq),
         written: WrittenAt::Stamp(Stamp::at(millis)),
         content,
@@ -142,7 +144,7 @@ proptest! {
         // The write alone, with what its writer had seen and no more.
         let mut context = seen.clone();
         context.insert(dot);
-        let said = KeyState::checked(vec![Sibling { dot, written: WrittenAt::Wall(1), content: value("new") }], context).unwrap();
+        let said = KeyState::checked(vec![Sibling { dependencies: Bytes::new(), dot, written: WrittenAt::Wall(1), content: value("new") }], context).unwrap();
         let told = merged(&state, &said);
         prop_assert_eq!(put.siblings(), told.siblings());
         // The state before is part of the state after, and meeting others before or after a replication is all one.
@@ -268,6 +270,7 @@ fn a_stamp_does_not_go_back() {
 #[test]
 fn two_stamped_versions_are_no_state() {
     let sibling = |seq| Sibling {
+        dependencies: Bytes::new(),
         dot: Dot::new(A, seq),
         written: WrittenAt::Stamp(Stamp::at(seq)),
         content: value("v"),

@@ -12,6 +12,8 @@
 use super::Causal;
 use crate::key::StoreKey;
 use bytes::{BufMut, Bytes};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use siphasher::sip128::{Hasher128, SipHasher24};
 use std::fmt;
 use std::hash::Hasher;
@@ -57,12 +59,7 @@ impl ContextKey {
     /// The token by which a client carries `context` until it next writes `key`.
     #[must_use]
     pub fn seal(&self, context: &Causal, key: &StoreKey) -> Bytes {
-        let mut token = Vec::with_capacity(TOKEN_BYTES_USUAL);
-        token.push(VERSION);
-        token = postcard::to_extend(context, token).expect("a causal set always serializes into memory");
-        let tag = self.tag(&token[1..], key);
-        token.put_u128(tag);
-        Bytes::copy_from_slice(&token)
+        self.seal_for(context, &[&head_of(key), &key.key])
     }
 
     /// The context inside a token.
@@ -70,6 +67,24 @@ impl ContextKey {
     /// # Errors
     /// See [`ContextError`]; the token may hold any bytes.
     pub fn open(&self, token: &[u8], key: &StoreKey) -> Result<Causal, ContextError> {
+        self.open_for(token, &[&head_of(key), &key.key])
+    }
+
+    /// A token that can be opened for the same `subject` alone.
+    pub(super) fn seal_for(&self, body: &impl Serialize, subject: &[&[u8]]) -> Bytes {
+        let mut token = Vec::with_capacity(TOKEN_BYTES_USUAL);
+        token.push(VERSION);
+        token = postcard::to_extend(body, token).expect("numbers always serialize into memory");
+        let tag = self.tag(&token[1..], subject);
+        token.put_u128(tag);
+        Bytes::copy_from_slice(&token)
+    }
+
+    pub(super) fn open_for<T: DeserializeOwned>(
+        &self,
+        token: &[u8],
+        subject: &[&[u8]],
+    ) -> Result<T, ContextError> {
         let (&version, rest) = token.split_first().ok_or(ContextError::Malformed)?;
         let (body, tag) = rest.split_last_chunk::<TAG_BYTES>().ok_or(ContextError::Malformed)?;
         match version {
@@ -78,24 +93,30 @@ impl ContextKey {
             _ => return Err(ContextError::Malformed),
         }
         // One 128-bit comparison: it takes the same time wherever the first difference is.
-        if u128::from_be_bytes(*tag) != self.tag(body, key) {
+        if u128::from_be_bytes(*tag) != self.tag(body, subject) {
             return Err(ContextError::Foreign);
         }
         match postcard::take_from_bytes(body) {
-            Ok((context, [])) => Ok(context),
+            Ok((body, [])) => Ok(body),
             Ok(_) | Err(_) => Err(ContextError::Malformed),
         }
     }
 
-    fn tag(&self, body: &[u8], key: &StoreKey) -> u128 {
+    fn tag(&self, body: &[u8], subject: &[&[u8]]) -> u128 {
         let mut hasher = SipHasher24::new_with_key(&self.0);
         hasher.write(&[VERSION]);
-        hasher.write(&key.bucket.0.to_be_bytes());
-        hasher.write(&(key.key.len() as u64).to_be_bytes());
-        hasher.write(&key.key);
+        subject.iter().for_each(|part| hasher.write(part));
         hasher.write(body);
         hasher.finish128().as_u128()
     }
+}
+
+/// A key's bucket and length.
+fn head_of(key: &StoreKey) -> [u8; 12] {
+    let mut head = [0; 12];
+    head[..4].copy_from_slice(&key.bucket.0.to_be_bytes());
+    head[4..].copy_from_slice(&(key.key.len() as u64).to_be_bytes());
+    head
 }
 
 impl fmt::Debug for ContextKey {

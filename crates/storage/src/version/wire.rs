@@ -5,12 +5,14 @@
 //!
 //! ```text
 //! Causal    runs: n, then n x ( actor: u64 | first seq: u64 | last - first: u64 ), in order, none touching
-//! Sibling   actor: u64 | seq: u64 | written: 0, u64 (milliseconds) or 1, u64 (a stamp) | content
+//! Sibling   actor: u64 | seq: u64 | written | content
+//! written   0, u64 (milliseconds)  or  1, u64 (a stamp)  or  2 or 3, the same, then n, n bytes (its dependencies)
 //! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value, and when it expires)
 //! KeyState  siblings: n, then n x Sibling, in strict order | context: Causal
 //! ```
 
-use super::{Actor, Causal, Dot, KeyState, Sibling};
+use super::{Actor, Causal, Dot, KeyState, Sibling, Stamp, WrittenAt};
+use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -31,6 +33,43 @@ impl<'de> Deserialize<'de> for Causal {
                 .ok_or_else(|| D::Error::custom("a causal set's runs are out of order"))?;
         }
         Ok(set)
+    }
+}
+
+/// When a version was written and after what. One that depends on nothing pays no byte to say so.
+#[derive(Serialize, Deserialize)]
+enum Written {
+    Wall(u64),
+    Stamp(Stamp),
+    WallAfter(u64, Bytes),
+    StampAfter(Stamp, Bytes),
+}
+
+impl Serialize for Sibling {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let written = match (self.written, self.dependencies.is_empty()) {
+            (WrittenAt::Wall(at), true) => Written::Wall(at),
+            (WrittenAt::Stamp(at), true) => Written::Stamp(at),
+            (WrittenAt::Wall(at), false) => Written::WallAfter(at, self.dependencies.clone()),
+            (WrittenAt::Stamp(at), false) => Written::StampAfter(at, self.dependencies.clone()),
+        };
+        (self.dot, written, &self.content).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Sibling {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (dot, written, content) = Deserialize::deserialize(deserializer)?;
+        let (written, dependencies) = match written {
+            Written::Wall(at) => (WrittenAt::Wall(at), Bytes::new()),
+            Written::Stamp(at) => (WrittenAt::Stamp(at), Bytes::new()),
+            Written::WallAfter(_, after) | Written::StampAfter(_, after) if after.is_empty() => {
+                return Err(D::Error::custom("a version's dependencies are empty"));
+            }
+            Written::WallAfter(at, after) => (WrittenAt::Wall(at), after),
+            Written::StampAfter(at, after) => (WrittenAt::Stamp(at), after),
+        };
+        Ok(Self { dot, written, content, dependencies })
     }
 }
 

@@ -46,12 +46,12 @@ impl Table {
 
     fn get(needed: usize) -> Self {
         let client = Client { asker: Some(()), options: OPTIONS, may_go_further: true };
-        Self::begin(|_| Work::Get { client, held: Held::default(), needed, repairs: true })
+        Self::begin(|_| Work::Get { client, held: Held::default(), needed, repairs: true, session: None })
     }
 
     fn put(needed: usize) -> Self {
         let client = Client { asker: Some(()), options: OPTIONS, may_go_further: true };
-        let written = Version { dot: (1, 1), context: Bytes::new() };
+        let written = Version { dot: (1, 1), context: Bytes::new(), session: Bytes::new() };
         Self::begin(|view| {
             let stored = Stored::new(view.placement(ALL).write_quorums(needed), &Targets::default());
             Work::Put { client, stored, state: state(1), here: view.owners(ALL).next(), written }
@@ -69,7 +69,7 @@ impl Table {
     }
 
     fn happened(&mut self, what: impl FnOnce(&mut Pending<()>, &Surroundings<'_>, &mut Vec<Step<()>>)) {
-        let around = Surroundings { last_stamp: None, takes_writes: &|_| true };
+        let around = Surroundings { last_stamp: None, takes_writes: &|_| true, now: &Instant::now };
         let mut steps = Vec::new();
         what(&mut self.pending, &around, &mut steps);
         self.note(steps);
@@ -235,7 +235,7 @@ fn nothing_begins_once_the_member_stops() {
     get.answers(0, Ok(Said::Holds(state(1))));
     assert!(get.outcome().is_empty());
     let client = Client { asker: Some(()), options: OPTIONS, may_go_further: false };
-    let work = Work::Get { client, held: Held::default(), needed: 1, repairs: false };
+    let work = Work::Get { client, held: Held::default(), needed: 1, repairs: false, session: None };
     let place = get.view.place(None, &Bytes::from_static(b"key")).unwrap();
     let request = Request { place, view: get.view.clone(), trace: None, deadline: get.begun, work };
     assert_eq!(get.pending.begin(request, &[], &mut Vec::new()), None);

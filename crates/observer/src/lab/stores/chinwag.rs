@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use super::{Member, StoreError, member_fails};
 use crate::history::{Dot, Model, Operation, Outcome, Version};
 use crate::lab::experiment::{Home, homes};
-use crate::lab::target::{Holdings, Target};
+use crate::lab::target::{Guaranteed, Holdings, Target};
 use crate::workload::name_of;
 
 /// So many keys are looked at together.
@@ -99,10 +99,15 @@ impl Member for Running {
 impl Target for Running {
     type Context = Context;
 
-    async fn get(&self, operation: &mut Operation, timeout: Duration) -> Result<Context, Outcome> {
+    async fn get(
+        &self,
+        operation: &mut Operation,
+        timeout: Duration,
+        session: Option<&mut Guaranteed>,
+    ) -> Result<Context, Outcome> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
-        let got = Target::get(&self.client, operation, timeout).await;
+        let got = Target::get(&self.client, operation, timeout, session).await;
         operation.key = key;
         got
     }
@@ -113,10 +118,11 @@ impl Target for Running {
         value: Option<Vec<u8>>,
         basis: Option<(u64, Context)>,
         timeout: Duration,
+        session: Option<&mut Guaranteed>,
     ) -> Result<Context, Outcome> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
-        let written = self.client.write(operation, value, basis, timeout).await;
+        let written = self.client.write(operation, value, basis, timeout, session).await;
         operation.key = key;
         written
     }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::servers::{POLL, Port, START_TIMEOUT, Servers, program};
 use super::{ASIDE_TIMEOUT, Member, PREFIX, Ready, StoreError, member_fails};
 use crate::history::{Dot, Kind, Level, Operation, Outcome, Version};
-use crate::lab::target::{Holdings, Target};
+use crate::lab::target::{Guaranteed, Holdings, Target};
 use crate::workload::name_of;
 
 /// Where members believe each other to be. Nothing is ever sent there: each asks a proxy of its own, and so it is known
@@ -165,7 +165,12 @@ impl Member for Etcd {
 impl Target for Etcd {
     type Context = ();
 
-    async fn get(&self, operation: &mut Operation, timeout: Duration) -> Result<(), Outcome> {
+    async fn get(
+        &self,
+        operation: &mut Operation,
+        timeout: Duration,
+        _: Option<&mut Guaranteed>,
+    ) -> Result<(), Outcome> {
         let request = json!({ "key": key(&operation.key), "serializable": operation.level == Level::One });
         let answer = self.ask("kv/range", request, timeout).await?;
         operation.returned = versions(&answer).map(|(_, version)| version).collect();
@@ -179,6 +184,7 @@ impl Target for Etcd {
         value: Option<Vec<u8>>,
         _basis: Option<(u64, ())>,
         timeout: Duration,
+        _: Option<&mut Guaranteed>,
     ) -> Result<(), Outcome> {
         let key = key(&operation.key);
         match value {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::servers::{Port, Servers, program};
 use super::{ASIDE_TIMEOUT, Member, PREFIX, Ready, StoreError, member_fails};
 use crate::history::{Dot, Kind, Level, Operation, Outcome, Version};
-use crate::lab::target::{Holdings, Target};
+use crate::lab::target::{Guaranteed, Holdings, Target};
 use crate::workload::name_of;
 
 /// Either will do; they take the same settings.
@@ -200,7 +200,12 @@ impl Member for Redis {
 impl Target for Redis {
     type Context = ();
 
-    async fn get(&self, operation: &mut Operation, timeout: Duration) -> Result<(), Outcome> {
+    async fn get(
+        &self,
+        operation: &mut Operation,
+        timeout: Duration,
+        _: Option<&mut Guaranteed>,
+    ) -> Result<(), Outcome> {
         let door = if operation.level == Level::One { &self.here } else { &self.primary };
         door.name.clone_into(&mut operation.node);
         let (value,): (Option<Vec<u8>>,) =
@@ -217,6 +222,7 @@ impl Target for Redis {
         value: Option<Vec<u8>>,
         _basis: Option<(u64, ())>,
         timeout: Duration,
+        _: Option<&mut Guaranteed>,
     ) -> Result<(), Outcome> {
         self.primary.name.clone_into(&mut operation.node);
         let mut write = pipe();

@@ -94,7 +94,7 @@ fn a_tombstone_is_purged_by_the_clocks_of_its_own_tree() {
     store.put(&key_of_five("k"), written.state.context(), Content::Tombstone, NOW).unwrap();
     assert_eq!(store.trees_with_tombstones(NOW), [TREE_OF_FIVE]);
     hear_all(&store);
-    let purged = || store.purge(TREE_OF_FIVE, &OTHERS, NOW).unwrap().keys;
+    let purged = || store.purge(TREE_OF_FIVE, &OTHERS, NOW, |_| true).unwrap().keys;
     assert_eq!(purged(), 0, "what was heard is of the other tree");
     OTHERS.iter().for_each(|&who| store.hear_clock(TREE_OF_FIVE, who, &store.clock(TREE_OF_FIVE)));
     assert_eq!(purged(), 1);
@@ -116,12 +116,12 @@ fn what_expired_is_removed_once_every_owner_has_seen_it_and_is_not_taken_back() 
             assert!(store.trees_with_tombstones(NOW).is_empty(), "nobody has read the record yet");
             look_through(&store);
         }
-        let purged = |now| store.purge(tree(0), &OTHERS, now).unwrap().keys;
+        let purged = |now| store.purge(tree(0), &OTHERS, now, |_| true).unwrap().keys;
         hear_all(&store);
         assert_eq!((store.trees_with_tombstones(NOW - 1), purged(NOW - 1)), (vec![], 0), "it lives");
         assert_eq!(store.trees_with_tombstones(NOW), [tree(0)]);
         let restarted = Life { generation: 99, ..OTHERS[0] };
-        assert_eq!(store.purge(tree(0), &[restarted], NOW).unwrap().keys, 0, "one was not heard");
+        assert_eq!(store.purge(tree(0), &[restarted], NOW, |_| true).unwrap().keys, 0, "one was not heard");
         let total = store.tree(tree(0), |tree| tree.total().count);
         assert_eq!(total, Some(1), "until then it is in the tree of everyone");
         assert_eq!(purged(NOW), 1);
@@ -137,13 +137,13 @@ fn a_key_written_again_lives_as_long_as_its_last_version() {
     let first = store.put(&key("k"), &blind(), expiring(NOW), NOW).unwrap();
     let second = store.put(&key("k"), first.state.context(), expiring(NOW + 9), NOW).unwrap();
     hear_all(&store);
-    assert_eq!(store.purge(tree(0), &OTHERS, NOW + 8).unwrap().keys, 0);
+    assert_eq!(store.purge(tree(0), &OTHERS, NOW + 8, |_| true).unwrap().keys, 0);
     assert_eq!(store.trees_with_tombstones(NOW + 8), []);
     // Found over, and then written before anyone removed it.
     assert_eq!(store.trees_with_tombstones(NOW + 9), [tree(0)]);
     put(&store, &key("k"), second.state.context(), "for ever");
     hear_all(&store);
     assert_eq!(store.trees_with_tombstones(u64::MAX), []);
-    assert_eq!(store.purge(tree(0), &OTHERS, u64::MAX).unwrap().keys, 0);
+    assert_eq!(store.purge(tree(0), &OTHERS, u64::MAX, |_| true).unwrap().keys, 0);
     assert_eq!(stored(&store, &key("k")), [value("for ever")]);
 }

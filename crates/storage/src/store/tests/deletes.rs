@@ -418,7 +418,7 @@ impl World {
         let proves = self.without != Some(Rule::PurgedOnProof);
         let others = if proves { self.others(member) } else { Vec::new() };
         let before: Vec<_> = (0..self.keys.len()).map(|key| self.state(member, key)).collect();
-        let purged = self.members[member].store.purge(TREE, &others, self.now).unwrap();
+        let purged = self.members[member].store.purge(TREE, &others, self.now, |_| true).unwrap();
         if purged.keys == 0 {
             return Ok(());
         }

@@ -16,7 +16,7 @@ pub(super) fn hear_all(store: &Store) {
 }
 
 fn purged(store: &Store) -> u64 {
-    let purged = store.purge(tree(0), &OTHERS, NOW).unwrap();
+    let purged = store.purge(tree(0), &OTHERS, NOW, |_| true).unwrap();
     purged.commit.wait().unwrap();
     purged.keys
 }
@@ -86,7 +86,7 @@ fn a_purge_looks_at_a_bounded_number_of_keys_and_at_all_in_turn() {
     hear_all(&store);
     let mut calls = Vec::new();
     loop {
-        let purged = store.purge(tree(0), &OTHERS, NOW).unwrap();
+        let purged = store.purge(tree(0), &OTHERS, NOW, |_| true).unwrap();
         calls.push(purged.keys);
         if !purged.more {
             break;

@@ -132,7 +132,7 @@ fn a_deleted_latest_version_is_purged_and_stays_deleted() {
     let before = member.put(NOW, "v");
     member.store.put_latest(&key("k"), Content::Tombstone).unwrap();
     hear_all(&member.store);
-    assert_eq!(member.store.purge(tree(0), &OTHERS, NOW).unwrap().keys, 1);
+    assert_eq!(member.store.purge(tree(0), &OTHERS, NOW, |_| true).unwrap().keys, 1);
     assert_eq!(member.take(&before).change, Change::None);
     assert_eq!(member.store.get(&key("k")).unwrap(), None);
 }

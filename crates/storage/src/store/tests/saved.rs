@@ -61,7 +61,7 @@ fn a_thousand_crashes_leave_no_sum_wrong() {
                     let seen = store.get(&key).unwrap().unwrap_or_default().context().clone();
                     store.put(&key, &seen, Content::Tombstone, NOW).unwrap();
                     store.hear_clock(tree(0), Life { member: 2, generation: 1 }, &store.clock(tree(0)));
-                    store.purge(tree(0), &[Life { member: 2, generation: 1 }], NOW).unwrap();
+                    store.purge(tree(0), &[Life { member: 2, generation: 1 }], NOW, |_| true).unwrap();
                 }
                 _ => drop(put(&store, &key, &blind(), "w")),
             }

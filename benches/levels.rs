@@ -1,0 +1,180 @@
+//! What each level of consistency costs, with real processes: `cargo bench -p chinwag --bench levels`.
+//!
+//! All levels are asked side by side in one run, for the same keys, each request at another member. Nothing fails for being slow.
+
+use std::error::Error;
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use chinwag_client::Consistency::{All, One, Quorum};
+use chinwag_client::{Client, Consistency, Guarantees, RequestError, Token};
+use chinwag_node::storage::{Actor, ContextKey, Dot, Floors, SessionPast, TreeId};
+use clap::Parser;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::task::JoinSet;
+
+use cluster::Cluster;
+
+#[path = "../tests/it/cluster.rs"]
+#[expect(
+    dead_code,
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stderr,
+    reason = "shared with the tests, which use all of it"
+)]
+mod cluster;
+#[path = "repair/load.rs"]
+#[expect(dead_code, reason = "shared with the benchmark of repair, which uses all of it")]
+mod load;
+#[path = "../tests/it/process.rs"]
+#[expect(dead_code, clippy::panic, reason = "shared with the tests, which use all of it")]
+mod process;
+
+const KEYS: usize = 1000;
+/// Clients at each level.
+const CLIENTS: u64 = 8;
+/// Each waits up to so long before its next read.
+const THINK_MAX: Duration = Duration::from_millis(60);
+/// The share of reads that are followed by a write of their key.
+const WRITE_SHARE: f64 = 0.4;
+
+type Failed = Box<dyn Error>;
+type Level = (&'static str, Consistency, Option<Guarantees>);
+
+const PLAIN: Level = ("one", One, None);
+const CAUSAL: Level = ("one, causal", One, Some(Guarantees::CAUSAL));
+const LEVELS: [Level; 6] = [
+    PLAIN,
+    ("one, read-your-writes", One, Some(Guarantees::READ_YOUR_WRITES)),
+    CAUSAL,
+    ("quorum", Quorum, None),
+    ("quorum, causal", Quorum, Some(Guarantees::CAUSAL)),
+    ("all", All, None),
+];
+
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// How long each table is measured
+    #[arg(long, default_value_t = 30)]
+    seconds: u64,
+    /// Given by cargo
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+/// What the clients of one level saw.
+#[derive(Debug, Default, Clone)]
+struct Seen {
+    reads: Vec<Duration>,
+    writes: Vec<Duration>,
+    waited: usize,
+    tokens: Vec<usize>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Failed> {
+    let (time, mut out) = (Duration::from_secs(Arguments::parse().seconds), io::stdout());
+    for writes in [One, Quorum] {
+        let mut seen = measure(3, &LEVELS, writes, time).await?;
+        let ms = |times: &mut [Duration]| quantiles(times).map(|it| it.as_secs_f64() * 1000.0);
+        let plain = ms(&mut seen[0].reads);
+        writeln!(
+            out,
+            "{:<22}  reads  p50 ms          p99 ms          waited  write p50 ms",
+            format!("writes at {writes}")
+        )?;
+        for ((name, ..), it) in LEVELS.iter().zip(&mut seen) {
+            let ([p50, p99], [write, _], reads) = (ms(&mut it.reads), ms(&mut it.writes), it.reads.len());
+            let (times_p50, times_p99, waited) = (p50 / plain[0], p99 / plain[1], it.waited);
+            writeln!(
+                out,
+                "{name:<22} {reads:>6}  {p50:>6.3} {times_p50:>5.2} x  {p99:>6.3} {times_p99:>5.2} x  {waited:>6}  {write:>12.3}"
+            )?;
+        }
+    }
+    writeln!(
+        out,
+        "goal of \"one, causal\": 1.15 x and 1.3 x\n\nbytes of a causal token, 256 partitions\nowners  median     p99  worst case"
+    )?;
+    for n in [3, 5, 7] {
+        let [median, p99] = quantiles(&mut measure(n, &[CAUSAL], One, time / 5).await?[0].tokens);
+        writeln!(out, "{n:>6}  {median:>6}  {p99:>6}  {:>10}", worst_token(n))?;
+    }
+    Ok(())
+}
+
+/// The median and the 99th percentile.
+fn quantiles<T: Ord + Copy + Default>(all: &mut [T]) -> [T; 2] {
+    all.sort_unstable();
+    [50, 99].map(|percent| all.get(all.len() * percent / 100).copied().unwrap_or_default())
+}
+
+/// Of a session that has seen a million versions of each owner in each partition, none of which all owners have.
+fn worst_token(n: u8) -> usize {
+    let mut floors = Floors::default();
+    for (partition, owner) in (0..256).flat_map(|partition| (0..n).map(move |owner| (partition, owner))) {
+        for seq in [1_000_000, 2_000_000] {
+            floors.insert(TreeId { partition, n }, Dot::new(Actor(owner.into()), seq));
+        }
+    }
+    let past = SessionPast { cluster: Some(u64::MAX), before_reads: floors.clone(), before_writes: floors };
+    ContextKey::new([0; 16]).seal_session(&past, Guarantees::CAUSAL.into(), true).len()
+}
+
+/// Runs the clients of all `levels` on a new cluster of `n` members that own all keys.
+async fn measure(n: u8, levels: &[Level], writes: Consistency, time: Duration) -> Result<Vec<Seen>, Failed> {
+    let names = &["a", "b", "c", "d", "e", "f", "g"][..n.into()];
+    let cluster = Cluster::start(names, &["--n", &n.to_string()]).await;
+    let members: Vec<Client> = names.iter().map(|it| cluster.client(&[it])).collect();
+    load::fill(&members[0], KEYS).await?;
+    let (mut clients, until) = (JoinSet::new(), Instant::now() + time);
+    for (seed, (at, &level)) in (0..).zip((0..CLIENTS).flat_map(|_| levels.iter().enumerate())) {
+        let members = members.clone();
+        clients.spawn(async move { (at, client(&members, level, writes, seed, until).await) });
+    }
+    let mut all = vec![Seen::default(); levels.len()];
+    for (at, seen) in clients.join_all().await {
+        let (all, seen) = (&mut all[at], seen?);
+        all.reads.extend(seen.reads);
+        all.writes.extend(seen.writes);
+        all.tokens.extend(seen.tokens);
+        all.waited += seen.waited;
+    }
+    Ok(all)
+}
+
+async fn client(
+    members: &[Client],
+    (_, reads, guarantees): Level,
+    writes: Consistency,
+    seed: u64,
+    until: Instant,
+) -> Result<Seen, RequestError> {
+    let (mut seen, mut rng) = (Seen::default(), StdRng::seed_from_u64(seed));
+    let mut token = guarantees.map(|it| members[0].session(it).token());
+    for member in members.iter().cycle().take_while(|_| Instant::now() < until) {
+        tokio::time::sleep(THINK_MAX.mul_f64(rng.random())).await;
+        let (key, mut session) = (load::key(rng.random_range(0..KEYS)), token.map(|it| member.resume(it)));
+        let get = session.as_mut().map_or_else(|| member.get(key.clone()), |it| it.get(key.clone()));
+        let sent = Instant::now();
+        // What is traced goes to this very member.
+        let got = get.consistency(reads).trace(seed).await?;
+        seen.reads.push(sent.elapsed());
+        seen.waited += usize::from(got.waited.is_some());
+        if rng.random_bool(WRITE_SHARE) {
+            let value = load::value(seed);
+            let put = match &mut session {
+                Some(session) => session.put(key, value),
+                None => member.put(key, value),
+            };
+            let sent = Instant::now();
+            put.context(got.context).consistency(writes).trace(seed).await?;
+            seen.writes.push(sent.elapsed());
+        }
+        token = session.map(|it| it.token());
+        seen.tokens.extend(token.as_ref().map(Token::size));
+    }
+    Ok(seen)
+}

@@ -1,0 +1,232 @@
+//! Gets and puts: their options, and what they return.
+
+use std::future::IntoFuture;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_protocol::session::WireToken;
+use chinwag_protocol::wire::{
+    Consistency, Evidence, Got, Request, RequestOptions, Response, WireDot, Written,
+};
+
+use super::{Client, RequestError, unexpected, whole_milliseconds};
+use crate::context::Context;
+
+type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
+
+/// A read in preparation; await it to send it.
+#[derive(Debug)]
+#[must_use = "a request is sent when it is awaited"]
+pub struct Get<'a> {
+    client: &'a Client,
+    key: Bytes,
+    options: RequestOptions,
+    local: bool,
+    evidence: bool,
+    accept_loss: bool,
+    session: Option<&'a mut WireToken>,
+}
+
+/// A write in preparation; await it to send it.
+#[derive(Debug)]
+#[must_use = "a request is sent when it is awaited"]
+pub struct Put<'a> {
+    client: &'a Client,
+    key: Bytes,
+    value: Option<Bytes>,
+    context: Option<Context>,
+    options: RequestOptions,
+    session: Option<&'a mut WireToken>,
+}
+
+/// What a get found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Value {
+    /// The concurrent values in a stable order; none if the key is absent, deleted or expired, more than one if it needs
+    /// reconciling.
+    pub siblings: Vec<Sibling>,
+    /// Covers every sibling: a put with it replaces them all. Empty in a bucket in which the last writer wins.
+    pub context: Context,
+    /// The causal facts, if [`Get::evidence`] was asked for.
+    pub evidence: Option<Evidence>,
+    /// How long the coordinator waited for what the session depends on; `None` if it did not have to.
+    pub waited: Option<Duration>,
+}
+
+/// One concurrent value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sibling {
+    /// The version's identity, the same on every replica.
+    pub dot: WireDot,
+    /// The bytes that were put.
+    pub value: Bytes,
+}
+
+/// What a put left behind.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Receipt {
+    /// The context supplied plus exactly this write. Empty in a bucket in which the last writer wins.
+    pub context: Context,
+    /// The new version's identity.
+    pub dot: WireDot,
+    /// Names of the replicas that had it when the answer was given, fallbacks included.
+    pub replicas: Vec<String>,
+}
+
+macro_rules! request_options {
+    ($request:ident) => {
+        impl<'a> $request<'a> {
+            /// How many replicas must answer; [`Consistency::Quorum`] unless said otherwise.
+            pub fn consistency(mut self, consistency: Consistency) -> Self {
+                self.options.consistency = consistency;
+                self
+            }
+
+            /// Counts primaries only: no fallback may stand in for an unreachable replica.
+            pub fn primaries(mut self, primaries: bool) -> Self {
+                self.options.primaries = primaries;
+                self
+            }
+
+            /// How long the coordinator may take, from 1 ms to 49 days; [`TIMEOUT_DEFAULT`](super::TIMEOUT_DEFAULT) unless said otherwise.
+            pub fn timeout(mut self, timeout: Duration) -> Self {
+                self.options.timeout_ms = whole_milliseconds(timeout);
+                self
+            }
+
+            /// A number by which members that were handed a witness tell it of this request's messages, for measuring.
+            pub fn trace(mut self, number: u64) -> Self {
+                self.options.trace = Some(number);
+                self
+            }
+
+            pub(super) fn within(self, session: &'a mut WireToken) -> Self {
+                Self { session: Some(session), ..self }
+            }
+
+            fn patience(&self) -> Duration {
+                Duration::from_millis(self.options.timeout_ms.into())
+            }
+        }
+    };
+}
+request_options!(Get);
+request_options!(Put);
+
+impl<'a> Get<'a> {
+    pub(super) fn new(client: &'a Client, key: Bytes) -> Self {
+        Self {
+            client,
+            key,
+            options: client.options(),
+            local: false,
+            evidence: false,
+            accept_loss: false,
+            session: None,
+        }
+    }
+
+    /// In place of [`RequestError::DependencyLost`], has the cluster give up the lost writes and answer. From then on no
+    /// session waits for them, and none is told of them: this is an operator's decision.
+    pub fn accept_loss(mut self, accept_loss: bool) -> Self {
+        self.accept_loss = accept_loss;
+        self
+    }
+
+    /// Asks the coordinator for what it holds itself, and nobody else.
+    pub fn local(mut self, local: bool) -> Self {
+        self.local = local;
+        self
+    }
+
+    /// Asks for the causal facts behind the answer, for measuring.
+    pub fn evidence(mut self, evidence: bool) -> Self {
+        self.evidence = evidence;
+        self
+    }
+}
+
+impl<'a> Put<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        key: Bytes,
+        value: Option<Bytes>,
+        context: Option<Context>,
+    ) -> Self {
+        Self { client, key, value, context, options: client.options(), session: None }
+    }
+
+    /// What the writer has seen of the key: the siblings it covers are replaced.
+    pub fn context(mut self, context: Context) -> Self {
+        self.context = Some(context);
+        self
+    }
+}
+
+impl<'a> IntoFuture for Get<'a> {
+    type Output = Result<Value, RequestError>;
+    type IntoFuture = Answer<'a, Value>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let patience = self.patience();
+            let is_about_contact = self.local || self.evidence;
+            let owners =
+                if is_about_contact { Vec::new() } else { self.client.owners(&self.key, &self.options) };
+            let request = Request::Get {
+                bucket: self.client.bucket.clone(),
+                key: self.key,
+                options: self.options,
+                local: self.local,
+                evidence: self.evidence,
+                session: self.session.as_deref().cloned(),
+                accept_loss: self.accept_loss,
+            };
+            match self.client.ask_in_turn(owners, &request, patience).await? {
+                Response::Got(Got { siblings, context, evidence, session, waited }) => {
+                    renew(self.session, session);
+                    let siblings =
+                        siblings.into_iter().map(|it| Sibling { dot: it.dot, value: it.value }).collect();
+                    Ok(Value { siblings, context: Context::from_sealed(context), evidence, waited })
+                }
+                other => Err(unexpected(other)),
+            }
+        })
+    }
+}
+
+impl<'a> IntoFuture for Put<'a> {
+    type Output = Result<Receipt, RequestError>;
+    type IntoFuture = Answer<'a, Receipt>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let patience = self.patience();
+            let owners = self.client.owners(&self.key, &self.options);
+            let context = self.context.as_ref().map(Context::sealed);
+            let bucket = self.client.bucket.clone();
+            let request = Request::Put {
+                bucket,
+                key: self.key,
+                value: self.value,
+                context,
+                options: self.options,
+                session: self.session.as_deref().cloned(),
+            };
+            match self.client.ask_in_turn(owners, &request, patience).await? {
+                Response::Written(Written { context, dot, replicas, session }) => {
+                    renew(self.session, session);
+                    Ok(Receipt { context: Context::from_sealed(context), dot, replicas })
+                }
+                other => Err(unexpected(other)),
+            }
+        })
+    }
+}
+
+fn renew(session: Option<&mut WireToken>, sealed: Bytes) {
+    if let Some(token) = session {
+        token.sealed = sealed;
+    }
+}

@@ -1,0 +1,196 @@
+//! What a guarantee did for the sessions of a run, and what it cost them. Whether it held is judged from the history alone, as
+//! `chinwag check` does.
+
+use std::ops::AddAssign;
+use std::time::Duration;
+
+use chinwag_client::Guarantees;
+use serde::{Deserialize, Serialize};
+
+use crate::check::{self, Anomalies};
+use crate::history::Level;
+use crate::invariants::{Invariant, Violation};
+use crate::ledger::Ledger;
+use crate::metrics::{Settings, measure, nearest_rank};
+use crate::text::{aligned, milliseconds, percent};
+
+/// What sessions were told, as it is counted during a run, or added up over many.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Told {
+    /// Reads that were answered.
+    pub reads: u64,
+    /// Those of them that waited for what their session depends on.
+    pub waited: u64,
+    /// Reads that waited until their time was over.
+    pub not_met: u64,
+    /// Reads that depended on a write of which no copy is left.
+    pub lost: u64,
+    /// The bytes of the tokens that reads returned, together.
+    pub token_bytes: u64,
+    /// Those of the largest.
+    pub token_bytes_max: u64,
+    /// How long each one waited that did.
+    #[serde(skip)]
+    waits: Vec<Duration>,
+}
+
+/// The sessions of one run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Sessions {
+    /// What they were promised.
+    pub guarantees: String,
+    /// What they were told.
+    #[serde(flatten)]
+    pub told: Told,
+    /// The median wait of the reads that waited and were answered, in milliseconds.
+    pub wait_p50_ms: Option<f64>,
+    /// 99 % of them waited no longer.
+    pub wait_p99_ms: Option<f64>,
+    /// How the load fared.
+    pub with: Fared,
+    /// How the same load fared without the guarantee, if that was run too.
+    pub without: Option<Fared>,
+}
+
+/// How a load fared, with a guarantee or without.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Fared {
+    /// Reads that the guarantee forbids.
+    pub violations: u64,
+    /// Operations that were refused, or whose outcome is unknown.
+    pub unanswered: u64,
+    /// By level, in milliseconds: p50 and p99 of reads, then of writes.
+    pub latency_ms: Vec<(Level, [Option<f64>; 4])>,
+}
+
+impl Told {
+    /// Counts a read that was answered with a token of so many bytes.
+    pub(crate) fn answered(&mut self, waited: Option<Duration>, token_bytes: usize) {
+        self.reads += 1;
+        self.waited += u64::from(waited.is_some());
+        self.waits.extend(waited);
+        self.token_bytes += token_bytes as u64;
+        self.token_bytes_max = self.token_bytes_max.max(token_bytes as u64);
+    }
+
+    /// The median and the 99th percentile of the waits, in milliseconds.
+    fn waits_ms(&self) -> [Option<f64>; 2] {
+        let mut waits = self.waits.clone();
+        waits.sort_unstable();
+        [500, 990].map(|rank| nearest_rank(&waits, rank).map(|it| it.as_secs_f64() * 1000.0))
+    }
+
+    /// In a line.
+    #[must_use]
+    pub fn in_words(&self) -> String {
+        self.with_waits(self.waits_ms())
+    }
+
+    fn with_waits(&self, waits_ms: [Option<f64>; 2]) -> String {
+        let Self { reads, waited, not_met, lost, token_bytes, token_bytes_max, .. } = *self;
+        let [p50, p99] = waits_ms.map(milliseconds);
+        let share = percent((reads > 0).then(|| waited as f64 / reads as f64));
+        let how_long = if waited > 0 { format!(" ({share}; p50 {p50}, p99 {p99})") } else { String::new() };
+        format!(
+            "{waited} of {reads} answered reads waited{how_long}; dependencies not met {not_met} times, lost {lost}; \
+             tokens of {} bytes on average, {token_bytes_max} at most",
+            token_bytes / reads.max(1)
+        )
+    }
+}
+
+impl AddAssign for Told {
+    fn add_assign(&mut self, other: Self) {
+        self.reads += other.reads;
+        self.waited += other.waited;
+        self.not_met += other.not_met;
+        self.lost += other.lost;
+        self.token_bytes += other.token_bytes;
+        self.token_bytes_max = self.token_bytes_max.max(other.token_bytes_max);
+        self.waits.extend(other.waits);
+    }
+}
+
+impl Fared {
+    /// Of a history, held to these guarantees whether it was promised them or not.
+    #[must_use]
+    pub fn of(ledger: &Ledger, guarantees: Guarantees) -> Self {
+        Self::with(ledger, &anomalies(ledger, guarantees))
+    }
+
+    fn with(ledger: &Ledger, anomalies: &Anomalies) -> Self {
+        let metrics = measure(ledger, &Settings::default());
+        let levels = metrics.levels.iter().map(|it| {
+            let (reads, writes) = (&it.latency.reads, &it.latency.writes);
+            (it.level, [reads.p50_ms, reads.p99_ms, writes.p50_ms, writes.p99_ms])
+        });
+        Self {
+            violations: anomalies.counts.values().sum(),
+            unanswered: metrics.unknown + metrics.errors,
+            latency_ms: levels.collect(),
+        }
+    }
+}
+
+impl Sessions {
+    /// Judges a run; adds what the guarantees forbid to `violations`.
+    pub(crate) fn judge(
+        ledger: &Ledger,
+        guarantees: Guarantees,
+        told: Told,
+        violations: &mut Vec<Violation>,
+    ) -> Self {
+        let anomalies = anomalies(ledger, guarantees);
+        let (with, [wait_p50_ms, wait_p99_ms]) = (Fared::with(ledger, &anomalies), told.waits_ms());
+        violations.extend(anomalies.listed.into_iter().map(|it| Violation {
+            invariant: Invariant::SessionGuarantees,
+            key: it.key,
+            operations: it.operations,
+            what: format!("{}: {}", it.name, it.what),
+        }));
+        Self { guarantees: guarantees.to_string(), told, wait_p50_ms, wait_p99_ms, with, without: None }
+    }
+
+    /// The heads of a table's columns, and its rows.
+    pub(crate) fn cells(&self) -> (Vec<&str>, Vec<(String, Vec<String>)>) {
+        let both = |cell: &dyn Fn(&Fared) -> String| {
+            [&self.with].into_iter().chain(&self.without).map(cell).collect()
+        };
+        let mut rows = vec![
+            ("violations".to_owned(), both(&|it| it.violations.to_string())),
+            ("operations not answered".to_owned(), both(&|it| it.unanswered.to_string())),
+        ];
+        for (level, times) in &self.with.latency_ms {
+            let names = [("reads", "p50"), ("reads", "p99"), ("writes", "p50"), ("writes", "p99")];
+            for (at, (kind, quantile)) in names.into_iter().enumerate().filter(|(at, _)| times[*at].is_some())
+            {
+                let time = |it: &Fared| it.latency_ms.iter().find(|it| it.0 == *level)?.1[at];
+                rows.push((format!("{kind} at {level}, {quantile}"), both(&|it| milliseconds(time(it)))));
+            }
+        }
+        ([&*self.guarantees].into_iter().chain(self.without.as_ref().map(|_| "without")).collect(), rows)
+    }
+
+    /// What was told, in a line.
+    pub(crate) fn in_words(&self) -> String {
+        self.told.with_waits([self.wait_p50_ms, self.wait_p99_ms])
+    }
+
+    /// All of it for a terminal.
+    pub(crate) fn table(&self) -> String {
+        let (heads, rows) = self.cells();
+        let mut lines = vec![("sessions".to_owned(), heads.into_iter().map(str::to_owned).collect())];
+        lines.extend(rows.into_iter().map(|(name, cells)| (format!("  {name}"), cells)));
+        format!("{}{}\n\n", aligned(&lines), self.in_words())
+    }
+}
+
+fn anomalies(ledger: &Ledger, guarantees: Guarantees) -> Anomalies {
+    let only =
+        guarantees.names().map(|name| name.parse().expect("each guarantee is a metric of the same name"));
+    check::check(
+        ledger,
+        &check::Settings { only: Some(only.collect()), ..check::Settings::new(ledger.model()) },
+    )
+    .anomalies
+}

@@ -1,0 +1,130 @@
+//! `--session FILE`: a session that is kept between commands.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, Read, Seek, Write};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use chinwag_client::{Client, Context, Get, Guarantees, Put, Session, TokenError};
+use chinwag_protocol::session::TOKEN_BYTES_MAX;
+
+use super::failure::{Exit, Explained};
+use super::output;
+
+/// The session that a command is part of.
+#[derive(Debug, clap::Args)]
+pub(crate) struct InSession {
+    /// Keep a session in this file: no command with it sees less than those before it, whichever member it asks
+    #[arg(long, value_name = "FILE")]
+    session: Option<PathBuf>,
+
+    /// What a new session is promised: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
+    /// writes-follow-reads [default: causal]
+    #[arg(long, value_name = "GUARANTEE,...", requires = "session")]
+    guarantee: Option<Guarantees>,
+}
+
+/// A client, and the session in which it asks if there is one.
+#[derive(Debug)]
+pub(crate) struct Asker {
+    pub(crate) client: Client,
+    pub(crate) session: Option<Session>,
+}
+
+/// A session's file. It is locked: commands that share it take turns, so that none undoes what another has seen.
+#[derive(Debug)]
+pub(crate) struct SessionFile(Option<(PathBuf, File)>);
+
+/// A session's file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SessionError {
+    /// Nothing was sent.
+    #[error("cannot use {} for a session: {}", .0.display(), .1)]
+    Open(PathBuf, #[source] io::Error),
+    /// Nothing was sent, and the file is as it was.
+    #[error("{} holds something else than a session: name another file", .0.display())]
+    Other(PathBuf, #[source] TokenError),
+    /// Nothing was sent.
+    #[error("the session in {} was begun with {}: leave --guarantee out, or name a new file", .0.display(), .1)]
+    Guarantee(PathBuf, Guarantees),
+    /// The request was carried out.
+    #[error("the request is done, but its session could not be written to {}: {}", .0.display(), .1)]
+    Save(PathBuf, #[source] io::Error),
+}
+
+impl Explained for SessionError {
+    fn exit(&self) -> Exit {
+        if let Self::Save(..) = self { Exit::Unknown } else { Exit::Failed }
+    }
+}
+
+impl InSession {
+    /// Resumes the session, or begins it if its file is new or empty.
+    pub(crate) fn open(&self, client: Client) -> Result<(Asker, SessionFile), SessionError> {
+        let Some(path) = &self.session else {
+            return Ok((Asker { client, session: None }, SessionFile(None)));
+        };
+        let mut text = Vec::new();
+        let file =
+            File::options().read(true).write(true).create(true).truncate(false).open(path).and_then(|file| {
+                if let Err(TryLockError::WouldBlock) = file.try_lock() {
+                    output::note(&format!(
+                        "waiting for another command in the session of {}",
+                        path.display()
+                    ));
+                }
+                file.lock()?;
+                (&file).take(2 * TOKEN_BYTES_MAX as u64).read_to_end(&mut text)?;
+                Ok(file)
+            });
+        let file = file.map_err(|error| SessionError::Open(path.clone(), error))?;
+        let session = match String::from_utf8_lossy(&text).lines().next() {
+            None => client.session(self.guarantee.unwrap_or(Guarantees::CAUSAL)),
+            Some(token) => {
+                client.resume(token.parse().map_err(|error| SessionError::Other(path.clone(), error))?)
+            }
+        };
+        if self.guarantee.is_some_and(|it| it != session.guarantees()) {
+            return Err(SessionError::Guarantee(path.clone(), session.guarantees()));
+        }
+        Ok((Asker { client, session: Some(session) }, SessionFile(Some((path.clone(), file)))))
+    }
+}
+
+impl SessionFile {
+    /// Writes the session as it is now. The file is never empty in between: that would be a new session.
+    pub(crate) fn save(self, asker: &Asker) -> Result<(), SessionError> {
+        let Some(((path, mut file), session)) = self.0.zip(asker.session.as_ref()) else { return Ok(()) };
+        let line = format!("{}\n", session.token());
+        let mut write = || {
+            file.rewind()?;
+            file.write_all(line.as_bytes())?;
+            file.set_len(line.len() as u64)?;
+            file.sync_data()
+        };
+        write().map_err(|error| SessionError::Save(path, error))
+    }
+}
+
+impl Asker {
+    pub(crate) fn get(&mut self, key: Bytes) -> Get<'_> {
+        match &mut self.session {
+            Some(session) => session.get(key),
+            None => self.client.get(key),
+        }
+    }
+
+    /// A put, or without a value a delete.
+    pub(crate) fn write(&mut self, key: Bytes, value: Option<Bytes>, context: Option<Context>) -> Put<'_> {
+        let put = match (&mut self.session, value) {
+            (Some(session), Some(value)) => session.put(key, value),
+            (Some(session), None) => session.delete(key, None),
+            (None, Some(value)) => self.client.put(key, value),
+            (None, None) => self.client.delete(key, None),
+        };
+        match context {
+            Some(context) => put.context(context),
+            None => put,
+        }
+    }
+}
