@@ -45,9 +45,12 @@ type Level = (&'static str, Consistency, Option<Guarantees>);
 
 const PLAIN: Level = ("one", One, None);
 const CAUSAL: Level = ("one, causal", One, Some(Guarantees::CAUSAL));
-const LEVELS: [Level; 6] = [
+const LEVELS: [Level; 9] = [
     PLAIN,
     ("one, read-your-writes", One, Some(Guarantees::READ_YOUR_WRITES)),
+    ("one, monotonic-reads", One, Some(Guarantees::MONOTONIC_READS)),
+    ("one, monotonic-writes", One, Some(Guarantees::MONOTONIC_WRITES)),
+    ("one, writes-follow-reads", One, Some(Guarantees::WRITES_FOLLOW_READS)),
     CAUSAL,
     ("quorum", Quorum, None),
     ("quorum, causal", Quorum, Some(Guarantees::CAUSAL)),
@@ -82,7 +85,7 @@ async fn main() -> Result<(), Failed> {
         let plain = ms(&mut seen[0].reads);
         writeln!(
             out,
-            "{:<22}  reads  p50 ms          p99 ms          waited  write p50 ms",
+            "{:<24}  reads  p50 ms          p99 ms          waited  write p50 ms",
             format!("writes at {writes}")
         )?;
         for ((name, ..), it) in LEVELS.iter().zip(&mut seen) {
@@ -90,7 +93,7 @@ async fn main() -> Result<(), Failed> {
             let (times_p50, times_p99, waited) = (p50 / plain[0], p99 / plain[1], it.waited);
             writeln!(
                 out,
-                "{name:<22} {reads:>6}  {p50:>6.3} {times_p50:>5.2} x  {p99:>6.3} {times_p99:>5.2} x  {waited:>6}  {write:>12.3}"
+                "{name:<24} {reads:>6}  {p50:>6.3} {times_p50:>5.2} x  {p99:>6.3} {times_p99:>5.2} x  {waited:>6}  {write:>12.3}"
             )?;
         }
     }
