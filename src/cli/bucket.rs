@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_client::admin::BucketSettings;
+use chinwag_client::admin::{BucketKind, BucketSettings};
 use serde_json::{Value as Json, json};
 
 use super::connection::{Connection, Output};
@@ -16,8 +16,9 @@ use super::table::{Align, table};
 pub(crate) enum BucketCommand {
     /// Make a bucket. Its kind and n never change, and it cannot be deleted
     Create {
-        /// Whether concurrent values stay side by side, or the last writer wins [default: siblings]
-        #[arg(long, value_parser = ["siblings", "lww"])]
+        /// Whether concurrent values stay side by side, the last writer wins, or each key is a linearizable register
+        /// [default: siblings]
+        #[arg(long, value_parser = ["siblings", "lww", "register"])]
         kind: Option<String>,
         /// How many members own each key, 1 to 7 [default: the cluster's]
         #[arg(long)]
@@ -72,7 +73,7 @@ fn ttl(text: &str) -> Result<Duration, String> {
 impl Limits {
     fn settings(&self) -> BucketSettings {
         let &Self { ref name, ttl, value_bytes_max, siblings_max } = self;
-        BucketSettings { name: name.clone(), is_lww: None, n: None, ttl, value_bytes_max, siblings_max }
+        BucketSettings { name: name.clone(), kind: None, n: None, ttl, value_bytes_max, siblings_max }
     }
 }
 
@@ -82,8 +83,12 @@ impl BucketCommand {
         let client = asking.connection.client()?;
         let buckets = match &self {
             Self::Create { kind, n, limits, .. } => {
-                let is_lww = kind.as_ref().map(|it| it == "lww");
-                client.create_bucket(BucketSettings { is_lww, n: *n, ..limits.settings() }).await
+                let kind = kind.as_deref().map(|it| match it {
+                    "lww" => BucketKind::Lww,
+                    "register" => BucketKind::Register,
+                    _ => BucketKind::Siblings,
+                });
+                client.create_bucket(BucketSettings { kind, n: *n, ..limits.settings() }).await
             }
             Self::Set { limits, .. } => client.set_bucket(limits.settings()).await,
             Self::List(_) => client.buckets().await,
@@ -102,7 +107,7 @@ impl BucketCommand {
 fn json(it: &BucketSettings) -> Json {
     json!({
         "name": it.name,
-        "kind": if it.is_lww == Some(true) { "lww" } else { "siblings" },
+        "kind": it.kind,
         "n": it.n,
         "ttl": it.ttl.map(|it| humantime::format_duration(it).to_string()),
         "value_bytes_max": it.value_bytes_max,

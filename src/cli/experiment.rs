@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use chinwag_fuzz_net::{LoadError, Scenario, ScenarioError};
-use chinwag_node::WallClock;
+use chinwag_node::{Kind, WallClock};
 use chinwag_observer::beliefs::Beliefs;
-use chinwag_observer::history::{History, Model};
+use chinwag_observer::history::History;
 use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape, Shrunk, StoreError, World};
 use chinwag_observer::metrics::{Settings, measure};
 use chinwag_observer::report::report;
@@ -35,7 +35,8 @@ pub(crate) struct Load {
     #[command(flatten)]
     repairs: RepairSettings,
 
-    /// What becomes of concurrent writes: they stay side by side, or the last one wins by the members' clocks
+    /// What becomes of concurrent writes: they stay side by side, the last one wins by the members' clocks, or a majority
+    /// orders them; then a write that knows what it overwrites is a compare-and-set, and the run must be linearizable
     #[arg(long, value_name = "KIND", value_enum, default_value_t = BucketKind::Siblings)]
     kind: BucketKind,
 
@@ -49,6 +50,7 @@ pub(crate) struct Load {
 enum BucketKind {
     Siblings,
     Lww,
+    Register,
 }
 
 /// An experiment could not be run to its end.
@@ -68,6 +70,8 @@ pub(crate) enum LabError {
     Store(#[from] StoreError),
     #[error("a store that runs has the members that are named: leave --members out")]
     StoreMembers,
+    #[error("registers are observed on members that are started here: leave --store out")]
+    StoreRegisters,
     #[error(transparent)]
     Experiment(Box<ExperimentError>),
     #[error("cannot write {}: {source}", path.display())]
@@ -95,8 +99,15 @@ impl Load {
         let names = shape.names();
         let scenario = scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
         scenario.check_nodes(names.iter().map(|name| name.as_str()))?;
-        let keys = self.settings.records(shape);
-        let workload = self.settings.workload(shape, seed)?;
+        let kind = match (self.kind, self.settings.asks_registers()) {
+            (BucketKind::Siblings, false) => Kind::Siblings,
+            (BucketKind::Lww, false) => Kind::Lww,
+            (BucketKind::Lww, true) => return Err(LoadSettingsError::NotForRegisters("--kind lww").into()),
+            (BucketKind::Register, _) | (BucketKind::Siblings, true) => Kind::Register,
+        };
+        let settings = if kind == Kind::Register { &self.settings.for_registers()? } else { &self.settings };
+        let keys = settings.records(shape);
+        let workload = settings.workload(shape, seed)?;
         let mut configuration = json!({
             "members": names.len(),
             "preset": match shape {
@@ -107,13 +118,12 @@ impl Load {
             "durability": "buffered",
             "scenario": &scenario,
         });
-        for (name, value) in self.settings.configuration().into_iter().chain(self.repairs.configuration()) {
+        for (name, value) in settings.configuration().into_iter().chain(self.repairs.configuration()) {
             configuration[name] = value;
         }
         let mut cluster = self.repairs.cluster(shape);
-        if self.kind == BucketKind::Lww {
-            configuration["kind"] = json!("lww");
-            cluster.model = Model::Register;
+        if kind != Kind::Siblings {
+            (configuration["kind"], cluster.kind) = (json!(kind), kind);
         }
         Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })
     }
@@ -128,6 +138,7 @@ impl Load {
         let kind = match self.kind {
             BucketKind::Siblings => "",
             BucketKind::Lww => " --kind lww",
+            BucketKind::Register => " --kind register",
         };
         self.settings.flags() + &self.repairs.flags() + kind
     }
@@ -212,6 +223,7 @@ pub(crate) fn summarize(findings: &Findings, command: String) -> Summary {
         queues: findings.queues.clone(),
         beliefs: findings.beliefs.clone(),
         sessions: findings.sessions.clone(),
+        linearizability: findings.linearizability,
     };
     Summary::new(&findings.history, measure(&findings.ledger, &Settings::default()), about)
 }
@@ -226,6 +238,7 @@ pub(crate) fn verdict(summary: &Summary) -> Exit {
             output::note("undecided: no operation was answered, so no invariant was put to the test");
             Exit::Undecided
         }
+        (true, _) if summary.linearizability.is_some_and(|it| !it.is_decided()) => Exit::Undecided,
         (true, _) => Exit::Done,
     }
 }

@@ -20,6 +20,8 @@ pub(crate) enum Exit {
     Failed,
     /// A write failed in a way that leaves open whether it was applied.
     Unknown,
+    /// Another program was run, and ended with this code.
+    As(u8),
 }
 
 impl From<Exit> for ExitCode {
@@ -30,6 +32,7 @@ impl From<Exit> for ExitCode {
             Exit::Failed => 2,
             Exit::Unknown => 3,
             Exit::Undecided => 4,
+            Exit::As(code) => code,
         })
     }
 }

@@ -27,7 +27,8 @@ pub(crate) struct LoadSettings {
     /// What is asked: `mixed` (three reads to two writes, most of which read first what they overwrite), `probe` (a write,
     /// and after a time that is varied a read by another session at another member), or YCSB's core workload `a` (half
     /// reads, half updates), `b` (95 % reads), `c` (reads alone), `d` (95 % reads of what is new, 5 % inserts) or `f` (half
-    /// reads, half read-modify-writes), on records that are put first
+    /// reads, half read-modify-writes), on records that are put first; or `registers` (half reads, then compare-and-sets,
+    /// writes and deletes), which implies --kind register
     #[arg(long, value_name = "WORKLOAD", default_value_t = Mix::Mixed)]
     workload: Mix,
 
@@ -73,7 +74,7 @@ pub(crate) struct LoadSettings {
     #[arg(long)]
     primaries: bool,
 
-    /// The share of writes that delete what their session last read, 0 to 1, in the mix `mixed` [default: 0.03]
+    /// The share of writes that delete what their session last read, 0 to 1, in `mixed` and `registers` [default: 0.03]
     #[arg(long, value_name = "SHARE")]
     deletes: Option<f64>,
 
@@ -115,19 +116,25 @@ pub(crate) struct LoadSettings {
 enum Mix {
     Mixed,
     Probe,
+    Registers,
     Ycsb(Ycsb),
 }
 
 impl Mix {
-    const ALL: [(&str, Self); 7] = [
+    const ALL: [(&str, Self); 8] = [
         ("mixed", Self::Mixed),
         ("probe", Self::Probe),
+        ("registers", Self::Registers),
         ("a", Self::Ycsb(Ycsb::A)),
         ("b", Self::Ycsb(Ycsb::B)),
         ("c", Self::Ycsb(Ycsb::C)),
         ("d", Self::Ycsb(Ycsb::D)),
         ("f", Self::Ycsb(Ycsb::F)),
     ];
+
+    const fn deletes(self) -> bool {
+        matches!(self, Self::Mixed | Self::Registers)
+    }
 }
 
 impl FromStr for Mix {
@@ -139,7 +146,7 @@ impl FromStr for Mix {
                         use c for reads alone, or d for reads with inserts");
         }
         let found = Self::ALL.iter().find(|(name, _)| *name == text);
-        found.map(|(_, mix)| *mix).ok_or("write mixed, probe, or a, b, c, d or f for that of YCSB")
+        found.map(|(_, mix)| *mix).ok_or("write mixed, probe, registers, or a, b, c, d or f for that of YCSB")
     }
 }
 
@@ -226,11 +233,31 @@ pub(crate) enum LoadSettingsError {
     PresetInserts,
     #[error("inserted keys belong to no --pattern: leave it out, or choose another workload than d")]
     PatternInserts,
-    #[error("--deletes is of workload mixed; the others delete nothing")]
+    #[error("--deletes is of the workloads mixed and registers; the others delete nothing")]
     Deletes,
+    #[error("registers are linearizable, by a majority of their owners: leave {0} out")]
+    NotForRegisters(&'static str),
 }
 
 impl LoadSettings {
+    /// Whether the workload is the one that is made for registers.
+    pub(crate) fn asks_registers(&self) -> bool {
+        self.workload == Mix::Registers
+    }
+
+    /// The same for keys that are registers: there is one level.
+    pub(crate) fn for_registers(&self) -> Result<Self, LoadSettingsError> {
+        let flags = [
+            (!matches!(self.levels[..], [Level::One, Level::Quorum] | [Level::Quorum]), "--levels"),
+            (self.write_level.is_some(), "--write-level"),
+            (self.sessions_guarantee.is_some(), "--sessions-guarantee"),
+        ];
+        match flags.into_iter().find(|(is_given, _)| *is_given) {
+            Some((_, flag)) => Err(LoadSettingsError::NotForRegisters(flag)),
+            None => Ok(Self { levels: vec![Level::Quorum], ..self.clone() }),
+        }
+    }
+
     /// The names of the keys there are at first.
     pub(crate) fn records(&self, shape: Shape) -> Vec<String> {
         match shape {
@@ -253,7 +280,7 @@ impl LoadSettings {
         if self.workload == Mix::Ycsb(Ycsb::D) && self.pattern.is_some() {
             return Err(LoadSettingsError::PatternInserts);
         }
-        if self.deletes.is_some() && self.workload != Mix::Mixed {
+        if self.deletes.is_some() && !self.workload.deletes() {
             return Err(LoadSettingsError::Deletes);
         }
         let workload = Workload {
@@ -281,6 +308,7 @@ impl LoadSettings {
         };
         Ok(match self.workload {
             Mix::Mixed => workload,
+            Mix::Registers => Workload { read_share: 0.5, context_share: 0.7, ..workload },
             Mix::Probe => Workload { probe: Some(Duration::ZERO..=self.probe_until), ..workload },
             Mix::Ycsb(ycsb) => ycsb.of(workload),
         })
@@ -325,7 +353,7 @@ impl LoadSettings {
             ("think_ms", if self.closed { json!(self.think.as_secs_f64() * 1000.0) } else { Json::Null }),
             (
                 "delete_share",
-                json!(if self.workload == Mix::Mixed { self.deletes.unwrap_or(DELETES) } else { 0.0 }),
+                json!(if self.workload.deletes() { self.deletes.unwrap_or(DELETES) } else { 0.0 }),
             ),
             ("keys", json!(format!("{}, {}", self.records, word(&self.chooser())))),
             ("pattern", json!(self.pattern.as_ref().map(word))),

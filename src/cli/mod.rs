@@ -26,6 +26,7 @@ pub(crate) mod format;
 pub(crate) mod get;
 pub(crate) mod live;
 pub(crate) mod load;
+pub(crate) mod lock;
 pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod names;
@@ -35,6 +36,7 @@ pub(crate) mod output;
 pub(crate) mod predict;
 pub(crate) mod progress;
 pub(crate) mod recover;
+pub(crate) mod register;
 pub(crate) mod repair;
 pub(crate) mod repairs;
 pub(crate) mod report;
@@ -99,12 +101,13 @@ Environment:
 
 Exit codes:
   0  done
-  1  not there: get found no value, repair could not finish with every member; an invariant of
+  1  not there: get or read found no value, cas another one than it expected;
+     repair could not finish with every member; an invariant of
      an experiment broke or a --fail-if holds, nothing that advise tried will do, a store or a
      backup has faults, a history has anomalies, a read to explain was not stale; status finds that
      the member should not be stopped now
-  2  failed: a put or delete has changed nothing
-  3  unknown: a put or delete that may or may not have been applied
+  2  failed: a write or delete has changed nothing
+  3  unknown: a write or delete that may or may not have been applied
   4  undecided: a check could not tell whether a history has anomalies";
 
 #[derive(Debug, Subcommand)]
@@ -126,6 +129,11 @@ pub(crate) enum Command {
     Get(get::GetCommand),
     Put(write::PutCommand),
     Delete(write::DeleteCommand),
+    Read(register::ReadCommand),
+    Write(register::WriteCommand),
+    Cas(register::CasCommand),
+    Resolve(register::ResolveCommand),
+    Lock(lock::LockCommand),
     Status(status::StatusCommand),
     Join(change::JoinCommand),
     Leave(change::LeaveCommand),
@@ -159,6 +167,11 @@ impl Command {
             | Self::Get(_)
             | Self::Put(_)
             | Self::Delete(_)
+            | Self::Read(_)
+            | Self::Write(_)
+            | Self::Cas(_)
+            | Self::Resolve(_)
+            | Self::Lock(_)
             | Self::Status(_)
             | Self::Join(_)
             | Self::Leave(_)

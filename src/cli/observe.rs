@@ -4,10 +4,12 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use chinwag_fuzz_net::Scenario;
+use chinwag_node::Kind;
 use chinwag_observer::beliefs::Beliefs;
 use chinwag_observer::invariants::Violation;
 use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape};
 use chinwag_observer::metrics::{Rate, Settings, measure};
+use chinwag_observer::registers::Linearizability;
 use chinwag_observer::sessions::{Fared, Told};
 use chinwag_observer::summary::Repairs;
 use chinwag_observer::sweep::over_seeds;
@@ -37,7 +39,7 @@ use super::threshold::Thresholds;
 #[derive(Debug, clap::Args)]
 pub(crate) struct ObserveCommand {
     /// The scenario, a TOML file or the name of a shipped one: calm, churn, halves, nemesis, one-way, quickstart, quiet,
-    /// rolling-restart, sessions, slow-replica or storm
+    /// registers, rolling-restart, sessions, slow-replica or storm
     scenario: PathBuf,
 
     /// Simulate (the default)
@@ -111,6 +113,9 @@ impl ObserveCommand {
         }
         let mut experiment = self.load.experiment(self.shape(&scenario), scenario, seed)?;
         if let Some(store) = &self.store {
+            if experiment.cluster.kind == Kind::Register {
+                return Err(LabError::StoreRegisters.into());
+            }
             describe_store(store, &mut experiment.configuration);
         }
         let mut results = Results::begin(&self.load)?;
@@ -195,8 +200,16 @@ impl ObserveCommand {
         let breach = describe_breach(&findings);
         let stale = measure(&findings.ledger, &Settings::default()).stale.rate;
         let repairs = Repairs::of(findings.activity.values());
-        let Findings { beliefs, violations, sessions, .. } = findings;
-        Ok(Ended { stale, repairs, beliefs, violations, breach, told: sessions.map(|it| it.told) })
+        let Findings { beliefs, violations, sessions, linearizability, .. } = findings;
+        Ok(Ended {
+            stale,
+            repairs,
+            beliefs,
+            violations,
+            breach,
+            linearizability,
+            told: sessions.map(|it| it.told),
+        })
     }
 
     /// What became of all seeds, as JSON or as a line for each that broke something and the sum.
@@ -209,10 +222,14 @@ impl ObserveCommand {
             beliefs: Beliefs::default(),
             broken: Vec::new(),
             sessions: None,
+            linearizability: None,
         };
         let mut text = String::new();
         for (seed, run) in ended {
-            let Ended { stale: _, repairs, beliefs, violations, breach, told } = run?;
+            let Ended { stale: _, repairs, beliefs, violations, breach, told, linearizability } = run?;
+            if let Some(verdict) = linearizability {
+                *sum.linearizability.get_or_insert_default() += verdict;
+            }
             if let Some(told) = told {
                 *sum.sessions.get_or_insert_default() += told;
             }
@@ -224,12 +241,13 @@ impl ObserveCommand {
                 sum.broken.push(BrokenSeed { seed, breach, replay, violations });
             }
         }
-        let Many { runs, broken, stale, repairs, beliefs, sessions } = &sum;
+        let Many { runs, broken, stale, repairs, beliefs, sessions, linearizability } = &sum;
         let failed = broken.len();
         let Rate { count, n, .. } = stale;
         text.push_str(&format!(
             "{runs} runs, {failed} broke an invariant; {count} of {n} reads stale: {stale}\n"
         ));
+        text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
         text.extend(sessions.as_ref().map(|told| format!("sessions: {}\n", told.in_words())));
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));
         text.push_str(&describe_beliefs(beliefs));
@@ -238,7 +256,9 @@ impl ObserveCommand {
         } else {
             output::print(&text)?;
         }
-        Ok(if sum.broken.is_empty() { Exit::Done } else { Exit::Broken })
+        let held =
+            if linearizability.is_none_or(|it| it.is_decided()) { Exit::Done } else { Exit::Undecided };
+        Ok(if sum.broken.is_empty() { held } else { Exit::Broken })
     }
 
     /// The command that runs one seed again.
@@ -279,6 +299,9 @@ struct Many {
     /// What sessions with a guarantee were told, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     sessions: Option<Told>,
+    /// The checker's verdicts on registers, over all runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    linearizability: Option<Linearizability>,
 }
 
 #[derive(Debug, Serialize)]
@@ -299,6 +322,7 @@ struct Ended {
     violations: Vec<Violation>,
     breach: Option<String>,
     told: Option<Told>,
+    linearizability: Option<Linearizability>,
 }
 
 /// Simulates it, and shows how far it is.

@@ -11,13 +11,20 @@ Recovering makes this member the only voter; members, partitions and keys stay a
   - If the lost voters run after all, beyond a cut, there are two clusters from now on, and quorums of the two need not meet.
 Run it on one member only. Afterwards `chinwag remove` those that will not come back.";
 
+const WHAT_REGISTERS_LOSE: &str = "\
+Each goes on from the newest copy that any of its owners has. Acknowledged writes may be undone, deleted values may be back, and
+versions may be given a second time: stop whoever holds a lock or a fencing token first.";
+
 /// Let a cluster decide again that has lost a majority of its voters for good
 ///
 /// Run it on one surviving member. Without --yes it only says which guarantees would end, and exits with 1. It is refused while
 /// a majority of the voters answers.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverCommand {
-    /// Do it: the voters that do not answer will not come back
+    /// Instead, let registers that have lost too many copies go on from what is left; `chinwag status` says when that is needed
+    #[arg(long)]
+    registers: bool,
+    /// Do it: what is lost will not come back
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -26,6 +33,9 @@ pub(crate) struct RecoverCommand {
 
 impl RecoverCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        if self.registers {
+            return self.salvage().await;
+        }
         let client = self.connection.client_of_first()?;
         let mut status = client.recover(true).await.map_err(decision_failed)?;
         output::print(&format!("{WHAT_ENDS}\n\n"))?;
@@ -34,10 +44,30 @@ impl RecoverCommand {
         }
         client.close().await;
         output::print(&status::render(&status))?;
+        Ok(self.exit())
+    }
+
+    async fn salvage(&self) -> Result<Exit, Failure> {
+        let client = self.connection.client()?;
+        let partitions = client.salvage_registers(!self.yes).await;
+        client.close().await;
+        let count @ 1.. = partitions.map_err(decision_failed)?.len() else {
+            output::note(
+                "no registers are known to be lost: that is told only once each of their owners answers or is removed",
+            );
+            return Ok(Exit::NotFound);
+        };
+        output::print(&format!(
+            "The registers of {count} partitions have lost too many copies.\n{WHAT_REGISTERS_LOSE}\n"
+        ))?;
+        Ok(self.exit())
+    }
+
+    fn exit(&self) -> Exit {
         if self.yes {
-            return Ok(Exit::Done);
+            return Exit::Done;
         }
         output::note("nothing was changed: --yes does it");
-        Ok(Exit::NotFound)
+        Exit::NotFound
     }
 }

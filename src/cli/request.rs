@@ -72,7 +72,8 @@ fn describe(error: &RequestError) -> String {
     }
 }
 
-fn hint(error: &RequestError) -> Option<String> {
+/// What can be done about it.
+pub(crate) fn hint(error: &RequestError) -> Option<String> {
     let hint = match error {
         RequestError::Connect { reason: DialError::Failed(_), .. } => {
             "--connect HOST:PORT names a member that runs; it is reached over UDP"

@@ -11,7 +11,7 @@ use chinwag_observer::lab::Shape;
 use super::experiment::LabError;
 
 /// Every scenario in `scenarios/`, by the name of its file.
-const SHIPPED: [(&str, &str); 11] = [
+const SHIPPED: [(&str, &str); 12] = [
     ("calm", include_str!("../../scenarios/calm.toml")),
     ("churn", include_str!("../../scenarios/churn.toml")),
     ("halves", include_str!("../../scenarios/halves.toml")),
@@ -19,6 +19,7 @@ const SHIPPED: [(&str, &str); 11] = [
     ("one-way", include_str!("../../scenarios/one-way.toml")),
     ("quickstart", include_str!("../../scenarios/quickstart.toml")),
     ("quiet", include_str!("../../scenarios/quiet.toml")),
+    ("registers", include_str!("../../scenarios/registers.toml")),
     ("rolling-restart", include_str!("../../scenarios/rolling-restart.toml")),
     ("sessions", include_str!("../../scenarios/sessions.toml")),
     ("slow-replica", include_str!("../../scenarios/slow-replica.toml")),

@@ -5,7 +5,9 @@ use std::io::{self, Read, Seek, Write};
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use chinwag_client::{Client, Context, Get, Guarantees, Put, Session, TokenError};
+use chinwag_client::{
+    Client, Context, Get, Guarantees, Put, RegisterChange, RequestError, Session, TokenError, Versioned,
+};
 use chinwag_protocol::session::TOKEN_BYTES_MAX;
 
 use super::failure::{Exit, Explained};
@@ -111,6 +113,23 @@ impl Asker {
         match &mut self.session {
             Some(session) => session.get(key),
             None => self.client.get(key),
+        }
+    }
+
+    pub(crate) async fn read(&mut self, key: Bytes) -> Result<Option<Versioned>, RequestError> {
+        match &mut self.session {
+            Some(session) => session.read(key).await,
+            None => self.client.read(key).await,
+        }
+    }
+
+    /// A write of a register, or without a value its delete.
+    pub(crate) fn change(&mut self, key: Bytes, value: Option<Bytes>) -> RegisterChange<'_> {
+        match (&mut self.session, value) {
+            (Some(session), Some(value)) => session.write(key, value),
+            (Some(session), None) => session.delete_register(key),
+            (None, Some(value)) => self.client.write(key, value),
+            (None, None) => self.client.delete_register(key),
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_observer::lab::{Experiment, Findings, Shape};
+use chinwag_observer::registers::Linearizability;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
@@ -75,6 +76,7 @@ struct Search {
 enum Outcome {
     Held {
         operations: usize,
+        linearizability: Option<Linearizability>,
     },
     Broke(Box<Findings>),
     /// The simulation panicked: the threads' hook has said where.
@@ -88,6 +90,7 @@ struct Sum {
     seeds: u32,
     operations: usize,
     virtual_time: Duration,
+    linearizability: Option<Linearizability>,
 }
 
 /// How a search ended.
@@ -120,7 +123,11 @@ impl SoakCommand {
         output::print(&format!("{} (first seed {first_seed}); {text}\n", sum.describe()))?;
         match verdict {
             Verdict::Interrupted if sum.seeds == 0 => return Ok(Exit::Undecided),
-            Verdict::AllHeld | Verdict::Interrupted => return Ok(Exit::Done),
+            Verdict::AllHeld | Verdict::Interrupted => {
+                let Some(verdict) = sum.linearizability else { return Ok(Exit::Done) };
+                output::print(&format!("{verdict}\n"))?;
+                return Ok(if verdict.is_decided() { Exit::Done } else { Exit::Undecided });
+            }
             Verdict::Broke(seed, findings) => search.explain(seed, *findings).await?,
             Verdict::Panicked(seed) => {
                 output::print(&describe_seed(seed, "off with a panic", &search.replay(seed)))?;
@@ -151,7 +158,12 @@ impl Search {
                 run = ended.recv() => {
                     let Some((seed, outcome)) = run else { break Ok(Verdict::AllHeld) };
                     let operations = match &outcome {
-                        Outcome::Held { operations } => *operations,
+                        Outcome::Held { operations, linearizability } => {
+                            if let Some(verdict) = linearizability {
+                                *sum.linearizability.get_or_insert_default() += *verdict;
+                            }
+                            *operations
+                        }
                         Outcome::Broke(findings) => findings.ledger.len(),
                         Outcome::Panicked | Outcome::Unfinished(_) => 0,
                     };
@@ -180,9 +192,10 @@ impl Search {
             let seed = self.first_seed.wrapping_add(self.begun.fetch_add(1, Ordering::Relaxed));
             let run = catch_unwind(AssertUnwindSafe(|| self.simulate(seed)));
             let outcome = match run {
-                Ok(Ok(findings)) if findings.broken().is_empty() => {
-                    Outcome::Held { operations: findings.ledger.len() }
-                }
+                Ok(Ok(findings)) if findings.broken().is_empty() => Outcome::Held {
+                    operations: findings.ledger.len(),
+                    linearizability: findings.linearizability,
+                },
                 Ok(Ok(findings)) => Outcome::Broke(Box::new(findings)),
                 Ok(Err(error)) => Outcome::Unfinished(error),
                 Err(_) => Outcome::Panicked,

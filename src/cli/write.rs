@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use chinwag_client::{Context, Receipt, RequestError};
+use chinwag_client::{Context, Receipt, RegisterError, RequestError};
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use serde_json::{Value as Json, json};
 
@@ -13,7 +13,7 @@ use super::failure::{Exit, Explained, Failure};
 use super::request::write_failed;
 use super::session::InSession;
 use super::table::fields;
-use super::{output, text};
+use super::{output, register, text};
 
 /// Write a value to a key
 ///
@@ -41,14 +41,14 @@ pub(crate) struct PutCommand {
 /// Delete what you have seen of a key
 ///
 /// Takes the context that get printed; a value that was written since then, or concurrently, stays. In a bucket of kind
-/// lww whatever is there is deleted, and there is no context.
+/// lww or register whatever is there is deleted, and there is no context.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeleteCommand {
     /// The key
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
-    /// What you have seen of the key, as get or put printed it; needed, but in a bucket of kind lww
+    /// What you have seen of the key, as get or put printed it; needed, but in a bucket of kind lww or register
     #[arg(long, value_name = "TOKEN")]
     context: Option<Context>,
 
@@ -110,12 +110,7 @@ impl Explained for WriteError {
 impl PutCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
         let key = Bytes::from(self.key.into_encoded_bytes());
-        let value = if self.value == "-" {
-            read_value(io::stdin().lock())?
-        } else {
-            Bytes::from(self.value.into_encoded_bytes())
-        };
-        self.common.write(key, Some(value), self.context).await
+        self.common.write(key, Some(value_of(self.value)?), self.context).await
     }
 }
 
@@ -133,20 +128,29 @@ impl Common {
         value: Option<Bytes>,
         context: Option<Context>,
     ) -> Result<Exit, Failure> {
-        let has_context = context.is_some();
+        let may_be_register = value.is_none() && context.is_none();
         let (mut asker, file) = self.session.open(self.bucket.of(self.connection.client()?))?;
         let put = asker.write(key.clone(), value, context);
         let answer = put.consistency(self.level.consistency).primaries(self.level.primaries).await;
-        asker.client.close().await;
-        let receipt = answer.map_err(|error| match error {
-            RequestError::WrongKind(_) if !has_context => {
-                WriteError::ContextMissing { key: text::readable(&key).into_owned() }.into()
+        if may_be_register && let Err(RequestError::WrongKind(_)) = answer {
+            let deleted = asker.change(key.clone(), None).await;
+            asker.client.close().await;
+            if let Err(RegisterError::NotApplied(RequestError::WrongKind(_))) = deleted {
+                return Err(WriteError::ContextMissing { key: text::readable(&key).into_owned() }.into());
             }
-            error => write_failed(error),
-        })?;
+            file.save(&asker)?;
+            return register::show_change(&key, deleted, &self.output);
+        }
+        asker.client.close().await;
+        let receipt = answer.map_err(write_failed)?;
         file.save(&asker)?;
         show(&key, &receipt, &self.output)
     }
+}
+
+/// The value that an argument stands for: itself, or standard input for `-`.
+pub(crate) fn value_of(argument: OsString) -> Result<Bytes, Failure> {
+    Ok(if argument == "-" { read_value(io::stdin().lock())? } else { argument.into_encoded_bytes().into() })
 }
 
 /// Reads all of `input`, but never more than a request can carry.
@@ -162,6 +166,11 @@ fn read_value(input: impl Read) -> Result<Bytes, WriteError> {
 
 fn show(key: &[u8], receipt: &Receipt, format: &Output) -> Result<Exit, Failure> {
     let text = if format.json { format!("{}\n", json(key, receipt)) } else { render(receipt) };
+    print_done(&text)
+}
+
+/// Prints the answer to a write that is done.
+pub(crate) fn print_done(text: &str) -> Result<Exit, Failure> {
     output::try_print(text.as_bytes()).map_err(WriteError::AnswerLost)?;
     Ok(Exit::Done)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_observer::history::{Kind, Level, Model, Operation, Outcome};
+use chinwag_observer::history::{Kind, Level, Operation, Outcome};
 use chinwag_observer::lab::{ClusterPlan, Experiment, Findings, Shape};
 use chinwag_observer::workload::{Keys, Workload};
 
@@ -28,7 +28,7 @@ fn play(scenario: &str) -> Findings {
             anti_entropy: Some(Duration::from_secs(2)),
             read_repair: true,
             hinted_handoff: true,
-            model: Model::Siblings,
+            kind: chinwag_node::Kind::Siblings,
         },
         scenario: Scenario::load(path).unwrap(),
         workload,

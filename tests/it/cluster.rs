@@ -180,7 +180,7 @@ impl Cluster {
         }
     }
 
-    async fn signal(&self, name: &str, signal: &str) {
+    pub(crate) async fn signal(&self, name: &str, signal: &str) {
         let kill = format!("kill -{signal} {}", self.pid(name));
         let sent = Ran::to_end(Command::new("sh").args(["-c", &kill]), b"").await;
         assert_eq!(sent.code, Some(0), "{sent:?}");

@@ -17,7 +17,7 @@ const DRAWING: &[(&str, &[&str])] = &[
     ("merkle", &[]),
     ("fuzz-net", &[]),
     ("client", &["membership", "protocol"]),
-    ("protocol", &[]),
+    ("protocol", &["consensus"]),
 ];
 
 /// What tests may name beside: they ask a member as its clients do.

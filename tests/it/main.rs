@@ -20,6 +20,7 @@ mod page;
 mod pages;
 mod process;
 mod refusals;
+mod registers;
 mod repair;
 mod requests;
 mod restart;

@@ -72,7 +72,8 @@ fn documents_show_commands_that_are_taken() {
         let is_built_in = |line: &String| cfg!(feature = "parquet") || !line.starts_with("export");
         for line in command_lines(&text).into_iter().filter(is_built_in) {
             // The flags before it are read first, and refused if there are none such.
-            let asked = format!("exec \"$0\" {line} --help");
+            let (own, _of_another_program) = line.split_once(" -- ").unwrap_or((&line, ""));
+            let asked = format!("exec \"$0\" {own} --help");
             let mut command = Command::new("sh");
             command.args(["-c", &asked, env!("CARGO_BIN_EXE_chinwag")]).current_dir(&somewhere);
             let ran = command.output().expect("there is a shell");

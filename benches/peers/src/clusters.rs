@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
+use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, ClusterSecret, Credential, Role};
 use tempfile::TempDir;
@@ -80,6 +81,16 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// chinwag, asked in a bucket of registers.
+    pub async fn registers() -> Result<Self> {
+        let mut cluster = Self::chinwag().await?;
+        cluster.name = "registers";
+        let bucket =
+            BucketSettings { name: "r".to_owned(), kind: Some(BucketKind::Register), ..Default::default() };
+        cluster.client(cluster.addresses[0])?.create_bucket(bucket).await?;
+        Ok(cluster)
+    }
+
     pub async fn etcd() -> Result<Self> {
         let mut cluster = Self::new("etcd")?;
         let url = |address: &SocketAddr| format!("http://{address}");
@@ -140,6 +151,9 @@ impl Cluster {
                 let contexts = (0..keys).map(|_| Mutex::default()).collect();
                 Store::Chinwag { clients, contexts: Arc::new(contexts) }
             }
+            "registers" => Store::Registers(
+                self.addresses.iter().map(|&it| Ok(self.client(it)?.bucket("r"))).collect::<Result<_>>()?,
+            ),
             "etcd" => {
                 let mut channels = Vec::new();
                 // Two for each, as one HTTP/2 connection is a bottleneck.

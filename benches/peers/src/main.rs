@@ -8,6 +8,8 @@
 //!
 //! chinwag reads and writes by quorum, `buffered`, each put with the context last seen of its key. etcd reads linearizably, and
 //! syncs. Redis reads from its primary; a put is `SET` and `WAIT 1`. Loops are closed, keys uniform.
+//!
+//! With `-- --registers` linearizable registers stand beside etcd: both sync every write on a majority.
 
 mod clusters;
 mod load;
@@ -29,39 +31,48 @@ struct Arguments {
     /// How long a measurement takes
     #[arg(long, default_value_t = 2)]
     seconds: u64,
-    /// How many keys there are
-    #[arg(long, default_value_t = 4_000)]
-    keys: usize,
+    /// How many keys there are [default: 4000, and 10000 registers]
+    #[arg(long)]
+    keys: Option<usize>,
+    /// Compare linearizable registers with etcd
+    #[arg(long)]
+    registers: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys } = Arguments::parse();
-    let clusters = [Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::redis().await?];
-    let case = |name, sessions, reads, value_bytes| Case { name, sessions, reads, value_bytes };
-    let cases = [
-        case("1 in flight, half gets", 1, 50, 100),
-        case("64 in flight, half gets", 64, 50, 100),
-        case("256 in flight, half gets", 256, 50, 100),
-        case("64 in flight, gets", 64, 100, 100),
-        case("16 in flight, gets of 64 KiB", 16, 100, 64 << 10),
-    ];
-    println!("{keys} keys, medians of {rounds} rounds of {seconds} s");
+    let Arguments { rounds, seconds, keys, registers } = Arguments::parse();
+    let case = |sessions, keys, reads, value_bytes| Case { sessions, keys, reads, value_bytes };
+    let (clusters, cases) = if registers {
+        let keys = keys.unwrap_or(10_000);
+        let mixed =
+            [keys, 1].into_iter().flat_map(|keys| [1, 16, 64].map(|sessions| case(sessions, keys, 50, 100)));
+        (
+            vec![Cluster::registers().await?, Cluster::etcd().await?],
+            mixed.chain([0, 100].map(|reads| case(64, keys, reads, 100))).collect(),
+        )
+    } else {
+        let keys = keys.unwrap_or(4_000);
+        let mut cases = Vec::from([1, 64, 256].map(|sessions| case(sessions, keys, 50, 100)));
+        // Large values would fill the memory with many keys.
+        cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
+        (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::redis().await?], cases)
+    };
+    println!("medians of {rounds} rounds of {seconds} s");
     println!("                 ops/s  get p50 / p99 ms  put p50 / p99 ms  server CPU us/op  failed");
     for case in cases {
-        println!("{}", case.name);
-        // Large values would fill the memory with many keys.
-        let keys = if case.value_bytes > 1000 { keys.min(500) } else { keys };
+        let Case { sessions, keys, reads, value_bytes } = case;
+        println!("{sessions} in flight, {reads} % gets, {keys} keys of {value_bytes} bytes");
         for cluster in &clusters {
             fill(cluster, keys, case.value_bytes).await?;
         }
-        let mut all = clusters.each_ref().map(|_| Vec::new());
+        let mut all = vec![Vec::new(); clusters.len()];
         for _ in 0..rounds {
             for (cluster, measured) in clusters.iter().zip(&mut all) {
-                measured.push(measure(cluster, keys, &case, Duration::from_secs(seconds)).await?);
+                measured.push(measure(cluster, &case, Duration::from_secs(seconds)).await?);
             }
         }
-        let medians = all.map(|measured| median(&measured));
+        let medians: Vec<_> = all.iter().map(|measured| median(measured)).collect();
         for (cluster, it) in clusters.iter().zip(&medians) {
             let Measured { rate, gets, puts, cpu, failed } = it;
             let puts =
@@ -72,8 +83,12 @@ async fn main() -> Result<()> {
                 cluster.name
             );
         }
-        let [chinwag, etcd, redis] = medians.map(|it| it.rate);
-        println!("  that is {:.2} x etcd, {:.2} x Redis", chinwag / etcd, chinwag / redis);
+        let ratios = clusters
+            .iter()
+            .zip(&medians)
+            .skip(1)
+            .map(|(other, it)| format!("{:.2} x {}", medians[0].rate / it.rate, other.name));
+        println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
     }
     Ok(())
 }

@@ -20,6 +20,8 @@ pub enum Store {
         clients: Vec<Client>,
         contexts: Arc<Vec<Mutex<Option<Context>>>>,
     },
+    /// One that was given each member's address.
+    Registers(Vec<Client>),
     Etcd(Vec<Channel>),
     /// The primary's address.
     Redis(String),
@@ -28,6 +30,7 @@ pub enum Store {
 /// Asks one thing at a time.
 pub enum Session {
     Chinwag { client: Client, contexts: Arc<Vec<Mutex<Option<Context>>>> },
+    Registers(Client),
     Etcd(Grpc<Channel>),
     Redis { stream: TcpStream, received: BytesMut },
 }
@@ -39,6 +42,7 @@ impl Store {
                 client: clients[number % clients.len()].clone(),
                 contexts: contexts.clone(),
             },
+            Self::Registers(clients) => Session::Registers(clients[number % clients.len()].clone()),
             Self::Etcd(channels) => Session::Etcd(Grpc::new(channels[number % channels.len()].clone())),
             Self::Redis(address) => {
                 let stream = TcpStream::connect(address).await?;
@@ -58,6 +62,7 @@ impl Session {
                 *contexts[key].lock().expect("nobody panics with it") = Some(value.context);
                 ensure!(!value.siblings.is_empty(), "there is no value");
             }
+            Self::Registers(client) => ensure!(client.read(name(key)).await?.is_some(), "there is no value"),
             Self::Etcd(grpc) => {
                 let request = RangeRequest { key: name(key).into() };
                 let found: RangeResponse = ask(grpc, request, "/etcdserverpb.KV/Range").await?;
@@ -81,6 +86,7 @@ impl Session {
                 let written = put.await?;
                 *contexts[key].lock().expect("nobody panics with it") = Some(written.context);
             }
+            Self::Registers(client) => drop(client.write(name(key), value).await?),
             Self::Etcd(grpc) => {
                 let request = PutRequest { key: name(key).into(), value };
                 let _: PutResponse = ask(grpc, request, "/etcdserverpb.KV/Put").await?;

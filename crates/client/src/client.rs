@@ -1,6 +1,7 @@
 //! Requests to a cluster, and what comes of them.
 
 mod admin;
+mod register;
 mod request;
 mod session;
 
@@ -22,6 +23,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::connections::{Connections, Contact};
 use crate::context::Context;
+use crate::ids::Ids;
+pub use register::{RegisterChange, RegisterError};
 pub use request::{Get, Put, Receipt, Sibling, Value};
 pub use session::{Session, Token, TokenError};
 
@@ -36,6 +39,7 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone)]
 pub struct Client {
     connections: Arc<Connections>,
+    ids: Arc<Ids>,
     timeout: Duration,
     /// Whose keys its requests are about; `None` for `default`.
     bucket: Option<String>,
@@ -71,8 +75,8 @@ pub enum RequestError {
     /// The request is wrong; nothing was changed. Repeating it gives the same answer.
     #[error("{0}")]
     Invalid(String),
-    /// The key's bucket is of another kind than the request: a context for one in which the last writer wins, or a delete
-    /// without one anywhere else. Nothing was changed; repeating it gives the same answer.
+    /// The key's bucket is of another kind than the request: a get of a register or a read of anything else, a context where the
+    /// last writer wins, a delete without one among siblings. Nothing was changed; repeating it gives the same answer.
     #[error("{0}")]
     WrongKind(String),
     /// Too few replicas can be reached; nothing was changed, safe to retry.
@@ -158,7 +162,13 @@ impl Client {
             return Err(SetupError::NoAddress);
         }
         let connections = Arc::new(Connections::new(endpoint, config, addresses.to_vec(), finds_owners));
-        Ok(Self { connections, timeout: TIMEOUT_DEFAULT, bucket: None, primaries: false })
+        Ok(Self {
+            connections,
+            ids: Arc::default(),
+            timeout: TIMEOUT_DEFAULT,
+            bucket: None,
+            primaries: false,
+        })
     }
 
     /// The same client with another timeout for requests that set none of their own, [`Client::repair`] excepted.
@@ -201,7 +211,7 @@ impl Client {
     }
 
     /// Deletes what `context` has seen of `key`; a concurrent value survives. In a bucket in which the last writer wins give
-    /// `None`.
+    /// `None`. For a register there is [`delete_register`](Self::delete_register).
     pub fn delete(&self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
         Put::new(self, key.into(), None, context.into())
     }

@@ -31,7 +31,8 @@
 //! # }
 //! ```
 //!
-//! In a [`Session`] a client never sees less than it has seen or written, whichever member it asks.
+//! In a [`Session`] a client never sees less than it has seen or written, whichever member it asks. In a bucket of
+//! kind `register` each key is linearizable: see [`Client::cas`].
 //!
 //! A request that times out may have been applied: it fails with [`RequestError::Unknown`], never with "failed".
 //!
@@ -42,14 +43,16 @@ pub mod client;
 mod connections;
 pub mod context;
 mod first;
+mod ids;
 mod route;
 
+pub use chinwag_protocol::register::{Expect, IdError, OperationId, Version, Versioned};
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, Credential, CredentialError, DialError, Guarantees, GuaranteesError,
     Mismatch, Role, SecretError, Tls, admin, metrics, wire,
 };
 pub use client::{
-    Client, Get, Put, Receipt, RequestError, Session, SetupError, Sibling, TIMEOUT_DEFAULT, Token,
-    TokenError, Value,
+    Client, Get, Put, Receipt, RegisterChange, RegisterError, RequestError, Session, SetupError, Sibling,
+    TIMEOUT_DEFAULT, Token, TokenError, Value,
 };
 pub use context::{Context, ContextError};

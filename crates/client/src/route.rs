@@ -64,9 +64,11 @@ impl Routes {
             self.tried.retain(|_, tried| is_fresh(*tried, now));
         }
         let owners = learned.ring.as_ref().map(|ring| ring.owners(key)).unwrap_or_default();
-        let before_open = owners.iter().take_while(|it| !is_open(it));
+        // A register's operation can be repeated at another owner, so all are kept at hand.
+        let wants_all = learned.ring.as_ref().is_some_and(|ring| ring.has_registers);
+        let closed = owners.iter().take_while(|it| wants_all || !is_open(it)).filter(|it| !is_open(it));
         let may_try = |it: &&SocketAddr| !self.tried.get(it).is_some_and(|&tried| is_fresh(tried, now));
-        let connect: Vec<_> = before_open.filter(may_try).copied().collect();
+        let connect: Vec<_> = closed.filter(may_try).copied().collect();
         self.tried.extend(connect.iter().map(|&address| (address, now)));
         Route { ask: owners.into_iter().filter(is_open).collect(), connect, learn }
     }
@@ -111,14 +113,18 @@ struct Ring {
     /// For each partition its preference list, as indices into `addresses`.
     owners: Vec<Vec<u16>>,
     addresses: Vec<Option<SocketAddr>>,
+    has_registers: bool,
 }
 
 impl Ring {
     /// `None` if it is none that this build knows to read, or leads to nobody better than the contact: where all members own
-    /// all keys, requests had better keep together.
-    fn new(ring: RingInfo, members: &[MemberInfo]) -> Option<Self> {
+    /// all keys, requests had better keep together. For registers those of all clients do, at the owners of one partition.
+    fn new(mut ring: RingInfo, members: &[MemberInfo]) -> Option<Self> {
         if ring.owners.iter().all(|owners| owners.len() == ring.members.len()) {
-            return None;
+            if !ring.has_registers {
+                return None;
+            }
+            ring.owners.truncate(1);
         }
         let addresses: BTreeMap<_, _> = members.iter().map(|it| (&it.name, it.address)).collect();
         Some(Self {
@@ -126,6 +132,7 @@ impl Ring {
             partitioner: ring.partitioner.parse().ok()?,
             partitions: Partitions::new(u32::try_from(ring.owners.len()).ok()?).ok()?,
             owners: ring.owners,
+            has_registers: ring.has_registers,
             addresses: ring.members.iter().map(|name| addresses.get(name).copied()).collect(),
         })
     }
@@ -165,6 +172,7 @@ mod tests {
     /// Four members with a quarter of the integers each, as in the preset of that name.
     fn four_nodes(n: u16) -> RingInfo {
         RingInfo {
+            has_registers: false,
             partitioner: "byte-ordered".to_owned(),
             n: n.try_into().unwrap(),
             integer_keys: true,

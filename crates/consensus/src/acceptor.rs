@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::rule::Rule;
+
 /// Names one attempt of one proposer. Compared field by field, in this order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
@@ -13,6 +15,13 @@ pub struct Ballot {
     pub member: u64,
     /// Which start of the proposer, so that it need not remember its rounds.
     pub boot: u64,
+}
+
+impl Ballot {
+    /// The same proposer's next round.
+    pub(crate) const fn next(self) -> Self {
+        Self { round: self.round.saturating_add(1), ..self }
+    }
 }
 
 /// What a proposer asks.
@@ -48,8 +57,8 @@ pub enum Reply<V> {
 /// All that an acceptor must remember of one decision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote<V> {
-    promised: Ballot,
-    accepted: Option<(Ballot, V)>,
+    pub(crate) promised: Ballot,
+    pub(crate) accepted: Option<(Ballot, V)>,
 }
 
 impl<V> Default for Vote<V> {
@@ -62,7 +71,7 @@ impl<V: Clone> Vote<V> {
     /// Promises, accepts or refuses. No ballot is promised twice, so one that is used twice cannot carry two values.
     pub fn answer(&mut self, ask: Ask<V>) -> Reply<V> {
         match ask {
-            Ask::Prepare(at) if at > self.promised => {
+            Ask::Prepare(at) if at > self.promised || at == self.promised && Rule::Strict.is_off() => {
                 self.promised = at;
                 Reply::Synced(Answer::Promise(self.accepted.clone()))
             }

@@ -2,7 +2,7 @@
 //!
 //! An acceptor keeps a [`Vote`]. A [`Proposal`] is one ballot: it gathers promises, shows its caller the value that a majority
 //! may have accepted before, and proposes what the caller makes of it. To decide something once, propose what was found. To
-//! keep a register, propose a function of it (Rystsov, "CASPaxos", 2018). Deadlines and retries are the caller's.
+//! keep a [`register`], propose a function of it (Rystsov, "CASPaxos", 2018). Deadlines and retries are the caller's.
 //!
 //! ```
 //! use chinwag_consensus::{Ballot, Next, Proposal, Reply, Vote};
@@ -17,6 +17,8 @@
 
 mod acceptor;
 mod proposer;
+pub mod register;
+mod rule;
 #[cfg(test)]
 mod tests;
 

@@ -45,6 +45,15 @@ impl<V: Clone> Proposal<V> {
         (Self { acceptors, at, agreed: BTreeSet::new(), phase: Phase::Preparing(None) }, Ask::Prepare(at))
     }
 
+    /// Takes up a ballot that a majority has promised before: [`propose`](Self::propose) is next.
+    pub(crate) fn resume(acceptors: BTreeSet<u64>, at: Ballot) -> Self {
+        Self { acceptors, at, agreed: BTreeSet::new(), phase: Phase::Prepared }
+    }
+
+    pub(crate) const fn ballot(&self) -> Ballot {
+        self.at
+    }
+
     /// Takes in an acceptor's answer.
     pub fn handle(&mut self, from: u64, answer: Answer<V>) -> Next<V> {
         if !self.acceptors.contains(&from) {

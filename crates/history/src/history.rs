@@ -49,6 +49,9 @@ pub struct Header {
     /// How its keys' values came about.
     #[serde(default, skip_serializing_if = "Model::is_siblings")]
     pub model: Model,
+    /// Whether a write with a basis is a compare-and-set: it is applied only if the key holds what that operation read or wrote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compare_and_set: bool,
 }
 
 /// How a key's values come about.

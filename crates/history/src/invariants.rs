@@ -60,6 +60,8 @@ pub enum Invariant {
     QuorumsOverlap,
     /// No read of a session breaks what the session was promised.
     SessionGuarantees,
+    /// Some order of the operations on a register explains all answers, and its versions grow in that order.
+    Linearizable,
 }
 
 /// One breach of an invariant.

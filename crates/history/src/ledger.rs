@@ -1,7 +1,9 @@
 //! A history with numbers in place of names: less than 100 bytes an operation, so that ten million fit in a gibibyte. It keeps
 //! what measuring and checking need (not which members answered) and judges nothing.
 
-use crate::history::{Dot, History, HistoryReader, Model, Operation, Outcome, ReadError, Record, Version};
+use crate::history::{
+    Dot, Header, History, HistoryReader, Model, Operation, Outcome, ReadError, Record, Version,
+};
 use std::collections::BTreeMap;
 use std::io::BufRead;
 
@@ -19,6 +21,8 @@ use packed::Numbers;
 pub struct Ledger {
     entries: Vec<Entry>,
     model: Model,
+    /// As [`Header::compare_and_set`].
+    pub(crate) compare_and_set: bool,
     measured_from: u64,
     keys: Interned,
     values: Interned,
@@ -48,6 +52,11 @@ impl Ledger {
         Self { model, ..Self::default() }
     }
 
+    /// An empty one of the history with this header.
+    pub fn under(header: &Header) -> Self {
+        Self { compare_and_set: header.compare_and_set, ..Self::new(header.model) }
+    }
+
     /// Reads a history from its file, line by line, and checks what every measurement rests on: ids and written values are
     /// unique, and nothing ends before it was sent.
     ///
@@ -55,7 +64,7 @@ impl Ledger {
     /// The first [`ReadError`] met; where an id repeats, once the whole file is read.
     pub fn read(source: impl BufRead) -> Result<Self, ReadError> {
         let mut reader = HistoryReader::new(source)?;
-        let mut ledger = Self::new(reader.header().model);
+        let mut ledger = Self::under(reader.header());
         let mut lines: Vec<u32> = Vec::new();
         while let Some(record) = reader.next().transpose()? {
             let operation = match record {
@@ -80,7 +89,7 @@ impl Ledger {
     /// What a history in memory holds. Unlike in a file, a value may be written twice.
     #[must_use]
     pub fn of(history: &History) -> Self {
-        let mut ledger = Self { measured_from: history.measured_from, ..Self::new(history.header.model) };
+        let mut ledger = Self { measured_from: history.measured_from, ..Self::under(&history.header) };
         for operation in &history.operations {
             ledger.push(operation);
         }
@@ -151,8 +160,8 @@ impl Ledger {
         &self.by_key[self.starts[key] as usize..self.starts[key + 1] as usize]
     }
 
-    /// Key by key, with what [`operation`](Self::operation) tells of each of its operations, in recorded order.
-    pub(crate) fn by_key(&self) -> impl Iterator<Item = (&str, Vec<Operation>)> {
+    /// Each key with its [`operations`](Self::operations).
+    pub fn by_key(&self) -> impl Iterator<Item = (&str, Vec<Operation>)> {
         (0..self.keys()).map(|key| (self.key(key), self.operations(key)))
     }
 

@@ -53,7 +53,8 @@ fn validate(bucket: &Bucket) -> Result<(), Reason> {
     }
     match (bucket.kind, bucket.siblings_max) {
         (Kind::Siblings, Some(0)) => Err(Reason::SiblingsNone),
-        (Kind::Lww, Some(_)) => Err(Reason::SiblingsOfLww),
+        (kind @ (Kind::Lww | Kind::Register), Some(_)) => Err(Reason::NoSiblings(kind)),
+        (Kind::Register, None) if bucket.ttl.is_some() => Err(Reason::TtlOfRegister),
         _ => Ok(()),
     }
 }
@@ -101,8 +102,11 @@ pub enum Reason {
     #[error("siblings-max is 1 at least")]
     SiblingsNone,
     /// There are none to limit.
-    #[error("keys of kind lww have no siblings: leave siblings-max out")]
-    SiblingsOfLww,
+    #[error("keys of kind {0} have no siblings: leave siblings-max out")]
+    NoSiblings(Kind),
+    /// Members would not agree on when a value is gone.
+    #[error("registers go by no clock, and so do not expire: leave ttl out")]
+    TtlOfRegister,
 }
 
 /// The table of buckets. `default` is always in it.

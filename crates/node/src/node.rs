@@ -29,10 +29,10 @@ use crate::cluster::{Cluster, chain, time};
 use crate::config::{Config, ConfigError};
 use crate::count::QueueLoad;
 use crate::parts::Parts;
-use crate::repair::{Repair, anti_entropy, handover, hints, pull, tending};
+use crate::repair::{Repair, anti_entropy, handover, hints, pull, refill, tending};
 use crate::replica::Replica;
-use crate::requests::Requests;
 use crate::requests::tokens::Tokens;
+use crate::requests::{Requests, sweep};
 use crate::service::{Doors, Member};
 use crate::transport::data::Links;
 use crate::transport::endpoint::{Channel, Endpoint, EndpointError};
@@ -323,6 +323,9 @@ fn start_tasks(
     tasks.spawn(anti_entropy::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(pull::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(tending::run(member.repair.clone()).instrument(span.clone()));
+    tasks.spawn(member.requests.voting.clone().run().instrument(span.clone()));
+    tasks.spawn(sweep::run(member.requests.voting.clone()).instrument(span.clone()));
+    tasks.spawn(refill::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(watch_store(member.cluster.clone(), member.ambient.clone(), engine).instrument(span));
 }
 

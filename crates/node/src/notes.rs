@@ -15,6 +15,10 @@ pub(crate) const MEMBERS: &str = "members";
 pub(crate) const LEDGER: &str = "ledger";
 /// Who gave that vote. A directory that was restored, or has lost writes, has none and draws another.
 pub(crate) const IDENTITY: &str = "own/identity";
+/// On which registers this directory may vote.
+pub(crate) const SEATS: &str = "own/seats";
+/// How far this directory has come in voting on registers, and how far the others had.
+pub(crate) const MARKS: &str = "own/marks";
 /// What sessions depended on, was lost, and is waited for no more.
 pub(crate) const GIVEN_UP: &str = "given-up";
 

@@ -9,7 +9,7 @@ use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::{Consistency, Refusal};
 use chinwag_storage::{BucketId, StoreKey};
 
-use crate::buckets::{self, Bucket, Buckets};
+use crate::buckets::{self, Bucket, Buckets, Kind};
 
 /// A key and where it lives.
 #[derive(Debug, Clone)]
@@ -57,6 +57,28 @@ impl Buckets {
 }
 
 impl Place {
+    /// Refuses a register to gets and puts.
+    pub(crate) fn unless_register(self) -> Result<Self, Refusal> {
+        if self.bucket.kind != Kind::Register {
+            return Ok(self);
+        }
+        Err(Refusal::wrong_kind(format!(
+            "the keys of the bucket {} are registers: use read, write and cas",
+            self.bucket.name
+        )))
+    }
+
+    /// Refuses a value that is longer than its bucket allows, or else the member.
+    pub(crate) fn check_value(&self, value: Option<&Bytes>, members_limit: usize) -> Result<(), Refusal> {
+        let limit = self.bucket.value_bytes_max.unwrap_or(members_limit);
+        match value.map_or(0, Bytes::len) {
+            bytes if bytes > limit => {
+                Err(Refusal::invalid(format!("the value has {bytes} bytes, the limit is {limit}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// How many replicas `consistency` asks for.
     pub(crate) fn needed(&self, consistency: Consistency) -> Result<usize, Refusal> {
         let (n, bucket) = (self.tree.n, &self.bucket.name);

@@ -13,7 +13,8 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_observer::history::{Level, Model};
+use chinwag_node::Kind as BucketKind;
+use chinwag_observer::history::Level;
 use chinwag_observer::lab::{ClusterPlan, Experiment, Shape};
 use chinwag_observer::workload::{Keys, Workload};
 
@@ -73,7 +74,7 @@ fn experiment(members: u16, load: f64) -> Experiment {
         anti_entropy: Some(Duration::from_secs(10)),
         read_repair: true,
         hinted_handoff: true,
-        model: Model::Siblings,
+        kind: BucketKind::Siblings,
     };
     let scenario = Scenario::parse(SCENARIO).unwrap();
     Experiment { cluster, scenario, workload, keys, seed: 1, configuration: serde_json::Value::Null }

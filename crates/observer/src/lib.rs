@@ -10,6 +10,7 @@ pub mod advise;
 pub mod beliefs;
 pub mod formats;
 pub mod lab;
+pub mod registers;
 pub mod report;
 pub mod sessions;
 pub mod summary;

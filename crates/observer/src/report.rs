@@ -37,6 +37,7 @@ pub fn report(summary: &Summary) -> String {
     let sections = [
         headline(summary),
         violations(&summary.violations),
+        findings::registers(summary),
         spoilt,
         course::over_time(summary),
         findings::levels(summary),
@@ -46,7 +47,7 @@ pub fn report(summary: &Summary) -> String {
         findings::distributions(summary),
         course::members(summary),
         space_time::worst_reads(&summary.worst_reads),
-        course::recovery(summary),
+        if summary.linearizability.is_none() { course::recovery(summary) } else { String::new() },
         kept,
         reproduce::command(summary),
         reproduce::definitions(),
@@ -91,13 +92,14 @@ fn headline(summary: &Summary) -> String {
         0 => ("held".to_owned(), "every invariant checked"),
         broken => (grouped(broken as u64), "breaches of invariants"),
     };
+    let agreed = summary.linearizability.is_none().then_some(agreed);
     let rest = [
-        agreed,
         broken,
         (grouped(summary.unknown), "operations whose outcome the client never learned"),
         (grouped(summary.errors), "operations refused: nothing of them happened"),
     ];
-    let cards = at_level.chain(rest.map(|(number, what)| (number, what.to_owned())));
+    let cards =
+        at_level.chain(agreed.into_iter().chain(rest).map(|(number, what)| (number, what.to_owned())));
     let meaning = match summary.model {
         Model::Siblings | Model::Set | Model::List => {
             "A read is stale if it missed any write that had been acknowledged before it was sent."

@@ -8,6 +8,7 @@ use crate::invariants::Violation;
 use crate::metrics::{Estimate, Latency, LevelMetrics, MemberMetrics, Metrics, Rate};
 use crate::pacing::Load;
 use crate::predict::{Comparison, Settings, Witnessed};
+use crate::registers::Linearizability;
 use crate::sessions::Sessions;
 use chinwag_node::{Activity, QueueLoad};
 use serde::{Deserialize, Serialize};
@@ -98,6 +99,9 @@ pub struct Summary {
     /// What a guarantee did for sessions, if they had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions: Option<Sessions>,
+    /// The checker's verdict, if keys were registers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linearizability: Option<Linearizability>,
 }
 
 /// What brought replicas together, over all members and all their lives.
@@ -279,6 +283,8 @@ pub struct About {
     pub beliefs: Beliefs,
     /// What a guarantee did for sessions, if they had one.
     pub sessions: Option<Sessions>,
+    /// The checker's verdict, if keys were registers.
+    pub linearizability: Option<Linearizability>,
 }
 
 impl Summary {
@@ -318,6 +324,7 @@ impl Summary {
             queues: about.queues,
             beliefs: about.beliefs,
             sessions: about.sessions,
+            linearizability: about.linearizability,
             predictions: witnessed.compare(&Settings::default()),
             worst_reads: worst_by_cause(history),
         }

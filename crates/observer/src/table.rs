@@ -91,27 +91,9 @@ pub fn table(summary: &Summary) -> String {
     let mut text = aligned(&lines);
     text.push('\n');
     text.extend(summary.sessions.as_ref().map(Sessions::table));
-    if summary.model == Model::Register {
-        text.push_str("model: register (a put overwrites whatever is there)\n");
-        text.push_str(&stale_after(summary));
-    }
-    if let Some((mean, most)) = summary.divergence.shares() {
-        let (mean, most) = (percent(Some(mean)), percent(Some(most)));
-        text.push_str(&format!("owners differed in {mean} of keys on average, {most} at most\n"));
-    }
-    let predicted = summary.predictions.in_short();
-    if !predicted.is_empty() {
-        text.push_str(&predicted);
-        text.push('\n');
-    }
-    text.push_str(&match summary.converged_after_ms {
-        Some(after) => {
-            let [half, most] = [0.5, 0.99].map(|share| milliseconds(summary.convergence.reached(share)));
-            let all = milliseconds(Some(after));
-            format!("replicas agreed {all} after the last heal (on half of the keys by {half}, on 99 % by {most})\n")
-        }
-        None => "replicas were not seen to agree\n".to_owned(),
-    });
+    text.push_str(
+        &summary.linearizability.map_or_else(|| replicas(summary), |verdict| format!("{verdict}\n")),
+    );
     text.push_str(&match summary.violations.len() {
         0 => "no invariant broke\n".to_owned(),
         broken => format!("INVARIANTS BROKEN: {broken}\n"),
@@ -133,6 +115,33 @@ pub fn table(summary: &Summary) -> String {
         text.push('\n');
         text.push_str(&aligned(&lines));
     }
+    text
+}
+
+/// How far replicas were apart, and when they agreed.
+fn replicas(summary: &Summary) -> String {
+    let mut text = String::new();
+    if summary.model == Model::Register {
+        text.push_str("model: register (a put overwrites whatever is there)\n");
+        text.push_str(&stale_after(summary));
+    }
+    if let Some((mean, most)) = summary.divergence.shares() {
+        let (mean, most) = (percent(Some(mean)), percent(Some(most)));
+        text.push_str(&format!("owners differed in {mean} of keys on average, {most} at most\n"));
+    }
+    let predicted = summary.predictions.in_short();
+    if !predicted.is_empty() {
+        text.push_str(&predicted);
+        text.push('\n');
+    }
+    text.push_str(&match summary.converged_after_ms {
+        Some(after) => {
+            let [half, most] = [0.5, 0.99].map(|share| milliseconds(summary.convergence.reached(share)));
+            let all = milliseconds(Some(after));
+            format!("replicas agreed {all} after the last heal (on half of the keys by {half}, on 99 % by {most})\n")
+        }
+        None => "replicas were not seen to agree\n".to_owned(),
+    });
     text
 }
 

@@ -135,8 +135,8 @@ pub struct Move {
 pub struct BucketSettings {
     /// 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
-    /// Whether the last writer wins; otherwise concurrent values stay side by side. Never changes.
-    pub is_lww: Option<bool>,
+    /// What becomes of concurrent writes. Never changes.
+    pub kind: Option<BucketKind>,
     /// How many members own each key, 1 to 7. Never changes.
     pub n: Option<u8>,
     /// How long values live that are put from now on; zero is for ever.
@@ -145,4 +145,16 @@ pub struct BucketSettings {
     pub value_bytes_max: Option<usize>,
     /// Most siblings that a put may leave.
     pub siblings_max: Option<usize>,
+}
+
+/// What becomes of concurrent writes to a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BucketKind {
+    /// They stay side by side until somebody who has seen them writes.
+    Siblings,
+    /// The last writer wins, by the members' clocks.
+    Lww,
+    /// A majority of the owners puts them in one order: each key is a linearizable register.
+    Register,
 }

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 /// First byte of every message, and part of the protocol's name in the handshake. A change that old builds would misread
 /// raises it: builds of different versions refuse each other.
-pub const PROTOCOL_VERSION: u8 = 11;
+pub const PROTOCOL_VERSION: u8 = 12;
 
 /// Longest message accepted from the network, in bytes. Larger ones end the connection.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;

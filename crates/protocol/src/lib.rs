@@ -3,7 +3,7 @@
 //! Both ends of a connection link this crate: the client, and every member of a cluster. It owns the bytes of a message and
 //! the proof of a role; it refuses to ask or to answer anything.
 //!
-//! Reading order: [`secret`] and [`credential`] (who may enter), [`wire`], [`session`], [`admin`] and [`metrics`] (what is said), [`codec`] (its
+//! Reading order: [`secret`] and [`credential`] (who may enter), [`wire`], [`session`], [`register`], [`admin`] and [`metrics`] (what is said), [`codec`] (its
 //! bytes), [`frame`] (many calls on one stream), [`socket`] (what carries it).
 
 pub mod admin;
@@ -14,6 +14,7 @@ pub mod ids;
 pub mod metrics;
 #[cfg(feature = "pinned")]
 pub mod pinned;
+pub mod register;
 pub mod secret;
 pub mod session;
 pub mod socket;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::{BucketSettings, Plan, RingChange, Status};
 use crate::metrics::Metric;
+use crate::register::{Decided, OperationId, RegisterRequest};
 use crate::session::WireToken;
 
 /// How many replicas must answer before a request is answered: R of a get, W of a put.
@@ -176,6 +177,15 @@ pub enum Request {
     CreateBucket(BucketSettings),
     /// Change the limits of a bucket.
     SetBucket(BucketSettings),
+    /// Read or change a register.
+    Register(RegisterRequest),
+    /// An id for a change of a register that nobody else has, from which a client counts on.
+    FirstId,
+    /// Have the registers that have lost too many copies go on from what is left.
+    Salvage {
+        /// Say which these are, and do nothing.
+        dry_run: bool,
+    },
 }
 
 /// What a coordinator answers.
@@ -216,6 +226,12 @@ pub enum Response {
     Plan(Plan),
     /// To what is about buckets: all of them, in name order.
     Buckets(Vec<BucketSettings>),
+    /// To `Register`.
+    Decided(Decided),
+    /// To `FirstId`.
+    FirstId(OperationId),
+    /// To `Salvage`: their partitions.
+    Salvaged(Vec<u16>),
 }
 
 /// A version's identity: the replica that coordinated it and its number there.
@@ -408,6 +424,8 @@ pub struct RingInfo {
     pub n: u8,
     /// Keys are the integers 0 to 255 (preset `four-node`).
     pub integer_keys: bool,
+    /// Keys are registers, which are fastest if all clients ask the same owner.
+    pub has_registers: bool,
     /// Names that `owners` point to.
     pub members: Vec<String>,
     /// For each partition in ring order its preference list, as indices into `members`.

@@ -36,7 +36,8 @@ const PAGE_RECORDS: usize = 256;
 /// No chunk is longer: a page, and the longest record beyond it.
 const CHUNK_BYTES_MAX: usize = 64 << 20;
 /// The tables in the order in which they are read.
-const ORDER: [Table; 4] = [Table::Meta, Table::Clocks, Table::Keys, Table::Hints];
+const ORDER: [Table; 6] =
+    [Table::Meta, Table::Clocks, Table::Keys, Table::Hints, Table::Registers, Table::Absences];
 
 /// A record as it is stored, and where.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

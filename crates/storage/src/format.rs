@@ -12,6 +12,8 @@
 //! meta    | name, UTF-8 |          "identity", "note/<name>"
 //! sums    | partition u16 | n u8 | first position u128 |
 //! marks   | partition u16 | n u8 | first position u128 | depth u8 |
+//! registers, absences
+//!         | partition u16 | n u8 | bucket u32 | key ... |      a tree's floor: the first two alone
 //! ```
 //!
 //! Every record is the same envelope around a postcard body:
@@ -27,6 +29,8 @@
 //!      in hints    HintBody
 //!      in clocks   Causal
 //!      in meta     IdentityBody | a note's bytes
+//!      in registers  the caller's
+//!      in absences   milliseconds since 1970
 //! ```
 //!
 //! The checksum covers table and key too, so a sound record in the wrong place is as bad as a rotten one. It guards
@@ -34,7 +38,7 @@
 //! body of a key state is also what a cluster agrees on and outlives this file's version.
 
 use crate::engine::Table;
-use crate::key::{BucketId, StoreKey};
+use crate::key::{BucketId, RegisterKey, StoreKey};
 use crate::version::{Actor, KeyState};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use chinwag_merkle::{Interval, KeyId, TreeId};
@@ -238,6 +242,9 @@ pub(crate) fn in_words(table: Table, place: &Bytes) -> String {
         Table::Clocks => parse_clock_key(place).map(of_tree),
         Table::Sums => parse_sum_key(place).map(|(tree, _)| of_tree(tree)),
         Table::Marks => parse_mark_key(place).map(|(tree, _)| of_tree(tree)),
+        Table::Registers | Table::Absences => RegisterKey::try_from(place.clone())
+            .ok()
+            .map(|it| format!("register {}", it.key().escape_ascii())),
         Table::Meta => None,
     };
     known.unwrap_or_else(|| place.escape_ascii().to_string())
@@ -275,7 +282,8 @@ pub(crate) fn is_sound(table: Table, key: &[u8], record: &[u8]) -> bool {
     checked_body(table, key, record).is_ok()
 }
 
-fn checked_body<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Result<&'a [u8], BadRecord> {
+/// The body of the record at `key`, if it is one that was written there.
+pub(crate) fn checked_body<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Result<&'a [u8], BadRecord> {
     let mut header = record;
     let version = header.try_get_u8().map_err(|_short| BadRecord::Truncated)?;
     if version != VERSION {

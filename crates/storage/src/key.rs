@@ -42,6 +42,54 @@ impl StoreKey {
     }
 }
 
+/// Names a register by its tree, bucket and key, in the bytes that it has on disk and in their order.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "Bytes")]
+pub struct RegisterKey(pub(crate) Bytes);
+
+impl RegisterKey {
+    /// Of partition, N and bucket.
+    const PREFIX_BYTES: usize = 7;
+
+    /// The register at `key`, which belongs to `tree`.
+    #[must_use]
+    pub fn new(tree: TreeId, key: &StoreKey) -> Self {
+        Self([&Self::prefix(tree)[..], &key.bucket.0.to_be_bytes(), &key.key].concat().into())
+    }
+
+    /// What all registers of a tree begin with.
+    pub(crate) const fn prefix(tree: TreeId) -> [u8; 3] {
+        let [high, low] = tree.partition.to_be_bytes();
+        [high, low, tree.n]
+    }
+
+    /// Its partition and N.
+    #[must_use]
+    pub fn tree(&self) -> TreeId {
+        TreeId { partition: u16::from_be_bytes([self.0[0], self.0[1]]), n: self.0[2] }
+    }
+
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.0[Self::PREFIX_BYTES..]
+    }
+}
+
+impl TryFrom<Bytes> for RegisterKey {
+    type Error = &'static str;
+
+    fn try_from(bytes: Bytes) -> Result<Self, Self::Error> {
+        (bytes.len() >= Self::PREFIX_BYTES)
+            .then_some(Self(bytes))
+            .ok_or("too short for the key of a register")
+    }
+}
+
+impl AsRef<[u8]> for RegisterKey {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
 /// Which trees there are, and to which one a key belongs: the ring is cut into Q equal partitions, and each has a tree for
 /// every N that some bucket has, as replica sets differ by partition and by N.
 #[derive(Debug, Clone, PartialEq, Eq)]

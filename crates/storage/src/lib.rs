@@ -58,11 +58,11 @@ pub use engine::{
     MemoryEngine, OpenError, Page, ReadError, Refusal, Table,
 };
 pub use format::BadRecord;
-pub use key::{BucketId, StoreKey};
+pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
     Answer, Backlog, Bound, Change, Counters, Dropped, Fault, Identity, Inspection, Item, Life, Merged,
-    Outset, ParkError, Parked, Purged, Scrubbed, Size, StatePage, Store, StoreOpenError, StoreOptions, Swap,
-    SwapError, WriteError, Written, inspect,
+    Outset, ParkError, Parked, Purged, RegisterBatch, RegisterPage, RegisterTables, Scrubbed, Size,
+    StatePage, Store, StoreOpenError, StoreOptions, Swap, SwapError, WriteError, Written, inspect,
 };
 pub use version::{
     Actor, Causal, Content, ContextError, ContextKey, Dot, Draft, Floors, KeyState, MergeReport, SessionPast,

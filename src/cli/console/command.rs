@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chinwag_client::wire::ConsistencyError;
-use chinwag_client::{Consistency, Guarantees, GuaranteesError};
+use chinwag_client::{Consistency, Expect, Guarantees, GuaranteesError};
 
 use super::words::{self, Word, WordError};
 use crate::cli::table::fields;
@@ -15,6 +15,8 @@ pub(super) enum Command {
     Delete { key: Bytes },
     Siblings { key: Bytes },
     Resolve { key: Bytes, choice: Choice },
+    Read { key: Bytes },
+    Write { key: Bytes, expect: Option<Expect>, value: Bytes },
     Consistency(Option<Consistency>),
     ShowSession,
     NewSession(Option<Guarantees>),
@@ -28,8 +30,9 @@ impl Command {
     /// Whether breaking it off leaves open what it did.
     pub(super) fn is_write(&self) -> bool {
         match self {
-            Self::Put { .. } | Self::Delete { .. } | Self::Resolve { .. } => true,
+            Self::Put { .. } | Self::Delete { .. } | Self::Resolve { .. } | Self::Write { .. } => true,
             Self::Get { .. }
+            | Self::Read { .. }
             | Self::Siblings { .. }
             | Self::Consistency(_)
             | Self::ShowSession
@@ -107,7 +110,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         name: "delete",
         usage: "delete KEY",
         summary: "delete what was last read of a key",
-        detail: "Deletes what this console has last read or written of the key; siblings it has not seen stay.",
+        detail: "Deletes what this console has last read or written of the key; siblings it has not seen stay.\n\
+                 A register is deleted whatever it holds.",
     },
     Entry {
         name: "siblings",
@@ -120,6 +124,19 @@ pub(super) const ENTRIES: &[Entry] = &[
         usage: "resolve KEY N|VALUE",
         summary: "replace the siblings last read by one of them, or by a value",
         detail: "N is the number that get or siblings showed. Quote a VALUE that is itself a number.",
+    },
+    Entry {
+        name: "read",
+        usage: "read KEY",
+        summary: "read a register",
+        detail: "Shows the latest value and its version. The console's --bucket must be of kind register.",
+    },
+    Entry { name: "write", usage: "write KEY VALUE", summary: "write a register", detail: "" },
+    Entry {
+        name: "cas",
+        usage: "cas KEY OLD|--version N|--absent NEW",
+        summary: "write a register if it holds what you expect",
+        detail: "Expects the value OLD, the version N, or no value. Otherwise it shows what the register holds.",
     },
     Entry {
         name: "consistency",
@@ -174,6 +191,7 @@ pub(super) fn parse(line: &str) -> Result<Option<Command>, ParseError> {
 
 fn command(entry: &'static Entry, options: &[&str], arguments: &[&Word]) -> Result<Command, ParseError> {
     let bytes = |word: &Word| Bytes::copy_from_slice(&word.bytes);
+    let write = |key, expect, value| Command::Write { key: bytes(key), expect, value: bytes(value) };
     Ok(match (entry.name, options, arguments) {
         ("get", [], [key]) => Command::Get { key: bytes(key), local: false },
         ("get", ["--local"], [key]) => Command::Get { key: bytes(key), local: true },
@@ -191,7 +209,15 @@ fn command(entry: &'static Entry, options: &[&str], arguments: &[&Word]) -> Resu
                 None => Choice::Value(bytes(value)),
             },
         },
-        ("resolve", [], [_, _, _, ..]) => return Err(ParseError::Quotes(entry)),
+        ("resolve" | "write", [], [_, _, _, ..]) => return Err(ParseError::Quotes(entry)),
+        ("read", [], [key]) => Command::Read { key: bytes(key) },
+        ("write", [], [key, value]) => write(key, None, value),
+        ("cas", [], [key, old, new]) => write(key, Some(Expect::Value(bytes(old))), new),
+        ("cas", ["--absent"], [key, new]) => write(key, Some(Expect::Absent), new),
+        ("cas", ["--version"], [key, version, new]) => {
+            let version = version.bare().and_then(|it| it.parse().ok()).ok_or(ParseError::Usage(entry))?;
+            write(key, Some(Expect::Version(version)), new)
+        }
         ("consistency", [], []) => Command::Consistency(None),
         ("consistency", [], [level]) => {
             Command::Consistency(Some(String::from_utf8_lossy(&level.bytes).parse()?))

@@ -18,7 +18,8 @@ use super::{output, text};
 
 /// Talk to a cluster at a prompt
 ///
-/// get, put, delete, siblings, resolve, consistency, session, members, ring; `help` explains them. The console remembers the
+/// get, put, delete, siblings, resolve, consistency, session, members, ring, and for registers read, write and cas;
+/// `help` explains them. The console remembers the
 /// context of the last answer about each key, so that a put replaces what you have seen, and says so. It is a causal
 /// session: but for `get --local` it never sees less than it has seen or written.
 ///

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Guarantees, Receipt, Sibling, Value};
+use chinwag_client::{Client, Consistency, Expect, Guarantees, Receipt, Sibling, Value};
 
 use super::command::{self, Choice, Command, ParseError};
 use super::memory::{Memory, Seen, SeenBy};
@@ -13,7 +13,7 @@ use crate::cli::request::{HINT_UNKNOWN, read_failed, write_failed};
 use crate::cli::session::Asker;
 use crate::cli::table::{Align, fields, table};
 use crate::cli::text::{self, readable};
-use crate::cli::{members, ring};
+use crate::cli::{members, register, ring};
 
 /// The coordinator, and what this session knows.
 #[derive(Debug)]
@@ -112,6 +112,14 @@ impl Session {
                 let value = chosen(&key, &seen, choice)?;
                 self.put(key, value, Some(seen)).await
             }
+            Command::Read { key } => {
+                let held = self.asker.read(key).await.map_err(read_failed)?;
+                Ok(register::in_words(held.as_ref()) + "\n")
+            }
+            Command::Write { key, expect, value } => self.change(key, expect, Some(value)).await,
+            Command::Delete { key } if self.memory.of(&key).is_none() && self.has_registers().await => {
+                self.change(key, None, None).await
+            }
             Command::Delete { key } => {
                 let seen = self.known(&key)?;
                 let delete = self.asker.write(key.clone(), None, seen.context());
@@ -165,6 +173,21 @@ impl Session {
         let put = self.asker.write(key.clone(), Some(value), seen.as_ref().and_then(Seen::context));
         let receipt = put.consistency(self.consistency).await.map_err(write_failed)?;
         Ok(self.written("replaced", key, &receipt, seen.as_ref()))
+    }
+
+    async fn has_registers(&self) -> bool {
+        self.asker.client.ring().await.is_ok_and(|it| it.has_registers)
+    }
+
+    async fn change(
+        &mut self,
+        key: Bytes,
+        expect: Option<Expect>,
+        value: Option<Bytes>,
+    ) -> Result<String, CommandError> {
+        let change = self.asker.change(key, value);
+        let change = if let Some(expect) = expect { change.expecting(expect) } else { change };
+        Ok(format!("ok: version {}\n", change.await.map_err(Failure::from)?))
     }
 
     fn written(&mut self, done: &str, key: Bytes, receipt: &Receipt, seen: Option<&Seen>) -> String {

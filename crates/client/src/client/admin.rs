@@ -39,6 +39,18 @@ impl Client {
         self.ask_status(&Request::Recover { dry_run }, DECISION_TIMEOUT).await
     }
 
+    /// Lets the registers that have lost too many copies go on from the newest that is left, or with `dry_run` only finds them. Returns
+    /// their partitions. Acknowledged writes to these may be undone, and their versions given again.
+    ///
+    /// # Errors
+    /// [`RequestError`]; ask again.
+    pub async fn salvage_registers(&self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
+        match self.ask(&Request::Salvage { dry_run }, DECISION_TIMEOUT).await? {
+            Response::Salvaged(partitions) => Ok(partitions),
+            other => Err(unexpected(other)),
+        }
+    }
+
     /// All buckets, in name order.
     ///
     /// # Errors

@@ -6,9 +6,10 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use chinwag_protocol::register::{Expect, Versioned};
 use chinwag_protocol::session::{Guarantees, WireToken};
 
-use super::{Client, Get, Put};
+use super::{Client, Get, Put, RegisterChange, RequestError};
 use crate::context::Context;
 
 /// Requests of which each knows of those before it, whichever members they go to.
@@ -75,6 +76,34 @@ impl Session {
     /// As [`Client::delete`].
     pub fn delete(&mut self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
         self.client.delete(key, context).within(&mut self.token)
+    }
+
+    /// As [`Client::read`]. The session inherits what the value's writer had seen.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn read(&mut self, key: impl Into<Bytes>) -> Result<Option<Versioned>, RequestError> {
+        self.client.read_within(key.into(), Some(&mut self.token)).await
+    }
+
+    /// As [`Client::write`]. What the session has seen is stored with the value.
+    pub fn write(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> RegisterChange<'_> {
+        self.client.write(key, value).within(&mut self.token)
+    }
+
+    /// As [`Client::cas`], and likewise.
+    pub fn cas(
+        &mut self,
+        key: impl Into<Bytes>,
+        expect: Expect,
+        value: impl Into<Bytes>,
+    ) -> RegisterChange<'_> {
+        self.write(key, value).expecting(expect)
+    }
+
+    /// As [`Client::delete_register`]. What the session has seen is kept only until the register is forgotten.
+    pub fn delete_register(&mut self, key: impl Into<Bytes>) -> RegisterChange<'_> {
+        self.client.delete_register(key).within(&mut self.token)
     }
 
     /// What it is promised.

@@ -9,7 +9,7 @@ use crate::history::{Kind, Outcome};
 use crate::ledger::NEVER;
 use crate::metrics::{Order, millis};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How keys did as registers.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -157,7 +157,7 @@ impl Amounts {
 }
 
 /// The calls on one key; none if a read returned two values.
-pub(crate) fn calls(order: &Order<'_>) -> Option<Vec<Call>> {
+pub(crate) fn calls(order: &Order<'_>, compare_and_set: bool) -> Option<Vec<Call>> {
     let mut numbers = Numbers::default();
     let calls = order.operations().iter().filter_map(|operation| {
         let action = match operation.kind {
@@ -177,7 +177,32 @@ pub(crate) fn calls(order: &Order<'_>) -> Option<Vec<Call>> {
         let end = if operation.is_answered() { operation.done.unwrap_or(NEVER) } else { NEVER };
         Some(Some(Call { id: operation.id, start: time(operation.sent), end: time(end), action }))
     });
-    calls.collect()
+    let calls: Vec<Call> = calls.collect::<Option<_>>()?;
+    Some(if compare_and_set { with_conditions(calls, order) } else { calls })
+}
+
+/// The same calls, with each write expecting the value of its basis. A write of unknown outcome that nobody saw is left out: to
+/// have happened explains nothing, and each would double the search.
+fn with_conditions(mut calls: Vec<Call>, order: &Order<'_>) -> Vec<Call> {
+    let value = |call: &Call| {
+        let (Action::Read(value)
+        | Action::Write(value)
+        | Action::CompareAndSet(_, value)
+        | Action::Append(value)) = call.action;
+        value
+    };
+    let values: BTreeMap<u64, Value> = calls.iter().map(|it| (it.id, value(it))).collect();
+    let expected: BTreeMap<u64, Value> =
+        order.operations().iter().filter_map(|it| Some((it.id, *values.get(&it.basis?)?))).collect();
+    let read = calls.iter().filter(|it| matches!(it.action, Action::Read(_))).map(value);
+    let seen: BTreeSet<Value> = read.chain(expected.values().copied()).collect();
+    calls.retain(|it| it.end < AFTER || seen.contains(&value(it)));
+    for call in &mut calls {
+        if let Some(&old) = expected.get(&call.id) {
+            call.action = Action::CompareAndSet(old, value(call));
+        }
+    }
+    calls
 }
 
 /// A key's values by number.

@@ -235,7 +235,7 @@ impl<'a> Run<'a> {
                 let (calls, mut texts) = imported.calls(self.ledger.key(key.number));
                 self.registers.add(&calls, &mut texts, self.settings)
             }
-            (_, None) => match calls(key.order) {
+            (_, None) => match calls(key.order, self.ledger.compare_and_set) {
                 None => return self.registers.add_siblings(),
                 Some(calls) => self.registers.add(&calls, &mut NoTexts, self.settings),
             },

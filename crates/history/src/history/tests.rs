@@ -10,6 +10,7 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 
 fn header() -> Header {
     Header {
+        compare_and_set: false,
         seed: Some(42),
         scenario: Some("quickstart".to_owned()),
         configuration: serde_json::json!({"n": 3}),

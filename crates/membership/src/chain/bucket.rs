@@ -16,6 +16,8 @@ pub enum Kind {
     Siblings,
     /// The last writer wins, by the members' clocks.
     Lww,
+    /// A majority of the owners puts them in one order: each key is a linearizable register.
+    Register,
 }
 
 impl fmt::Display for Kind {
@@ -23,6 +25,7 @@ impl fmt::Display for Kind {
         f.pad(match self {
             Self::Siblings => "siblings",
             Self::Lww => "lww",
+            Self::Register => "register",
         })
     }
 }

@@ -6,7 +6,9 @@ use std::num::NonZeroU16;
 use serde::{Deserialize, Serialize};
 
 use super::balance::balance;
-use super::{Bucket, Configuration, Identity, Member, Phase, Placement, Role, Rule, Slot, Version, digest};
+use super::{
+    Bucket, Configuration, Identity, Member, Phase, Placement, Role, Rule, Seat, Seats, Slot, Version, digest,
+};
 use crate::{Name, NodeId, Tokens};
 
 /// What a member says of itself. All of it is durable before it is said.
@@ -26,6 +28,8 @@ pub struct Report {
     pub joins_manually: bool,
     /// What it owns and has yet to compare with all other owners, each with whether its copy was complete before.
     pub to_fill: BTreeMap<Slot, bool>,
+    /// Its part in registers; `None` while it is not sure that the directory is the one that the cluster knows.
+    pub seats: Option<Seats>,
     /// How many slots it holds and does not own.
     pub to_hand_over: u64,
     /// Keys it has a record of.
@@ -34,13 +38,6 @@ pub struct Report {
     pub hints: u64,
     /// Why it gets no further with filling or handing over, for a person.
     pub trouble: Option<String>,
-}
-
-impl Report {
-    /// Whether its copy of a slot that it owns can be read.
-    pub fn is_complete(&self, slot: Slot) -> bool {
-        self.to_fill.get(&slot) != Some(&false)
-    }
 }
 
 /// Of the members that answered.
@@ -59,6 +56,8 @@ pub struct Change {
     pub data_is_lost: bool,
     /// To be made, or to take the place of the one with its name.
     pub bucket: Option<Bucket>,
+    /// Has lost votes on registers: what it owns gets a new epoch, in which it has promised nothing.
+    pub renew: Option<NodeId>,
 }
 
 /// Why a change cannot be. Nothing was changed.
@@ -111,10 +110,15 @@ impl Configuration {
         next.dismiss(change, &reports)?;
         next.keep_enough(self, change)?;
         next.take_in(self, &reports);
+        if let Some(member) = change.renew {
+            next.touch(member);
+        }
         let advances = self.phase() != Phase::Resting && self.waits_for(&reports).is_empty();
         // Reads do not turn to owners that are just being replaced.
         if advances && (self.phase() == Phase::Turned || next.members == self.members) {
-            next.placements.values_mut().for_each(|it| it.advance(next.version.epoch()));
+            next.placements
+                .values_mut()
+                .for_each(|it| it.advance(next.version.epoch(), |owner| self.is_present(owner)));
         }
         if (advances || next.members != self.members)
             && (next.phase() != Phase::Turned || Rule::Unsettled.is_off())
@@ -134,7 +138,7 @@ impl Configuration {
     }
 
     /// Whom the next step of the move waits for: new owners that are not filled, or former ones that have not heard that reads
-    /// have turned. `reports` go by this configuration.
+    /// have turned and new ones that have yet to copy the registers. `reports` go by this configuration.
     pub fn waits_for(&self, reports: &Reports) -> BTreeSet<NodeId> {
         let mut awaited = BTreeSet::new();
         for (slot, placement) in self.placements() {
@@ -145,7 +149,8 @@ impl Configuration {
                     awaited.extend(placement.replicas().iter().filter(is_unfilled))
                 }
                 Phase::Turned if !Rule::TurnFirst.is_off() => {
-                    awaited.extend(placement.prev().iter().filter(is_untold))
+                    awaited.extend(placement.prev().iter().filter(is_untold));
+                    awaited.extend(self.unseated(slot, reports).filter(|_| !Rule::Seated.is_off()));
                 }
                 Phase::Resting | Phase::Filling | Phase::Turned => {}
             }
@@ -158,7 +163,7 @@ impl Configuration {
     pub fn endangered(&self, remove: &[Name], reports: &Reports) -> BTreeSet<u16> {
         let going: Vec<NodeId> = remove.iter().map(Name::id).filter(|&it| self.is_present(it)).collect();
         let is_endangered = |&(slot, placement): &(Slot, &Placement)| {
-            let is_empty = |id| reports.get(id).is_some_and(|it| !it.is_complete(slot));
+            let is_empty = |id| reports.get(id).is_some_and(|it| !self.is_complete(slot, it));
             let readers = placement.readers();
             let lost =
                 readers.iter().filter(|&it| going.contains(it) || !self.is_present(*it) || is_empty(it));
@@ -166,6 +171,12 @@ impl Configuration {
                 && lost.count() >= readers.len().min(usize::from(slot.n / 2 + 1))
         };
         self.placements().filter(is_endangered).map(|(slot, _)| slot.partition).collect()
+    }
+
+    /// Whether a reader of a slot that reports so has all of it.
+    pub fn is_complete(&self, slot: Slot, report: &Report) -> bool {
+        report.to_fill.get(&slot) != Some(&false)
+            && (!self.has_registers(slot) || self.seat(slot, report) == Some(Seat::Voting))
     }
 
     /// Whether one that reports so will become a member without anybody asking.
@@ -208,23 +219,29 @@ impl Configuration {
             match (role, reports.contains_key(&id)) {
                 _ if member.is_gone() || member.role == role => continue,
                 (Role::Removed, true) => return Err(ChangeError::Running(name.clone())),
-                (Role::Removed, false) => {
-                    self.placements
-                        .values_mut()
-                        .filter(|it| it.has(id))
-                        .for_each(|it| it.touch(self.version.epoch()));
-                }
+                (Role::Removed, false) => {}
                 (_, false) => return Err(ChangeError::Silent(name.clone())),
 
                 (_, true) => {}
             }
             member.role = role;
+            if role == Role::Removed {
+                self.touch(id);
+            }
         }
         if endangered.is_empty() || change.data_is_lost {
             Ok(())
         } else {
             Err(ChangeError::DataLoss(endangered))
         }
+    }
+
+    /// Has those refused that ask about anything a member owns, and have not heard of this epoch.
+    fn touch(&mut self, member: NodeId) {
+        self.placements
+            .values_mut()
+            .filter(|it| it.has(member))
+            .for_each(|it| it.touch(self.version.epoch()));
     }
 
     /// Lets nobody leave who is needed for N replicas. One that was leaving stays if its successor is removed.

@@ -4,7 +4,8 @@
 //! storing and spreading it is the caller's. Nothing here knows who is alive: a member that does not [`Report`] holds a change
 //! up, and never causes one.
 //!
-//! Reading order: this file, `placement` (one partition), `change`, `balance` (who gets what), `voters`, `version`.
+//! Reading order: this file, `placement` (one partition), `change`, `balance` (who gets what), `voters`, `version`,
+//! `seats` (who votes on registers).
 
 mod balance;
 mod bucket;
@@ -12,6 +13,7 @@ mod change;
 mod placement;
 mod rule;
 mod rumor;
+mod seats;
 #[cfg(test)]
 mod tests;
 mod version;
@@ -22,6 +24,7 @@ pub use change::{Change, ChangeError, Report, Reports};
 pub use placement::{Placement, Quorum, Slot};
 pub use rule::Rule;
 pub use rumor::Rumor;
+pub use seats::{Seat, Seats};
 pub use version::{Epoch, Fence, Version};
 
 use std::cmp::Reverse;

@@ -120,12 +120,20 @@ impl Placement {
         *self = Self { replicas, prev, is_turned: false, named: epoch, changed: epoch };
     }
 
-    /// Takes a move one step on: reads turn, or it ends.
-    pub(super) fn advance(&mut self, epoch: Epoch) {
+    /// Takes a move one step on: reads turn, or it ends. If all new owners are gone it ends where it began: registers are copied
+    /// after the turn, so the former owners may have the last copies.
+    pub(super) fn advance(&mut self, epoch: Epoch, is_present: impl Fn(NodeId) -> bool) {
         match self.phase() {
             Phase::Resting => return,
             Phase::Filling => self.is_turned = true,
-            Phase::Turned => (self.prev, self.is_turned) = (None, false),
+            Phase::Turned => {
+                if let Some(prev) =
+                    self.prev.take().filter(|_| !self.replicas.iter().copied().any(is_present))
+                {
+                    self.replicas = prev;
+                }
+                self.is_turned = false;
+            }
         }
         self.touch(epoch);
     }

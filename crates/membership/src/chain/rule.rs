@@ -1,7 +1,7 @@
 //! The safety rules of deciding and moving, by name, so that tests can take one away and see what breaks. Outside tests all of
 //! them hold, and asking costs nothing.
 
-/// One rule. `docs/ring.md` has the shortest failure without each.
+/// One rule. `docs/ring.md` and `docs/registers.md` have the shortest failure without each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// A proposer that finds an accepted value proposes that one.
@@ -22,7 +22,7 @@ pub enum Rule {
     SyncPromise,
     /// So is an acceptance.
     SyncAccept,
-    /// So is all that a member reports of itself.
+    /// So is all that a member reports of itself, or lets another copy.
     SyncReport,
     /// Another cluster's configurations are not followed.
     Foreign,
@@ -78,6 +78,24 @@ pub enum Rule {
     PurgeNew,
     /// A hint for a member that is no owner goes to those that are.
     Reroute,
+    /// An acceptor of registers answers only those that go by the same acceptors.
+    Fenced,
+    /// Registers are copied only from who goes by the new acceptors, and so votes with the former ones no more.
+    Seal,
+    /// From so many that every majority is met.
+    FetchMost,
+    /// A new acceptor copies before it votes.
+    Newcomer,
+    /// So does one that stays.
+    Retained,
+    /// It first drops what it has from earlier times.
+    Wipe,
+    /// A seat goes with the partition: who owns it again later has none.
+    Skipped,
+    /// A move ends once all new acceptors have copied.
+    Seated,
+    /// A directory that is older than the others remember it does not vote.
+    Rollback,
 }
 
 #[cfg(not(any(test, feature = "switches")))]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Epoch, Fence};
+use chinwag_membership::chain::{Epoch, Fence, Slot};
 use chinwag_merkle::{Cut, Roots, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
 
-use super::wire::{Clocks, ForwardedPut, MemberRequest, MemberResponse, Sizes};
+use super::wire::{Clocks, Fetched, ForwardedPut, MemberRequest, MemberResponse, Sizes};
 use crate::clocks::Told;
 use crate::transport::data::{Asker, CONNECT_PATIENCE, LinkError};
 
@@ -67,6 +67,9 @@ impl AskError {
             | MemberResponse::Same
             | MemberResponse::Vouched(..)
             | MemberResponse::Clocks(_)
+            | MemberResponse::Register { .. }
+            | MemberResponse::Fetched(_)
+            | MemberResponse::RolledBack(_)
             | MemberResponse::Stored
             | MemberResponse::Coordinated(_)
             | MemberResponse::Membership(_)
@@ -223,6 +226,29 @@ impl Cluster {
         if let Err(error) = self.ask(member, &MemberRequest::GiveUp { versions, epoch }).await {
             tracing::warn!(%error, "a member was not told that a loss is accepted, and goes on reporting it");
         }
+    }
+
+    /// A page of what another member holds of a tree's registers.
+    pub(crate) async fn fetch(
+        &self,
+        member: NodeId,
+        tree: TreeId,
+        fence: Fence,
+        after: Option<Bytes>,
+    ) -> Result<Fetched, AskError> {
+        match self.ask(member, &MemberRequest::Fetch { member, tree, fence, after }).await? {
+            MemberResponse::Fetched(fetched) => Ok(*fetched),
+            other => Err(AskError::instead(other)),
+        }
+    }
+
+    /// Tells a member, which may be this one, that an operator accepts what these slots have lost of their registers.
+    pub(crate) async fn salvage(&self, member: NodeId, slots: &[Slot]) -> Result<(), AskError> {
+        if member == self.me {
+            self.accept_loss(slots);
+            return Ok(());
+        }
+        self.ask(member, &MemberRequest::Salvage(slots.to_vec())).await.map(drop)
     }
 
     /// What time it is for the member at `address`.

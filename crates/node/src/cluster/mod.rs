@@ -87,7 +87,7 @@ impl Cluster {
             me: config.name.id(),
             seeds: Mutex::new(seeds.collect()),
             changes: Changes::new(ambient.draw(|rng| rng.random())),
-            chain: Chain::new(ledger, config.name.id()),
+            chain: Chain::new(ledger, config.name.id(), &store),
             changed: Notify::new(),
             dismissed: CancellationToken::new(),
             visits: Counter::default(),
@@ -127,6 +127,12 @@ impl Cluster {
     /// Whether this member has tried in vain for a while to connect to another. It goes on trying.
     pub(crate) fn is_in_doubt(&self, view: &View, member: NodeId) -> bool {
         member != self.me && view.address(member).is_some_and(|address| self.links.is_in_doubt(address))
+    }
+
+    /// Where to ask a member for its vote. Whether it can be connected to is known sooner than whether gossip takes it for alive.
+    pub(crate) fn way_to(&self, view: &View, member: NodeId) -> Option<SocketAddr> {
+        view.address(member)
+            .filter(|_| view.configuration.is_present(member) && !self.is_in_doubt(view, member))
     }
 
     /// The owners of `tree` that can be reached, those first that are likely to answer.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_consensus::{Answer, Ask};
+use chinwag_consensus::{Answer, Ask, register};
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Epoch, Fence, Report, Version};
+use chinwag_membership::chain::{Configuration, Epoch, Fence, Identity, Report, Seat, Slot, Version};
 use chinwag_merkle::{Cut, Element, Message, Roots, TreeId};
 use chinwag_protocol::session::WireToken;
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
-use chinwag_storage::{Actor, Causal, KeyState, StoreKey, TreeClocks};
+use chinwag_storage::{Actor, Causal, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks};
 use serde::{Deserialize, Serialize};
 
 use crate::clocks::Told;
@@ -42,6 +42,31 @@ pub(crate) enum MemberRequest {
     Clocks { member: NodeId, fence: Fence, actors: Vec<(TreeId, Actor)> },
     /// These versions are lost, and so is any configuration up to this one that you lack: let no session wait for them.
     GiveUp { versions: TreeClocks, epoch: Epoch },
+    /// Answer this as an acceptor of the register.
+    Register { key: RegisterKey, fence: Fence, ask: register::Ask },
+    /// What do you hold of a tree's registers beyond this place, if you are `member`?
+    Fetch { member: NodeId, tree: TreeId, fence: Fence, after: Option<Bytes> },
+    /// An operator lets the registers of these slots go on from whatever copies are left.
+    Salvage(Vec<Slot>),
+    /// This directory had `found` at its start, and has `mark` now. Have you known it to be further?
+    Mark { member: NodeId, identity: Identity, found: Mark, mark: Mark },
+}
+
+/// How far a data directory has come in voting on registers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Mark {
+    /// The start in which it was made.
+    pub(crate) generation: u64,
+    /// Goes up soon after any vote.
+    pub(crate) count: u64,
+}
+
+/// Some of what a member holds of a tree's registers.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Fetched {
+    pub(crate) seat: Seat,
+    pub(crate) page: RegisterPage<register::Record>,
+    pub(crate) floor: register::Floor,
 }
 
 /// On what terms a replica is read.
@@ -87,7 +112,7 @@ pub(crate) enum MemberResponse {
     State(Arc<KeyState>),
     /// To `Read`: the same as the asker.
     Same,
-    /// To `Write`: it is as durable as this member is configured to make it. To `Admit`: writes are taken. To `GiveUp`.
+    /// To `Write`: it is as durable as this member is configured to make it. To `Admit`: writes are taken. To `GiveUp` and `Salvage`.
     Stored,
     /// To `Coordinate`.
     Coordinated(Result<Written, Refusal>),
@@ -119,6 +144,12 @@ pub(crate) enum MemberResponse {
     Vouched(Option<Arc<KeyState>>, Causal),
     /// To `Clocks`.
     Clocks(Clocks),
+    /// To `Register`, from the acceptor with this number.
+    Register { acceptor: u8, answer: register::Answer },
+    /// To `Fetch`.
+    Fetched(Box<Fetched>),
+    /// To `Mark`.
+    RolledBack(bool),
 }
 
 /// How much a member holds.

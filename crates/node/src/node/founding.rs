@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::chain::{Configuration, Identity};
+use chinwag_membership::chain::{Configuration, Identity, Seats};
 use chinwag_membership::{CheckedConfig, Generation, MemberRecord, Membership, Remembered, Time};
 use chinwag_protocol::ClusterSecret;
 use chinwag_storage::{Store, StoreOptions};
@@ -114,6 +114,8 @@ async fn introduce(
     let first = first_configuration(config, &before.configuration, identity, known.is_empty());
     let mut ledger = first.map_or_else(|| before.clone(), Ledger::new);
     ledger.identity = identity;
+    let seats: Seats = read(store, notes::SEATS)?.unwrap_or_default();
+    ledger.seats = seats.following(&before.configuration, &ledger.configuration, config.name.id(), identity);
     check_buckets(config, store, &before.configuration, &ledger.configuration).map_err(StartError::Bucket)?;
     let machine =
         Membership::new(settings, record, config.founding.clone(), known, rng.random(), Time::ORIGIN)?;

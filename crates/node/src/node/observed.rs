@@ -59,6 +59,7 @@ impl Node {
             && cluster.is_confirmed()
             && report.to_fill.is_empty()
             && report.to_hand_over == 0
+            && cluster.unseated().is_empty()
     }
 
     /// What it has done since it started.

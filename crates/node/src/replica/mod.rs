@@ -2,6 +2,7 @@
 //! a write. Refuses to ask another member.
 
 mod durable;
+mod registers;
 pub(crate) mod settled;
 pub(crate) mod stamps;
 
@@ -28,6 +29,7 @@ use crate::count::HighWater;
 use crate::place::Place;
 use crate::witness::{Moment, Source, Witness};
 use durable::Durable;
+use registers::Registers;
 use settled::Settled;
 use stamps::Stamps;
 
@@ -52,6 +54,7 @@ pub(crate) struct Replica {
     /// The most siblings that a put has left here.
     pub(crate) siblings: HighWater,
     pub(crate) settled: Arc<Settled>,
+    pub(crate) registers: Registers,
 }
 
 impl Replica {
@@ -65,6 +68,7 @@ impl Replica {
         Self {
             me,
             ambient,
+            registers: Registers::new(store.registers()),
             store,
             stamps,
             witness,
@@ -74,6 +78,11 @@ impl Replica {
             siblings: HighWater::default(),
             settled: Arc::default(),
         }
+    }
+
+    /// Tells this start from all others, also from those of a copy of the directory.
+    pub(crate) fn boot(&self) -> u64 {
+        self.store.identity().actor.0
     }
 
     /// What this member knows of `key`, with what it keeps of it for absent primaries. If it holds nothing, the state has

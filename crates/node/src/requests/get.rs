@@ -35,7 +35,7 @@ impl Requests {
     pub(crate) fn get(&self, get: &Get, asker: Asker) {
         let view = self.cluster.view();
         let session = get.session.as_ref().map(|token| self.tokens.open(token)).transpose();
-        match (view.place(get.bucket.as_deref(), &get.key), session) {
+        match (view.place(get.bucket.as_deref(), &get.key).and_then(Place::unless_register), session) {
             (Err(refusal), _) | (_, Err(refusal)) => asker.refused(&self.outcomes, refusal),
             (Ok(place), Ok(None)) if get.local => self.get_here(&place, &view, asker),
             (Ok(place), Ok(session)) => {
@@ -118,7 +118,7 @@ impl Requests {
     pub(super) fn seal(&self, place: &Place, context: &Causal) -> Bytes {
         match place.bucket.kind {
             Kind::Siblings => self.context_key.seal(context, &place.key),
-            Kind::Lww => Bytes::new(),
+            Kind::Lww | Kind::Register => Bytes::new(),
         }
     }
 

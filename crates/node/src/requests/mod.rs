@@ -1,14 +1,18 @@
 //! Runs client requests as their coordinator. `pending` is the machine that knows them all; here is what it stands on: who is
 //! asked, and how it is told. `get` and `put` are how requests begin and what clients are told in the end; which answers
 //! count is `tally`'s. For sessions there are `session` (what the guarantees ask), `waiting` and `tokens`.
+//! Registers take another way: `register` (a client's request), `voting` (proposer and acceptor), `sweep`.
 
 mod get;
 pub(crate) mod outcomes;
 mod pending;
 mod put;
+mod register;
 mod session;
+pub(crate) mod sweep;
 mod tally;
 pub(crate) mod tokens;
+mod voting;
 mod waiting;
 
 use std::sync::{Arc, Weak};
@@ -38,6 +42,7 @@ pub(crate) use get::Get;
 use outcomes::{Asker, Outcomes};
 use pending::{Client, Pending, Question, Request, Said, Step, Surroundings, Work};
 use tokens::Tokens;
+use voting::Voting;
 
 /// This member as the coordinator of requests.
 #[derive(Debug)]
@@ -48,6 +53,7 @@ pub(crate) struct Requests {
     /// Requests of clients for keys that this member does not own.
     pub(crate) hops: Counter,
     pub(crate) tokens: Tokens,
+    pub(crate) voting: Arc<Voting>,
     this: Weak<Self>,
     config: Arc<Config>,
     ambient: Arc<Ambient>,
@@ -75,6 +81,12 @@ impl Requests {
             outcomes: Outcomes::default(),
             hops: Counter::default(),
             tokens,
+            voting: Arc::new(Voting::new(
+                ambient.clone(),
+                cluster.clone(),
+                replica.clone(),
+                config.limits.memory / 16,
+            )),
             this: this.clone(),
             config,
             ambient,
@@ -336,6 +348,9 @@ impl Requests {
 
 impl Hearer for Requests {
     fn heard(&self, tag: u64, answer: Result<MemberResponse, AskError>) {
+        if voting::has_given(tag) {
+            return self.voting.heard(tag, answer.ok());
+        }
         let Some((target, trace)) = self.pending.lock().asked(tag) else { return };
         if let Ok(MemberResponse::OtherEpoch) = answer {
             return self.catch_up(tag, target.replica);

@@ -14,6 +14,8 @@ pub(crate) struct Outcomes {
     pub(crate) gets: Outcome,
     pub(crate) puts: Outcome,
     pub(crate) deletes: Outcome,
+    pub(crate) register_reads: Outcome,
+    pub(crate) register_changes: Outcome,
     /// Gets that were answered after they had waited for what their session depends on.
     pub(crate) waited: Counter,
 }
@@ -79,13 +81,19 @@ impl Asker {
             Self::Put { reply, is_delete: true } => (reply, &outcomes.deletes),
             Self::Member { reply } => return reply.refuse(),
         };
-        outcome.count(response.as_ref().err().map(|refusal| refusal.code));
-        let response = response.unwrap_or_else(Response::Refused);
-        reply.send(&response, |why| Response::Refused(Refusal::internal(why)));
+        outcome.answer(reply, response);
     }
 }
 
 impl Outcome {
+    /// Answers a client, and counts it.
+    pub(super) fn answer(&self, reply: Reply, response: Result<Response, Refusal>) {
+        self.count(response.as_ref().err().map(|refusal| refusal.code));
+        reply.send(&response.unwrap_or_else(Response::Refused), |why| {
+            Response::Refused(Refusal::internal(why))
+        });
+    }
+
     fn count(&self, refused: Option<RefusalCode>) {
         let outcome = match refused {
             None => &self.ok,

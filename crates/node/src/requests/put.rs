@@ -82,15 +82,9 @@ impl Requests {
 
     /// Refuses a bad put before anything is sent; finds its key's place and opens its context.
     fn check(&self, put: &ForwardedPut) -> Result<(Place, Causal), Refusal> {
-        let place = self.cluster.view().place(put.bucket.as_deref(), &put.key)?;
+        let place = self.cluster.view().place(put.bucket.as_deref(), &put.key)?.unless_register()?;
         place.needed(put.options.consistency)?;
-        let limit = place.bucket.value_bytes_max.unwrap_or(self.config.limits.value_bytes);
-        if let Some(value) = put.value.as_ref().filter(|it| it.len() > limit) {
-            return Err(Refusal::invalid(format!(
-                "the value has {} bytes, the limit is {limit}",
-                value.len()
-            )));
-        }
+        place.check_value(put.value.as_ref(), self.config.limits.value_bytes)?;
         let context = match &put.context {
             Some(_) if place.bucket.kind == Kind::Lww => {
                 return Err(Refusal::wrong_kind(format!(

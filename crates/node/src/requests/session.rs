@@ -72,6 +72,20 @@ impl Session {
         now
     }
 
+    /// What it inherits from a value that was written with these dependencies.
+    pub(super) fn inheritance(&self, dependencies: &[u8]) -> Result<Floors, Refusal> {
+        let floors =
+            if self.has_dependencies() { Floors::decode(dependencies) } else { Some(Floors::default()) };
+        floors.ok_or_else(|| Refusal::internal("a version's dependencies cannot be read"))
+    }
+
+    pub(super) fn inherit(&mut self, floors: &Floors) {
+        self.past.before_reads.unite(floors);
+        if self.guarantees.contains(Guarantees::CAUSAL) {
+            self.past.before_writes.unite(floors);
+        }
+    }
+
     /// The floors of its reads if it has the one guarantee, and those of its writes if it has the other.
     fn floors(&mut self, reads: Guarantees, writes: Guarantees) -> impl Iterator<Item = &mut Floors> {
         let both = [(reads, &mut self.past.before_reads), (writes, &mut self.past.before_writes)];
@@ -97,12 +111,10 @@ impl SessionRead {
         epoch: Epoch,
     ) -> Result<Option<Missing>, Refusal> {
         let mut inherited = Floors::default();
-        for version in state.siblings().iter().filter(|_| self.session.has_dependencies()) {
-            let floors = Floors::decode(&version.dependencies);
-            inherited
-                .unite(&floors.ok_or_else(|| Refusal::internal("a version's dependencies cannot be read"))?);
+        for version in state.siblings() {
+            inherited.unite(&self.session.inheritance(&version.dependencies)?);
         }
-        let Session { guarantees, past } = &mut self.session;
+        let past = &self.session.past;
         let mut versions = past.before_reads.of(tree);
         versions.unite(&inherited.of(tree));
         // What the context covers is of another key, or this state holds or has replaced it.
@@ -114,10 +126,7 @@ impl SessionRead {
         if !versions.is_empty() || epoch > 0 {
             return Ok(Some(Missing { versions: [(tree, versions)].into(), epoch }));
         }
-        past.before_reads.unite(&inherited);
-        if guarantees.contains(Guarantees::CAUSAL) {
-            past.before_writes.unite(&inherited);
-        }
+        self.session.inherit(&inherited);
         Ok(None)
     }
 

@@ -71,6 +71,7 @@ impl Requests {
             None => {
                 sleep_until((Instant::now() + pause).min(*deadline)).await;
                 if Instant::now() < *deadline {
+                    read.given_up = self.tokens.given_up();
                     return self.again(request);
                 }
                 let mut message =

@@ -1,10 +1,10 @@
 //! What an operator changes: who is a member, and which buckets there are. Puts it in the chain's words, and says what it moves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::chain::{Change, ChangeError, Configuration, Reports};
 use chinwag_membership::{Copies, Name};
-use chinwag_protocol::admin::{BucketSettings, Move, Plan, RingChange};
+use chinwag_protocol::admin::{BucketKind, BucketSettings, Move, Plan, RingChange};
 use chinwag_protocol::wire::{Refusal, Response};
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -45,6 +45,19 @@ impl Member {
         })
     }
 
+    /// Lets the registers that have lost too many copies go on from what is left; returns their partitions.
+    pub(super) async fn salvage(&self, dry_run: bool) -> Result<Vec<u16>, Refusal> {
+        let (view, reports) = self.cluster.poll_all().await;
+        let lost = view.configuration.lost_registers(&reports);
+        let owners: BTreeSet<_> = lost.iter().flat_map(|&it| view.owners(tree_of(it))).collect();
+        for owner in owners.into_iter().filter(|_| !dry_run) {
+            if !matches!(timeout(MEMBER_TIMEOUT, self.cluster.salvage(owner, &lost)).await, Ok(Ok(()))) {
+                return Err(Refusal::unknown(format!("{} did not answer: ask again", view.name(owner))));
+            }
+        }
+        Ok(lost.iter().map(|it| it.partition).collect::<BTreeSet<_>>().into_iter().collect())
+    }
+
     /// How much this member holds.
     pub(super) fn sizes(&self) -> Sizes {
         let trees = self.store.trees_with_data();
@@ -60,7 +73,11 @@ impl Member {
 
     pub(super) fn buckets(&self) -> Result<Response, Refusal> {
         let settings = |it: Bucket| BucketSettings {
-            is_lww: Some(it.kind == Kind::Lww),
+            kind: Some(match it.kind {
+                Kind::Siblings => BucketKind::Siblings,
+                Kind::Lww => BucketKind::Lww,
+                Kind::Register => BucketKind::Register,
+            }),
             n: Some(it.copies(self.config.founding.n).get()),
             ttl: it.ttl,
             value_bytes_max: it.value_bytes_max.or(Some(self.config.limits.value_bytes)),
@@ -115,7 +132,7 @@ fn change_of(view: &View, asked: &RingChange) -> Result<Change, Refusal> {
         leave: names(&asked.leave)?,
         remove: names(&asked.remove)?,
         data_is_lost: asked.data_is_lost,
-        bucket: None,
+        ..Change::default()
     })
 }
 
@@ -147,7 +164,11 @@ fn moves(next: &Configuration, sizes: impl Iterator<Item = Sizes>) -> Vec<Move> 
 fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, Refusal> {
     Ok(Bucket {
         name: bucket.name.clone(),
-        kind: settings.is_lww.map_or(bucket.kind, |is_lww| if is_lww { Kind::Lww } else { Kind::Siblings }),
+        kind: settings.kind.map_or(bucket.kind, |kind| match kind {
+            BucketKind::Siblings => Kind::Siblings,
+            BucketKind::Lww => Kind::Lww,
+            BucketKind::Register => Kind::Register,
+        }),
         n: settings.n.map(Copies::new).transpose().map_err(invalid)?.or(bucket.n),
         ttl: settings.ttl.or(bucket.ttl).filter(|it| !it.is_zero()),
         value_bytes_max: settings.value_bytes_max.or(bucket.value_bytes_max),

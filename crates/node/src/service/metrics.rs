@@ -23,6 +23,7 @@ pub(crate) async fn metrics(member: &Member) -> Vec<Metric> {
     refused(member, &mut metrics).await;
     transport(member, &mut metrics);
     ring(member, &mut metrics);
+    registers(member, &mut metrics);
     repair(member, &mut metrics);
     hints(member, &mut metrics);
     anti_entropy(member, &mut metrics);
@@ -33,7 +34,13 @@ pub(crate) async fn metrics(member: &Member) -> Vec<Metric> {
 
 fn requests(member: &Member, metrics: &mut Metrics) {
     let outcomes = &member.requests.outcomes;
-    let kinds = [("get", &outcomes.gets), ("put", &outcomes.puts), ("delete", &outcomes.deletes)];
+    let kinds = [
+        ("get", &outcomes.gets),
+        ("put", &outcomes.puts),
+        ("delete", &outcomes.deletes),
+        ("register_read", &outcomes.register_reads),
+        ("register_change", &outcomes.register_changes),
+    ];
     let samples = kinds.into_iter().flat_map(|(kind, outcome)| {
         let Outcome { ok, invalid, unavailable, unknown, internal, dependency_not_met, dependency_lost } =
             outcome;
@@ -203,6 +210,20 @@ fn ring(member: &Member, metrics: &mut Metrics) {
         "chinwag_ring_keys_dropped_total",
         "Keys that this member deleted once their new owners had them.",
         member.repair.counts.keys_dropped.value(),
+    );
+}
+
+fn registers(member: &Member, metrics: &mut Metrics) {
+    metrics.counter("chinwag_register_rounds_total", "Times this member asked the owners of a register: more than one for each request means that members compete for keys.", member.requests.voting.rounds.value());
+    metrics.counter(
+        "chinwag_register_forgotten_total",
+        "Registers without a value of which this member has dropped its record.",
+        member.replica.registers.forgotten.value(),
+    );
+    metrics.gauge(
+        "chinwag_register_partitions_to_refill",
+        "Partitions on whose registers this member does not vote until it has copied them.",
+        member.cluster.unseated().len() as u64,
     );
 }
 

@@ -16,18 +16,20 @@ use chinwag_membership::KeySpace;
 use chinwag_protocol::Role;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
+use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{Located, Refusal, Request, Response, RingInfo};
 use chinwag_storage::{Refusal as StoreRefusal, Store};
+use rand::RngExt;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::ambient::{Ambient, Tasks};
-
+use crate::buckets::Kind;
 use crate::cluster::Cluster;
 use crate::cluster::gossip::Answer;
 use crate::cluster::wire::{ForwardedPut, MemberRequest, MemberResponse};
 use crate::config::Config;
-use crate::repair::{Repair, anti_entropy};
+use crate::repair::{Repair, anti_entropy, refill};
 use crate::replica::Replica;
 use crate::reply::Reply;
 use crate::requests::outcomes::Asker;
@@ -159,6 +161,10 @@ impl Member {
                     None => self.requests.put_forwarded(put, Asker::Member { reply }),
                 }
             }
+            MemberRequest::Register { key, fence, ask } => {
+                self.ambient.demand.asked();
+                self.requests.voting.answer(&key, fence, ask, move |response| answer(reply, &response));
+            }
             request => {
                 let this = self.clone();
                 let answering = async move {
@@ -196,15 +202,28 @@ impl Member {
             MemberRequest::Clocks { member, fence, actors } if member == self.cluster.me => {
                 self.cluster.tell_clocks(fence, &actors).await
             }
-            MemberRequest::Vote { .. } | MemberRequest::Clocks { .. } => {
+            MemberRequest::Fetch { member, tree, fence, after } if member == self.cluster.me => {
+                refill::serve(&self.repair, tree, fence, after).await
+            }
+            MemberRequest::Vote { .. } | MemberRequest::Clocks { .. } | MemberRequest::Fetch { .. } => {
                 MemberResponse::Failed("this is another member".to_owned())
             }
             MemberRequest::GiveUp { versions, epoch } => {
                 self.requests.tokens.give_up(versions, epoch);
                 MemberResponse::Stored
             }
+            MemberRequest::Salvage(slots) => {
+                self.cluster.accept_loss(&slots);
+                MemberResponse::Stored
+            }
+            MemberRequest::Mark { member, identity, found, mark } => {
+                MemberResponse::RolledBack(self.cluster.hear_mark(member, identity, found, mark))
+            }
             MemberRequest::Sizes => MemberResponse::Sizes(self.sizes()),
-            MemberRequest::Read { .. } | MemberRequest::Write { .. } | MemberRequest::Coordinate(..) => {
+            MemberRequest::Read { .. }
+            | MemberRequest::Write { .. }
+            | MemberRequest::Coordinate(..)
+            | MemberRequest::Register { .. } => {
                 return None;
             }
         })
@@ -233,6 +252,10 @@ impl Member {
                 let asker = Asker::Put { reply, is_delete: value.is_none() };
                 self.requests.put(ForwardedPut { bucket, key, value, context, options, session }, asker);
             }
+            Request::Register(request) => {
+                self.ambient.demand.asked();
+                self.requests.register(request, reply);
+            }
             request => {
                 let this = self.clone();
                 let answering = async move {
@@ -251,7 +274,9 @@ impl Member {
     /// The answer to a client that does not ask for a key's data.
     async fn answer_client(&self, request: Request) -> Result<Response, Refusal> {
         match request {
-            Request::Get { .. } | Request::Put { .. } => Err(Refusal::internal("this is no such request")),
+            Request::Get { .. } | Request::Put { .. } | Request::Register(_) => {
+                Err(Refusal::internal("this is no such request"))
+            }
             Request::Members => Ok(Response::Members(self.cluster.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => {
@@ -270,6 +295,11 @@ impl Member {
                 self.cluster.recover(dry_run).await?;
                 Ok(self.status().await)
             }
+            Request::FirstId => Ok(Response::FirstId(OperationId {
+                born: self.ambient.clocks.now().saturating_mul(1000),
+                client: self.ambient.draw(|rng| rng.random()),
+            })),
+            Request::Salvage { dry_run } => self.salvage(dry_run).await.map(Response::Salvaged),
             Request::Buckets => self.buckets(),
             Request::CreateBucket(settings) => {
                 self.create_bucket(&settings).await.and_then(|()| self.buckets())
@@ -297,7 +327,8 @@ impl Member {
     /// Whom reads ask for the keys of a bucket.
     fn ring_info(&self, bucket: Option<&str>) -> Result<RingInfo, Refusal> {
         let (view, founding) = (self.cluster.view(), &self.config.founding);
-        let n = view.buckets()?.bucket(bucket)?.copies(founding.n).get();
+        let bucket = view.buckets()?.bucket(bucket)?;
+        let n = bucket.copies(founding.n).get();
         let nodes: Vec<_> = view.configuration.present().collect();
         let index = |node| u16::try_from(nodes.binary_search(node).ok()?).ok();
         let placements = view.configuration.placements().filter(|(slot, _)| slot.n == n);
@@ -305,6 +336,7 @@ impl Member {
             partitioner: founding.partitioner.to_string(),
             n,
             integer_keys: founding.key_space == KeySpace::Integers,
+            has_registers: bucket.kind == Kind::Register,
             members: nodes.iter().map(|&it| view.name(it)).collect(),
             owners: placements.map(|(_, it)| it.readers().iter().filter_map(index).collect()).collect(),
         })

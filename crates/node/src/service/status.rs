@@ -103,7 +103,8 @@ impl Survey<'_> {
     /// Those that would answer a read of a slot now.
     fn holders(&self, slot: Slot, placement: &Placement) -> impl Iterator<Item = NodeId> {
         let holds = move |id: &NodeId| {
-            self.newest.is_present(*id) && self.reports.get(id).is_some_and(|it| it.is_complete(slot))
+            self.newest.is_present(*id)
+                && self.reports.get(id).is_some_and(|it| self.newest.is_complete(slot, it))
         };
         placement.readers().iter().copied().filter(holds)
     }
@@ -126,6 +127,13 @@ impl Survey<'_> {
             } else if phase.is_none() && !report.to_fill.is_empty() {
                 under_way.push(format!("{name} fills {} partitions", report.to_fill.len()));
             }
+            if let count @ 1.. =
+                self.partitions(|slot, _| self.newest.unseated(slot, &self.reports).any(|it| it == id))
+            {
+                under_way.push(format!(
+                    "{name} does not vote on the registers of {count} partitions until it has copied them"
+                ));
+            }
         }
         if under_way.is_empty() && matches!(self.newest.after(&Change::default(), &self.reports), Ok(Some(_)))
         {
@@ -146,6 +154,10 @@ impl Survey<'_> {
                 "{name} does not answer, and no partition of its own can move: \
                  start it, or `chinwag remove {name}`"
             ));
+        }
+        if let count @ 1.. = self.newest.lost_registers(&self.reports).len() {
+            obstacles.push(format!("the registers of {count} partitions have lost too many copies to be sure of their latest writes: \
+                 `chinwag recover --registers` goes on from what is left"));
         }
         let troubles =
             self.reports.iter().filter_map(|(&id, it)| Some((self.view.name(id), it.trouble.as_ref()?)));

@@ -25,7 +25,6 @@ use super::divergence::Replicas;
 use super::ground::Ground;
 use super::legs::Followed;
 use crate::beliefs::Life;
-use crate::history::Model;
 use crate::summary::{Exchange, Queue};
 
 /// Members that do not all know each other by then never will.
@@ -46,9 +45,8 @@ pub struct ClusterPlan {
     pub read_repair: bool,
     /// Whether writes for unreachable replicas are kept for them.
     pub hinted_handoff: bool,
-    /// What becomes of concurrent writes: they stay side by side, or the last one wins ([`Model::Register`]), by the
-    /// members' clocks.
-    pub model: Model,
+    /// What becomes of concurrent writes.
+    pub kind: Kind,
 }
 
 impl ClusterPlan {
@@ -58,13 +56,13 @@ impl ClusterPlan {
     /// Members that repair themselves in every way and keep concurrent writes side by side.
     pub const fn new(shape: Shape) -> Self {
         let anti_entropy = Some(Self::ANTI_ENTROPY);
-        Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, model: Model::Siblings }
+        Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: Kind::Siblings }
     }
 
     /// The table of buckets of its members.
     fn buckets(&self) -> Buckets {
-        let kind = if self.model == Model::Register { Kind::Lww } else { Kind::Siblings };
-        Buckets::new([Bucket { kind, ..Bucket::new(buckets::DEFAULT) }]).expect("the bucket has no limits")
+        Buckets::new([Bucket { kind: self.kind, ..Bucket::new(buckets::DEFAULT) }])
+            .expect("the bucket has no limits")
     }
 }
 

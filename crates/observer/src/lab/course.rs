@@ -39,8 +39,6 @@ pub(super) struct Course<'a, T: Target> {
     pub(super) homes: &'a BTreeMap<String, Home>,
     /// The members themselves, if they run in this process: then keys may move.
     pub(super) replicas: Option<Replicas>,
-    /// Where sessions sit.
-    pub(super) seats: &'a [Seat<T>],
     /// When the history begins.
     pub(super) zero: Instant,
     pub(super) recorder: Recorder,
@@ -65,10 +63,11 @@ impl<T: Target> Course<'_, T> {
     pub(super) async fn take<H: Host<Error: Send + Sync>>(
         self,
         mut plan: Plan,
+        seats: &[Seat<impl Target>],
         host: &mut H,
         mut tell: impl FnMut(&Drive, &Timeline<'_>),
     ) -> Result<Observed, ExperimentError> {
-        let Self { scenario, table, members, homes, replicas, seats, zero, recorder } = self;
+        let Self { scenario, table, members, homes, replicas, zero, recorder } = self;
         let duration = scenario.duration();
         let last_heal = scenario.last_heal().unwrap_or(duration);
         let (loaded, how) = prepare(&mut plan, seats, &recorder, zero, (duration, last_heal)).await;

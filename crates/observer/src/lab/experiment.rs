@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{Action, FaultTable, LinkReport, Scenario};
-use chinwag_node::{Activity, WallClock};
+use chinwag_node::{Activity, Kind, WallClock};
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -24,6 +24,7 @@ use super::events::Timeline;
 use super::ground::Ground;
 use super::pulse::LevelPulse;
 use super::recorder::{Keep, Recorder};
+use super::registers::Registers;
 use super::stores::{Store, StoreError};
 use super::target::Seat;
 use crate::beliefs::Beliefs;
@@ -35,6 +36,7 @@ use crate::invariants::{
 };
 use crate::ledger::Ledger;
 use crate::pacing::Load;
+use crate::registers::Linearizability;
 use crate::sessions::Sessions;
 use crate::summary::{Convergence, Divergence, Exchange, Queue};
 use crate::workload::{Plan, Workload, WorkloadError};
@@ -200,6 +202,8 @@ pub struct Findings {
     pub trace: Option<String>,
     /// What a guarantee did for sessions, if they had one.
     pub sessions: Option<Sessions>,
+    /// The checker's verdict, if keys were registers.
+    pub linearizability: Option<Linearizability>,
 }
 
 impl Experiment {
@@ -247,10 +251,12 @@ impl Experiment {
     ) -> Result<Findings, ExperimentError> {
         let Self { cluster, scenario, workload, mut keys, seed, configuration } = self;
         let (primaries, quorum) = (workload.primaries, usize::from(cluster.shape.n().get() / 2 + 1));
-        let (guarantees, plan) = (workload.guarantees, workload.plan()?);
+        let (guarantees, plan, kind) = (workload.guarantees, workload.plan()?, cluster.kind);
         let header = header(&scenario, seed, configuration, &cluster);
         let recorder = Recorder::new(keep, header).map_err(ExperimentError::History)?;
         keys.extend(plan.inserted(scenario.duration()));
+        // The acceptors of a register need never agree: none is watched.
+        keys.retain(|_| kind != Kind::Register);
         let mut cluster = Cluster::start(cluster, ground, seed).await?;
         let clients = cluster.clients().clone();
         let client = clients.values().next().expect("a cluster has members");
@@ -265,11 +271,10 @@ impl Experiment {
             members: &clients,
             homes: &homes,
             replicas: Some(cluster.replicas().clone()),
-            seats: &seats,
             zero,
             recorder: recorder.clone(),
         };
-        let taking = course.take(plan, &mut cluster, |drive, timeline| {
+        let taking = take(course, plan, &seats, kind, &mut cluster, |drive, timeline| {
             sampling.tick();
             on_progress(Progress::new(drive, timeline, sampling.replicas.members(), sampling.last()));
         });
@@ -281,6 +286,8 @@ impl Experiment {
         let told = recorder.told(std::mem::take);
         let (history, ledger) = recorder.finish().map_err(ExperimentError::History)?;
         let mut violations = violations(&history, &ledger, &state, &cluster.replicas().homes(), disks_lost);
+        let linearizability =
+            (kind == Kind::Register).then(|| Linearizability::judge(&ledger, &mut violations));
         let sessions = guarantees.map(|it| Sessions::judge(&ledger, it, told, &mut violations));
         violations.extend(violations_of_ring(&cluster).chain(violations_of_members(&cluster)));
         if primaries && ledger.model() == Model::Siblings {
@@ -288,16 +295,13 @@ impl Experiment {
                 quorums_whole_until(&scenario, quorum).map_or(u64::MAX, |it| nanos(start - zero + it));
             violations.extend(missed_by_quorums(&ledger, until));
         }
-        let (activity, queues) = (cluster.activity(), cluster.queues());
-        violations.extend(violations_of_queues(&queues));
-        let beliefs = Beliefs::new(&cluster.lives(start), &scenario);
-        let exchanges = cluster.exchanges(zero);
-        let (tombstones, trace) = (cluster.tombstones(), cluster.trace_hash());
+        let inside = findings_inside(&cluster, &scenario, zero, start);
+        violations.extend(violations_of_queues(&inside.queues));
         drop((clients, seats));
         violations.extend(violations_of_tasks(cluster.shutdown().await, "after all members had stopped"));
         Ok(Findings {
-            leader: None,
             sessions,
+            linearizability,
             load: pacing.summary(&ledger),
             history,
             ledger,
@@ -305,15 +309,10 @@ impl Experiment {
                 .filter(|_| violations.iter().all(|it| it.invariant != Invariant::Converged)),
             violations,
             unsent: pacing.unsent,
-            activity,
-            tombstones,
-            exchanges,
             divergence,
             convergence,
-            queues,
-            beliefs,
             links: table.stats(),
-            trace,
+            ..inside
         })
     }
 
@@ -351,7 +350,44 @@ pub(super) fn header(
     configuration: serde_json::Value,
     cluster: &ClusterPlan,
 ) -> Header {
-    Header { seed: Some(seed), scenario: Some(scenario.name.clone()), configuration, model: cluster.model }
+    let model = if cluster.kind == Kind::Siblings { Model::Siblings } else { Model::Register };
+    Header {
+        seed: Some(seed),
+        scenario: Some(scenario.name.clone()),
+        configuration,
+        model,
+        compare_and_set: cluster.kind == Kind::Register,
+    }
+}
+
+/// What only the members can tell, of a history that began at `zero` and a scenario that did at `start`.
+fn findings_inside(cluster: &Cluster, scenario: &Scenario, zero: Instant, start: Instant) -> Findings {
+    Findings {
+        activity: cluster.activity(),
+        queues: cluster.queues(),
+        beliefs: Beliefs::new(&cluster.lives(start), scenario),
+        exchanges: cluster.exchanges(zero),
+        tombstones: cluster.tombstones(),
+        trace: cluster.trace_hash(),
+        ..Findings::default()
+    }
+}
+
+/// Takes the course with the requests that keys of this kind are asked by.
+async fn take(
+    course: Course<'_, Client>,
+    plan: Plan,
+    seats: &[Seat<Client>],
+    kind: Kind,
+    cluster: &mut Cluster,
+    tell: impl FnMut(&Drive, &Timeline<'_>),
+) -> Result<Observed, ExperimentError> {
+    if kind != Kind::Register {
+        return course.take(plan, seats, cluster, tell).await;
+    }
+    let seats: Vec<_> =
+        seats.iter().map(|it| Seat { node: it.node.clone(), client: Registers(it.client.clone()) }).collect();
+    course.take(plan, &seats, cluster, tell).await
 }
 
 /// A runtime whose clock jumps to the next timer once nothing is left to do.
@@ -395,6 +431,10 @@ pub(super) fn violations(
     homes: &BTreeMap<String, Home>,
     disks_lost: usize,
 ) -> Vec<Violation> {
+    // Registers are judged by their answers alone.
+    if history.header.compare_and_set {
+        return Vec::new();
+    }
     let owners = owners(homes);
     let mut violations = match ledger.model() {
         Model::Siblings => {

@@ -134,7 +134,7 @@ impl Recorder {
             Keep::Memory => None,
             Keep::File(path) => Some(HistoryFile::create(path, &header)?),
         };
-        let (ledger, waiting) = (Ledger::new(header.model), VecDeque::new());
+        let (ledger, waiting) = (Ledger::under(&header), VecDeque::new());
         let history = History { header, ..History::default() };
         let recording = Recording {
             history,

@@ -358,7 +358,13 @@ impl Experiment {
         let plan = workload.plan()?;
         let scenario_name = Some(scenario.name.clone());
         let model = T::model(&members).await?;
-        let header = Header { seed: Some(seed), scenario: scenario_name, configuration, model };
+        let header = Header {
+            seed: Some(seed),
+            scenario: scenario_name,
+            configuration,
+            model,
+            compare_and_set: false,
+        };
         let recorder = Recorder::new(keep, header).map_err(ExperimentError::History)?;
         keys.extend(plan.inserted(scenario.duration()));
         let homes = T::homes(&members, &keys).await?;
@@ -379,11 +385,10 @@ impl Experiment {
             table,
             members: &members,
             homes: &homes,
-            seats: &seats,
             zero: Instant::now(),
             recorder: recorder.clone(),
         };
-        let taking = Box::pin(course.take(plan, &mut servers, |drive, timeline| {
+        let taking = Box::pin(course.take(plan, &seats, &mut servers, |drive, timeline| {
             on_progress(Progress::new(drive, timeline, Vec::new(), (0, 0)));
         }));
         let Observed { disks_lost, pacing, agreed, convergence, .. } = taking.await?;

@@ -182,7 +182,7 @@ fn consistency(level: Level) -> Consistency {
     }
 }
 
-fn outcome(error: RequestError) -> Outcome {
+pub(super) fn outcome(error: RequestError) -> Outcome {
     match error {
         error if error.nothing_changed() => Outcome::Refused { reason: error.to_string() },
         RequestError::Unknown(reason) => Outcome::Unknown { reason },

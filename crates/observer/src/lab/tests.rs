@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
+use chinwag_node::Kind as BucketKind;
 use chinwag_node::membership::Preset;
 
 use super::cluster::{ClusterPlan, Shape};
@@ -82,7 +83,7 @@ fn run(scenario: &str, repairs: bool) -> Findings {
         anti_entropy: repairs.then_some(Duration::from_secs(2)),
         read_repair: repairs,
         hinted_handoff: repairs,
-        model: Model::Siblings,
+        kind: BucketKind::Siblings,
     };
     run_on(cluster, scenario)
 }
@@ -168,7 +169,7 @@ fn divergence_is_seen_for_as_long_as_it_lasts() {
         anti_entropy: Some(Duration::from_secs(1)),
         read_repair: false,
         hinted_handoff: false,
-        model: Model::Siblings,
+        kind: BucketKind::Siblings,
     };
     let Findings { divergence, exchanges, activity, violations, .. } = run_on(cluster, CUT_IN_TWO);
     assert_eq!(violations, []);
@@ -218,7 +219,7 @@ clock_jump = { per_minute = 12, max = "1m" }
     let nodes = ["node0", "node1", "node2", "node3"];
     let scenario = Scenario::parse(WRONG).unwrap().with_nemesis(7, nodes).to_toml();
     let findings =
-        run_on(ClusterPlan { model: Model::Register, ..ClusterPlan::new(Shape::Members(4)) }, &scenario);
+        run_on(ClusterPlan { kind: BucketKind::Lww, ..ClusterPlan::new(Shape::Members(4)) }, &scenario);
     assert!(findings.history.operations.iter().filter(|it| it.is_acknowledged_write()).count() > 100);
     assert_eq!(findings.violations, []);
 }
@@ -234,7 +235,7 @@ fn a_lost_disk_is_seen_at_once() {
             anti_entropy: None,
             read_repair: false,
             hinted_handoff: false,
-            model: Model::Siblings,
+            kind: BucketKind::Siblings,
         };
         let Findings { divergence, .. } = run_on(repairs, scenario);
         divergence.samples.iter().find(|it| it.at_ms > 4_500.0).map_or(0, |it| it.differing)
@@ -262,7 +263,7 @@ fn probes_read_elsewhere_at_their_times() {
         anti_entropy: None,
         read_repair: false,
         hinted_handoff: false,
-        model: Model::Siblings,
+        kind: BucketKind::Siblings,
     };
     let scenario = "name = 'calm'\nduration = '6s'\n[links]\nlatency = '4ms'";
     let scenario = Scenario::parse(scenario).unwrap();
@@ -293,7 +294,7 @@ fn calm(workload: Workload) -> Findings {
         anti_entropy: None,
         read_repair: true,
         hinted_handoff: true,
-        model: Model::Siblings,
+        kind: BucketKind::Siblings,
     };
     let scenario = "name = 'calm'\nduration = '5s'\n[links]\nlatency = '4ms'";
     let scenario = Scenario::parse(scenario).unwrap();
@@ -378,7 +379,7 @@ fn back_after(time: Duration) -> History {
         anti_entropy: None,
         read_repair: false,
         hinted_handoff: true,
-        model: Model::Siblings,
+        kind: BucketKind::Siblings,
     };
     let configuration = serde_json::Value::Null;
     let scenario = Scenario::parse(&scenario).unwrap();

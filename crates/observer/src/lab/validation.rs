@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, Selector};
+use chinwag_node::Kind as BucketKind;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
@@ -23,7 +24,7 @@ use super::experiment::{ExperimentError, virtual_time};
 use super::ground::Ground;
 use super::session::Session;
 use super::target::Seat;
-use crate::history::{Header, History, Kind, Level, Model, Operation};
+use crate::history::{Header, History, Kind, Level, Operation};
 use crate::workload::{Basis, PlannedOperation};
 
 /// Members that own the key, and those that read it.
@@ -92,7 +93,7 @@ impl Validation {
             anti_entropy: None,
             read_repair: false,
             hinted_handoff: false,
-            model: Model::Siblings,
+            kind: BucketKind::Siblings,
         };
         let cluster = Cluster::start(plan, Ground::simulated(table.clone()), self.seed).await?;
         let roles = Roles::of(&cluster).await.map_err(ExperimentError::Ring)?;

@@ -34,6 +34,16 @@ pub(super) fn levels(summary: &Summary) -> String {
     )
 }
 
+/// The checker's verdict, if keys were registers.
+pub(super) fn registers(summary: &Summary) -> String {
+    let section = |verdict| {
+        format!(
+            "<section>\n<h2>Whether registers were linearizable</h2>\n<p>Verdict: {verdict}.</p>\n</section>\n"
+        )
+    };
+    summary.linearizability.map(section).unwrap_or_default()
+}
+
 /// What a guarantee did and cost, if sessions had one.
 pub(super) fn sessions(summary: &Summary) -> String {
     let Some(sessions) = &summary.sessions else { return String::new() };

@@ -47,6 +47,7 @@ pub(crate) fn small() -> Summary {
         ..History::default()
     };
     let about = About {
+        linearizability: None,
         sessions: None,
         leader: None,
         unsent: 7,

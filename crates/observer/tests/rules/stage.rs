@@ -20,6 +20,7 @@ use chinwag_node::storage::{
 };
 use chinwag_node::{Config, Node, Parts, Repairs, SocketFactory, WallClock};
 use chinwag_protocol::pinned;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
@@ -88,7 +89,7 @@ impl Stage {
             config.repairs =
                 Repairs { read_repair: false, hinted_handoff: self.hinted_handoff, anti_entropy: None };
             let records = self.disks.get(&member).map_or_else(MemoryEngine::new, |it| it.records.reopen());
-            let disk = Arc::new(Disk { records, is_busy: AtomicBool::new(false) });
+            let disk = Disk::new(records);
             self.disks.insert(member, disk.clone());
             let machine = Arc::new(Machine { member, net: self.net.clone(), began: self.began });
             let parts = Parts {
@@ -214,6 +215,33 @@ impl WallClock for Machine {
 pub(crate) struct Disk {
     records: MemoryEngine,
     is_busy: AtomicBool,
+    /// The sync of a record whose place ends so never returns, nor does anything after it.
+    pub(crate) stalls_at: Mutex<Option<&'static str>>,
+    is_stalled: AtomicBool,
+}
+
+impl Disk {
+    fn new(records: MemoryEngine) -> Arc<Self> {
+        Arc::new(Self {
+            records,
+            is_busy: false.into(),
+            stalls_at: Mutex::default(),
+            is_stalled: false.into(),
+        })
+    }
+
+    pub(crate) fn all(&self, table: Table) -> Page {
+        self.scan(table, b"", None, usize::MAX).unwrap()
+    }
+
+    pub(crate) fn snapshot(&self) -> Arc<Self> {
+        let (copy, mut batch) = (Self::new(MemoryEngine::new()), Batch::default());
+        for table in Table::ALL {
+            self.all(table).into_iter().for_each(|(place, record)| batch.put(table, place, record));
+        }
+        copy.commit(batch).wait().unwrap();
+        copy
+    }
 }
 
 impl Engine for Disk {
@@ -230,7 +258,10 @@ impl Engine for Disk {
     }
 
     fn commit(&self, batch: Batch) -> Commit {
-        self.records.commit(batch)
+        let is_at = |end: &str| batch.changes().any(|(_, place, _)| place.ends_with(end.as_bytes()));
+        self.is_stalled.fetch_or(batch.is_synced() && self.stalls_at.lock().is_some_and(is_at), Relaxed);
+        let commit = self.records.commit(batch);
+        if self.is_stalled.load(Relaxed) { Commit::pending().1 } else { commit }
     }
 
     fn health(&self) -> Health {

@@ -27,6 +27,8 @@ use std::time::Duration;
 
 /// Bytes of a file of the log beyond which the tables are given what is in it.
 const LOG_BYTES_MAX: u64 = 64 << 20;
+/// The tables are written anew for the sake of removed records only if these are one in so many at least.
+const RECLAIMED_ONE_IN: u64 = 16;
 
 /// When a write counts as done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -77,6 +79,8 @@ pub struct DiskEngine {
 /// What reads need beside what was written lately. Its fields are dropped in order: the lock goes last.
 pub(super) struct Files {
     pub(super) tables: Tables,
+    /// Whether the next merge is to take all files.
+    pub(super) is_rewrite_due: AtomicBool,
     /// True once something unreadable was met and the directory says so.
     damaged: AtomicBool,
     /// How often batches are missing in the log.
@@ -148,7 +152,13 @@ impl DiskEngine {
         feeds_tables: bool,
     ) -> Result<Self, OpenError> {
         let Recovered { recent, last, gaps, .. } = found;
-        let files = Arc::new(Files { tables, damaged: AtomicBool::new(false), gaps, directory });
+        let files = Arc::new(Files {
+            tables,
+            is_rewrite_due: AtomicBool::new(false),
+            damaged: AtomicBool::new(false),
+            gaps,
+            directory,
+        });
         let policy = match options.durability {
             Durability::Buffered => SyncPolicy::OnRequest,
             Durability::Interval(interval) => SyncPolicy::Every(interval),
@@ -228,6 +238,17 @@ impl Engine for DiskEngine {
 
     fn left_behind(&self) -> u64 {
         self.files().map_or(0, |files| files.gaps)
+    }
+
+    fn reclaim(&self, removed: u64) -> bool {
+        let Ok(files) = self.files() else { return false };
+        if removed < files.tables.len_about() as u64 / RECLAIMED_ONE_IN
+            || free_bytes(files.directory.path()).is_none_or(|it| it / 2 < files.tables.bytes())
+        {
+            return false;
+        }
+        files.is_rewrite_due.store(true, Ordering::Relaxed);
+        self.writer.begin_flush()
     }
 
     fn health(&self) -> Health {
@@ -323,13 +344,7 @@ impl Sink for Disk {
     }
 
     fn free(&mut self) -> Option<u64> {
-        match rustix::fs::statvfs(&self.directory) {
-            Ok(disk) => Some(disk.f_bavail.saturating_mul(disk.f_frsize)),
-            Err(error) => {
-                tracing::debug!(path = %self.directory.display(), %error, "the disk does not say how much is free");
-                None
-            }
-        }
+        free_bytes(&self.directory)
     }
 
     fn is_due(&self, recent_bytes: usize) -> bool {
@@ -348,6 +363,16 @@ impl Sink for Disk {
         let stretch = Stretch { recent, last, segment, done };
         let is_taken = self.background.as_ref().is_some_and(|background| background.take(stretch));
         if is_taken { Ok(()) } else { Err("nobody adds to the tables any more".into()) }
+    }
+}
+
+fn free_bytes(directory: &Path) -> Option<u64> {
+    match rustix::fs::statvfs(directory) {
+        Ok(disk) => Some(disk.f_bavail.saturating_mul(disk.f_frsize)),
+        Err(error) => {
+            tracing::debug!(path = %directory.display(), %error, "the disk does not say how much is free");
+            None
+        }
     }
 }
 

@@ -44,6 +44,8 @@ pub(super) struct Log {
     /// The number of the file.
     segment: u64,
     bytes: u64,
+    /// Whether the files before it are known to be synced.
+    are_earlier_synced: bool,
 }
 
 /// What a log holds that the tables lack.
@@ -65,7 +67,7 @@ impl Log {
     pub(super) fn begin(directory: &Path, segment: u64) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create_new(true).open(path_of(directory, segment))?;
         File::open(directory)?.sync_all()?;
-        Ok(Self { directory: directory.to_owned(), file, segment, bytes: 0 })
+        Ok(Self { directory: directory.to_owned(), file, segment, bytes: 0, are_earlier_synced: false })
     }
 
     /// Goes on in the next file.
@@ -86,7 +88,18 @@ impl Log {
         self.file.write_all(batches)
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
+    /// Makes all that was written survive a loss of power, also what is in earlier files, or was written by an earlier process.
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        if !self.are_earlier_synced {
+            for (_, path) in files_of(&self.directory)?.range(..self.segment) {
+                match File::open(path) {
+                    // The tables have it by now.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    file => file?.sync_data()?,
+                }
+            }
+            self.are_earlier_synced = true;
+        }
         self.file.sync_data()
     }
 

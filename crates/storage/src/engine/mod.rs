@@ -47,11 +47,24 @@ pub enum Table {
     Sums,
     /// The leaves that were written to since their sums were saved.
     Marks,
+    /// Votes on registers, and what stands in for the forgotten ones, by tree, bucket and key.
+    Registers,
+    /// Those of the registers that hold no value, and since when.
+    Absences,
 }
 
 impl Table {
     /// Every table, in order.
-    pub const ALL: [Self; 6] = [Self::Keys, Self::Hints, Self::Clocks, Self::Meta, Self::Sums, Self::Marks];
+    pub const ALL: [Self; 8] = [
+        Self::Keys,
+        Self::Hints,
+        Self::Clocks,
+        Self::Meta,
+        Self::Sums,
+        Self::Marks,
+        Self::Registers,
+        Self::Absences,
+    ];
 
     /// The table's name on disk.
     #[must_use]
@@ -63,6 +76,8 @@ impl Table {
             Self::Meta => "meta",
             Self::Sums => "sums",
             Self::Marks => "marks",
+            Self::Registers => "registers",
+            Self::Absences => "absences",
         }
     }
 
@@ -75,10 +90,12 @@ impl Table {
             Self::Meta => 3,
             Self::Sums => 4,
             Self::Marks => 5,
+            Self::Registers => 6,
+            Self::Absences => 7,
         }
     }
 
-    fn index(self) -> usize {
+    pub(crate) fn index(self) -> usize {
         usize::from(self.number())
     }
 }
@@ -121,6 +138,12 @@ pub trait Engine: Send + Sync + Debug {
     /// How many pieces of its own data the engine found damaged when it was opened, and left behind.
     fn left_behind(&self) -> u64 {
         0
+    }
+
+    /// Begins to give back the space of so many records that were removed, rather than leave that to later writes. False if it
+    /// is not worth the work, or cannot be done now.
+    fn reclaim(&self, _removed: u64) -> bool {
+        true
     }
 
     /// Whether commits get through. To be asked every few seconds.
@@ -168,6 +191,12 @@ impl Batch {
     pub const fn synced(mut self) -> Self {
         self.sync = true;
         self
+    }
+
+    /// Whether that was asked.
+    #[must_use]
+    pub const fn is_synced(&self) -> bool {
+        self.sync
     }
 
     /// What it changes, in order: where, and the record to write there or `None` to remove what is there.

@@ -23,13 +23,14 @@ use std::sync::Arc;
 /// Bytes of each file that a compaction writes. Small files keep what it writes before it may delete, and so the reserve,
 /// small.
 const FILE_BYTES: u64 = 16 << 20;
+/// Nobody reads an earlier state. With the next number in its place, the files that a merge replaces stay until the next merge.
+const NO_SNAPSHOT: SeqNo = SeqNo::MAX;
 /// Where the number of the last batch stands, beyond all tables.
 const LAST_BATCH: &[u8] = &[u8::MAX];
 
 /// Tables in a directory of their own.
 pub(super) struct Tables {
     tree: AnyTree,
-    seqno: SequenceNumberCounter,
 }
 
 impl Tables {
@@ -44,7 +45,7 @@ impl Tables {
         let next = tree.get_highest_seqno().map_or(1, |highest| highest + 1);
         seqno.fetch_max(next);
         visible.fetch_max(next);
-        Ok(Self { tree, seqno })
+        Ok(Self { tree })
     }
 
     /// The number of the last batch that was added; `None` if these tables are new.
@@ -102,11 +103,21 @@ impl Tables {
         let files = || (0..7).map(|level| self.tree.level_table_count(level)).collect::<Vec<_>>();
         loop {
             let before = (files(), self.tree.disk_space());
-            self.tree.compact(strategy.clone(), self.seqno.get())?;
+            self.tree.compact(strategy.clone(), NO_SNAPSHOT)?;
             if !go_on() || before == (files(), self.tree.disk_space()) {
                 return Ok(());
             }
         }
+    }
+
+    /// Merges all files into new ones without what was removed or overwritten. Meanwhile both are on disk.
+    pub(super) fn rewrite(&self) -> Result<(), lsm_tree::Error> {
+        self.tree.major_compact(FILE_BYTES, NO_SNAPSHOT)
+    }
+
+    /// How long the files are together.
+    pub(super) fn bytes(&self) -> u64 {
+        self.tree.disk_space()
     }
 
     /// About how many records there are, overwritten and removed ones included.
@@ -220,5 +231,25 @@ mod tests {
             let told = in_words(&error);
             assert!(!told.contains(&format!("{error:?}")), "{told}");
         }
+    }
+
+    #[test]
+    fn a_rewrite_leaves_no_file_of_what_was_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let tables = Tables::open(directory.path(), 1 << 20).unwrap();
+        for record in [Some(Bytes::from("record")), None] {
+            tables
+                .fill(
+                    (0..1000_u32)
+                        .map(|it| (Table::Registers, it.to_be_bytes().to_vec().into(), record.clone())),
+                    1,
+                )
+                .unwrap();
+        }
+        tables.rewrite().unwrap();
+        assert_eq!(
+            (tables.len_about(), std::fs::read_dir(directory.path().join("tables")).unwrap().count()),
+            (1, 1)
+        );
     }
 }

@@ -104,7 +104,7 @@ pub fn inspect(engine: &dyn Engine, mut visit: impl FnMut(Item<'_>)) -> Result<I
     found.look_at_clocks(engine, &mut visit)?;
     found.look_at_keys(engine, &mut visit)?;
     found.look_at_hints(engine, &mut visit)?;
-    found.look_at_trees(engine, &mut visit)?;
+    found.look_at_the_rest(engine, &mut visit)?;
     Ok(found)
 }
 
@@ -112,15 +112,7 @@ impl Inspection {
     /// How much a table holds.
     #[must_use]
     pub fn size(&self, table: Table) -> Size {
-        let [keys, hints, clocks, meta, sums, marks] = self.tables;
-        match table {
-            Table::Keys => keys,
-            Table::Hints => hints,
-            Table::Clocks => clocks,
-            Table::Meta => meta,
-            Table::Sums => sums,
-            Table::Marks => marks,
-        }
+        self.tables[table.index()]
     }
 
     fn look_at_meta(
@@ -229,19 +221,20 @@ impl Inspection {
         Ok(())
     }
 
-    fn look_at_trees(
+    fn look_at_the_rest(
         &mut self,
         engine: &dyn Engine,
         visit: &mut impl FnMut(Item<'_>),
     ) -> Result<(), ReadError> {
-        for table in [Table::Sums, Table::Marks] {
+        for table in [Table::Sums, Table::Marks, Table::Registers, Table::Absences] {
             let mut records = Records::new(table, Bytes::new(), None);
             while let Some((place, record)) = records.next(engine)? {
                 self.count(table, &place, &record);
                 visit(Item::Other);
                 let read = match table {
                     Table::Sums => format::open::<SumBody>(table, &place, &record).map(drop),
-                    _ => format::open::<()>(table, &place, &record),
+                    Table::Marks => format::open::<()>(table, &place, &record),
+                    _ => format::checked_body(table, &place, &record).map(drop),
                 };
                 self.report(table, &place, read);
             }
@@ -262,15 +255,7 @@ impl Inspection {
     }
 
     fn count(&mut self, table: Table, place: &Bytes, record: &Bytes) {
-        let [keys, hints, clocks, meta, sums, marks] = &mut self.tables;
-        let size = match table {
-            Table::Keys => keys,
-            Table::Hints => hints,
-            Table::Clocks => clocks,
-            Table::Meta => meta,
-            Table::Sums => sums,
-            Table::Marks => marks,
-        };
+        let size = &mut self.tables[table.index()];
         size.records += 1;
         size.bytes += (place.len() + record.len()) as u64;
     }

@@ -12,6 +12,7 @@ mod inspect;
 mod latest;
 mod opening;
 mod ownership;
+mod registers;
 mod replica;
 mod rule;
 mod saved;
@@ -25,6 +26,7 @@ pub use identity::Identity;
 pub use inspect::{Fault, Inspection, Item, Size, inspect};
 pub use opening::{StoreOpenError, StoreOptions};
 pub use ownership::Dropped;
+pub use registers::{RegisterBatch, RegisterPage, RegisterTables};
 pub use saved::Scrubbed;
 pub use scan::StatePage;
 

@@ -418,7 +418,8 @@ impl Replica {
                     self.recount_hints(target);
                 }
             }
-            Table::Clocks | Table::Meta | Table::Sums | Table::Marks => {}
+            Table::Clocks | Table::Meta | Table::Sums | Table::Marks | Table::Registers | Table::Absences => {
+            }
         }
     }
 

@@ -24,7 +24,8 @@ const VISIT_DUE: Duration = Duration::from_secs(10);
 
 /// Sees to it all until the member stops.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let duties = async { tokio::join!(biased; spread(&cluster), attend(&cluster)) };
+    let duties =
+        async { tokio::join!(biased; spread(&cluster), attend(&cluster), super::rollback::watch(&cluster)) };
     cluster.ambient.unless_stopped(duties).await;
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use chinwag_consensus::{Answer, Ask, Ballot, Next, Proposal, Reply, Vote};
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Identity, Rule, Version};
+use chinwag_membership::chain::{Configuration, Identity, Rule, Seats, Version};
 use serde::{Deserialize, Serialize};
 
 /// What is voted on.
@@ -18,18 +18,28 @@ pub(crate) struct Ledger {
     /// Who keeps it. Noted apart: a backup has the ledger, and not the right to vote.
     #[serde(skip)]
     pub(crate) identity: Identity,
+    /// On which registers it votes under this configuration. Noted apart likewise.
+    #[serde(skip)]
+    pub(crate) seats: Seats,
 }
 
 impl Ledger {
     pub(crate) fn new(configuration: Configuration) -> Self {
-        Self { configuration: Arc::new(configuration), vote: Vote::default(), identity: 0 }
+        Self {
+            configuration: Arc::new(configuration),
+            vote: Vote::default(),
+            identity: 0,
+            seats: Seats::default(),
+        }
     }
 
     /// The same once a configuration is known to be decided; `None` if that is no news, or none for `me`.
     pub(super) fn learning(&self, decided: &Value, me: NodeId) -> Option<Self> {
         let vote = if Rule::Slot.is_off() { self.vote.clone() } else { Vote::default() };
-        let learned = Self { configuration: decided.clone(), vote, identity: self.identity };
-        decided.supersedes(&self.configuration, me).then_some(learned)
+        let (identity, before) = (self.identity, &self.configuration);
+        let seats =
+            decided.supersedes(before, me).then(|| self.seats.following(before, decided, me, identity))?;
+        Some(Self { configuration: decided.clone(), vote, identity, seats })
     }
 
     /// Votes on what follows `after`; `None` if `me` has no vote on that.

@@ -4,17 +4,21 @@
 //! order, so whatever is acknowledged or reported under it waits for it.
 //!
 //! Reading order: `ledger` (the rules of voting), this file, `deciding`, `duties` (what each member does unasked), `steward`.
+//! For registers: `seating` (when this member may vote on them) and `rollback`.
 
 mod deciding;
 mod duties;
 mod ledger;
 mod noting;
+mod rollback;
+mod seating;
 mod steward;
 
 pub(crate) use deciding::no_majority;
 pub(crate) use duties::run;
 pub(crate) use ledger::Ledger;
 pub(crate) use noting::{check_buckets, note};
+pub(crate) use seating::Unseated;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,7 +29,7 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Configuration, Report, Reports, Role, Rule, Slot, Version};
 use chinwag_merkle::TreeId;
-use chinwag_storage::WriteError;
+use chinwag_storage::{Store, WriteError};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -36,6 +40,8 @@ use super::view::View;
 use super::wire::{MemberRequest, MemberResponse};
 use crate::ambient::Failure;
 use crate::place::tree_of;
+use rollback::Rollback;
+use seating::Seating;
 
 /// Who has not answered a greeting or given a vote by then is done without.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -54,12 +60,14 @@ pub(super) struct Chain {
     foreigners: Mutex<BTreeSet<NodeId>>,
     /// See [`Report::trouble`].
     trouble: Mutex<Option<String>>,
+    seating: Seating,
+    rollback: Rollback,
     news: Notify,
     duties: Notify,
 }
 
 impl Chain {
-    pub(super) fn new(ledger: Ledger, me: NodeId) -> Self {
+    pub(super) fn new(ledger: Ledger, me: NodeId, store: &Store) -> Self {
         let is_confirmed = AtomicBool::new(ledger.configuration.present().eq([me]));
         Self {
             ledger: Mutex::new(ledger),
@@ -68,6 +76,8 @@ impl Chain {
             catching_up: Mutex::default(),
             foreigners: Mutex::default(),
             trouble: Mutex::default(),
+            seating: Seating::default(),
+            rollback: Rollback::new(store),
             news: Notify::new(),
             duties: Notify::new(),
         }
@@ -76,6 +86,8 @@ impl Chain {
     /// Has the member look at its duties now.
     pub(super) fn wake(&self) {
         self.duties.notify_one();
+        self.seating.due.notify_one();
+        self.rollback.due.notify_one();
     }
 
     /// Has the member spread its configuration.
@@ -129,6 +141,7 @@ impl Cluster {
             weight: share.weight,
             joins_manually: share.joins_manually,
             to_fill: self.to_fill(&view),
+            seats: self.seats(&ledger).cloned(),
             to_hand_over: self.to_hand_over(&view).len() as u64,
             keys: self.store.len(),
             hints: self.store.backlogs().iter().map(|it| it.hints).sum(),
@@ -219,7 +232,7 @@ impl Cluster {
     }
 
     /// Greets those of `members` that can be reached, all at once.
-    async fn poll(&self, members: BTreeSet<NodeId>) -> Reports {
+    pub(crate) async fn poll(&self, members: BTreeSet<NodeId>) -> Reports {
         let view = self.view();
         let reachable = members.into_iter().filter(|&it| view.is_reachable(it));
         let greetings = reachable.map(|member| async move { Some((member, self.greet(member).await?)) });

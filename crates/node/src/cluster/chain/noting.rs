@@ -32,6 +32,8 @@ pub(crate) fn note(
     if !now.members().is_empty() {
         store.set_own_n(buckets_of(now).own_n())?;
     }
+    // Before the ledger: under an earlier configuration these seats allow no more than the earlier ones did.
+    drop(store.put_note(notes::SEATS, &notes::encode(&ledger.seats))?);
     drop(store.put_note(notes::LEDGER, &notes::encode(ledger))?);
     // A slot's first owners have nothing to copy, unless they have lost a disk since.
     let is_new = |slot| begins_anew || before.placement(slot).replicas().is_empty();
@@ -55,6 +57,13 @@ pub(crate) fn check_buckets(
     }
     let (n, written, buckets) = (config.founding.n, buckets_of(before), buckets_of(now));
     let words = |it: &Bucket| format!("kind {} and n {}", it.kind, it.copies(n));
+    let goes_on = now.version() == before.version() || now.version().follows(before.version());
+    if !goes_on
+        && before.version().epoch() > 0
+        && !store.registers().trees().map_err(|error| error.to_string())?.is_empty()
+    {
+        return Err("the data directory has registers of another cluster, which cannot be merged: use another directory".to_owned());
+    }
     let with_keys = store.bound().map_err(|error| error.to_string())?.to_buckets;
     for was in with_keys.iter().filter_map(|&it| written.with_id(it)).filter(|_| !before.members().is_empty())
     {

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use chinwag_fuzz_net::{Action, Scenario};
+use chinwag_node::Kind as BucketKind;
 use chinwag_node::membership::Preset;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::{any, proptest};
 
 use super::super::{ClusterPlan, Experiment, Findings, Shape};
 use super::shrink;
-use crate::history::{Level, Model};
+use crate::history::Level;
 use crate::workload::{Keys, Workload};
 
 fn left_over(steps: &[usize], left_out: &BTreeSet<usize>) -> Vec<usize> {
@@ -125,7 +126,7 @@ fn busy() -> Experiment {
             anti_entropy: None,
             read_repair: true,
             hinted_handoff: true,
-            model: Model::Siblings,
+            kind: BucketKind::Siblings,
         },
         scenario: Scenario::parse(BUSY).unwrap(),
         workload: Workload {

@@ -122,7 +122,7 @@ impl Target for Running {
     ) -> Result<Context, Outcome> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
-        let written = self.client.write(operation, value, basis, timeout, session).await;
+        let written = Target::write(&self.client, operation, value, basis, timeout, session).await;
         operation.key = key;
         written
     }

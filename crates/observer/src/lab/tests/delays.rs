@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::{Shape, run_on};
-use crate::history::{Level, Model, Operation};
+use crate::history::{Level, Operation};
 use crate::lab::{ClusterPlan, LAST_READ_MS, Ladder, Validation};
 use crate::predict::{Bins, Settings, Witnessed};
+use chinwag_node::Kind as BucketKind;
 
 const MS: u64 = 1_000_000;
 
@@ -24,7 +25,7 @@ fn quiet(read_repair: bool) -> Vec<Operation> {
         anti_entropy: None,
         read_repair,
         hinted_handoff: true,
-        model: Model::Siblings,
+        kind: BucketKind::Siblings,
     };
     run_on(cluster, QUIET).history.operations
 }

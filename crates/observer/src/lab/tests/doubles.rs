@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, Scenario};
+use chinwag_node::Kind as BucketKind;
 use chinwag_node::{Parts, WallClock};
 
 use super::super::cluster::{ClusterPlan, Shape};
 use super::super::experiment::{Experiment, Findings, virtual_time};
 use super::super::ground::{Ground, Tamper};
 use super::super::recorder::Keep;
-use crate::history::{Level, Model};
+use crate::history::Level;
 use crate::invariants::Invariant;
 use crate::workload::{Keys, Workload};
 use engine::{
@@ -47,7 +48,7 @@ fn experiment(members: u16, scenario: &str) -> Experiment {
             anti_entropy: Some(Duration::from_secs(1)),
             read_repair: true,
             hinted_handoff: true,
-            model: Model::Siblings,
+            kind: BucketKind::Siblings,
         },
         scenario: Scenario::parse(scenario).unwrap(),
         workload: Workload {

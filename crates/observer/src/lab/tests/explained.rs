@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use super::run_on;
 use crate::explain::{Explanation, Holders, Why, explain};
-use crate::history::{History, Model, RepairedBy};
+use crate::history::{History, RepairedBy};
 use crate::lab::{ClusterPlan, Shape};
 use crate::ledger::Ledger;
 use crate::metrics::{Evidence, Judge, Order};
+use chinwag_node::Kind as BucketKind;
 
 fn simulate(step: &str) -> History {
     let scenario = format!(
@@ -18,7 +19,7 @@ fn simulate(step: &str) -> History {
         anti_entropy: Some(Duration::from_secs(2)),
         read_repair: true,
         hinted_handoff: true,
-        model: Model::Siblings,
+        kind: BucketKind::Siblings,
     };
     let findings = run_on(cluster, &scenario);
     assert_eq!(findings.violations, []);

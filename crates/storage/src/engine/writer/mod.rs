@@ -242,6 +242,14 @@ impl Writer {
         poisoned.map_or(Ok(()), |reason| Err(CloseError::Poisoned { reason: reason.to_string() }))
     }
 
+    /// Has the tables given all that was written so far; false if they are busy with what came before.
+    pub(super) fn begin_flush(&self) -> bool {
+        let mut state = self.shared.state.lock();
+        state.flush_asked |= state.handed_over.is_none();
+        self.shared.progress.rouse();
+        state.flush_asked
+    }
+
     /// Has the tables given all that was written so far, and waits until they have it.
     #[cfg(test)]
     pub(super) fn flush(&self) {

@@ -111,7 +111,7 @@ impl World {
             17..27 => self.memory[member] = self.disks[member].clone(),
             27 => {
                 self.disks[member] =
-                    Ledger { configuration: newest, vote: Vote::default(), identity: self.rng.random() };
+                    Ledger { identity: self.rng.random(), ..Ledger::new(Configuration::clone(&newest)) };
                 self.memory[member] = self.disks[member].clone();
             }
             _ if self.network.is_empty() => {}

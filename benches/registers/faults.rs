@@ -1,0 +1,211 @@
+//! Five processes in a network of their own, of which one or two at a time are killed, stopped, or cut off from the other members.
+//! Two clients for each register compare-and-set all the time. Half of the registers have three owners, half five.
+
+use std::collections::BTreeMap;
+use std::io::{Write, stdout};
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use chinwag_client::TIMEOUT_DEFAULT;
+use chinwag_observer::history::{Header, History, Kind, Level, Model, Operation};
+use chinwag_observer::lab::{Registers, Target};
+use chinwag_observer::ledger::Ledger;
+use chinwag_observer::registers::Linearizability;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Cluster;
+use crate::process::Ran;
+
+const MEMBERS: [&str; 5] = ["a", "b", "c", "d", "e"];
+const KEYS: u32 = 12;
+/// The pause between two operations of a client.
+const THINK: Duration = Duration::from_millis(50);
+/// Set for the process that has its own network.
+const INSIDE: &str = "CHINWAG_BENCH_INSIDE";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    Kill,
+    Stop,
+    Cut,
+}
+
+/// A fault with the calm after it; times are nanoseconds.
+struct Episode {
+    fault: Fault,
+    victims: Vec<&'static str>,
+    began: u64,
+    healed: u64,
+    ended: u64,
+}
+
+pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
+    if std::env::var_os(INSIDE).is_none() {
+        let error = Command::new("unshare")
+            .args(["--map-root-user", "--net"])
+            .args(std::env::args_os())
+            .env(INSIDE, "")
+            .exec();
+        return Err(error).context("cannot run unshare");
+    }
+    shell("ip link set lo up && nft 'add table ip bench; add chain ip bench cuts { type filter hook input priority 0; }'").await;
+    let mut cluster = start().await;
+    let (zero, duration, mut owners, mut sessions) =
+        (Instant::now(), Duration::from_mins(minutes), BTreeMap::new(), JoinSet::new());
+    for session in 0..2 * KEYS {
+        let (key, mut contacts) = (format!("key{}", session % KEYS), MEMBERS);
+        contacts.rotate_left(session as usize % MEMBERS.len());
+        let client = cluster.client(&contacts).bucket(if session % 2 == 0 { "3" } else { "5" });
+        owners.insert(key.clone(), client.locate(key.clone()).await?.owners);
+        sessions.spawn(ask(Registers(client), session, key, zero, duration));
+    }
+    let (rng, mut episodes) = (&mut StdRng::seed_from_u64(seed), Vec::new());
+    while zero.elapsed() + Duration::from_secs(20) < duration {
+        episodes.push(inflict(&mut cluster, rng, zero).await);
+        if episodes.len() % 20 == 0 {
+            writeln!(stdout(), "{} faults after {} s", episodes.len(), zero.elapsed().as_secs())?;
+        }
+    }
+    let operations = sessions.join_all().await.concat();
+    print_pauses(&operations, &owners, &episodes)?;
+    let header = Header { model: Model::Register, compare_and_set: true, ..Header::default() };
+    let mut violations = Vec::new();
+    let verdict = Linearizability::judge(
+        &Ledger::of(&History { header, operations, ..History::default() }),
+        &mut violations,
+    );
+    writeln!(stdout(), "{verdict}")?;
+    ensure!(violations.is_empty() && verdict.is_decided(), "{violations:?}");
+    Ok(())
+}
+
+/// Each member has an address of its own; clients send from 127.0.0.1, and are never cut off.
+async fn start() -> Cluster {
+    let (mut cluster, address) = (Cluster::empty().await, |host| SocketAddr::from(([127, 0, 0, host], 7001)));
+    for (host, name) in (2..).zip(MEMBERS) {
+        cluster.add_at(name, address(host), &["--seed", &address(2).to_string()]).await;
+    }
+    cluster.settled().await;
+    for n in ["3", "5"] {
+        cluster.run("a", &["bucket", "create", n, "--n", n, "--kind", "register"]).await.text();
+    }
+    cluster
+}
+
+async fn ask(
+    client: Registers,
+    session: u32,
+    key: String,
+    zero: Instant,
+    duration: Duration,
+) -> Vec<Operation> {
+    let (mut operations, mut basis) = (Vec::new(), None);
+    while zero.elapsed() < duration {
+        let id = u64::from(session) << u32::BITS | operations.len() as u64;
+        let mut operation = Operation {
+            sent: since(zero),
+            ..Operation::new(id, session, "", Kind::Get, Level::Quorum, &key)
+        };
+        let answer = if basis.is_none() || id.is_multiple_of(4) {
+            client.get(&mut operation, TIMEOUT_DEFAULT, None).await
+        } else {
+            (operation.kind, operation.value) = (Kind::Put, Some(id.to_string()));
+            client.write(&mut operation, Some(id.to_string().into()), basis, TIMEOUT_DEFAULT, None).await
+        };
+        operation.done = Some(since(zero));
+        basis = answer.map(|it| (id, it)).map_err(|outcome| operation.outcome = outcome).ok();
+        if !operation.is_answered_read() {
+            sleep(THINK).await;
+        }
+        operations.push(operation);
+    }
+    operations
+}
+
+async fn inflict(cluster: &mut Cluster, rng: &mut StdRng, zero: Instant) -> Episode {
+    let (fault, count) =
+        ([Fault::Kill, Fault::Stop, Fault::Cut][rng.random_range(0..3)], rng.random_range(1..=2));
+    let (victims, began): (Vec<_>, _) = (MEMBERS.sample(rng, count).copied().collect(), since(zero));
+    let pids = victims.iter().map(|it| cluster.pid(it).to_string()).collect::<Vec<_>>().join(" ");
+    let [these, those] = [true, false].map(|side| {
+        let members = MEMBERS.iter().filter(|it| victims.contains(it) == side);
+        members.map(|it| cluster.address(it).ip().to_string()).collect::<Vec<_>>().join(",")
+    });
+    let cut = |from, to| format!("add rule ip bench cuts ip saddr {{ {from} }} ip daddr {{ {to} }} drop");
+    match fault {
+        Fault::Kill => victims.iter().for_each(|it| cluster.kill(it)),
+        Fault::Stop => shell(&format!("kill -STOP {pids}")).await,
+        Fault::Cut => shell(&format!("nft '{}; {}'", cut(&these, &those), cut(&those, &these))).await,
+    }
+    sleep(Duration::from_millis(rng.random_range(3000..9000))).await;
+    match fault {
+        Fault::Kill => cluster.restart(&victims).await,
+        Fault::Stop => shell(&format!("kill -CONT {pids}")).await,
+        Fault::Cut => shell("nft flush chain ip bench cuts").await,
+    }
+    let healed = since(zero);
+    sleep(Duration::from_millis(rng.random_range(3000..5000))).await;
+    Episode { fault, victims, began, healed, ended: since(zero) }
+}
+
+/// For each fault the longest time in which some register took no write although a majority of its owners was well.
+fn print_pauses(
+    operations: &[Operation],
+    owners: &BTreeMap<String, Vec<String>>,
+    episodes: &[Episode],
+) -> Result<()> {
+    let mut written: BTreeMap<&String, Vec<u64>> = owners.keys().map(|it| (it, Vec::new())).collect();
+    for write in operations.iter().filter(|it| it.is_acknowledged_write()) {
+        written.entry(&write.key).or_default().extend(write.done);
+    }
+    written.values_mut().for_each(|it| it.sort_unstable());
+    let mut pauses: BTreeMap<_, Vec<u64>> = BTreeMap::new();
+    for episode in episodes {
+        let mut longest = BTreeMap::new();
+        for (key, times) in &written {
+            let has_majority =
+                2 * owners[*key].iter().filter(|it| episode.victims.contains(&it.as_str())).count()
+                    < owners[*key].len();
+            let (which, from) = if has_majority {
+                ("a majority lives", episode.began)
+            } else {
+                ("a majority is back", episode.healed)
+            };
+            let within = times.iter().copied().filter(|it| (from..episode.ended).contains(it));
+            let times: Vec<u64> = [from].into_iter().chain(within).chain([episode.ended]).collect();
+            let pause = longest.entry((which, episode.fault)).or_default();
+            *pause = times.array_windows().map(|[one, next]| next - one).fold(*pause, u64::max);
+        }
+        longest
+            .into_iter()
+            .for_each(|(which, pause)| pauses.entry(which).or_default().push(pause / 1_000_000));
+    }
+    writeln!(stdout(), "longest pause in writes    faults  median ms  worst ms")?;
+    for ((which, fault), mut all) in pauses.into_iter().rev() {
+        all.sort_unstable();
+        writeln!(
+            stdout(),
+            "{:<26} {:>6} {:>10} {:>9}",
+            format!("{fault:?}, {which}"),
+            all.len(),
+            all[all.len() / 2],
+            all[all.len() - 1]
+        )?;
+    }
+    Ok(())
+}
+
+async fn shell(line: &str) {
+    Ran::to_end(Command::new("sh").args(["-c", line]), b"").await.text();
+}
+
+fn since(zero: Instant) -> u64 {
+    zero.elapsed().as_nanos().try_into().unwrap_or(u64::MAX)
+}

@@ -1,0 +1,53 @@
+//! Registers on real processes: `cargo bench -p chinwag --bench registers -- faults` and `-- deletes`.
+
+mod deletes;
+mod faults;
+
+#[path = "../../tests/it/cluster.rs"]
+#[expect(
+    dead_code,
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stderr,
+    reason = "shared with the tests, which use all of it"
+)]
+mod cluster;
+#[path = "../../tests/it/process.rs"]
+#[expect(dead_code, clippy::panic, reason = "shared with the tests, which use all of it")]
+mod process;
+
+use clap::{Parser, Subcommand};
+
+#[derive(Debug, Parser)]
+struct Arguments {
+    #[command(subcommand)]
+    run: Option<Run>,
+    /// Given by cargo
+    #[arg(long, hide = true, global = true)]
+    bench: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Run {
+    /// Five members are killed, stopped and cut off under compare-and-sets. Needs Linux with `unshare`, `ip` and `nft`
+    Faults {
+        #[arg(long, default_value_t = 30)]
+        minutes: u64,
+        /// Of the faults and their victims
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
+    /// Registers are created and deleted, and what is left of them is measured
+    Deletes {
+        #[arg(long, default_value_t = 1_000_000)]
+        keys: u64,
+    },
+}
+
+fn main() -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    match Arguments::parse().run.unwrap_or(Run::Deletes { keys: 100_000 }) {
+        Run::Faults { minutes, seed } => runtime.block_on(faults::run(minutes, seed)),
+        Run::Deletes { keys } => runtime.block_on(deletes::run(keys)),
+    }
+}

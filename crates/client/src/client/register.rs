@@ -1,0 +1,347 @@
+//! Operations on linearizable registers. Each is sent to one member after the other, under one id, until a majority has decided
+//! it or its time is over.
+
+use std::future::IntoFuture;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_protocol::codec;
+use chinwag_protocol::credential::{DialError, refused_certificate};
+use chinwag_protocol::frame::CallError;
+use chinwag_protocol::register::{
+    Change, Decided, Expect, Operation, OperationId, Outcome, RegisterRequest, Version, Versioned,
+};
+use chinwag_protocol::session::WireToken;
+use chinwag_protocol::wire::{Request, Response};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{ANSWER_GRACE, Client, RequestError, understand, unexpected, whole_milliseconds};
+use crate::connections::Contact;
+use crate::ids::Issued;
+
+/// How long a member may try before another is asked; longer by half of the time that has passed.
+const PATIENCE: Duration = Duration::from_millis(750);
+/// So many attempts follow each other at once; the rest after a pause.
+const ATTEMPTS_AT_ONCE: usize = 3;
+const PAUSE: Duration = Duration::from_millis(50);
+const FORGOTTEN: &str =
+    "it will not be applied from now on, and the register no longer remembers whether it was";
+
+/// A change of a register is not known to be applied.
+#[derive(Debug, thiserror::Error)]
+pub enum RegisterError {
+    /// The register held something else than was expected. Nothing was changed.
+    #[error("the register holds something else than was expected")]
+    Mismatch {
+        /// What it held.
+        current: Option<Versioned>,
+    },
+    /// It was not applied and never will be. A new change is safe; the reason tells whether it is worth a try.
+    #[error("not applied: {0}")]
+    NotApplied(RequestError),
+    /// It may have been applied, or may be yet: no majority could be asked in time. [Repeat](RegisterChange::repeating) it or
+    /// [resolve](Client::resolve) it.
+    #[error("outcome unknown: {reason}")]
+    Unknown {
+        /// Of the change.
+        id: OperationId,
+        /// For a person.
+        reason: String,
+    },
+}
+
+/// A write, compare-and-set or delete in preparation; await it for the register's new version.
+#[derive(Debug)]
+#[must_use = "a request is sent when it is awaited"]
+pub struct RegisterChange<'a> {
+    client: &'a Client,
+    key: Bytes,
+    value: Option<Bytes>,
+    expect: Option<Expect>,
+    repeats: Option<OperationId>,
+    session: Option<&'a mut WireToken>,
+}
+
+/// The attempts at one operation.
+struct Attempts<'a> {
+    client: &'a Client,
+    key: Bytes,
+    session: Option<&'a mut WireToken>,
+    began: Instant,
+    /// Whether any that failed may have changed something.
+    is_in_doubt: bool,
+}
+
+impl Client {
+    /// What a register holds: the latest write, whoever made it and whichever member is asked. `None` if it holds nothing.
+    ///
+    /// # Errors
+    /// [`RequestError::WrongKind`] unless the bucket is of kind `register`; `Unavailable` without a majority of the key's owners.
+    pub async fn read(&self, key: impl Into<Bytes>) -> Result<Option<Versioned>, RequestError> {
+        self.read_within(key.into(), None).await
+    }
+
+    /// Writes a register, whatever it holds.
+    pub fn write(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> RegisterChange<'_> {
+        RegisterChange { value: Some(value.into()), ..self.delete_register(key) }
+    }
+
+    /// Compare-and-set: writes a register if it holds what is expected.
+    ///
+    /// ```no_run
+    /// # use chinwag_client::{Client, Expect, RegisterError};
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// // A counter that loses no increment.
+    /// let counters = client.bucket("counters");
+    /// let mut held = counters.read("visits").await?;
+    /// loop {
+    ///     let (expect, count) = match &held {
+    ///         Some(it) => (Expect::Version(it.version), str::from_utf8(&it.value)?.parse()?),
+    ///         None => (Expect::Absent, 0_u64),
+    ///     };
+    ///     match counters.cas("visits", expect, (count + 1).to_string()).await {
+    ///         Ok(_version) => return Ok(()),
+    ///         Err(RegisterError::Mismatch { current }) => held = current,
+    ///         Err(error) => return Err(error.into()),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn cas(&self, key: impl Into<Bytes>, expect: Expect, value: impl Into<Bytes>) -> RegisterChange<'_> {
+        self.write(key, value).expecting(expect)
+    }
+
+    /// Deletes a register. If it is written again, its versions go on above the earlier ones.
+    pub fn delete_register(&self, key: impl Into<Bytes>) -> RegisterChange<'_> {
+        RegisterChange {
+            client: self,
+            key: key.into(),
+            value: None,
+            expect: None,
+            repeats: None,
+            session: None,
+        }
+    }
+
+    /// Settles a change of `key` whose outcome was unknown: the version that it made, or `None` if it was not applied. Then it never
+    /// will be.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read); [`RequestError::Unknown`] if so much has happened to the register since that it does not remember.
+    pub async fn resolve(
+        &self,
+        key: impl Into<Bytes>,
+        id: OperationId,
+    ) -> Result<Option<Version>, RequestError> {
+        match Attempts::new(self, key.into(), None).decide(Operation::Resolve(id)).await? {
+            Outcome::Applied(version) => Ok(Some(version)),
+            Outcome::Cancelled => Ok(None),
+            Outcome::Forgotten(_) => Err(RequestError::Unknown(FORGOTTEN.to_owned())),
+            Outcome::Found(_) | Outcome::Mismatch(_) => Err(another_outcome()),
+        }
+    }
+
+    pub(super) async fn read_within(
+        &self,
+        key: Bytes,
+        session: Option<&mut WireToken>,
+    ) -> Result<Option<Versioned>, RequestError> {
+        match Attempts::new(self, key, session).decide(Operation::Read).await? {
+            Outcome::Found(found) => Ok(found),
+            _ => Err(another_outcome()),
+        }
+    }
+}
+
+impl<'a> RegisterChange<'a> {
+    /// Applies it only if the register holds this.
+    pub fn expecting(self, expect: Expect) -> Self {
+        Self { expect: Some(expect), ..self }
+    }
+
+    /// Makes it the very change that ended as [`RegisterError::Unknown`] with this id: if that was applied its version is
+    /// returned, and otherwise it is carried out, once. Key, value and expectation must be the same.
+    pub fn repeating(self, id: OperationId) -> Self {
+        Self { repeats: Some(id), ..self }
+    }
+
+    pub(super) fn within(self, session: &'a mut WireToken) -> Self {
+        Self { session: Some(session), ..self }
+    }
+
+    async fn send(self) -> Result<Version, RegisterError> {
+        let (mut attempts, mut born_after) = (Attempts::new(self.client, self.key, self.session), 0);
+        loop {
+            let (id, settled, issued) = match self.repeats {
+                Some(id) => (id, 0, None),
+                None => attempts
+                    .new_id(born_after)
+                    .await
+                    .map(|it| (it.id, it.settled, Some(it)))
+                    .map_err(RegisterError::NotApplied)?,
+            };
+            attempts.is_in_doubt = self.repeats.is_some();
+            let change = Change {
+                id,
+                settled,
+                expect: self.expect.clone(),
+                value: self.value.clone(),
+                dependencies: Bytes::new(),
+            };
+            let reason = match (attempts.decide(Operation::Change(change)).await, attempts.is_in_doubt) {
+                (Ok(Outcome::Applied(version)), _) => return Ok(version),
+                (Ok(Outcome::Mismatch(current)), _) => return Err(RegisterError::Mismatch { current }),
+                (Err(error), false) => return Err(RegisterError::NotApplied(error)),
+                // This id is spent, and has changed nothing.
+                (Ok(outcome @ Outcome::Cancelled), _) | (Ok(outcome @ Outcome::Forgotten(_)), false) => {
+                    if let Outcome::Forgotten(until) = outcome {
+                        born_after = until;
+                    }
+                    if issued.is_some() && attempts.has_time() {
+                        continue;
+                    }
+                    let reason =
+                        "the operation was resolved, met a mismatch before, or came too late: make a new one";
+                    return Err(RegisterError::NotApplied(RequestError::Unavailable(reason.to_owned())));
+                }
+                (Ok(Outcome::Forgotten(_)), true) => FORGOTTEN.to_owned(),
+                (Ok(Outcome::Found(_)), _) => another_outcome().to_string(),
+                (Err(RequestError::Unknown(reason)), true) => reason,
+                (Err(error), true) => error.to_string(),
+            };
+            if let Some(issued) = issued {
+                issued.leave_open();
+            }
+            return Err(RegisterError::Unknown { id, reason });
+        }
+    }
+}
+
+impl<'a> IntoFuture for RegisterChange<'a> {
+    type Output = Result<Version, RegisterError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send + 'a>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
+impl<'a> Attempts<'a> {
+    fn new(client: &'a Client, key: Bytes, session: Option<&'a mut WireToken>) -> Self {
+        Self { client, key, session, began: Instant::now(), is_in_doubt: false }
+    }
+
+    fn left(&self) -> Duration {
+        self.client.timeout.saturating_sub(self.began.elapsed())
+    }
+
+    /// Whether another attempt could do more than leave a doubt.
+    fn has_time(&self) -> bool {
+        self.left() > 2 * PAUSE
+    }
+
+    async fn new_id(&mut self, born_after: u64) -> Result<Issued<'a>, RequestError> {
+        loop {
+            if let Some(issued) = self.client.ids.issue(born_after) {
+                return Ok(issued);
+            }
+            match self.ask(|_| Request::FirstId).await {
+                Ok(Response::FirstId(first)) => self.client.ids.begin(first),
+                Ok(other) => return Err(unexpected(other)),
+                Err(RequestError::Unknown(reason)) => return Err(RequestError::Unavailable(reason)),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn decide(&mut self, operation: Operation) -> Result<Outcome, RequestError> {
+        let (bucket, key, session) =
+            (&self.client.bucket, self.key.clone(), self.session.as_deref().cloned());
+        let request = |timeout_ms| {
+            let (bucket, key, operation, session) =
+                (bucket.clone(), key.clone(), operation.clone(), session.clone());
+            Request::Register(RegisterRequest { bucket, key, operation, timeout_ms, session })
+        };
+        match self.ask(request).await? {
+            Response::Decided(Decided { outcome, session }) => {
+                if let Some(token) = &mut self.session {
+                    token.sealed = session;
+                }
+                Ok(outcome)
+            }
+            other => {
+                self.is_in_doubt = true;
+                Err(unexpected(other))
+            }
+        }
+    }
+
+    /// Asks the key's owners and the contact in turn, for as long as there is hope. `request` is told the milliseconds that each has.
+    async fn ask(&mut self, request: impl Fn(u32) -> Request) -> Result<Response, RequestError> {
+        let (client, mut attempt) = (self.client, 0);
+        loop {
+            let owners = client.connections.owners(&client.bucket, &self.key, client.timeout);
+            let has_choice = !owners.is_empty() || client.connections.addresses.len() > 1;
+            let patience = if has_choice { PATIENCE + self.began.elapsed() / 2 } else { Duration::MAX };
+            let member = match owners.get(attempt % (owners.len() + 1)) {
+                Some(owner) => Ok(owner.clone()),
+                None => {
+                    client
+                        .connections
+                        .contact(Instant::now() + patience.min(self.left()) + ANSWER_GRACE)
+                        .await
+                }
+            };
+            let patience = patience.min(self.left());
+            let error = match &member {
+                Ok(member) => match call(member, &request(whole_milliseconds(patience)), patience).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) => error,
+                },
+                Err((address, reason)) => RequestError::Connect { address: *address, reason: reason.clone() },
+            };
+            self.is_in_doubt |= !error.nothing_changed();
+            let may_pass = matches!(
+                error,
+                RequestError::Connect { reason: DialError::Failed(_), .. }
+                    | RequestError::Unavailable(_)
+                    | RequestError::Unknown(_)
+            );
+            if may_pass && let Ok(member) = &member {
+                client.connections.doubt();
+                if client.connections.addresses.len() > 1 {
+                    client.connections.abandon(&member.caller);
+                }
+            }
+            if !may_pass || !self.has_time() {
+                return Err(error);
+            }
+            attempt += 1;
+            if attempt >= ATTEMPTS_AT_ONCE {
+                sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn call(member: &Contact, request: &Request, patience: Duration) -> Result<Response, RequestError> {
+    let address = member.address;
+    let error = match timeout(patience + ANSWER_GRACE, member.caller.call(codec::encode(request))).await {
+        Ok(Ok(answer)) => return understand(&answer),
+        Ok(Err(error)) => error,
+        Err(_elapsed) => return Err(RequestError::Unknown(format!("{address} did not answer in time"))),
+    };
+    Err(match (refused_certificate(&member.connection), error) {
+        (Some(reason), _) => RequestError::Connect { address, reason },
+        (None, CallError::Lost) => RequestError::Unknown(format!("{address}: {error}")),
+        (None, CallError::TooLong) => RequestError::Invalid(error.to_string()),
+        (None, CallError::NotSent | CallError::Busy) => {
+            RequestError::Connect { address, reason: DialError::Failed(error.to_string()) }
+        }
+    })
+}
+
+fn another_outcome() -> RequestError {
+    RequestError::Protocol("the outcome of another operation".to_owned())
+}

@@ -1,0 +1,192 @@
+//! Whether this member votes on the registers of a tree. A vote is given under the lock of the ledger, so that none falls between
+//! a new configuration and the copies that are made under it.
+
+use std::collections::BTreeSet;
+
+use chinwag_membership::chain::{Change, Fence, Reports, Rule, Seat, Seats, Slot};
+use chinwag_merkle::TreeId;
+use chinwag_protocol::wire::Refusal;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Ledger;
+use crate::ambient::Failure;
+use crate::cluster::Cluster;
+use crate::cluster::view::View;
+use crate::cluster::wire::MemberResponse;
+use crate::notes;
+use crate::place::{slot_of, tree_of};
+
+/// What is known of the seats that this member has yet to take.
+#[derive(Debug, Default)]
+pub(super) struct Seating {
+    /// There may be some, or others than before.
+    pub(super) due: Notify,
+    /// Those that a proposer has asked for.
+    wanted: Mutex<BTreeSet<Slot>>,
+    /// Those whose loss an operator has accepted.
+    salvaged: Mutex<BTreeSet<Slot>>,
+    /// Vacant ones that have got a new epoch since they were lost.
+    pub(super) renewed: Mutex<BTreeSet<Slot>>,
+}
+
+/// A seat that this member has yet to take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Unseated {
+    pub(crate) tree: TreeId,
+    pub(crate) fence: Fence,
+    pub(crate) seat: Seat,
+    /// Whether [`Cluster::renew`] must come first.
+    pub(crate) needs_epoch: bool,
+    /// Whether any copy will do.
+    pub(crate) is_salvaged: bool,
+}
+
+/// Why this member gives no vote.
+#[derive(Debug)]
+pub(crate) enum NoVote {
+    OtherEpoch,
+    NoSeat,
+}
+
+impl From<NoVote> for MemberResponse {
+    fn from(why: NoVote) -> Self {
+        match why {
+            NoVote::OtherEpoch => Self::OtherEpoch,
+            NoVote::NoSeat => Self::Failed("it does not vote on these registers yet".to_owned()),
+        }
+    }
+}
+
+impl Cluster {
+    /// Its seats, once it is sure to be the directory that the cluster knows.
+    pub(super) fn seats<'a>(&self, ledger: &'a Ledger) -> Option<&'a Seats> {
+        let is_sure =
+            ledger.configuration.names(self.me, ledger.identity) && self.chain.rollback.is_ruled_out();
+        is_sure.then_some(&ledger.seats)
+    }
+
+    /// Calls `vote` if this member is an acceptor of `tree` under `fence`; returns its number among them, too.
+    pub(crate) fn as_acceptor<T>(
+        &self,
+        tree: TreeId,
+        fence: Fence,
+        vote: impl FnOnce() -> T,
+    ) -> Result<(u8, T), NoVote> {
+        let (ledger, slot) = (self.chain.ledger.lock(), slot_of(tree));
+        let newest = &ledger.configuration;
+        if newest.fence(slot) != fence && !Rule::Fenced.is_off() {
+            return Err(NoVote::OtherEpoch);
+        }
+        let (number, _) = (0..)
+            .zip(newest.placement(slot).readers().iter())
+            .find(|(_, it)| **it == self.me)
+            .ok_or(NoVote::NoSeat)?;
+        if self.seats(&ledger).ok_or(NoVote::NoSeat)?.of(newest, slot) != Seat::Voting {
+            self.chain.seating.wanted.lock().insert(slot);
+            return Err(NoVote::NoSeat);
+        }
+        self.chain.rollback.due.notify_one();
+        Ok((number, vote()))
+    }
+
+    /// Calls `read` for one that copies `tree` under `fence`; returns what the copy is good for, too.
+    pub(crate) fn as_source<T>(
+        &self,
+        tree: TreeId,
+        fence: Fence,
+        read: impl FnOnce() -> T,
+    ) -> Result<(Seat, T), NoVote> {
+        let (ledger, slot) = (self.chain.ledger.lock(), slot_of(tree));
+        if ledger.configuration.fence(slot) != fence && !Rule::Seal.is_off() {
+            return Err(NoVote::OtherEpoch);
+        }
+        Ok((self.seats(&ledger).ok_or(NoVote::NoSeat)?.of(&ledger.configuration, slot), read()))
+    }
+
+    /// Waits until there may be seats to take.
+    pub(crate) async fn seating_due(&self) {
+        self.chain.seating.due.notified().await;
+    }
+
+    /// The seats that this member has yet to take.
+    pub(crate) fn unseated(&self) -> Vec<Unseated> {
+        let ledger = self.chain.ledger.lock();
+        ledger
+            .configuration
+            .register_placements()
+            .filter_map(|(slot, _)| self.unseated_at(&ledger, slot))
+            .collect()
+    }
+
+    fn unseated_at(&self, Ledger { configuration, seats, .. }: &Ledger, slot: Slot) -> Option<Unseated> {
+        let (seat, seating) = (seats.of(configuration, slot), &self.chain.seating);
+        let is_acceptor =
+            configuration.is_present(self.me) && configuration.placement(slot).readers().contains(&self.me);
+        (is_acceptor && seat != Seat::Voting).then(|| Unseated {
+            tree: tree_of(slot),
+            fence: configuration.fence(slot),
+            seat,
+            needs_epoch: seat == Seat::Vacant && !seating.renewed.lock().contains(&slot),
+            is_salvaged: seating.salvaged.lock().contains(&slot),
+        })
+    }
+
+    /// Whether a proposer has asked for this member's vote on a tree in vain.
+    pub(crate) fn is_wanted(&self, tree: TreeId) -> bool {
+        self.chain.seating.wanted.lock().contains(&slot_of(tree))
+    }
+
+    /// Has a new epoch decided for all that this member owns. Ballots that it promised and has lost are then of no use to anybody.
+    pub(crate) async fn renew(&self) -> Result<(), Refusal> {
+        let vacant = self.unseated().into_iter().filter(|it| it.needs_epoch).map(|it| slot_of(it.tree));
+        let change = Change { renew: Some(self.me), ..Change::default() };
+        let mut wish = |view: &View, reports: &Reports| {
+            view.configuration.after(&change, reports).map_err(|error| Refusal::invalid(error.to_string()))
+        };
+        let identity = self.chain.ledger.lock().identity;
+        self.decide(&mut wish).await?;
+        if self.chain.ledger.lock().configuration.names(self.me, identity) {
+            self.chain.seating.renewed.lock().extend(vacant);
+        }
+        Ok(())
+    }
+
+    /// Votes on trees that it has copied, unless anything about them has changed meanwhile.
+    pub(crate) fn take_seats(&self, copied: &[Unseated]) {
+        let (ledger, Seating { wanted, salvaged, renewed, .. }) =
+            (&mut *self.chain.ledger.lock(), &self.chain.seating);
+        let mut seats = ledger.seats.clone();
+        let slots = copied.iter().filter(|it| self.unseated_at(ledger, slot_of(it.tree)) == Some(**it));
+        let slots: Vec<Slot> = slots.map(|it| slot_of(it.tree)).collect();
+        slots.iter().for_each(|&slot| seats.take(&ledger.configuration, slot));
+        if !slots.is_empty() && self.store.put_note(notes::SEATS, &notes::encode(&seats)).is_ok() {
+            ledger.seats = seats;
+            [wanted, salvaged, renewed].iter().for_each(|set| set.lock().retain(|it| !slots.contains(it)));
+        }
+    }
+
+    /// Stops voting on a tree of which a record is damaged.
+    pub(crate) fn vacate(&self, tree: TreeId) {
+        let (ledger, slot) = (&mut *self.chain.ledger.lock(), slot_of(tree));
+        if matches!(ledger.seats.of(&ledger.configuration, slot), Seat::Voting | Seat::Former) {
+            tracing::error!(
+                tree.partition,
+                "a register is damaged: this member does not vote on its partition until it is refilled"
+            );
+            ledger.seats.vacate(slot);
+            if let Err(error) = self.store.put_note(notes::SEATS, &notes::encode(&ledger.seats)) {
+                self.ambient.fail(Failure::Store(error.to_string()));
+            }
+            self.chain.seating.due.notify_one();
+        }
+    }
+
+    /// Takes in that an operator lets these slots go on from whatever is left of them.
+    pub(crate) fn accept_loss(&self, slots: &[Slot]) {
+        let ledger = self.chain.ledger.lock();
+        let own = slots.iter().copied().filter(|&it| self.unseated_at(&ledger, it).is_some()).collect();
+        *self.chain.seating.salvaged.lock() = own;
+        self.chain.seating.due.notify_one();
+    }
+}

@@ -1,0 +1,178 @@
+//! This member's votes on registers: loads them, has the rules applied, stores them. Refuses to know whether it may vote: whoever
+//! does holds that still for the time of a call.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use chinwag_consensus::register::{self, Answer, Ask, Floor, Record, is_absent};
+use chinwag_merkle::TreeId;
+use chinwag_storage::{
+    Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterTables, WriteError,
+};
+use parking_lot::Mutex;
+
+use crate::count::Counter;
+
+/// The acceptor's side of all registers.
+#[derive(Debug)]
+pub(crate) struct Registers {
+    pub(crate) tables: RegisterTables,
+    /// Records that were dropped since the start because they held nothing.
+    pub(crate) forgotten: Counter,
+    /// As they are stored, once they were read.
+    floors: Mutex<BTreeMap<TreeId, Floor>>,
+    /// The trees that may have records without a value; `None` for all.
+    to_sweep: Mutex<Option<BTreeSet<TreeId>>>,
+}
+
+impl Registers {
+    pub(super) fn new(tables: RegisterTables) -> Self {
+        Self { tables, forgotten: Counter::default(), floors: Mutex::default(), to_sweep: Mutex::default() }
+    }
+
+    /// The answer to a proposer, and what it must wait for. `now` is wall time in milliseconds.
+    pub(crate) fn answer(
+        &self,
+        key: &RegisterKey,
+        ask: Ask,
+        now: u64,
+    ) -> Result<(Answer, Commit), WriteError> {
+        let (mut record, mut floor) = (self.tables.get(key)?, self.floor(key.tree())?);
+        let was_absent = record.as_ref().is_some_and(is_absent);
+        let effect = register::answer(&mut record, &mut floor, ask);
+        let mut stored = None;
+        if effect.is_changed {
+            let mut batch = RegisterBatch::default();
+            self.set(&mut batch, key, record.as_ref(), was_absent, now);
+            stored = Some(if record.is_some() {
+                self.tables.commit(batch)?
+            } else {
+                self.commit_with_floor(batch, key.tree(), floor).inspect(|_| self.forgotten.increment())?
+            });
+        }
+        let commit = if effect.awaits_sync {
+            stored.unwrap_or_else(|| self.tables.barrier())
+        } else {
+            Commit::settled(Ok(()))
+        };
+        Ok((effect.answer, commit))
+    }
+
+    /// Some of a tree for another acceptor to copy.
+    pub(crate) fn page(
+        &self,
+        tree: TreeId,
+        after: Option<Bytes>,
+    ) -> Result<(RegisterPage<Record>, Floor), ReadError> {
+        let mut page = self.tables.records(tree, after)?;
+        let floor = unless_damaged(self.floor(tree), || page.is_damaged = true)?;
+        Ok((page, floor))
+    }
+
+    /// Takes in what another acceptor has. `damaged` is called before anything of its own is written over that it cannot read.
+    pub(crate) fn copy(
+        &self,
+        tree: TreeId,
+        records: Vec<(RegisterKey, Record)>,
+        mut floor: Floor,
+        now: u64,
+        damaged: impl Fn(),
+    ) -> Result<Commit, WriteError> {
+        let mut batch = RegisterBatch::default();
+        for (key, other) in records.into_iter().filter(|(key, _)| key.tree() == tree) {
+            let own: Option<Record> = unless_damaged(self.tables.get(&key), &damaged)?;
+            if let Some(better) = register::copy(own.as_ref(), other) {
+                self.set(&mut batch, &key, Some(&better), own.as_ref().is_some_and(is_absent), now);
+            }
+        }
+        floor.raise(unless_damaged(self.floor(tree), &damaged)?);
+        self.commit_with_floor(batch, tree, floor)
+    }
+
+    /// Drops the registers beyond `after` and up to `until`, or only the damaged ones, of a tree that this member does not vote on.
+    pub(crate) async fn drop_range(
+        &self,
+        tree: TreeId,
+        mut after: Option<Bytes>,
+        until: Option<&Bytes>,
+        only_damaged: bool,
+    ) -> Result<(), WriteError> {
+        loop {
+            let (next, commit) = self.tables.drop_page(tree, after, until, only_damaged)?;
+            after = next;
+            if after.is_none() {
+                return Ok(());
+            }
+            // After a failure the next read is refused.
+            commit.await.ok();
+        }
+    }
+
+    /// Drops all of such a tree.
+    pub(crate) async fn drop_tree(&self, tree: TreeId) -> Result<(), WriteError> {
+        self.drop_range(tree, None, None, false).await?;
+        let mut batch = RegisterBatch::default();
+        batch.set_floor(tree, None::<&Floor>);
+        self.floors.lock().remove(&tree);
+        self.tables.commit(batch).map(drop)
+    }
+
+    /// The trees that may have got records without a value since the last call.
+    pub(crate) fn take_trees_to_sweep(&self) -> Vec<TreeId> {
+        let mut to_sweep = self.to_sweep.lock();
+        let trees = to_sweep.take().map(Vec::from_iter).or_else(|| self.tables.trees().ok());
+        *to_sweep = trees.as_ref().map(|_| BTreeSet::new());
+        trees.unwrap_or_default()
+    }
+
+    pub(crate) fn sweep_later(&self, tree: TreeId) {
+        if let Some(trees) = &mut *self.to_sweep.lock() {
+            trees.insert(tree);
+        }
+    }
+
+    fn set(
+        &self,
+        batch: &mut RegisterBatch,
+        key: &RegisterKey,
+        record: Option<&Record>,
+        was_absent: bool,
+        now: u64,
+    ) {
+        batch.set(key, record);
+        if record.is_some_and(is_absent) {
+            batch.set_absence(key, Some(now));
+            self.sweep_later(key.tree());
+        } else if was_absent {
+            batch.set_absence(key, None);
+        }
+    }
+
+    fn floor(&self, tree: TreeId) -> Result<Floor, ReadError> {
+        let mut floors = self.floors.lock();
+        if let Some(floor) = floors.get(&tree) {
+            return Ok(*floor);
+        }
+        Ok(*floors.entry(tree).or_insert(self.tables.floor(tree)?.unwrap_or_default()))
+    }
+
+    fn commit_with_floor(
+        &self,
+        mut batch: RegisterBatch,
+        tree: TreeId,
+        floor: Floor,
+    ) -> Result<Commit, WriteError> {
+        batch.set_floor(tree, Some(&floor));
+        let commit = self.tables.commit(batch)?;
+        self.floors.lock().insert(tree, floor);
+        Ok(commit)
+    }
+}
+
+fn unless_damaged<T: Default>(read: Result<T, ReadError>, damaged: impl FnOnce()) -> Result<T, ReadError> {
+    if let Err(ReadError::Damaged { .. }) = read {
+        damaged();
+        return Ok(T::default());
+    }
+    read
+}

@@ -1,0 +1,80 @@
+//! A member whose keys are linearizable registers, as sessions ask it: a write with a basis is a compare-and-set.
+
+use std::time::Duration;
+
+use chinwag_client::{Client, Expect, RegisterError, Versioned};
+
+use super::target::{Guaranteed, Holdings, Target, outcome};
+use crate::history::{Dot, Kind, Operation, Outcome, Version};
+use crate::workload::name_of;
+
+/// A client of a bucket of kind `register`. In a history a version is a dot of actor 0.
+#[derive(Debug, Clone)]
+pub struct Registers(pub Client);
+
+impl Target for Registers {
+    type Context = Expect;
+
+    async fn get(
+        &self,
+        operation: &mut Operation,
+        timeout: Duration,
+        _: Option<&mut Guaranteed>,
+    ) -> Result<Expect, Outcome> {
+        let found =
+            self.0.clone().with_timeout(timeout).read(operation.key.clone()).await.map_err(outcome)?;
+        Ok(note_found(operation, found))
+    }
+
+    async fn write(
+        &self,
+        operation: &mut Operation,
+        value: Option<Vec<u8>>,
+        basis: Option<(u64, Expect)>,
+        timeout: Duration,
+        _: Option<&mut Guaranteed>,
+    ) -> Result<Expect, Outcome> {
+        let (client, key, deletes) =
+            (self.0.clone().with_timeout(timeout), operation.key.clone(), value.is_none());
+        let mut change = match value {
+            Some(value) => client.write(key, value),
+            None => client.delete_register(key),
+        };
+        if let Some((id, expect)) = basis {
+            (operation.basis, change) = (Some(id), change.expecting(expect));
+        }
+        match change.await {
+            Ok(version) => {
+                (operation.outcome, operation.dot) = (Outcome::Ok, Some(Dot::from((0, version))));
+                Ok(if deletes { Expect::Absent } else { Expect::Version(version) })
+            }
+            // It was a read, then. Should its value ever be seen, nobody wrote it.
+            Err(RegisterError::Mismatch { current }) => {
+                (operation.kind, operation.value, operation.basis) = (Kind::Get, None, None);
+                Ok(note_found(operation, current))
+            }
+            Err(RegisterError::NotApplied(error)) => Err(Outcome::Refused { reason: error.to_string() }),
+            Err(RegisterError::Unknown { reason, .. }) => Err(Outcome::Unknown { reason }),
+        }
+    }
+
+    async fn answers(&self) -> bool {
+        self.0.answers().await
+    }
+
+    /// What one acceptor holds means nothing by itself.
+    async fn holdings(&self, _: &[String]) -> Option<Holdings> {
+        None
+    }
+}
+
+/// Returns what a write is to expect that builds on it: by turns the version and the value.
+fn note_found(operation: &mut Operation, found: Option<Versioned>) -> Expect {
+    let Some(Versioned { value, version }) = found else {
+        operation.outcome = Outcome::NotFound;
+        return Expect::Absent;
+    };
+    operation.outcome = Outcome::Ok;
+    operation.returned = vec![Version { value: Some(name_of(&value)), dot: Dot::from((0, version)) }];
+    if version % 2 == 0 { Expect::Version(version) } else { Expect::Value(value) }
+}

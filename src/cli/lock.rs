@@ -1,0 +1,263 @@
+//! `chinwag lock`: runs a command under a lease, which is a register that its holder keeps writing.
+//!
+//! No two clocks are compared. The holder counts its time from before it sent a write; a rival counts as long from after it saw
+//! that write, and takes over only if there was no other since.
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::os::unix::process::ExitStatusExt;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::{Client, Expect, RegisterError, RequestError, Version, Versioned};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::connection::Connection;
+use super::failure::{Exit, Explained, Failure, NoRandomness, NoSignals};
+use super::output;
+use super::request::{decision_failed, read_failed};
+use super::signals::Ending;
+use super::text::readable;
+
+const BUCKET: &str = "locks";
+/// How often one who waits looks at the lock.
+const POLL: Duration = Duration::from_millis(100);
+/// A rival waits longer by this factor: its clock may run faster than the holder's.
+const DRIFT: f64 = 1.02;
+
+/// Run a command while holding a lock
+///
+/// Waits for the lock, runs the command with a fencing token in CHINWAG_FENCING_TOKEN, and exits with the command's code. The lock
+/// is a lease: if it cannot be renewed the command is ended, and the exit code is 3. If this process stands still or is killed, the command can outlive its
+/// lease, so whatever the lock guards should refuse a token that is lower than one it has seen.
+#[derive(Debug, clap::Args)]
+pub(crate) struct LockCommand {
+    /// The lock: the key of a register
+    name: OsString,
+
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+
+    /// How long the lock outlasts a holder that has died, 1s to 24h
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_lease)]
+    lease: Duration,
+
+    /// Give up after so long, and exit with 1. To take over from a dead holder takes its whole lease [default: wait for ever]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    wait: Option<Duration>,
+
+    /// A bucket of kind register; `locks` is made when it is first needed
+    #[arg(long, value_name = "NAME", default_value = BUCKET)]
+    bucket: String,
+
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// What the register holds, as JSON.
+#[derive(Debug, Serialize, Deserialize)]
+struct Claim {
+    /// Host and process, for a person.
+    holder: String,
+    lease_ms: u32,
+    /// Drawn at random, so that no two claims are alike.
+    id: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum LockError {
+    #[error("the register holds something else than a lock: choose another name")]
+    NoLock,
+    #[error("the lock was not free in time: the command was not run")]
+    Taken,
+    #[error("cannot run {}: {}", .0.display(), .1)]
+    Run(OsString, #[source] io::Error),
+    #[error("the lock was lost, and the command was ended: {0}")]
+    Lost(String),
+}
+
+impl Explained for LockError {
+    fn exit(&self) -> Exit {
+        match self {
+            Self::Taken => Exit::NotFound,
+            Self::NoLock | Self::Run(..) => Exit::Failed,
+            Self::Lost(_) => Exit::Unknown,
+        }
+    }
+}
+
+fn parse_lease(text: &str) -> Result<Duration, &'static str> {
+    let lease = humantime::parse_duration(text).ok();
+    lease.filter(|it| (1..=86_400).contains(&it.as_secs())).ok_or("give a time from 1s to 24h")
+}
+
+/// One process's claim on a lock.
+struct Lease {
+    client: Client,
+    key: Bytes,
+    claim: Bytes,
+    length: Duration,
+}
+
+impl LockCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let host = rustix::system::uname();
+        let claim = Claim {
+            holder: format!("process {} on {}", std::process::id(), host.nodename().to_string_lossy()),
+            lease_ms: self.lease.as_millis().try_into().unwrap_or(u32::MAX),
+            id: format!("{:016x}", getrandom::u64().map_err(NoRandomness)?),
+        };
+        let lease = Lease {
+            client: self.connection.client()?.bucket(&self.bucket),
+            key: Bytes::copy_from_slice(self.name.as_encoded_bytes()),
+            claim: serde_json::json!(claim).to_string().into(),
+            length: self.lease,
+        };
+        match lease.client.read(lease.key.clone()).await {
+            Err(RequestError::Invalid(_)) if self.bucket == BUCKET => make_bucket(&lease.client).await?,
+            first => drop(first.map_err(read_failed)?),
+        }
+        let (token, since) = lease.acquire(self.wait).await?;
+        let exit = self.supervise(&lease, token, since).await;
+        lease.release().await;
+        lease.client.close().await;
+        exit
+    }
+
+    /// Runs the command for as long as the lease is renewed.
+    async fn supervise(&self, lease: &Lease, token: Version, since: Instant) -> Result<Exit, Failure> {
+        let cannot_run = |error| LockError::Run(self.command[0].clone(), error);
+        let mut command = tokio::process::Command::new(&self.command[0]);
+        command.args(&self.command[1..]).env("CHINWAG_FENCING_TOKEN", token.to_string());
+        // In a group of its own its children end with it, but it could not read from a terminal.
+        let has_group = !io::stdin().is_terminal();
+        if has_group {
+            command.process_group(0);
+        }
+        let (mut ending, mut child) =
+            (Ending::new().map_err(NoSignals)?, command.spawn().map_err(cannot_run)?);
+        let pid = child.id().and_then(|it| Pid::from_raw(it.try_into().ok()?));
+        let send = |signal| {
+            pid.map(|it| if has_group { kill_process_group(it, signal) } else { kill_process(it, signal) })
+        };
+        let (mut keeping, mut is_ending) = (pin!(lease.keep(since)), false);
+        let (why, until) = loop {
+            tokio::select! {
+                biased;
+                lost = &mut keeping => break lost,
+                status = child.wait() => {
+                    // A shell ends before what it has started.
+                    if is_ending && has_group {
+                        send(Signal::KILL);
+                    }
+                    let status = status.map_err(cannot_run)?;
+                    let code = status.code().or_else(|| Some(128 + status.signal()?));
+                    return Ok(code.and_then(|it| it.try_into().ok()).map_or(Exit::Failed, Exit::As));
+                }
+                () = ending.asked() => is_ending = send(Signal::TERM).is_some(),
+            }
+        };
+        send(Signal::TERM);
+        if timeout_at(until, child.wait()).await.is_err() || has_group {
+            send(Signal::KILL);
+        }
+        child.wait().await.ok();
+        Err(LockError::Lost(why).into())
+    }
+}
+
+async fn make_bucket(client: &Client) -> Result<(), Failure> {
+    if !client.buckets().await.map_err(read_failed)?.iter().any(|it| it.name == BUCKET) {
+        output::note(&format!("making the bucket {BUCKET}"));
+        let bucket = BucketSettings {
+            name: BUCKET.to_owned(),
+            kind: Some(BucketKind::Register),
+            ..BucketSettings::default()
+        };
+        client.create_bucket(bucket).await.map_err(decision_failed)?;
+    }
+    Ok(())
+}
+
+impl Lease {
+    /// Waits for the lock; returns the fencing token, and since when the lease runs.
+    async fn acquire(&self, wait: Option<Duration>) -> Result<(Version, Instant), Failure> {
+        let (began, mut watched, mut said) = (Instant::now(), None, String::new());
+        loop {
+            let waits_for = match self.client.read(self.key.clone()).await {
+                Err(error @ (RequestError::Invalid(_) | RequestError::WrongKind(_))) => {
+                    return Err(read_failed(error));
+                }
+                Err(error) => error.to_string(),
+                Ok(held) => match self.unless_held(held, &mut watched)? {
+                    Err(holder) => format!("it is held by {}", readable(holder.as_bytes())),
+                    Ok(expect) => {
+                        let since = Instant::now();
+                        match self.client.cas(self.key.clone(), expect, self.claim.clone()).await {
+                            Ok(token) if since.elapsed() < self.length / 2 => return Ok((token, since)),
+                            Ok(_) => "the cluster is too slow for this --lease".to_owned(),
+                            Err(RegisterError::Mismatch { .. }) => continue,
+                            Err(error) => error.to_string(),
+                        }
+                    }
+                },
+            };
+            if waits_for != said {
+                output::note(&format!("waiting for {}: {waits_for}", readable(&self.key)));
+                said = waits_for;
+            }
+            if wait.is_some_and(|it| began.elapsed() >= it) {
+                return Err(LockError::Taken.into());
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// What to expect in taking the lock now, or who holds it. `watched` is the last version seen, and since when.
+    fn unless_held(
+        &self,
+        held: Option<Versioned>,
+        watched: &mut Option<(Version, Instant)>,
+    ) -> Result<Result<Expect, String>, LockError> {
+        let Some(Versioned { value, version }) = held else { return Ok(Ok(Expect::Absent)) };
+        let Claim { holder, lease_ms, .. } =
+            serde_json::from_slice(&value).map_err(|_other| LockError::NoLock)?;
+        watched.take_if(|(seen, _)| *seen != version);
+        let (_, since) = watched.get_or_insert_with(|| (version, Instant::now()));
+        let is_over = since.elapsed() > Duration::from_millis(lease_ms.into()).mul_f64(DRIFT);
+        Ok(if is_over || value == self.claim { Ok(Expect::Version(version)) } else { Err(holder) })
+    }
+
+    /// Renews the lease until that fails with a fifth of it left; returns why, and when it ends.
+    async fn keep(&self, mut since: Instant) -> (String, Instant) {
+        loop {
+            sleep_until((since + self.length / 4).max(Instant::now() + POLL)).await;
+            let (sent, last_chance) = (Instant::now(), since + self.length * 4 / 5);
+            let renewal =
+                self.client.cas(self.key.clone(), Expect::Value(self.claim.clone()), self.claim.clone());
+            match timeout_at(last_chance, renewal).await {
+                Ok(Ok(_)) => since = sent,
+                Ok(Err(RegisterError::Mismatch { .. })) => {
+                    return ("somebody has taken or deleted it".to_owned(), Instant::now());
+                }
+                Ok(Err(_)) if Instant::now() + POLL < last_chance => {}
+                Ok(Err(_)) | Err(_) => {
+                    return ("its lease could not be renewed in time".to_owned(), since + self.length);
+                }
+            }
+        }
+    }
+
+    async fn release(&self) {
+        match self.client.delete_register(self.key.clone()).expecting(Expect::Value(self.claim.clone())).await
+        {
+            Ok(_) | Err(RegisterError::Mismatch { .. }) => {}
+            Err(error) => output::note(&format!("warning: the lock stays until its lease is over: {error}")),
+        }
+    }
+}

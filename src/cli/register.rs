@@ -1,0 +1,288 @@
+//! `chinwag read`, `write`, `cas` and `resolve`: operations on the keys of a bucket of kind `register`.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use chinwag_client::{Expect, OperationId, RegisterError, RequestError, Version, Versioned};
+use clap::ArgGroup;
+use serde_json::{Value as Json, json};
+
+use super::connection::{Connection, InBucket, Output};
+use super::failure::{Exit, Explained, Failure};
+use super::request::{hint, read_failed};
+use super::session::InSession;
+use super::table::fields;
+use super::write::{print_done, value_of};
+use super::{output, text};
+
+/// Read a linearizable register
+///
+/// Prints the value of the latest write, and its version. Exits with 1 if there is none. The bucket must be of kind register,
+/// and a majority of the key's owners must answer.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReadCommand {
+    /// Print the bytes of the value and nothing else
+    #[arg(long, conflicts_with = "json")]
+    raw: bool,
+
+    #[command(flatten)]
+    session: InSession,
+
+    #[command(flatten)]
+    register: Register,
+}
+
+/// Write a register, whatever it holds
+///
+/// Prints the new version, which is higher than any that the key has had.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WriteCommand {
+    #[command(flatten)]
+    changing: Changing,
+
+    /// The value; - reads it from standard input, byte for byte
+    #[arg(allow_negative_numbers = true, help_heading = None)]
+    value: OsString,
+}
+
+/// Compare-and-set: write a register if it holds what you expect
+///
+/// Prints the new version. If the register holds something else it prints that, changes nothing and exits with 1.
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("expect").required(true))]
+pub(crate) struct CasCommand {
+    /// Expect no value
+    #[arg(long, group = "expect")]
+    if_absent: bool,
+
+    /// Expect this value
+    #[arg(long, value_name = "VALUE", group = "expect", allow_negative_numbers = true)]
+    if_value: Option<OsString>,
+
+    /// Expect the write with this version
+    #[arg(long, value_name = "VERSION", group = "expect")]
+    if_version: Option<Version>,
+
+    /// Delete the register in place of writing a value
+    #[arg(long, conflicts_with = "value")]
+    delete: bool,
+
+    #[command(flatten)]
+    changing: Changing,
+
+    /// The new value; - reads it from standard input, byte for byte
+    #[arg(allow_negative_numbers = true, required_unless_present = "delete", help_heading = None)]
+    value: Option<OsString>,
+}
+
+/// Settle a change of a register whose outcome was unknown
+///
+/// If it was applied this prints its version. If not it exits with 1, and the change never will be applied.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ResolveCommand {
+    #[command(flatten)]
+    register: Register,
+
+    /// The id that was printed with "outcome unknown"
+    #[arg(help_heading = None)]
+    operation: String,
+}
+
+#[derive(Debug, clap::Args)]
+struct Changing {
+    /// Repeat the change that ended as unknown with this id: it is applied once in all
+    #[arg(long, value_name = "ID")]
+    operation: Option<OperationId>,
+
+    #[command(flatten)]
+    session: InSession,
+
+    #[command(flatten)]
+    register: Register,
+}
+
+#[derive(Debug, clap::Args)]
+struct Register {
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+
+    #[command(flatten)]
+    bucket: InBucket,
+
+    #[command(flatten)]
+    output: Output,
+
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// A change is as unknown as it was.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct Unresolved(RequestError);
+
+impl Explained for Unresolved {
+    fn exit(&self) -> Exit {
+        Exit::Unknown
+    }
+
+    fn hint(&self) -> Option<String> {
+        hint(&self.0)
+    }
+}
+
+impl Explained for chinwag_client::IdError {}
+
+impl Explained for RegisterError {
+    fn exit(&self) -> Exit {
+        match self {
+            Self::Mismatch { .. } => Exit::NotFound,
+            Self::NotApplied(_) => Exit::Failed,
+            Self::Unknown { .. } => Exit::Unknown,
+        }
+    }
+
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Mismatch { current } => Some(format!("it holds {}", in_words(current.as_ref()))),
+            Self::NotApplied(error) => hint(error),
+            Self::Unknown { id, .. } => Some(format!(
+                "repeat a write or cas with --operation {id}, or settle it with `chinwag resolve KEY {id}` in the same --bucket"
+            )),
+        }
+    }
+}
+
+impl Register {
+    fn key(&self) -> Bytes {
+        Bytes::copy_from_slice(self.key.as_encoded_bytes())
+    }
+
+    fn client(&self) -> Result<chinwag_client::Client, Failure> {
+        Ok(self.bucket.of(self.connection.client()?))
+    }
+}
+
+impl ReadCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let ((mut asker, file), key) = (self.session.open(self.register.client()?)?, self.register.key());
+        let found = asker.read(key.clone()).await;
+        asker.client.close().await;
+        let found = found.map_err(read_failed)?;
+        file.save(&asker)?;
+        match &found {
+            _ if self.register.output.json => output::print_json(&json(&key, found.as_ref()))?,
+            Some(it) if self.raw => output::print_bytes(&it.value)?,
+            _ => show(&key, found.as_ref())?,
+        }
+        Ok(if found.is_some() { Exit::Done } else { Exit::NotFound })
+    }
+}
+
+impl WriteCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        self.changing.change(None, Some(self.value)).await
+    }
+}
+
+impl CasCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let by_value = self.if_value.map(|it| Expect::Value(it.into_encoded_bytes().into()));
+        let expect = by_value.unwrap_or_else(|| self.if_version.map_or(Expect::Absent, Expect::Version));
+        self.changing.change(Some(expect), self.value).await
+    }
+}
+
+impl ResolveCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let (id, client, key) = (self.operation.parse()?, self.register.client()?, self.register.key());
+        let resolved = client.resolve(key.clone(), id).await;
+        client.close().await;
+        match resolved.map_err(Unresolved)? {
+            Some(version) => return show_change(&key, Ok(version), &self.register.output),
+            None if self.register.output.json => output::print_json(&applied(json(&key, None), false))?,
+            None => output::note("it was not applied, and never will be"),
+        }
+        Ok(Exit::NotFound)
+    }
+}
+
+impl Changing {
+    async fn change(self, expect: Option<Expect>, value: Option<OsString>) -> Result<Exit, Failure> {
+        let (key, value) = (self.register.key(), value.map(value_of).transpose()?);
+        let (mut asker, file) = self.session.open(self.register.client()?)?;
+        let mut change = asker.change(key.clone(), value);
+        if let Some(expect) = expect {
+            change = change.expecting(expect);
+        }
+        if let Some(id) = self.operation {
+            change = change.repeating(id);
+        }
+        let changed = change.await;
+        asker.client.close().await;
+        if matches!(changed, Ok(_) | Err(RegisterError::Mismatch { .. })) {
+            file.save(&asker)?;
+        }
+        show_change(&key, changed, &self.register.output)
+    }
+}
+
+/// Says what came of a change.
+pub(crate) fn show_change(
+    key: &[u8],
+    changed: Result<Version, RegisterError>,
+    format: &Output,
+) -> Result<Exit, Failure> {
+    let mut document = json(key, None);
+    match changed {
+        Ok(version) if format.json => {
+            document["version"] = json!(version);
+            print_done(&format!("{}\n", applied(document, true)))
+        }
+        Ok(version) => print_done(&fields(&[("version", version.to_string())])),
+        Err(RegisterError::Mismatch { current }) if format.json => {
+            output::print_json(&applied(json(key, current.as_ref()), false)).map(|()| Exit::NotFound)
+        }
+        Err(RegisterError::Mismatch { current }) => {
+            output::note("mismatch: nothing was changed");
+            show(key, current.as_ref()).map(|()| Exit::NotFound)
+        }
+        Err(error @ RegisterError::Unknown { id, .. }) if format.json => {
+            document["operation"] = json!(id.to_string());
+            output::print_json(&document).ok();
+            Err(error.into())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// What a register holds, within a line.
+pub(crate) fn in_words(held: Option<&Versioned>) -> String {
+    held.map_or_else(
+        || "no value".to_owned(),
+        |it| format!("{} (version {})", text::readable(&it.value), it.version),
+    )
+}
+
+fn show(key: &[u8], held: Option<&Versioned>) -> Result<(), Failure> {
+    let Some(Versioned { value, version }) = held else {
+        output::note(&format!("{} has no value", text::readable(key)));
+        return Ok(());
+    };
+    output::print(&fields(&[("value", text::readable(value).into_owned()), ("version", version.to_string())]))
+}
+
+fn json(key: &[u8], held: Option<&Versioned>) -> Json {
+    let mut object = text::object_about(key);
+    if let Some(Versioned { value, version }) = held {
+        text::insert_bytes(&mut object, "value", value);
+        object.insert("version".to_owned(), json!(version));
+    }
+    Json::Object(object)
+}
+
+fn applied(mut document: Json, is_applied: bool) -> Json {
+    document["applied"] = json!(is_applied);
+    document
+}

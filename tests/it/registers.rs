@@ -1,0 +1,90 @@
+//! Registers and locks on the command line.
+
+use serde_json::json;
+
+use crate::cluster::Cluster;
+use crate::process::{Ran, chinwag, satisfied, wait_until};
+
+async fn three() -> Cluster {
+    let cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+    cluster.run("a", &["bucket", "create", "config", "--kind", "register"]).await.text();
+    cluster
+}
+
+/// A command whose words have no spaces, in the bucket of registers.
+async fn ask(cluster: &Cluster, member: &str, line: &str) -> Ran {
+    cluster.run(member, &line.split(' ').chain(["--bucket", "config"]).collect::<Vec<_>>()).await
+}
+
+#[tokio::test]
+async fn a_register_is_one_while_members_go_come_back_and_join() {
+    let mut cluster = three().await;
+    ask(&cluster, "a", "read leader").await.assert_failed(1, &["leader has no value"]);
+    cluster.kill("c");
+    assert_eq!(ask(&cluster, "a", "write leader ann").await.text(), "version  1\n");
+    assert_eq!(ask(&cluster, "b", "read leader").await.text(), "value    ann\nversion  1\n");
+    cluster.restart(&["c"]).await;
+    assert_eq!(ask(&cluster, "c", "cas leader bob --if-value ann").await.text(), "version  2\n");
+    cluster.add("d", &["--seed", &cluster.address("a").to_string()]).await;
+    cluster.settled().await;
+    let mismatch = ask(&cluster, "d", "cas leader eve --if-version 1 --json").await;
+    assert_eq!(
+        (mismatch.code, mismatch.json()),
+        (Some(1), json!({"key": "leader", "value": "bob", "version": 2, "applied": false}))
+    );
+    assert_eq!(ask(&cluster, "d", "delete leader").await.text(), "version  3\n");
+    let lines = b"cas leader --absent 'e v'\ncas leader bob x\nread leader\ndelete leader\n";
+    let console = cluster.run_with("b", &["console", "--bucket", "config"], lines).await;
+    console.assert_failed(1, &["it holds e v (version 4)"]);
+    assert_eq!(console.stdout, b"ok: version 4\ne v (version 4)\nok: version 5\n");
+
+    for line in ["get leader", "put leader x"] {
+        ask(&cluster, "a", line).await.assert_failed(2, &["are registers"]);
+    }
+    cluster.run("a", &["write", "leader", "x"]).await.assert_failed(2, &["not applied", "--kind register"]);
+    cluster.run("a", &["bucket", "set", "config", "--ttl", "1h"]).await.assert_failed(2, &["do not expire"]);
+}
+
+#[tokio::test]
+async fn holders_of_a_lock_take_turns_with_growing_tokens_also_after_one_has_died() {
+    let cluster = three().await;
+    let log = cluster.path("log");
+    let script = format!(
+        "mkdir {0}.held && echo $CHINWAG_FENCING_TOKEN >> {0} && rmdir {0}.held && exit 7",
+        log.display()
+    );
+    let died = cluster.run("a", &["lock", "job", "--lease", "2s", "--", "sh", "-c", "kill -9 $PPID"]).await;
+    assert_eq!(died.code, None, "{died:?}");
+    cluster
+        .run("b", &["lock", "job", "--wait", "0s", "--", "true"])
+        .await
+        .assert_failed(1, &["held by process"]);
+    let hold = async |member| cluster.run(member, &["lock", "job", "--", "sh", "-c", &script]).await.code;
+    assert_eq!(tokio::join!(hold("a"), hold("b"), hold("c")), (Some(7), Some(7), Some(7)));
+    let tokens: Vec<u64> =
+        std::fs::read_to_string(log).unwrap().lines().map(|it| it.parse().unwrap()).collect();
+    assert!(tokens.len() == 3 && tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+    cluster.run("a", &["lock", "job", "--", "/no/such/program"]).await.assert_failed(2, &["cannot run"]);
+    cluster.run("a", &["read", "job", "--bucket", "locks"]).await.assert_failed(1, &["no value"]);
+}
+
+#[tokio::test]
+async fn a_command_is_ended_when_its_lease_cannot_be_renewed() {
+    let cluster = three().await;
+    let running = cluster.path("running");
+    let script = format!("trap '' TERM; touch {}; exec tail -f /dev/null", running.display());
+    let lock = ["lock", "job", "--bucket", "config", "--lease", "2s", "--", "sh", "-c", &script];
+    let stopping = async {
+        wait_until("the command runs", async || satisfied(running.exists(), "no file")).await;
+        tokio::join!(cluster.signal("b", "STOP"), cluster.signal("c", "STOP"));
+    };
+    tokio::join!(cluster.run("a", &lock), stopping).0.assert_failed(3, &["the lock was lost"]);
+}
+
+#[tokio::test]
+async fn the_observer_says_on_how_much_its_verdict_rests() {
+    let line = "observe registers --workload registers --rate 40 --sessions 10 --records 16 --deletes 0.2 --seeds 1..4 --json";
+    let ran = Ran::to_end(chinwag().args(line.split(' ')), b"").await;
+    let verdict = &ran.json_lines()[0]["linearizability"];
+    assert!(verdict["keys"] == 64 && verdict["compare_and_sets"].as_u64() > Some(200), "{verdict}");
+}
