@@ -15,9 +15,9 @@ fn main() {
     for name in ["next", "max"] {
         let seqno = SequenceNumberCounter::default();
         let tree = Config::new(name, seqno.clone(), SequenceNumberCounter::default()).open().unwrap();
-        (0..10_000_u32).for_each(|key| drop(tree.insert(key.to_be_bytes(), [7; 100], seqno.next())));
+        (0..10_000_u32).for_each(|key| _ = tree.insert(key.to_be_bytes(), [7; 100], seqno.next()));
         tree.flush_active_memtable(0).unwrap();
-        (0..10_000_u32).for_each(|key| drop(tree.remove(key.to_be_bytes(), seqno.next())));
+        (0..10_000_u32).for_each(|key| _ = tree.remove(key.to_be_bytes(), seqno.next()));
         tree.flush_active_memtable(0).unwrap();
         tree.major_compact(64 << 20, if name == "next" { seqno.get() } else { SeqNo::MAX }).unwrap();
         let files = std::fs::read_dir(format!("{name}/tables")).unwrap();

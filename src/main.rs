@@ -63,6 +63,8 @@ async fn carry_out(command: Command) -> anyhow::Result<Exit> {
         Command::Store(command) => command.run()?,
         Command::Console(command) => command.run().await?,
         Command::Node(command) => command.run().await?,
+        Command::Gateway(command) => command.run().await?,
+        Command::Token(command) => command.run()?,
         Command::Demo(command) => command.run().await?,
         Command::Observe(command) => command.run().await?,
         Command::Soak(command) => command.run().await?,

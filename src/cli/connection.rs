@@ -33,7 +33,7 @@ pub(crate) struct Connection {
 
     /// The file with the cluster secret
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
-    secret: PathBuf,
+    pub(crate) secret: PathBuf,
 
     /// How long the member may take to answer, e.g. 500ms, 5s, 2m
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_timeout)]

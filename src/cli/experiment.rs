@@ -254,6 +254,9 @@ pub(crate) fn describe(findings: &Findings, summary: &Summary, files: &[PathBuf]
         text.push_str(&format!("\n{}; {unsent}", describe_repairs(summary.repairs)));
         text.push_str(&describe_beliefs(&findings.beliefs));
     }
+    if findings.verdicts().reads() > 0 {
+        text.push_str(&format!("by the members' own count: {}\n", findings.verdicts()));
+    }
     if let Some(trace) = &findings.trace {
         text.push_str(&format!("trace {trace}\n"));
     }

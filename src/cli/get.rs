@@ -41,7 +41,8 @@ pub(crate) struct GetCommand {
     #[arg(long, conflicts_with_all = ["consistency", "primaries"])]
     local: bool,
 
-    /// Show the causal facts behind the answer too: versions, what the context covers, which replicas answered
+    /// Show the causal facts behind the answer too: versions, what the context covers, which replicas answered, and
+    /// whether the others had more
     #[arg(long)]
     evidence: bool,
 
@@ -74,7 +75,12 @@ impl GetCommand {
             if self.local { self.connection.client_of_first()? } else { self.connection.client()? };
         let (mut asker, file) = self.session.open(self.bucket.of(client))?;
         let get = asker.get(key.clone()).consistency(self.level.consistency).primaries(self.level.primaries);
-        let answer = get.local(self.local).evidence(self.evidence).accept_loss(self.accept_loss).await;
+        let answer = get
+            .local(self.local)
+            .evidence(self.evidence)
+            .staleness(self.evidence)
+            .accept_loss(self.accept_loss)
+            .await;
         asker.client.close().await;
         let value = answer.map_err(read_failed)?;
         file.save(&asker)?;
@@ -111,6 +117,7 @@ fn render(value: &Value) -> String {
         rows.push(("covers".to_owned(), covers(evidence)));
         rows.push(("replicas".to_owned(), evidence.replicas.join(", ")));
     }
+    rows.extend(value.staleness.map(|it| ("staleness".to_owned(), it.to_string())));
     fields(&rows)
 }
 
@@ -147,6 +154,7 @@ fn json(key: &[u8], value: &Value) -> Json {
     if let Some(evidence) = &value.evidence {
         object.insert("evidence".to_owned(), json_of_evidence(evidence));
     }
+    object.extend(value.staleness.map(|it| ("staleness".to_owned(), json!(it.to_string()))));
     Json::Object(object)
 }
 
@@ -181,6 +189,7 @@ mod tests {
             context: "Y29udGV4dA".parse().unwrap(),
             evidence: None,
             waited: None,
+            staleness: None,
         }
     }
 

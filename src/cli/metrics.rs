@@ -1,6 +1,6 @@
 //! `chinwag metrics`: what one member counts and measures of itself.
 
-use chinwag_client::metrics::{Metric, MetricKind, prometheus_text};
+use chinwag_client::metrics::{Metric, prometheus_text};
 use serde_json::{Map, Value as Json, json};
 
 use super::connection::{Connection, Output};
@@ -43,14 +43,10 @@ fn json(metrics: &[Metric]) -> Json {
                 sample.labels.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
             json!({ "labels": labels, "value": sample.value })
         };
-        let kind = match metric.kind {
-            MetricKind::Counter => "counter",
-            MetricKind::Gauge => "gauge",
-        };
         json!({
             "name": metric.name,
             "help": metric.help,
-            "kind": kind,
+            "kind": metric.kind.name(),
             "samples": metric.samples.iter().map(sample).collect::<Vec<_>>(),
         })
     };
@@ -60,6 +56,8 @@ fn json(metrics: &[Metric]) -> Json {
 #[cfg(test)]
 mod tests {
     use chinwag_client::metrics::Sample;
+
+    use chinwag_client::metrics::MetricKind;
 
     use super::*;
 

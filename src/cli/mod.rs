@@ -23,6 +23,7 @@ pub(crate) mod explain;
 pub(crate) mod export;
 pub(crate) mod failure;
 pub(crate) mod format;
+pub(crate) mod gateway;
 pub(crate) mod get;
 pub(crate) mod live;
 pub(crate) mod load;
@@ -124,6 +125,9 @@ pub(crate) enum Command {
     #[cfg(feature = "parquet")]
     Export(export::ExportCommand),
     Node(Box<node::NodeCommand>),
+    Gateway(gateway::GatewayCommand),
+    #[command(subcommand)]
+    Token(gateway::TokenCommand),
     #[command(subcommand)]
     Secret(secret::SecretCommand),
     Get(get::GetCommand),
@@ -164,6 +168,8 @@ impl Command {
             // Damage is what they are about, and they tell it themselves.
             Self::Store(_) | Self::Backup(_) | Self::Restore(_) => "off",
             Self::Secret(_)
+            | Self::Token(_)
+            | Self::Gateway(_)
             | Self::Get(_)
             | Self::Put(_)
             | Self::Delete(_)

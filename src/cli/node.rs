@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytesize::ByteSize;
-use chinwag_client::Tls;
+use chinwag_client::{Client, Tls};
+use chinwag_gateway::{Gateway, Listener};
 use chinwag_node::membership::{
     Copies, CopiesError, Name, NameError, Partitioner, PartitionerError, Partitions, PartitionsError, Preset,
     PresetError, Replica, ReplicasError, Tokens, parse_replicas,
@@ -27,8 +28,8 @@ use super::buckets::{self, BucketSettingsError};
 use super::connection::{AddressError, with_port};
 use super::failure::{Exit, Explained, Failure, NoRandomness};
 use super::names::Names;
-use super::secret;
 use super::signals::Ending;
+use super::{gateway, secret};
 
 /// Run a member of a cluster
 ///
@@ -68,6 +69,15 @@ struct Settings {
     /// Where it takes gossip, UDP [default: the host of --listen, a port the system chooses]
     #[arg(long, value_name = "ADDR", value_parser = address)]
     gossip_listen: Option<SocketAddr>,
+    /// Where it takes HTTP, with a dashboard and metrics. Anywhere but on loopback it needs --http-cert and --http-key [default: nowhere]
+    #[arg(long, value_name = "ADDR", value_parser = address)]
+    http: Option<SocketAddr>,
+    /// A PEM file with the certificate chain for TLS. With it every request needs a token from `chinwag token new`
+    #[arg(long, value_name = "FILE")]
+    http_cert: Option<PathBuf>,
+    /// A PEM file with that certificate's key
+    #[arg(long, value_name = "FILE")]
+    http_key: Option<PathBuf>,
     /// A member to join through, HOST or HOST:PORT; may be given several times
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     #[serde(alias = "seeds")]
@@ -170,6 +180,8 @@ pub(crate) enum NodeError {
     NotInReplicas { path: PathBuf, name: Name },
     #[error("a member needs a name: give one with --name")]
     NameMissing,
+    #[error("--http-cert and --http-key go together, and with --http")]
+    HttpTls,
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]
@@ -273,6 +285,7 @@ impl NodeCommand {
         let names = settings.look_up(&mut config).await?;
         // Before the directory is made.
         config.validate().map_err(NodeError::from)?;
+        let listener = settings.listener().await?;
         let is_new = !directory.exists();
         let durability = settings.durability()?;
         let options =
@@ -295,9 +308,11 @@ impl NodeCommand {
         let signals = Ending::new().map_err(NodeError::Signal)?;
         note_address(&directory, node.address());
         note_addresses(&directory, &started, settings.advertise, &node);
-        announce(&started.name, &node, &directory, is_new);
+        announce(&started.name, &node, listener.as_ref(), &directory, is_new);
+        let gateway =
+            listener.map(|it| gateway::serve(it, Client::in_process(node.in_process()), true, &secret));
         tell_if_alone(&started, &node);
-        Ok(serve(node, signals, names).await?)
+        Ok(serve(node, gateway, signals, names).await?)
     }
 }
 
@@ -324,11 +339,12 @@ fn tell_if_alone(started: &Config, node: &Node) {
 
 /// Says on standard output that the member takes requests, for people and for scripts that wait for it. Who started it with
 /// another directory than before sees that it is new.
-fn announce(name: &Name, node: &Node, directory: &Path, is_new: bool) {
+fn announce(name: &Name, node: &Node, http: Option<&Listener>, directory: &Path, is_new: bool) {
     let line = format!(
-        "member {name} listens on {} (gossip on {}), data in {}{}",
+        "member {name} listens on {} (gossip on {}){}, data in {}{}",
         node.address(),
         node.gossip_address(),
+        http.map(|it| format!(", serves {}", it.url())).unwrap_or_default(),
         directory.display(),
         if is_new { " (new)" } else { "" }
     );
@@ -338,7 +354,12 @@ fn announce(name: &Name, node: &Node, directory: &Path, is_new: bool) {
 }
 
 /// Runs the member until a signal or a failure, then stops it. A second signal does not wait for the stop.
-async fn serve(node: Node, mut signals: Ending, names: Names) -> Result<Exit, NodeError> {
+async fn serve(
+    node: Node,
+    gateway: Option<Gateway>,
+    mut signals: Ending,
+    names: Names,
+) -> Result<Exit, NodeError> {
     let failure = tokio::select! {
         biased;
         () = signals.asked() => None,
@@ -355,9 +376,15 @@ async fn serve(node: Node, mut signals: Ending, names: Names) -> Result<Exit, No
         Some(failure @ NodeFailure::Store(_)) => tracing::error!("{failure}; stopping"),
         Some(NodeFailure::Refused(_)) => {}
     }
+    let stopping = async {
+        if let Some(gateway) = gateway {
+            gateway.stop().await;
+        }
+        node.shutdown().await
+    };
     tokio::select! {
         biased;
-        stopped = node.shutdown() => match failure {
+        stopped = stopping => match failure {
             Some(NodeFailure::Store(_)) => Ok(Exit::Failed),
             Some(failure @ NodeFailure::Refused(_)) => Err(failure.into()),
             None => stopped.map(|()| Exit::Done).map_err(NodeError::from),
@@ -376,6 +403,9 @@ impl Settings {
             listen: self.listen.or(file.listen),
             advertise: self.advertise.or(file.advertise),
             gossip_listen: self.gossip_listen.or(file.gossip_listen),
+            http: self.http.or(file.http),
+            http_cert: self.http_cert.or(file.http_cert),
+            http_key: self.http_key.or(file.http_key),
             seed: if self.seed.is_empty() { file.seed } else { self.seed },
             preset: self.preset.or(file.preset),
             replicas: self.replicas.or(file.replicas),
@@ -477,6 +507,16 @@ impl Settings {
         config.more_seeds = names.seeds().contains(&None);
         config.seeds = names.seeds().into_iter().flatten().collect();
         Ok(names)
+    }
+
+    async fn listener(&self) -> Result<Option<Listener>, Failure> {
+        match (self.http, self.http_cert.as_deref(), self.http_key.as_deref()) {
+            (None, None, None) => Ok(None),
+            (Some(address), chain, key) if chain.is_some() == key.is_some() => {
+                Ok(Some(Listener::bind(address, chain.zip(key)).await?))
+            }
+            _ => Err(NodeError::HttpTls.into()),
+        }
     }
 
     fn durability(&self) -> Result<Durability, NodeError> {

@@ -109,6 +109,11 @@ pub(super) fn render(status: &Status) -> String {
         "partitions",
     );
     list("under-replicated", vec![few], None);
+    list(
+        "reads",
+        status.staleness.iter().map(|it| format!("{} at {}: {}", it.bucket, it.level, it.verdicts)).collect(),
+        None,
+    );
     list("to see to", status.obstacles.clone(), None);
     list(&stop, status.unsafe_to_stop.iter().map(|it| format!("no: {it}")).collect(), Some("yes"));
     format!("{title}\n\n{members}\n{}", fields(&lines))

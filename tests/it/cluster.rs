@@ -313,6 +313,17 @@ impl Cluster {
         self.members[name].address
     }
 
+    /// Where a member that was started with `--http` serves it.
+    pub(crate) fn url(&self, name: &str) -> String {
+        self.announced_after(name, " serves ")
+    }
+
+    /// The address that follows these words in the line with which a member began to serve.
+    pub(crate) fn announced_after(&self, name: &str, words: &str) -> String {
+        let said = read_lossy(&self.said_path(name));
+        said.split_once(words).expect("it says so").1.split([',', ')']).next().unwrap().to_owned()
+    }
+
     fn member(&mut self, name: &str) -> &mut Member {
         self.members.get_mut(name).expect("the test started this member")
     }

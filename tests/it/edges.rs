@@ -7,8 +7,9 @@ use crate::pages::files;
 
 /// The drawing, as (crate, crates it may name).
 const DRAWING: &[(&str, &[&str])] = &[
-    ("chinwag", &["observer", "node", "client", "protocol", "fuzz-net"]),
+    ("chinwag", &["gateway", "observer", "node", "client", "protocol", "fuzz-net"]),
     ("observer", &["history", "node", "client", "protocol", "fuzz-net"]),
+    ("gateway", &["client", "protocol"]),
     ("history", &[]),
     ("node", &["membership", "storage", "merkle", "consensus", "protocol"]),
     ("consensus", &[]),

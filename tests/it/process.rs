@@ -51,6 +51,19 @@ impl Process {
         Self(command.spawn().expect("the binary under test can be started"))
     }
 
+    /// Starts a server, and waits for a line with these words on its standard output; returns the rest of that line too.
+    pub(crate) async fn saying(command: &mut Command, words: &str) -> (Self, String) {
+        let said = tempfile::NamedTempFile::new().expect("a temporary file can be made");
+        let (process, mut rest) = (Self::spawn(command.stdout(said.reopen().expect("it is there"))), None);
+        wait_until(words, async || {
+            let text = std::fs::read_to_string(&said).unwrap_or_default();
+            rest = text.split_once(words).and_then(|(_, it)| Some(it.split_once('\n')?.0.to_owned()));
+            satisfied(rest.is_some(), text)
+        })
+        .await;
+        (process, rest.unwrap_or_default())
+    }
+
     pub(crate) fn id(&self) -> u32 {
         self.0.id()
     }

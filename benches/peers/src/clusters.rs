@@ -28,6 +28,8 @@ const CHINWAG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/release
 pub struct Cluster {
     pub name: &'static str,
     addresses: Vec<SocketAddr>,
+/// Where it takes HTTP.
+web: Vec<SocketAddr>,
     processes: Vec<Child>,
     directory: TempDir,
 }
@@ -61,7 +63,8 @@ impl Cluster {
                 .arg(&secret)
                 .arg("--data")
                 .arg(cluster.directory.path().join(number.to_string()));
-            if number > 0 {
+            command.args(["--http", &cluster.web[number].to_string()]);
+if number > 0 {
                 command.args(["--seed", &first.to_string()]);
             }
             cluster.start(&mut command)?;
@@ -81,7 +84,13 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// chinwag, asked in a bucket of registers.
+    /// The same, asked over HTTP.
+pub fn over_http(mut self) -> Self {
+self.name = if self.name == "etcd" { "etcd HTTP" } else { "chinwag HTTP" };
+self
+}
+
+/// chinwag, asked in a bucket of registers.
     pub async fn registers() -> Result<Self> {
         let mut cluster = Self::chinwag().await?;
         cluster.name = "registers";
@@ -154,7 +163,9 @@ impl Cluster {
             "registers" => Store::Registers(
                 self.addresses.iter().map(|&it| Ok(self.client(it)?.bucket("r"))).collect::<Result<_>>()?,
             ),
-            "etcd" => {
+            "chinwag HTTP" => Store::Http(self.web.clone(), Some(Arc::new((0..keys).map(|_| Mutex::default()).collect()))),
+"etcd HTTP" => Store::Http(self.addresses.clone(), None),
+"etcd" => {
                 let mut channels = Vec::new();
                 // Two for each, as one HTTP/2 connection is a bottleneck.
                 for address in self.addresses.iter().chain(&self.addresses) {
@@ -179,7 +190,7 @@ impl Cluster {
     }
 
     fn new(name: &'static str) -> Result<Self> {
-        Ok(Self { name, addresses: free_ports()?, processes: Vec::new(), directory: tempfile::tempdir()? })
+        Ok(Self { name, addresses: free_ports()?, web: free_ports()?, processes: Vec::new(), directory: tempfile::tempdir()? })
     }
 
     fn secret(&self) -> std::path::PathBuf {

@@ -65,7 +65,7 @@ pub async fn measure(cluster: &Cluster, case: &Case, time: Duration) -> Result<M
     // Connections are warm, and contexts known, before it is measured.
     let mut numbers = Numbers(0);
     let (_, first) = ready.first_mut().context("there is a session")?;
-    for key in 0..if cluster.name == "chinwag" { keys } else { keys.min(100) } {
+    for key in 0..if cluster.name.starts_with("chinwag") { keys } else { keys.min(100) } {
         first.get(key).await?;
     }
     let values = numbers.noise(2 * case.value_bytes);

@@ -9,7 +9,8 @@
 //! chinwag reads and writes by quorum, `buffered`, each put with the context last seen of its key. etcd reads linearizably, and
 //! syncs. Redis reads from its primary; a put is `SET` and `WAIT 1`. Loops are closed, keys uniform.
 //!
-//! With `-- --registers` linearizable registers stand beside etcd: both sync every write on a majority.
+//! With `-- --registers` linearizable registers stand beside etcd: both sync every write on a majority. With `-- --http` the gateway stands
+//! beside QUIC and beside etcd's gateway, with a connection for each session.
 
 mod clusters;
 mod load;
@@ -37,11 +38,14 @@ struct Arguments {
     /// Compare linearizable registers with etcd
     #[arg(long)]
     registers: bool,
+/// Compare HTTP with QUIC, and with etcd's gateway
+#[arg(long, conflicts_with = "registers")]
+http: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys, registers } = Arguments::parse();
+    let Arguments { rounds, seconds, keys, registers, http } = Arguments::parse();
     let case = |sessions, keys, reads, value_bytes| Case { sessions, keys, reads, value_bytes };
     let (clusters, cases) = if registers {
         let keys = keys.unwrap_or(10_000);
@@ -51,8 +55,10 @@ async fn main() -> Result<()> {
             vec![Cluster::registers().await?, Cluster::etcd().await?],
             mixed.chain([0, 100].map(|reads| case(64, keys, reads, 100))).collect(),
         )
-    } else {
-        let keys = keys.unwrap_or(4_000);
+    } else if http {
+(vec![Cluster::chinwag().await?.over_http(), Cluster::chinwag().await?, Cluster::etcd().await?.over_http()], Vec::from([50, 100, 0].map(|reads| case(64, keys.unwrap_or(4_000), reads, 100))))
+} else {
+let keys = keys.unwrap_or(4_000);
         let mut cases = Vec::from([1, 64, 256].map(|sessions| case(sessions, keys, 50, 100)));
         // Large values would fill the memory with many keys.
         cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
@@ -87,7 +93,7 @@ async fn main() -> Result<()> {
             .iter()
             .zip(&medians)
             .skip(1)
-            .map(|(other, it)| format!("{:.2} x {}", medians[0].rate / it.rate, other.name));
+            .map(|(other, it)| format!("{:.2} x {} at {:.2} x its CPU", medians[0].rate / it.rate, other.name, medians[0].cpu / it.cpu));
         println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
     }
     Ok(())

@@ -16,8 +16,8 @@ use chinwag_protocol::frame::CallError;
 use chinwag_protocol::metrics::Metric;
 use chinwag_protocol::socket;
 use chinwag_protocol::wire::{
-    Consistency, DumpPage, Located, MemberInfo, PairStatus, Refusal, RefusalCode, RepairReport, RepairScope,
-    Request, RequestOptions, Response, RingInfo, WatchCursor, Watched,
+    Ask, Consistency, DumpPage, Located, MemberInfo, PairStatus, Refusal, RefusalCode, RepairReport,
+    RepairScope, Request, RequestOptions, Response, RingInfo, WatchCursor, Watched,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -38,13 +38,20 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 /// A client. Clones share their connections; requests on one run side by side.
 #[derive(Debug, Clone)]
 pub struct Client {
-    connections: Arc<Connections>,
+    way: Way,
     ids: Arc<Ids>,
     timeout: Duration,
     /// Whose keys its requests are about; `None` for `default`.
     bucket: Option<String>,
     /// Whether its requests count primaries only, unless they are told otherwise.
     primaries: bool,
+}
+
+/// How a client reaches members.
+#[derive(Debug, Clone)]
+enum Way {
+    Quic(Arc<Connections>),
+    InProcess(Arc<dyn Ask>),
 }
 
 /// A client could not be set up. Nothing was sent.
@@ -162,13 +169,16 @@ impl Client {
             return Err(SetupError::NoAddress);
         }
         let connections = Arc::new(Connections::new(endpoint, config, addresses.to_vec(), finds_owners));
-        Ok(Self {
-            connections,
-            ids: Arc::default(),
-            timeout: TIMEOUT_DEFAULT,
-            bucket: None,
-            primaries: false,
-        })
+        Ok(Self::by(Way::Quic(connections)))
+    }
+
+    /// A client of a member that runs in this process.
+    pub fn in_process(member: Arc<dyn Ask>) -> Self {
+        Self::by(Way::InProcess(member))
+    }
+
+    fn by(way: Way) -> Self {
+        Self { way, ids: Arc::default(), timeout: TIMEOUT_DEFAULT, bucket: None, primaries: false }
     }
 
     /// The same client with another timeout for requests that set none of their own, [`Client::repair`] excepted.
@@ -334,7 +344,9 @@ impl Client {
 
     /// Ends the connections; the members learn of it at once. Later requests open new ones.
     pub async fn close(&self) {
-        self.connections.close().await;
+        if let Way::Quic(connections) = &self.way {
+            connections.close().await;
+        }
     }
 
     fn options(&self) -> RequestOptions {
@@ -343,12 +355,13 @@ impl Client {
             primaries: self.primaries,
             timeout_ms: whole_milliseconds(self.timeout),
             trace: None,
+            staleness: false,
         }
     }
 
     /// Sends a request to the contact, and gives its answer.
     async fn ask(&self, request: &Request, patience: Duration) -> Result<Response, RequestError> {
-        self.ask_in_turn(Vec::new(), request, patience).await
+        self.ask_in_turn(Vec::new(), request.clone(), patience).await
     }
 
     /// Sends a request until one member has received it, and gives its answer: `owners` first, as long as they do not serve, and
@@ -356,14 +369,18 @@ impl Client {
     async fn ask_in_turn(
         &self,
         owners: Vec<Contact>,
-        request: &Request,
+        request: Request,
         patience: Duration,
     ) -> Result<Response, RequestError> {
+        let connections = match &self.way {
+            Way::Quic(connections) => connections,
+            Way::InProcess(member) => return ask_in_process(member, request).await,
+        };
         let is_write = matches!(request, Request::Put { .. });
-        let body = codec::encode(request);
+        let body = codec::encode(&request);
         let mut owners = owners.into_iter();
         let mut refused = None;
-        let mut attempts_left = self.connections.addresses.len();
+        let mut attempts_left = connections.addresses.len();
         let deadline = Instant::now() + patience + ANSWER_GRACE;
         loop {
             let owner = owners.next();
@@ -372,7 +389,7 @@ impl Client {
                 Some(owner) => owner,
                 None => {
                     attempts_left = attempts_left.saturating_sub(1);
-                    let contact = self.connections.contact(deadline).await;
+                    let contact = connections.contact(deadline).await;
                     contact.map_err(|(address, reason)| {
                         refused.take().unwrap_or(RequestError::Connect { address, reason })
                     })?
@@ -381,7 +398,7 @@ impl Client {
             let error = match timeout_at(deadline, caller.call(body.clone())).await {
                 Ok(Ok(answer)) => match understand(&answer) {
                     Err(error @ RequestError::Unavailable(_)) if is_owner => {
-                        self.connections.doubt();
+                        connections.doubt();
                         refused = Some(error);
                         continue;
                     }
@@ -396,9 +413,9 @@ impl Client {
                 }
             };
             if is_owner {
-                self.connections.doubt();
+                connections.doubt();
             }
-            self.connections.abandon(&caller);
+            connections.abandon(&caller);
             if let Some(reason) = refused_certificate(&connection) {
                 if attempts_left == 0 {
                     return Err(RequestError::Connect { address, reason });
@@ -422,8 +439,12 @@ impl Client {
 
     /// The owners of `key` that can be asked; none for a request that is traced, as it measures the contact.
     fn owners(&self, key: &[u8], options: &RequestOptions) -> Vec<Contact> {
-        let is_traced = options.trace.is_some();
-        if is_traced { Vec::new() } else { self.connections.owners(&self.bucket, key, self.timeout) }
+        match &self.way {
+            Way::Quic(connections) if options.trace.is_none() => {
+                connections.owners(&self.bucket, key, self.timeout)
+            }
+            Way::Quic(_) | Way::InProcess(_) => Vec::new(),
+        }
     }
 }
 
@@ -457,6 +478,15 @@ impl From<Refusal> for RequestError {
             RefusalCode::DependencyLost => Self::DependencyLost(refusal.message),
             RefusalCode::TokenTooLarge => Self::TokenTooLarge(refusal.message),
         }
+    }
+}
+
+/// The member keeps to the request's timeout itself.
+async fn ask_in_process(member: &Arc<dyn Ask>, request: Request) -> Result<Response, RequestError> {
+    match member.clone().ask(request).await {
+        Ok(Response::Refused(refusal)) => Err(refusal.into()),
+        Ok(response) => Ok(response),
+        Err(_dropped) => Err(RequestError::Unknown("the member has stopped".to_owned())),
     }
 }
 

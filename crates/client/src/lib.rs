@@ -49,7 +49,7 @@ mod route;
 pub use chinwag_protocol::register::{Expect, IdError, OperationId, Version, Versioned};
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, Credential, CredentialError, DialError, Guarantees, GuaranteesError,
-    Mismatch, Role, SecretError, Tls, admin, metrics, wire,
+    Mismatch, Role, SecretError, Tls, admin, metrics, staleness, wire,
 };
 pub use client::{
     Client, Get, Put, Receipt, RegisterChange, RegisterError, RequestError, Session, SetupError, Sibling,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use chinwag_membership::FoundingMismatch;
 use chinwag_merkle::TreeKey;
-use chinwag_protocol::wire::MemberInfo;
+use chinwag_protocol::wire::{Ask, MemberInfo};
 use chinwag_protocol::{ClusterSecret, Role};
 use chinwag_storage::{
     CloseError, CommitError, ContextKey, Engine, Health, ReadError, Refusal, StoreOpenError, WriteError,
@@ -137,6 +137,11 @@ impl Node {
     /// Where it takes clients and members: the advertised address, with the port the system chose.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Where a client in this process asks it. What such a client has under way is its own to bound.
+    pub fn in_process(&self) -> Arc<dyn Ask> {
+        self.member.clone()
     }
 
     /// Where it takes gossip.

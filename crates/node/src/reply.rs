@@ -1,11 +1,13 @@
-//! Where the answers to requests go: back over the stream that each came on. Refuses to know who asked.
+//! Where the answers to requests go: back over the stream that each came on, or to a client in this process. Refuses to know who asked.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use chinwag_protocol::frame::{FrameSender, Unsent};
+use chinwag_protocol::wire::{Refusal, Response};
 use serde::Serialize;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::count::{Queues, TurnedAway};
@@ -69,6 +71,50 @@ impl Reply {
     /// Ends the connection: what came was no request.
     pub(crate) fn refuse(self) {
         self.line.refuse();
+    }
+}
+
+/// The answer that a client waits for.
+#[derive(Debug)]
+pub(crate) struct ClientReply {
+    to: Recipient,
+    /// When the request was taken in hand.
+    pub(crate) began: Instant,
+}
+
+#[derive(Debug)]
+enum Recipient {
+    Stream(Reply),
+    InProcess { answer: oneshot::Sender<Response>, _answering: TaskTrackerToken },
+}
+
+impl From<Reply> for ClientReply {
+    fn from(reply: Reply) -> Self {
+        Self { to: Recipient::Stream(reply), began: Instant::now() }
+    }
+}
+
+impl ClientReply {
+    pub(crate) fn in_process(answer: oneshot::Sender<Response>, answering: TaskTrackerToken) -> Self {
+        Self { to: Recipient::InProcess { answer, _answering: answering }, began: Instant::now() }
+    }
+
+    pub(crate) fn send(self, response: Result<Response, Refusal>) {
+        let response = response.unwrap_or_else(Response::Refused);
+        match self.to {
+            Recipient::Stream(reply) => {
+                reply.send(&response, |why| Response::Refused(Refusal::internal(why)))
+            }
+            Recipient::InProcess { answer, .. } => drop(answer.send(response)),
+        }
+    }
+
+    /// Whether the client has gone.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        match &self.to {
+            Recipient::Stream(reply) => reply.is_abandoned(),
+            Recipient::InProcess { answer, .. } => answer.is_closed(),
+        }
     }
 }
 

@@ -212,6 +212,7 @@ fn answers() -> (Bytes, Bytes) {
     let context = Bytes::from_static(&[9; 40]);
     let got = Got {
         session: Default::default(),
+        staleness: None,
         waited: None,
         siblings: vec![GotSibling { dot, value: vec![b'x'; 100].into() }],
         context: context.clone(),

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::staleness::StaleReads;
+
 /// How a cluster stands, as one member finds by asking all others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Status {
     /// The member that was asked.
     pub member: String,
@@ -28,10 +31,13 @@ pub struct Status {
     pub obstacles: Vec<String>,
     /// Why the member that was asked should not be stopped now; nothing if it may.
     pub unsafe_to_stop: Vec<String>,
+    /// How stale reads were, over all members that answer and since the start of each.
+    pub staleness: Vec<StaleReads>,
 }
 
 /// One line of a [`Status`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberStatus {
     /// Its name.
     pub name: String,
@@ -51,6 +57,7 @@ pub struct MemberStatus {
 
 /// What a member holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Holdings {
     /// Keys with a record, deleted ones included.
     pub keys: u64,
@@ -61,6 +68,7 @@ pub struct Holdings {
 /// What a process is to a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum Standing {
     /// It runs and has not been admitted.
     Waiting,
@@ -150,6 +158,7 @@ pub struct BucketSettings {
 /// What becomes of concurrent writes to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum BucketKind {
     /// They stay side by side until somebody who has seen them writes.
     Siblings,

@@ -77,7 +77,8 @@ mod tests {
 
         #[test]
         fn requests_round_trip_and_damage_is_noticed(bucket: Option<String>, key: Vec<u8>, value: Option<Vec<u8>>, timeout_ms: u32) {
-            let options = RequestOptions {
+            let options = RequestOptions { staleness: false,
+
                 timeout_ms,
                 primaries: true,
                 consistency: crate::Consistency::All,

@@ -3,7 +3,8 @@
 //! Both ends of a connection link this crate: the client, and every member of a cluster. It owns the bytes of a message and
 //! the proof of a role; it refuses to ask or to answer anything.
 //!
-//! Reading order: [`secret`] and [`credential`] (who may enter), [`wire`], [`session`], [`register`], [`admin`] and [`metrics`] (what is said), [`codec`] (its
+//! Reading order: [`secret`] and [`credential`] (who may enter), [`wire`], [`session`], [`register`], [`staleness`],
+//! [`admin`] and [`metrics`] (what is said), [`codec`] (its
 //! bytes), [`frame`] (many calls on one stream), [`socket`] (what carries it).
 
 pub mod admin;
@@ -18,6 +19,7 @@ pub mod register;
 pub mod secret;
 pub mod session;
 pub mod socket;
+pub mod staleness;
 pub mod wire;
 
 pub use credential::{Credential, CredentialError, DialError, Mismatch, Role, Tls};

@@ -2,6 +2,8 @@
 //! knows no metric in particular.
 
 use std::fmt::{Display, Write as _};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +27,75 @@ pub enum MetricKind {
     Counter,
     /// They rise and fall.
     Gauge,
+    /// Of durations. A number with the label `le` counts those of up to so many seconds; one without is their sum in microseconds.
+    Histogram,
+}
+
+impl MetricKind {
+    /// As Prometheus calls it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
+        }
+    }
+}
+
+/// The upper bounds of a histogram's buckets, in microseconds.
+const BOUNDS: [u64; 18] = [
+    100,
+    250,
+    500,
+    1000,
+    2500,
+    5000,
+    10_000,
+    25_000,
+    50_000,
+    100_000,
+    250_000,
+    500_000,
+    1_000_000,
+    2_500_000,
+    5_000_000,
+    10_000_000,
+    60_000_000,
+    600_000_000,
+];
+
+/// Counts durations by their length.
+#[derive(Debug, Default)]
+pub struct Histogram {
+    counts: [AtomicU64; BOUNDS.len() + 1],
+    sum: AtomicU64,
+}
+
+impl Histogram {
+    /// Counts one more.
+    pub fn observe(&self, duration: Duration) {
+        let micros = duration.as_micros().try_into().unwrap_or(u64::MAX);
+        self.counts[BOUNDS.partition_point(|&bound| bound < micros)].fetch_add(1, Relaxed);
+        self.sum.fetch_add(micros, Relaxed);
+    }
+
+    /// Its numbers for a metric of [that kind](MetricKind::Histogram).
+    pub fn samples(&self, labels: &[(&str, &str)]) -> Vec<Sample> {
+        let bounds = BOUNDS.iter().map(|&it| (it as f64 / 1e6).to_string()).chain(["+Inf".to_owned()]);
+        let buckets = bounds.zip(&self.counts).scan(0, |so_far, (bound, count)| {
+            *so_far += count.load(Relaxed);
+            Some(sample(&[labels, &[("le", &bound)]].concat(), *so_far))
+        });
+        buckets.chain([sample(labels, self.sum.load(Relaxed))]).collect()
+    }
+}
+
+/// A number with these labels.
+pub fn sample(labels: &[(&str, &str)], value: u64) -> Sample {
+    Sample {
+        labels: labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        value,
+    }
 }
 
 /// One number.
@@ -36,25 +107,39 @@ pub struct Sample<V = u64> {
     pub value: V,
 }
 
-/// Metrics in Prometheus' text exposition format, version 0.0.4.
+/// Metrics in Prometheus' text exposition format, version 0.0.4. What is counted in milliseconds is given in seconds, its base unit.
 pub fn prometheus_text<V: Display>(metrics: &[Metric<V>]) -> String {
     let mut text = String::new();
     for Metric { name, help, kind, samples } in metrics {
-        let kind = match kind {
-            MetricKind::Counter => "counter",
-            MetricKind::Gauge => "gauge",
-        };
         let help = help.replace('\\', r"\\").replace('\n', r"\n");
+        let (name, scale) = match name.strip_suffix("_milliseconds") {
+            Some(stem) => (format!("{stem}_seconds"), "e-3"),
+            None => (name.clone(), ""),
+        };
         // Writing to a string cannot fail.
-        writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}").ok();
+        writeln!(text, "# HELP {name} {help}\n# TYPE {name} {}", kind.name()).ok();
         for Sample { labels, value } in samples {
-            let labels: Vec<String> =
-                labels.iter().map(|(label, value)| format!("{label}=\"{}\"", escaped(value))).collect();
-            let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-            writeln!(text, "{name}{labels} {value}").ok();
+            let mut line = |suffix, labels, exponent| {
+                writeln!(text, "{name}{suffix}{} {value}{exponent}", braced(labels)).ok()
+            };
+            match (kind, labels.split_last()) {
+                (MetricKind::Counter | MetricKind::Gauge, _) => line("", labels, scale),
+                (MetricKind::Histogram, Some(((last, bound), rest))) if last == "le" => {
+                    line("_bucket", labels, "")
+                        .filter(|()| bound == "+Inf")
+                        .and_then(|()| line("_count", rest, ""))
+                }
+                (MetricKind::Histogram, _) => line("_sum", labels, "e-6"),
+            };
         }
     }
     text
+}
+
+fn braced(labels: &[(String, String)]) -> String {
+    let labels: Vec<String> =
+        labels.iter().map(|(label, value)| format!("{label}=\"{}\"", escaped(value))).collect();
+    if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) }
 }
 
 fn escaped(label: &str) -> String {
@@ -95,6 +180,26 @@ chinwag_storage_keys 7
 chinwag_x_total{a="1",b="say \"hi\"\\\n"} 2
 chinwag_x_total{a="2"} 3
 "#
+        );
+    }
+
+    #[test]
+    fn a_histogram_counts_up_to_each_bound_and_sums_in_seconds() {
+        let histogram = Histogram::default();
+        [100, 101, 700_000_000].into_iter().for_each(|it| histogram.observe(Duration::from_micros(it)));
+        let text = prometheus_text(&[Metric {
+            name: "h".into(),
+            help: String::new(),
+            kind: MetricKind::Histogram,
+            samples: histogram.samples(&[]),
+        }]);
+        assert!(
+            text.contains("histogram\nh_bucket{le=\"0.0001\"} 1\nh_bucket{le=\"0.00025\"} 2\n"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with("\"600\"} 2\nh_bucket{le=\"+Inf\"} 3\nh_count 3\nh_sum 700000201e-6\n"),
+            "{text}"
         );
     }
 }

@@ -4,15 +4,18 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU8;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
 use crate::admin::{BucketSettings, Plan, RingChange, Status};
 use crate::metrics::Metric;
 use crate::register::{Decided, OperationId, RegisterRequest};
 use crate::session::WireToken;
+use crate::staleness::Staleness;
 
 /// How many replicas must answer before a request is answered: R of a get, W of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Default)]
@@ -84,6 +87,14 @@ pub struct RequestOptions {
     /// An instrument's number for this request: members that were handed a witness tell it when the request's messages came
     /// and went. Nothing else comes of it.
     pub trace: Option<u64>,
+    /// Of a get: hold the answer back, unchanged, until the other owners have replied, and say whether it is stale.
+    pub staleness: bool,
+}
+
+/// A member that is asked without a connection, by a client in its own process.
+pub trait Ask: fmt::Debug + Send + Sync {
+    /// Takes a request in hand. If the member stops first, no answer comes.
+    fn ask(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response>;
 }
 
 /// What a client asks.
@@ -177,6 +188,8 @@ pub enum Request {
     CreateBucket(BucketSettings),
     /// Change the limits of a bucket.
     SetBucket(BucketSettings),
+    /// Is this member admitted, and sure of the ring? Refused if not.
+    Ready,
     /// Read or change a register.
     Register(RegisterRequest),
     /// An id for a change of a register that nobody else has, from which a client counts on.
@@ -226,6 +239,8 @@ pub enum Response {
     Plan(Plan),
     /// To what is about buckets: all of them, in name order.
     Buckets(Vec<BucketSettings>),
+    /// To `Ready`.
+    Ready,
     /// To `Register`.
     Decided(Decided),
     /// To `FirstId`.
@@ -250,6 +265,8 @@ pub struct Got {
     pub session: Bytes,
     /// How long it waited for what its session depends on, after enough replicas had answered; `None` if it did not.
     pub waited: Option<Duration>,
+    /// If that was asked for.
+    pub staleness: Option<Staleness>,
 }
 
 /// One concurrent value.
@@ -289,6 +306,8 @@ pub struct Written {
 
 /// What a member is believed to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
 pub enum MemberState {
     /// Answers probes.
     Alive,
@@ -313,6 +332,7 @@ impl fmt::Display for MemberState {
 
 /// One line of the view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberInfo {
     /// The member's name.
     pub name: String,
@@ -417,6 +437,7 @@ impl fmt::Display for ChangeKind {
 
 /// Ownership as one member sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RingInfo {
     /// `md5` or `byte-ordered`.
     pub partitioner: String,

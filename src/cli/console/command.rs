@@ -351,13 +351,13 @@ mod tests {
             assert_eq!(parse(&format!("help {}", entry.name)), Ok(Some(Command::Help(Some(entry)))));
             assert!(help_about(entry).starts_with(entry.usage));
         }
-        assert_eq!(help.lines().next(), Some("get [--local] KEY                    read a key"));
+        assert_eq!(help.lines().next(), Some("get [--local] KEY                     read a key"));
     }
 
     #[test]
     fn words_are_completed_where_they_can_stand() {
         assert_eq!(completions(""), (0, ENTRIES.iter().map(|entry| entry.name).collect()));
-        assert_eq!(completions("re"), (0, vec!["resolve"]));
+        assert_eq!(completions("re"), (0, vec!["resolve", "read"]));
         assert_eq!(completions("consistency q"), (12, vec!["quorum"]));
         assert_eq!(completions("help m"), (5, vec!["members"]));
         assert_eq!(completions("put -"), (4, vec!["--blind"]));

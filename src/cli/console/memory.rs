@@ -75,7 +75,7 @@ mod tests {
 
     fn value(context: &str) -> Value {
         let siblings = vec![Sibling { dot: (1, 1), value: "tea".into() }];
-        Value { siblings, context: context.parse().unwrap(), evidence: None, waited: None }
+        Value { siblings, context: context.parse().unwrap(), evidence: None, waited: None, staleness: None }
     }
 
     fn receipt(context: &str) -> Receipt {

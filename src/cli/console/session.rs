@@ -263,7 +263,7 @@ mod tests {
             .zip(values)
             .map(|(seq, &value)| Sibling { dot: (0xab, seq), value: value.into() })
             .collect();
-        Value { siblings, context: "YQ".parse().unwrap(), evidence: None, waited: None }
+        Value { siblings, context: "YQ".parse().unwrap(), evidence: None, waited: None, staleness: None }
     }
 
     #[test]

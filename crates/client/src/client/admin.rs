@@ -19,6 +19,14 @@ impl Client {
         self.ask_status(&Request::Status, self.timeout).await
     }
 
+    /// Whether the coordinator is admitted, and sure that it has the newest ring. It asks nobody for this.
+    ///
+    /// # Errors
+    /// [`RequestError`] says why not.
+    pub async fn ready(&self) -> Result<(), RequestError> {
+        self.ask(&Request::Ready, self.timeout).await.map(drop)
+    }
+
     /// Has the cluster decide who comes and goes. Partitions move afterwards, as [`status`](Self::status) shows.
     ///
     /// # Errors

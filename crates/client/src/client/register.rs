@@ -16,7 +16,9 @@ use chinwag_protocol::session::WireToken;
 use chinwag_protocol::wire::{Request, Response};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ANSWER_GRACE, Client, RequestError, understand, unexpected, whole_milliseconds};
+use super::{
+    ANSWER_GRACE, Client, RequestError, Way, ask_in_process, understand, unexpected, whole_milliseconds,
+};
 use crate::connections::Contact;
 use crate::ids::Issued;
 
@@ -280,18 +282,20 @@ impl<'a> Attempts<'a> {
     /// Asks the key's owners and the contact in turn, for as long as there is hope. `request` is told the milliseconds that each has.
     async fn ask(&mut self, request: impl Fn(u32) -> Request) -> Result<Response, RequestError> {
         let (client, mut attempt) = (self.client, 0);
+        let connections = match &client.way {
+            Way::Quic(connections) => connections,
+            Way::InProcess(member) => {
+                let answer = ask_in_process(member, request(whole_milliseconds(self.left()))).await;
+                return answer.inspect_err(|error| self.is_in_doubt |= !error.nothing_changed());
+            }
+        };
         loop {
-            let owners = client.connections.owners(&client.bucket, &self.key, client.timeout);
-            let has_choice = !owners.is_empty() || client.connections.addresses.len() > 1;
+            let owners = connections.owners(&client.bucket, &self.key, client.timeout);
+            let has_choice = !owners.is_empty() || connections.addresses.len() > 1;
             let patience = if has_choice { PATIENCE + self.began.elapsed() / 2 } else { Duration::MAX };
             let member = match owners.get(attempt % (owners.len() + 1)) {
                 Some(owner) => Ok(owner.clone()),
-                None => {
-                    client
-                        .connections
-                        .contact(Instant::now() + patience.min(self.left()) + ANSWER_GRACE)
-                        .await
-                }
+                None => connections.contact(Instant::now() + patience.min(self.left()) + ANSWER_GRACE).await,
             };
             let patience = patience.min(self.left());
             let error = match &member {
@@ -309,9 +313,9 @@ impl<'a> Attempts<'a> {
                     | RequestError::Unknown(_)
             );
             if may_pass && let Ok(member) = &member {
-                client.connections.doubt();
-                if client.connections.addresses.len() > 1 {
-                    client.connections.abandon(&member.caller);
+                connections.doubt();
+                if connections.addresses.len() > 1 {
+                    connections.abandon(&member.caller);
                 }
             }
             if !may_pass || !self.has_time() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::session::WireToken;
+use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::{
     Consistency, Evidence, Got, Request, RequestOptions, Response, WireDot, Written,
 };
@@ -52,6 +53,8 @@ pub struct Value {
     pub evidence: Option<Evidence>,
     /// How long the coordinator waited for what the session depends on; `None` if it did not have to.
     pub waited: Option<Duration>,
+    /// Whether other owners held more, if [`Get::staleness`] was asked for.
+    pub staleness: Option<Staleness>,
 }
 
 /// One concurrent value.
@@ -140,6 +143,12 @@ impl<'a> Get<'a> {
         self
     }
 
+    /// Asks whether the answer is stale. It is the same answer, and comes only once all owners have replied or the time is over.
+    pub fn staleness(mut self, staleness: bool) -> Self {
+        self.options.staleness = staleness;
+        self
+    }
+
     /// Asks for the causal facts behind the answer, for measuring.
     pub fn evidence(mut self, evidence: bool) -> Self {
         self.evidence = evidence;
@@ -183,12 +192,18 @@ impl<'a> IntoFuture for Get<'a> {
                 session: self.session.as_deref().cloned(),
                 accept_loss: self.accept_loss,
             };
-            match self.client.ask_in_turn(owners, &request, patience).await? {
-                Response::Got(Got { siblings, context, evidence, session, waited }) => {
+            match self.client.ask_in_turn(owners, request, patience).await? {
+                Response::Got(Got { siblings, context, evidence, session, waited, staleness }) => {
                     renew(self.session, session);
                     let siblings =
                         siblings.into_iter().map(|it| Sibling { dot: it.dot, value: it.value }).collect();
-                    Ok(Value { siblings, context: Context::from_sealed(context), evidence, waited })
+                    Ok(Value {
+                        siblings,
+                        context: Context::from_sealed(context),
+                        evidence,
+                        waited,
+                        staleness,
+                    })
                 }
                 other => Err(unexpected(other)),
             }
@@ -214,7 +229,7 @@ impl<'a> IntoFuture for Put<'a> {
                 options: self.options,
                 session: self.session.as_deref().cloned(),
             };
-            match self.client.ask_in_turn(owners, &request, patience).await? {
+            match self.client.ask_in_turn(owners, request, patience).await? {
                 Response::Written(Written { context, dot, replicas, session }) => {
                     renew(self.session, session);
                     Ok(Receipt { context: Context::from_sealed(context), dot, replicas })

@@ -12,6 +12,7 @@ use chinwag_membership::chain::{Epoch, Fence, Slot};
 use chinwag_merkle::{Cut, Roots, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
+use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, Written};
 use chinwag_storage::{Actor, KeyState, StoreKey, TreeClocks};
 use tokio::time::{Instant, timeout_at};
@@ -70,6 +71,7 @@ impl AskError {
             | MemberResponse::Register { .. }
             | MemberResponse::Fetched(_)
             | MemberResponse::RolledBack(_)
+            | MemberResponse::Staleness(_)
             | MemberResponse::Stored
             | MemberResponse::Coordinated(_)
             | MemberResponse::Membership(_)
@@ -178,6 +180,14 @@ impl Cluster {
         match self.ask(member, &MemberRequest::Compare { from: self.me, fence, roots }).await? {
             MemberResponse::Compared { differing, unsure } => Ok(Compared::Trees { differing, unsure }),
             MemberResponse::Earlier(cut) => Ok(Compared::Earlier(cut)),
+            other => Err(AskError::instead(other)),
+        }
+    }
+
+    /// How stale another member's answers were.
+    pub(crate) async fn staleness(&self, member: NodeId) -> Result<Vec<StaleReads>, AskError> {
+        match self.ask(member, &MemberRequest::Staleness).await? {
+            MemberResponse::Staleness(reads) => Ok(reads),
             other => Err(AskError::instead(other)),
         }
     }

@@ -8,6 +8,7 @@ use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Configuration, Epoch, Fence, Identity, Report, Seat, Slot, Version};
 use chinwag_merkle::{Cut, Element, Message, Roots, TreeId};
 use chinwag_protocol::session::WireToken;
+use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
 use chinwag_storage::{Actor, Causal, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks};
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,8 @@ pub(crate) enum MemberRequest {
     Salvage(Vec<Slot>),
     /// This directory had `found` at its start, and has `mark` now. Have you known it to be further?
     Mark { member: NodeId, identity: Identity, found: Mark, mark: Mark },
+    /// How stale were your answers?
+    Staleness,
 }
 
 /// How far a data directory has come in voting on registers.
@@ -150,6 +153,8 @@ pub(crate) enum MemberResponse {
     Fetched(Box<Fetched>),
     /// To `Mark`.
     RolledBack(bool),
+    /// To `Staleness`.
+    Staleness(Vec<StaleReads>),
 }
 
 /// How much a member holds.

@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::chain::{Configuration, Phase};
+use chinwag_protocol::staleness::Verdicts;
 use chinwag_protocol::wire::{MemberChange, WireDot};
 use chinwag_storage::{Content, ReadError};
 use tokio::time::Instant;
 
 use super::Node;
 use crate::repair::log::Repaired;
+use crate::requests::StalenessCounts;
 
 /// What a member has done since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub struct Activity {
     pub keys_repaired: u64,
     /// Records of deleted keys removed because every owner had seen their end, as this member or another found.
     pub tombstones_purged: u64,
+    /// What it found of the staleness of its own answers.
+    pub verdicts: Verdicts,
 }
 
 impl AddAssign for Activity {
@@ -38,6 +42,7 @@ impl AddAssign for Activity {
         self.exchanges += other.exchanges;
         self.keys_repaired += other.keys_repaired;
         self.tombstones_purged += other.tombstones_purged;
+        self.verdicts += other.verdicts;
     }
 }
 
@@ -65,7 +70,10 @@ impl Node {
     /// What it has done since it started.
     pub fn activity(&self) -> Activity {
         let counts = &self.member.repair.counts;
+        let mut verdicts = Verdicts::default();
+        self.member.requests.staleness(StalenessCounts::reads).iter().for_each(|it| verdicts += it.verdicts);
         Activity {
+            verdicts,
             member_requests: self.member.cluster.calls.value(),
             read_repairs: self.member.requests.read_repairs.value(),
             hints_delivered: counts.hints_delivered.value(),

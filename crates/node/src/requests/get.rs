@@ -172,6 +172,6 @@ impl Requests {
                 replicas,
             }
         });
-        Got { siblings, context, evidence, session: Bytes::new(), waited: None }
+        Got { siblings, context, evidence, session: Bytes::new(), waited: None, staleness: None }
     }
 }

@@ -9,6 +9,7 @@ mod pending;
 mod put;
 mod register;
 mod session;
+mod staleness;
 pub(crate) mod sweep;
 mod tally;
 pub(crate) mod tokens;
@@ -23,7 +24,7 @@ use chinwag_membership::NodeId;
 use chinwag_membership::chain::Quorum;
 use chinwag_merkle::{Element, TreeId};
 use chinwag_protocol::codec;
-use chinwag_protocol::wire::{Refusal, RequestOptions};
+use chinwag_protocol::wire::{Got, Refusal, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState, StoreKey};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -41,6 +42,7 @@ use crate::witness::Moment;
 pub(crate) use get::Get;
 use outcomes::{Asker, Outcomes};
 use pending::{Client, Pending, Question, Request, Said, Step, Surroundings, Work};
+pub(crate) use staleness::StalenessCounts;
 use tokens::Tokens;
 use voting::Voting;
 
@@ -122,6 +124,11 @@ impl Requests {
         self.pending.lock().end();
     }
 
+    /// Looks at how stale its answers were.
+    pub(crate) fn staleness<T>(&self, look: impl FnOnce(&StalenessCounts) -> T) -> T {
+        look(&self.pending.lock().staleness)
+    }
+
     /// Takes up a request and asks these members; `None` if the member stops. Returns the tag of the first one's answer.
     fn begin(&self, request: Request<Asker>, targets: &[Target]) -> Option<u64> {
         let mut steps = Vec::new();
@@ -147,6 +154,7 @@ impl Requests {
             last_stamp: self.replica.last_stamp(),
             takes_writes: &|member| self.cluster.takes_writes(member),
             now: &Instant::now,
+            time: &|| self.ambient.clocks.now(),
         };
         what(&mut self.pending.lock(), &around, &mut steps);
         self.carry_out(steps);
@@ -166,7 +174,7 @@ impl Requests {
                 Step::Again(request) => self.again(*request),
                 Step::WaitForOthers { id, since } => self.wait_for_others(id, since),
                 Step::TryLater(request) => self.try_later(*request),
-                Step::Got { asker, place, view, known, replicas, session } => {
+                Step::Got { asker, place, view, known, replicas, session, staleness } => {
                     let replicas = asker.evidence(&view, replicas);
                     let got = match session {
                         Some((read, clock)) => self.render_for(*read, &place, &known, clock, replicas),
@@ -174,7 +182,7 @@ impl Requests {
                             Ok(self.render(&place, &known, self.ambient.now(), known.context(), replicas))
                         }
                     };
-                    asker.got(&self.outcomes, got);
+                    asker.got(&self.outcomes, got.map(|got| Got { staleness, ..got }));
                 }
                 Step::Written { asker, view, version, replicas } => {
                     asker.written(&self.outcomes, Ok(put::written(&view, version, replicas)));

@@ -1,11 +1,12 @@
 //! Who waits for the outcome of a request, and how requests came out, counted.
 
+use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::wire::{Got, Refusal, RefusalCode, Response, Written};
 
 use crate::cluster::view::View;
 use crate::cluster::wire::MemberResponse;
 use crate::count::Counter;
-use crate::reply::Reply;
+use crate::reply::{ClientReply, Reply};
 use chinwag_membership::NodeId;
 
 /// By what was asked.
@@ -30,15 +31,17 @@ pub(crate) struct Outcome {
     pub(crate) internal: Counter,
     pub(crate) dependency_not_met: Counter,
     pub(crate) dependency_lost: Counter,
+    /// However they came out.
+    pub(crate) durations: Histogram,
 }
 
 /// Who waits.
 #[derive(Debug)]
 pub(crate) enum Asker {
     /// A client, for what a key holds; with evidence if it is an instrument.
-    Get { reply: Reply, evidence: bool },
+    Get { reply: ClientReply, evidence: bool },
     /// A client, for a write.
-    Put { reply: Reply, is_delete: bool },
+    Put { reply: ClientReply, is_delete: bool },
     /// Another member, for a write that it has forwarded.
     Member { reply: Reply },
 }
@@ -51,8 +54,10 @@ impl Asker {
     }
 
     pub(super) fn has_gone(&self) -> bool {
-        let (Self::Get { reply, .. } | Self::Put { reply, .. } | Self::Member { reply }) = self;
-        reply.is_abandoned()
+        match self {
+            Self::Get { reply, .. } | Self::Put { reply, .. } => reply.is_abandoned(),
+            Self::Member { reply } => reply.is_abandoned(),
+        }
     }
 
     pub(super) fn got(self, outcomes: &Outcomes, got: Result<Got, Refusal>) {
@@ -87,11 +92,10 @@ impl Asker {
 
 impl Outcome {
     /// Answers a client, and counts it.
-    pub(super) fn answer(&self, reply: Reply, response: Result<Response, Refusal>) {
+    pub(super) fn answer(&self, reply: ClientReply, response: Result<Response, Refusal>) {
         self.count(response.as_ref().err().map(|refusal| refusal.code));
-        reply.send(&response.unwrap_or_else(Response::Refused), |why| {
-            Response::Refused(Refusal::internal(why))
-        });
+        self.durations.observe(reply.began.elapsed());
+        reply.send(response);
     }
 
     fn count(&self, refused: Option<RefusalCode>) {

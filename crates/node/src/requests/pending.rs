@@ -2,18 +2,21 @@
 //! clock: it is told what happened, and says what is to be done ([`Step`]). Refuses to do any of it.
 //!
 //! A request stays after its client has the answer, until all that were asked have answered or its time is over: late
-//! answers show which replicas lag behind or missed a write.
+//! answers show which replicas lag behind or missed a write, and whether the answer was stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
+use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
 use chinwag_storage::{Causal, KeyState, Stamp};
 use tokio::time::Instant;
 
 use super::session::{Missing, SessionRead};
+use super::staleness::StalenessCounts;
 use super::tally::{Answer, Held, Stored};
 use crate::cluster::view::{Target, View};
 use crate::cluster::wire::Reading;
@@ -114,6 +117,8 @@ pub(super) enum Step<A> {
         replicas: Vec<NodeId>,
         /// With what these replicas have seen of the tree.
         session: Option<(Box<SessionRead>, Causal)>,
+        /// If the client has waited for it.
+        staleness: Option<Staleness>,
     },
     /// Tell a client that its write is stored, and where.
     Written {
@@ -165,6 +170,8 @@ pub(super) struct Surroundings<'a> {
     pub(super) last_stamp: Option<Stamp>,
     pub(super) takes_writes: &'a dyn Fn(NodeId) -> bool,
     pub(super) now: &'a dyn Fn() -> Instant,
+    /// What time it is for the cluster, in milliseconds.
+    pub(super) time: &'a dyn Fn() -> u64,
 }
 
 /// All requests under way.
@@ -174,6 +181,7 @@ pub(super) struct Pending<A> {
     deadlines: BTreeSet<(Instant, u64)>,
     last: u64,
     is_over: bool,
+    pub(super) staleness: StalenessCounts,
 }
 
 #[derive(Debug)]
@@ -182,11 +190,19 @@ struct Row<A> {
     asked: Vec<Target>,
     /// Which of them have not answered, a bit each.
     waiting: u32,
+    /// The answer of a client that waits to hear whether it is stale.
+    held_back: Vec<Step<A>>,
 }
 
 impl<A> Default for Pending<A> {
     fn default() -> Self {
-        Self { rows: BTreeMap::new(), deadlines: BTreeSet::new(), last: 0, is_over: false }
+        Self {
+            rows: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            last: 0,
+            is_over: false,
+            staleness: StalenessCounts::default(),
+        }
     }
 }
 
@@ -204,7 +220,7 @@ impl<A> Pending<A> {
         }
         self.last += 1;
         self.deadlines.insert((request.deadline, self.last));
-        let mut row = Box::new(Row { request, asked: Vec::new(), waiting: 0 });
+        let mut row = Box::new(Row { request, asked: Vec::new(), waiting: 0, held_back: Vec::new() });
         steps.push(row.ask(self.last, targets));
         self.rows.insert(self.last, row);
         Some(self.last << ASKED_BITS)
@@ -232,7 +248,7 @@ impl<A> Pending<A> {
         row.waiting &= !(1 << index);
         row.take(target, result, steps);
         if row.go_on(id, around, steps) {
-            self.conclude(id, steps);
+            self.conclude(id, around, steps);
         }
     }
 
@@ -279,13 +295,35 @@ impl<A> Pending<A> {
             let is_over = row.go_on(id, around, steps);
             debug_assert!(is_over, "nobody is left to answer");
         }
-        self.conclude(id, steps);
+        self.conclude(id, around, steps);
     }
 
     /// Removes a row from which nothing more follows. Only a session's read can still be without its answer.
-    fn conclude(&mut self, id: u64, steps: &mut Vec<Step<A>>) {
-        let unanswered = self.remove(id).filter(|row| row.is_awaited());
-        steps.extend(unanswered.map(|row| Step::TryLater(Box::new(row.request))));
+    fn conclude(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
+        let Some(mut row) = self.remove(id) else { return };
+        if row.is_awaited() {
+            return steps.push(Step::TryLater(Box::new(row.request)));
+        }
+        let verdict = self.judge(&row.request, around);
+        if let [Step::Got { staleness, .. }] = &mut row.held_back[..] {
+            *staleness = verdict;
+            steps.append(&mut row.held_back);
+        }
+    }
+
+    /// Counts whether a get that has all its replies was stale. Not inlined, so that a profile shows what it costs.
+    #[inline(never)]
+    fn judge(&mut self, request: &Request<A>, around: &Surroundings<'_>) -> Option<Staleness> {
+        let Request { place, view, deadline, work: Work::Get { client, held, .. }, .. } = request else {
+            return None;
+        };
+        let began = || {
+            let since = (around.now)() + Duration::from_millis(client.options.timeout_ms.into()) - *deadline;
+            (around.time)().saturating_sub(since.as_millis().try_into().unwrap_or(u64::MAX))
+        };
+        let verdict = held.staleness(view.placement(place.tree).readers().len(), around.last_stamp, began)?;
+        self.staleness.count(place, client.options.consistency, verdict);
+        Some(verdict)
     }
 
     /// When something is to be ended, if nothing happens before.
@@ -295,7 +333,7 @@ impl<A> Pending<A> {
 
     /// Drops all requests, and whatever comes.
     pub(super) fn end(&mut self) {
-        *self = Self { is_over: true, ..Self::default() };
+        *self = Self { is_over: true, staleness: std::mem::take(&mut self.staleness), ..Self::default() };
     }
 
     fn remove(&mut self, id: u64) -> Option<Box<Row<A>>> {
@@ -422,7 +460,9 @@ impl<A> Row<A> {
                     let (place, view) = (place.clone(), view.clone());
                     let (known, replicas) = (held.seen(known), held.replicas().collect());
                     let session = session.take().map(|it| (it, std::mem::take(&mut held.clock)));
-                    steps.push(Step::Got { asker, place, view, known, replicas, session });
+                    held.told = Some(known.clone());
+                    let due = if client.options.staleness { &mut self.held_back } else { &mut *steps };
+                    due.push(Step::Got { asker, place, view, known, replicas, session, staleness: None });
                 }
                 if client.asker.is_none() {
                     if is_last {
@@ -433,8 +473,7 @@ impl<A> Row<A> {
                             steps.push(Step::Repair { place, view, trace, state, lagging });
                         }
                     }
-                    // Whoever follows a request wants to know of its late answers too.
-                    return is_last || !*repairs && trace.is_none();
+                    return is_last;
                 }
 
                 if is_last && std::mem::take(&mut client.may_go_further) {

@@ -14,7 +14,7 @@ use super::{Requests, deadline, names};
 use crate::buckets::Kind;
 use crate::cluster::view::View;
 use crate::place::Place;
-use crate::reply::Reply;
+use crate::reply::ClientReply;
 
 /// An id may be so many milliseconds ahead, a thousand years: more than any wrong clock is. Later ids must be able to pass it.
 const AHEAD_MAX: u64 = 1000 * 365 * 86_400_000;
@@ -23,7 +23,7 @@ const NO_MAJORITY: &str =
 
 impl Requests {
     /// Runs an operation on a register as its proposer.
-    pub(crate) fn register(self: &Arc<Self>, mut request: RegisterRequest, reply: Reply) {
+    pub(crate) fn register(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
         let is_read = request.operation == Operation::Read;
         let answer = move |this: &Self, decided: Result<Decided, Refusal>| {
             let outcome =

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::Quorum;
 use chinwag_merkle::TreeId;
+use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{Causal, KeyState, Stamp};
 
 use crate::cluster::view::{Target, Targets, View, among};
@@ -99,6 +100,8 @@ pub(super) struct Held {
     pub(super) clock: Causal,
     /// Whether enough have answered, and the session needs more.
     pub(super) is_behind: bool,
+    /// What the client was told.
+    pub(super) told: Option<Arc<KeyState>>,
 }
 
 impl Held {
@@ -121,6 +124,30 @@ impl Held {
             Arc::make_mut(&mut known).merge(&self.over);
         }
         known
+    }
+
+    /// Holds what the client was told against all replies, of a key with so many `owners`; `None` if it was told nothing. `began`
+    /// says when it asked, in the cluster's milliseconds.
+    pub(super) fn staleness(
+        &self,
+        owners: usize,
+        last: Option<Stamp>,
+        began: impl FnOnce() -> u64,
+    ) -> Option<Staleness> {
+        let told = self.told.as_ref()?;
+        if !self.answered.iter().all(|(_, state)| Arc::ptr_eq(state, told)) {
+            let known = self.seen(self.known(last));
+            let missed =
+                known.siblings().iter().filter(|it| !told.siblings().iter().any(|had| had.dot == it.dot));
+            if let Some(oldest) = missed.clone().map(|it| it.written.millis()).min() {
+                return Some(Staleness::Stale {
+                    versions: missed.count() as u64,
+                    age_ms: began().saturating_sub(oldest),
+                });
+            }
+        }
+        let replied = self.answered.iter().filter(|(target, _)| target.hint_for.is_none()).count();
+        Some(if replied < owners { Staleness::Unverified } else { Staleness::Fresh })
     }
 
     /// What the first one that answered holds.

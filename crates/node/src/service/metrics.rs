@@ -2,7 +2,7 @@
 //! metrics' names, their order and what is said of them.
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::metrics::{Metric, MetricKind, Sample};
+use chinwag_protocol::metrics::{Metric, MetricKind, Sample, sample};
 use chinwag_protocol::wire::{ChangeKind, MemberState};
 use chinwag_storage::Backlog;
 
@@ -10,6 +10,7 @@ use super::Member;
 use crate::cluster::gossip;
 use crate::count::{HighWater, QueueLoad};
 use crate::repair::anti_entropy::owned_pairs;
+use crate::requests::StalenessCounts;
 use crate::requests::outcomes::Outcome;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::serve;
@@ -18,6 +19,7 @@ use crate::transport::serve;
 pub(crate) async fn metrics(member: &Member) -> Vec<Metric> {
     let mut metrics = Metrics::default();
     requests(member, &mut metrics);
+    staleness(member, &mut metrics);
     membership(member, &mut metrics);
     clocks(member, &mut metrics);
     refused(member, &mut metrics).await;
@@ -42,8 +44,16 @@ fn requests(member: &Member, metrics: &mut Metrics) {
         ("register_change", &outcomes.register_changes),
     ];
     let samples = kinds.into_iter().flat_map(|(kind, outcome)| {
-        let Outcome { ok, invalid, unavailable, unknown, internal, dependency_not_met, dependency_lost } =
-            outcome;
+        let Outcome {
+            ok,
+            invalid,
+            unavailable,
+            unknown,
+            internal,
+            dependency_not_met,
+            dependency_lost,
+            durations: _,
+        } = outcome;
         let named = [
             ("ok", ok),
             ("invalid", invalid),
@@ -60,6 +70,12 @@ fn requests(member: &Member, metrics: &mut Metrics) {
         "Requests of clients that this member answered, by how they came out.",
         samples.collect(),
     );
+    metrics.add(
+        "chinwag_request_duration_seconds",
+        "From taking a client's request in hand to answering it.",
+        MetricKind::Histogram,
+        kinds.iter().flat_map(|(kind, it)| it.durations.samples(&[("request", kind)])).collect(),
+    );
     metrics.counter(
         "chinwag_requests_waited_total",
         "Reads of sessions that were answered after they had waited for what they depend on.",
@@ -70,6 +86,26 @@ fn requests(member: &Member, metrics: &mut Metrics) {
         "Requests of clients for keys that this member does not own, and had to ask others for: programs that go on asking find \
          the owners, unless they cannot reach them.",
         member.requests.hops.value(),
+    );
+}
+
+fn staleness(member: &Member, metrics: &mut Metrics) {
+    let samples = member.requests.staleness(StalenessCounts::reads).into_iter().flat_map(|it| {
+        let counts = [
+            ("fresh", it.verdicts.fresh),
+            ("stale", it.verdicts.stale),
+            ("unverified", it.verdicts.unverified),
+        ];
+        counts.map(|(verdict, count)| {
+            sample(&[("bucket", &it.bucket), ("level", &it.level), ("verdict", verdict)], count)
+        })
+    });
+    metrics.counters("chinwag_reads_total", "Gets that this member answered; stale: a later reply held more; unverified: none did, but not all owners replied.", samples.collect());
+    metrics.add(
+        "chinwag_stale_read_age_seconds",
+        "How long before a stale get the oldest version that it missed was written.",
+        MetricKind::Histogram,
+        member.requests.staleness(StalenessCounts::ages),
     );
 }
 
@@ -386,11 +422,6 @@ impl Member {
             QueueLoad { name: "bytes of hints, per target", high_water: hints, bound: hints_bound },
         ]
     }
-}
-
-fn sample(labels: &[(&str, &str)], value: u64) -> Sample {
-    let labels = labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
-    Sample { labels: labels.collect(), value }
 }
 
 /// Metrics in the making.

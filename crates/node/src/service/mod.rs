@@ -17,9 +17,10 @@ use chinwag_protocol::Role;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
-use chinwag_protocol::wire::{Located, Refusal, Request, Response, RingInfo};
+use chinwag_protocol::wire::{Ask, Located, Refusal, Request, Response, RingInfo};
 use chinwag_storage::{Refusal as StoreRefusal, Store};
 use rand::RngExt;
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -31,9 +32,9 @@ use crate::cluster::wire::{ForwardedPut, MemberRequest, MemberResponse};
 use crate::config::Config;
 use crate::repair::{Repair, anti_entropy, refill};
 use crate::replica::Replica;
-use crate::reply::Reply;
+use crate::reply::{ClientReply, Reply};
 use crate::requests::outcomes::Asker;
-use crate::requests::{Get, Requests};
+use crate::requests::{Get, Requests, StalenessCounts};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::Datagrams;
 use crate::transport::serve::Service;
@@ -71,10 +72,7 @@ impl Service for Member {
                 Err(_malformed) => reply.refuse(),
             },
             Role::Client => match codec::decode(request) {
-                Ok(request) => {
-                    self.ambient.demand.clients.increment();
-                    self.take_clients(request, reply);
-                }
+                Ok(request) => self.take_clients(request, reply.into()),
                 Err(_malformed) => reply.refuse(),
             },
         }
@@ -84,7 +82,7 @@ impl Service for Member {
         let refusal = Refusal::unavailable(
             "overloaded: as much is under way at this member as its memory allows: try again a little later, or another member",
         );
-        reply.send(&Response::Refused(refusal), |why| Response::Refused(Refusal::internal(why)));
+        ClientReply::from(reply).send(Err(refusal));
     }
 
     async fn exchange(
@@ -98,6 +96,19 @@ impl Service for Member {
             Role::Member => self.repair.respond(&opening, reader, writer).await,
             Role::Client => None,
         }
+    }
+}
+
+impl Ask for Member {
+    fn ask(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
+        let (answer, answered) = oneshot::channel();
+        let reply = ClientReply::in_process(answer, self.doors.answering.token());
+        if self.doors.closing.is_cancelled() {
+            reply.send(Err(Refusal::unavailable("this member is stopping: ask another")));
+        } else {
+            self.take_clients(request, reply);
+        }
+        answered
     }
 }
 
@@ -219,6 +230,9 @@ impl Member {
             MemberRequest::Mark { member, identity, found, mark } => {
                 MemberResponse::RolledBack(self.cluster.hear_mark(member, identity, found, mark))
             }
+            MemberRequest::Staleness => {
+                MemberResponse::Staleness(self.requests.staleness(StalenessCounts::reads))
+            }
             MemberRequest::Sizes => MemberResponse::Sizes(self.sizes()),
             MemberRequest::Read { .. }
             | MemberRequest::Write { .. }
@@ -240,7 +254,8 @@ impl Member {
     }
 
     /// Takes a client's request in hand, likewise.
-    fn take_clients(self: &Arc<Self>, request: Request, reply: Reply) {
+    fn take_clients(self: &Arc<Self>, request: Request, reply: ClientReply) {
+        self.ambient.demand.clients.increment();
         match request {
             Request::Get { bucket, key, options, local, evidence, session, accept_loss } => {
                 self.ambient.demand.asked();
@@ -259,12 +274,9 @@ impl Member {
             request => {
                 let this = self.clone();
                 let answering = async move {
-                    let Some(response) = this.ambient.unless_stopped(this.answer_client(request)).await
-                    else {
-                        return;
-                    };
-                    let response = response.unwrap_or_else(Response::Refused);
-                    reply.send(&response, |why| Response::Refused(Refusal::internal(why)));
+                    if let Some(response) = this.ambient.unless_stopped(this.answer_client(request)).await {
+                        reply.send(response);
+                    }
                 };
                 self.ambient.tasks.spawn(answering.in_current_span());
             }
@@ -289,6 +301,15 @@ impl Member {
                     fallbacks: view.fallbacks(place.tree).map(|it| view.name(it)).collect(),
                 }))
             }
+            Request::Ready
+                if self.cluster.is_confirmed()
+                    && self.cluster.view().configuration.is_present(self.cluster.me) =>
+            {
+                Ok(Response::Ready)
+            }
+            Request::Ready => Err(Refusal::unavailable(
+                "this member is not admitted, or has not met the voters since its start",
+            )),
             Request::Status => Ok(self.status().await),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {

@@ -1,16 +1,24 @@
 //! How the cluster stands, from what all members report. One that does not answer counts as holding nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Change, Configuration, Phase, Placement, Reports, Role, Slot};
 use chinwag_protocol::admin::{Holdings, MemberStatus, Standing, Status};
+use chinwag_protocol::staleness::{StaleReads, Verdicts};
 use chinwag_protocol::wire::Response;
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use super::Member;
 use crate::cluster::chain::{is_foreign, no_majority};
 use crate::cluster::view::View;
+use crate::requests::StalenessCounts;
+
+/// How long a member that has just reported may take to tell how stale it was.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 impl Member {
     pub(super) async fn status(&self) -> Response {
@@ -18,7 +26,27 @@ impl Member {
         let newest = &*view.configuration;
         let (foreign, reports) =
             reports.into_iter().partition(|(_, it)| is_foreign(newest.version(), &it.version));
-        Response::Status(Box::new(Survey { view: &view, newest, reports, foreign }.status(self.cluster.me)))
+        let staleness = self.staleness(&reports).await;
+        Response::Status(Box::new(
+            Survey { view: &view, newest, reports, foreign }.status(self.cluster.me, staleness),
+        ))
+    }
+
+    /// Sums up how stale the answers of these members were.
+    async fn staleness(&self, reports: &Reports) -> Vec<StaleReads> {
+        let others = reports.keys().filter(|&&it| it != self.cluster.me);
+        let answers = join_all(others.map(|&it| timeout(PATIENCE, self.cluster.staleness(it)))).await;
+        let mut sums = BTreeMap::<_, Verdicts>::new();
+        for reads in answers
+            .into_iter()
+            .flatten()
+            .flatten()
+            .flatten()
+            .chain(self.requests.staleness(StalenessCounts::reads))
+        {
+            *sums.entry((reads.bucket, reads.level)).or_default() += reads.verdicts;
+        }
+        sums.into_iter().map(|((bucket, level), verdicts)| StaleReads { bucket, level, verdicts }).collect()
     }
 }
 
@@ -31,7 +59,7 @@ struct Survey<'a> {
 }
 
 impl Survey<'_> {
-    fn status(&self, me: NodeId) -> Status {
+    fn status(&self, me: NodeId, staleness: Vec<StaleReads>) -> Status {
         let answering = self.reports.keys().chain(self.foreign.keys()).copied();
         let all: BTreeSet<NodeId> = self.newest.present().chain(self.strangers()).chain(answering).collect();
         let joining = self.newest.joining();
@@ -58,6 +86,7 @@ impl Survey<'_> {
             under_way: self.under_way(),
             obstacles: self.obstacles(),
             unsafe_to_stop: self.unsafe_to_stop(me),
+            staleness,
         }
     }
 

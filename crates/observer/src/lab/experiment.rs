@@ -11,6 +11,7 @@ use std::time::Duration;
 use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{Action, FaultTable, LinkReport, Scenario};
 use chinwag_node::{Activity, Kind, WallClock};
+use chinwag_protocol::staleness::Verdicts;
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -204,6 +205,15 @@ pub struct Findings {
     pub sessions: Option<Sessions>,
     /// The checker's verdict, if keys were registers.
     pub linearizability: Option<Linearizability>,
+}
+
+impl Findings {
+    /// What the members themselves found of the staleness of their answers.
+    pub fn verdicts(&self) -> Verdicts {
+        let mut sum = Verdicts::default();
+        self.activity.values().for_each(|it| sum += it.verdicts);
+        sum
+    }
 }
 
 impl Experiment {

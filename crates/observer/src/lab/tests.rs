@@ -4,6 +4,7 @@ mod delays;
 mod doubles;
 mod explained;
 mod sessions;
+mod staleness;
 mod unreachable;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -179,8 +179,11 @@ fn a_ballot_is_kept_only_once_a_majority_has_promised_it() {
     goes_wrong(Fault::KeptByMinority, |w| {
         w.half_write(3, &[0, 1], 0);
         w.write(4, &[1, 2]);
-        w.half_write(3, &[0, 1], 0);
-        w.write(3, &[0, 1]);
+        // Two rounds that change nothing take its ballot past that of the write.
+        w.run(3, &[0], Operation::Sweep);
+        w.time_out();
+        w.run(3, &[0, 1], Operation::Sweep);
+        w.read(4, &[0, 1]);
     });
 }
 

@@ -11,8 +11,13 @@ use crate::cluster::view::Targets;
 use crate::cluster::view::tests::{ALL, view};
 
 const PATIENCE: Duration = Duration::from_secs(1);
-const OPTIONS: RequestOptions =
-    RequestOptions { consistency: Consistency::Quorum, primaries: false, timeout_ms: 1000, trace: None };
+const OPTIONS: RequestOptions = RequestOptions {
+    consistency: Consistency::Quorum,
+    primaries: false,
+    timeout_ms: 1000,
+    trace: None,
+    staleness: false,
+};
 
 /// One request and what has come of it.
 struct Table {
@@ -69,7 +74,8 @@ impl Table {
     }
 
     fn happened(&mut self, what: impl FnOnce(&mut Pending<()>, &Surroundings<'_>, &mut Vec<Step<()>>)) {
-        let around = Surroundings { last_stamp: None, takes_writes: &|_| true, now: &Instant::now };
+        let around =
+            Surroundings { last_stamp: None, takes_writes: &|_| true, now: &Instant::now, time: &|| 40 };
         let mut steps = Vec::new();
         what(&mut self.pending, &around, &mut steps);
         self.note(steps);
@@ -123,6 +129,38 @@ fn a_get_is_answered_by_the_first_and_repairs_who_lags_once_all_have_answered() 
     let [Step::Repair { state: lacked, lagging, .. }] = &steps[..] else { panic!("{steps:?}") };
     assert_eq!((lacked, lagging), (&state(1), &vec![get.asked[1].1]));
     assert_eq!(get.pending.next_deadline(), None, "nothing is left");
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_replies_say_whether_an_answer_was_stale_and_do_not_change_it() {
+    let holds = |seq| Ok(Said::Holds(state(seq)));
+    let stale = Staleness::Stale { versions: 1, age_ms: 30 };
+    for (late, verdict) in [
+        ([Ok(Said::HoldsTheSame), holds(1)], Staleness::Fresh),
+        ([holds(2), Err("gone")], Staleness::Unverified),
+        ([holds(3), Err("gone")], stale),
+    ] {
+        let client = Client {
+            asker: Some(()),
+            options: RequestOptions { staleness: true, ..OPTIONS },
+            may_go_further: true,
+        };
+        let mut get = Table::begin(|_| Work::Get {
+            client,
+            held: Held::default(),
+            needed: 1,
+            repairs: false,
+            session: None,
+        });
+        get.answers(0, holds(2));
+        tokio::time::advance(Duration::from_millis(10)).await;
+        (1..).zip(late).for_each(|(index, said)| get.answers(index, said));
+        let steps = get.outcome();
+        let [Step::Got { known, staleness, .. }] = &steps[..] else { panic!("{steps:?}") };
+        assert_eq!((known, *staleness), (&state(2), Some(verdict)));
+        let counted = get.pending.staleness.reads()[0].verdicts;
+        assert_eq!((counted.reads(), counted.stale), (1, u64::from(verdict == stale)));
+    }
 }
 
 #[test]

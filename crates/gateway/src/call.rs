@@ -1,0 +1,195 @@
+//! One request as a handler sees it: who may make it, and its path, query, headers and body, each checked.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::http::HeaderName;
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::limits::{BODY_BYTES_MAX, Peer, Share, TRANSFER_TIMEOUT};
+use crate::problem::{Code, Problem};
+use crate::routes::{Access, Place, Route};
+use crate::server::Shared;
+
+/// What a handler returns.
+pub(crate) type Answer = Result<Response, Problem>;
+
+/// A request that was let in.
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(crate) shared: Arc<Shared>,
+    head: Parts,
+    /// Empty unless its route takes one.
+    pub(crate) body: Bytes,
+    _memory: Option<Share>,
+}
+
+impl Call {
+    /// Lets a request in, and only then reads its body.
+    pub(crate) async fn admit(shared: Arc<Shared>, route: &Route, request: Request) -> Result<Self, Problem> {
+        let (head, body) = request.into_parts();
+        let mut call = Self { shared, head, body: Bytes::new(), _memory: None };
+        if route.access != Access::Anybody {
+            call.authorize(route.access)?;
+            call.check_query(route)?;
+        }
+        if route.body.is_some() {
+            call.read(body).await?;
+        }
+        Ok(call)
+    }
+
+    fn authorize(&self, access: Access) -> Result<(), Problem> {
+        let refused = |code, why: &str| Err(Problem::new(code, why));
+        let Some(header) = self.head.headers.get(AUTHORIZATION) else {
+            // A page from elsewhere can have its own name lead to this machine (DNS rebinding), but not send another name.
+            let is_local = !self.shared.needs_token
+                && self.head.headers.get(HOST).is_none_or(|it| is_loopback(it.as_bytes()));
+            return if is_local { Ok(()) } else { refused(Code::Unauthorized, "there is no token") };
+        };
+        let token = header
+            .to_str()
+            .ok()
+            .and_then(|it| it.split_once(' '))
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let Some(grant) = token.and_then(|(_, token)| self.shared.settings.tokens.open(token.trim())) else {
+            return refused(Code::Unauthorized, "this is no token of this cluster");
+        };
+        if (self.shared.settings.now)().as_secs() >= grant.expires {
+            refused(Code::Unauthorized, "the token has expired")
+        } else if grant.is_read_only && access == Access::Write {
+            refused(Code::Forbidden, "the token is read-only")
+        } else if grant.buckets.is_empty()
+            || access != Access::Cluster && grant.buckets.iter().any(|it| *it == self.bucket())
+        {
+            Ok(())
+        } else {
+            refused(
+                Code::Forbidden,
+                &format!("the token is for the keys of {} alone", grant.buckets.join(", ")),
+            )
+        }
+    }
+
+    /// A misspelt parameter would otherwise be a silent change of consistency.
+    fn check_query(&self, route: &Route) -> Result<(), Problem> {
+        let known = || route.parameters.iter().filter(|it| it.place == Place::Query).map(|it| it.name);
+        for (at, (name, _)) in self.pairs().enumerate() {
+            if !known().any(|it| it == name) || self.pairs().take(at).any(|(earlier, _)| earlier == name) {
+                let known = known().collect::<Vec<_>>().join(", ");
+                return Err(Problem::new(
+                    Code::Invalid,
+                    format!("the parameter `{name}` is there twice, or is none of: {known}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, body: Body) -> Result<(), Problem> {
+        let too_large = || Problem::new(Code::TooLarge, format!("a body has {BODY_BYTES_MAX} bytes at most"));
+        let announced = body.size_hint().exact().map_or(Some(BODY_BYTES_MAX), |it| it.try_into().ok());
+        let bytes = announced.filter(|it| *it <= BODY_BYTES_MAX).ok_or_else(too_large)?;
+        let memory =
+            self.head.extensions.get::<Peer>().and_then(|&peer| self.shared.memory.take(peer, bytes));
+        self._memory =
+            Some(memory.ok_or_else(|| Problem::new(Code::TooMuch, "too many large bodies are under way"))?);
+        // Each chunk is copied as it comes: it would keep the connection's whole buffer alive.
+        let reading = async {
+            let (mut body, mut all) = (Limited::new(body, bytes), Vec::new());
+            while let Some(frame) = body.frame().await {
+                all.extend_from_slice(&frame?.into_data().unwrap_or_default());
+            }
+            Ok::<_, axum::BoxError>(all.into_boxed_slice())
+        };
+        self.body = match timeout(TRANSFER_TIMEOUT, reading).await {
+            Ok(Ok(body)) => body.into(),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(too_large()),
+            Ok(Err(error)) => return Err(Problem::new(Code::Invalid, error.to_string())),
+            Err(_elapsed) => {
+                return Err(Problem::new(
+                    Code::TooSlow,
+                    format!("the body took more than {TRANSFER_TIMEOUT:?}"),
+                ));
+            }
+        };
+        Ok(())
+    }
+
+    /// Of `/v1/buckets/BUCKET/…`.
+    pub(crate) fn bucket(&self) -> Cow<'_, str> {
+        percent_decode_str(self.head.uri.path().split('/').nth(3).unwrap_or_default()).decode_utf8_lossy()
+    }
+
+    /// Of `/v1/buckets/BUCKET/keys/KEY`: any bytes, which the router's own parameters cannot be.
+    pub(crate) fn key(&self) -> Bytes {
+        percent_decode_str(self.head.uri.path().splitn(6, '/').nth(5).unwrap_or_default()).collect()
+    }
+
+    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let pairs = self.head.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty());
+        pairs.map(|it| it.split_once('=').unwrap_or((it, "true")))
+    }
+
+    /// A parameter of the query. One without a value is `true`.
+    pub(crate) fn query<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
+        let value = self.pairs().find(|(its, _)| *its == name);
+        value.map(|(_, it)| parse(name, &percent_decode_str(it).decode_utf8_lossy())).transpose()
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
+        Ok(self.query(name)?.unwrap_or_default())
+    }
+
+    /// A header that may be there once.
+    pub(crate) fn header<T: FromStr<Err: Display>>(&self, name: &HeaderName) -> Result<Option<T>, Problem> {
+        let mut values = self.head.headers.get_all(name).iter();
+        match (values.next(), values.next()) {
+            (value, None) => {
+                value.map(|it| parse(name.as_str(), &String::from_utf8_lossy(it.as_bytes()))).transpose()
+            }
+            (_, Some(_)) => Err(Problem::new(Code::Invalid, format!("the header {name} is there twice"))),
+        }
+    }
+
+    /// The items of a header that is a list.
+    pub(crate) fn list(&self, name: HeaderName) -> impl Iterator<Item = &str> {
+        self.head
+            .headers
+            .get_all(name)
+            .into_iter()
+            .flat_map(|it| it.to_str().unwrap_or_default().split(','))
+            .map(str::trim)
+    }
+}
+
+fn parse<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|error| Problem::new(Code::Invalid, format!("{name}: {error}")))
+}
+
+fn is_loopback(host: &[u8]) -> bool {
+    Authority::try_from(host).is_ok_and(|it| {
+        let host = it.host().trim_matches(['[', ']']);
+        host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
+    })
+}
+
+/// One line of JSON.
+pub(crate) fn json(body: &impl Serialize) -> Response {
+    let mut text = serde_json::to_vec(body).expect("every map of an answer has string keys");
+    text.push(b'\n');
+    ([(CONTENT_TYPE, "application/json")], text).into_response()
+}

@@ -1,0 +1,83 @@
+//! What is about no key: how the cluster stands, for programs, Prometheus and browsers.
+
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
+use axum::response::{IntoResponse, Response};
+use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::metrics::prometheus_text;
+use chinwag_client::wire::MemberInfo;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::call::{Answer, Call, json};
+use crate::problem::Problem;
+
+/// The members, in name order, as the one that was asked sees them.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct Members {
+    members: Vec<MemberInfo>,
+}
+
+/// The buckets, in name order.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct Buckets {
+    buckets: Vec<Bucket>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Bucket {
+    name: String,
+    kind: BucketKind,
+    /// How many members own each key.
+    n: u8,
+}
+
+pub(crate) async fn members(call: Call) -> Answer {
+    Ok(json(&Members { members: call.shared.settings.client.members().await.map_err(Problem::of_read)? }))
+}
+
+pub(crate) async fn buckets(call: Call) -> Answer {
+    let buckets = call.shared.settings.client.buckets().await.map_err(Problem::of_read)?;
+    let bucket = |it: BucketSettings| Some(Bucket { name: it.name, kind: it.kind?, n: it.n? });
+    Ok(json(&Buckets { buckets: buckets.into_iter().filter_map(bucket).collect() }))
+}
+
+pub(crate) async fn ring(call: Call) -> Answer {
+    let bucket = call.query("bucket")?.unwrap_or_else(|| "default".to_owned());
+    call.shared.kind_of(&bucket, &call.shared.settings.client).await?;
+    Ok(json(&call.shared.settings.client.bucket(bucket).ring().await.map_err(Problem::of_read)?))
+}
+
+pub(crate) async fn status(call: Call) -> Answer {
+    Ok(json(&call.shared.settings.client.status().await.map_err(Problem::of_read)?))
+}
+
+pub(crate) async fn metrics(call: Call) -> Answer {
+    let mut metrics = call.shared.meters.metrics(call.shared.connections.taken());
+    if call.shared.settings.is_in_member {
+        metrics.extend(call.shared.settings.client.metrics().await.map_err(Problem::of_read)?);
+    }
+    Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], prometheus_text(&metrics))
+        .into_response())
+}
+
+/// Anybody may ask, so it does not say why not.
+pub(crate) async fn ready(call: Call) -> Answer {
+    Ok(match call.shared.settings.client.ready().await {
+        Ok(()) => "ready\n".into_response(),
+        Err(_why) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response(),
+    })
+}
+
+/// The files of the dashboard, by path. They hold nothing of the cluster: the page asks for a token where it needs one.
+pub(crate) const DASHBOARD: [(&str, &str, &str); 3] = [
+    ("/", "text/html; charset=utf-8", include_str!("dashboard/index.html")),
+    ("/dashboard.css", "text/css; charset=utf-8", include_str!("dashboard/dashboard.css")),
+    ("/dashboard.js", "text/javascript; charset=utf-8", include_str!("dashboard/dashboard.js")),
+];
+
+pub(crate) fn file(media_type: &'static str, text: &'static str) -> Response {
+    let policy =
+        "default-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+    ([(CONTENT_TYPE, media_type), (CONTENT_SECURITY_POLICY, policy)], text).into_response()
+}

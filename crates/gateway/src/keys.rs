@@ -1,0 +1,291 @@
+//! `GET`, `PUT` and `DELETE` of a key, as the kind of its bucket has them.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use axum::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use chinwag_client::admin::BucketKind;
+use chinwag_client::wire::WireDot;
+use chinwag_client::{
+    Client, Consistency, Context, Expect, RegisterError, Session, TIMEOUT_DEFAULT, Value, Version,
+};
+use ring::digest;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::call::{Answer, Call, json};
+use crate::problem::{Code, Problem};
+
+const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
+const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
+const OPERATION: HeaderName = HeaderName::from_static("chinwag-operation");
+const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
+const DOT: HeaderName = HeaderName::from_static("chinwag-dot");
+/// A longer timeout is taken for this.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// Values that were written concurrently. A put with the context replaces them all.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct Siblings {
+    siblings: Vec<Sibling>,
+    /// As the header Chinwag-Context.
+    context: String,
+}
+
+/// One concurrent value.
+#[derive(Debug, Serialize, JsonSchema)]
+struct Sibling {
+    /// Its name on every replica: who gave it, and that one's count.
+    dot: String,
+    /// If it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// If it is not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+/// How a request is to be made.
+struct Asking {
+    client: Client,
+    session: Option<Session>,
+    consistency: Consistency,
+    is_register: bool,
+}
+
+/// A register's version in quotes.
+struct Tag(Version);
+
+impl FromStr for Tag {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let version = text.strip_prefix('"').and_then(|it| it.strip_suffix('"')?.parse().ok());
+        version.map(Self).ok_or(())
+    }
+}
+
+/// Whole seconds or milliseconds, as the OpenAPI document has it.
+struct Timeout(Duration);
+
+impl FromStr for Timeout {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let count = |unit| text.strip_suffix(unit)?.parse().ok().filter(|it| (1..100_000).contains(it));
+        let timeout = count("ms").map(Duration::from_millis).or_else(|| count("s").map(Duration::from_secs));
+        timeout.map(Self).ok_or("give seconds or milliseconds, such as 2s or 500ms")
+    }
+}
+
+impl Asking {
+    async fn of(call: &Call) -> Result<Self, Problem> {
+        let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |Timeout(it)| TIMEOUT_MAX.min(it));
+        let (consistency, bucket) = (call.query("consistency")?.unwrap_or_default(), call.bucket());
+        let client = call
+            .shared
+            .settings
+            .client
+            .primaries(call.flag("primaries")?)
+            .bucket(&*bucket)
+            .with_timeout(timeout);
+        let session = call.header::<String>(&SESSION)?.map(|text| {
+            let begun = text.parse().map(|guarantees| client.session(guarantees));
+            let session = begun.or_else(|_no_guarantee| text.parse().map(|token| client.resume(token)));
+            session.map_err(|_no_token| {
+                Problem::new(
+                    Code::Refused,
+                    "Chinwag-Session is neither a guarantee, such as `causal`, nor that of an answer",
+                )
+            })
+        });
+        let (session, is_register) =
+            (session.transpose()?, call.shared.kind_of(&bucket, &client).await? == BucketKind::Register);
+        Ok(Self { client, session, consistency, is_register })
+    }
+
+    fn with_session(&self, response: Response) -> Response {
+        with(response, SESSION, self.session.as_ref().map(|it| it.token().to_string()))
+    }
+}
+
+pub(crate) async fn get(call: Call) -> Answer {
+    let (local, staleness) = (call.flag("local")?, call.flag("staleness")?);
+    let mut asking = Asking::of(&call).await?;
+    if asking.is_register {
+        return read_register(&call, asking).await;
+    }
+    let get = match &mut asking.session {
+        Some(session) => session.get(call.key()),
+        None => asking.client.get(call.key()),
+    };
+    let value = get
+        .consistency(asking.consistency)
+        .local(local)
+        .staleness(staleness)
+        .await
+        .map_err(Problem::of_read)?;
+    let response = match &value.siblings[..] {
+        [] => no_value(),
+        [only] => with(only.value.clone().into_response(), DOT, Some(dot(only.dot))),
+        _ if prefers_multipart(&call) => (StatusCode::MULTIPLE_CHOICES, multipart(&value)).into_response(),
+        _ => (StatusCode::MULTIPLE_CHOICES, json(&Siblings::of(&value))).into_response(),
+    };
+    let response = with(response, STALENESS, value.staleness.map(|it| it.to_string()));
+    Ok(asking.with_session(with_context(response, &value.context)))
+}
+
+async fn read_register(call: &Call, mut asking: Asking) -> Answer {
+    let held = match &mut asking.session {
+        Some(session) => session.read(call.key()).await,
+        None => asking.client.read(call.key()).await,
+    };
+    let Some(held) = held.map_err(Problem::of_read)? else { return Ok(asking.with_session(no_value())) };
+    let is_it = |tag: &str| {
+        tag == "*" || tag.trim_start_matches("W/").parse().is_ok_and(|Tag(it)| it == held.version)
+    };
+    let response = if call.list(IF_NONE_MATCH).any(is_it) {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else {
+        held.value.into_response()
+    };
+    Ok(asking.with_session(with_tag(response, Some(held.version))))
+}
+
+/// A put of the body, or a delete.
+pub(crate) async fn write(call: Call, deletes: bool) -> Answer {
+    let expect = match (opaque(&call, &IF_MATCH)?, call.header::<String>(&IF_NONE_MATCH)?.as_deref()) {
+        (None, None) => None,
+        (Some(Tag(version)), None) => Some(Expect::Version(version)),
+        (None, Some("*")) => Some(Expect::Absent),
+        (Some(_), Some("*")) => {
+            return Err(Problem::new(Code::Refused, "nothing meets both If-Match and If-None-Match"));
+        }
+        (_, Some(_)) => return Err(Problem::new(Code::Invalid, "If-None-Match is `*` in a write")),
+    };
+    let (context, operation) = (opaque::<Context>(&call, &CONTEXT)?, opaque(&call, &OPERATION)?);
+    let mut asking = Asking::of(&call).await.map_err(|it| it.repeating(operation))?;
+    let (key, value) = (call.key(), call.body.clone());
+    if if asking.is_register { context.is_some() } else { expect.is_some() || operation.is_some() } {
+        return Err(Problem::new(
+            Code::WrongKind,
+            format!("the bucket {} is of another kind than these headers", call.bucket()),
+        ));
+    }
+    let response = if asking.is_register {
+        let change = match (&mut asking.session, deletes) {
+            (Some(session), false) => session.write(key, value),
+            (Some(session), true) => session.delete_register(key),
+            (None, false) => asking.client.write(key, value),
+            (None, true) => asking.client.delete_register(key),
+        };
+        let change = if let Some(expect) = expect { change.expecting(expect) } else { change };
+        match if let Some(id) = operation { change.repeating(id) } else { change }.await {
+            Ok(version) => with_tag(StatusCode::NO_CONTENT.into_response(), (!deletes).then_some(version)),
+            Err(ref error @ RegisterError::Mismatch { ref current }) => with_tag(
+                Problem::new(Code::Mismatch, error.to_string()).into_response(),
+                current.as_ref().map(|it| it.version),
+            ),
+            // Its id is spent: it is no use to try again.
+            Err(RegisterError::NotApplied(error)) if operation.is_some() => {
+                return Err(Problem::new(Code::Refused, error.to_string()));
+            }
+            Err(RegisterError::NotApplied(error)) => return Err(Problem::of_read(error)),
+            Err(RegisterError::Unknown { id, reason }) => return Err(Problem::in_doubt(id, reason)),
+        }
+    } else {
+        let put = match (&mut asking.session, deletes) {
+            (Some(session), false) => session.put(key, value),
+            (Some(session), true) => session.delete(key, None),
+            (None, false) => asking.client.put(key, value),
+            (None, true) => asking.client.delete(key, None),
+        };
+        let put = if let Some(context) = context { put.context(context) } else { put };
+        let receipt = put.consistency(asking.consistency).await.map_err(Problem::of_write)?;
+        with_context(StatusCode::NO_CONTENT.into_response(), &receipt.context)
+    };
+    Ok(asking.with_session(response))
+}
+
+/// A header that a member has made. Whether it is torn or was made for something else is all the same to its sender.
+fn opaque<T: FromStr>(call: &Call, name: &HeaderName) -> Result<Option<T>, Problem> {
+    let parsed = call.header::<String>(name)?.map(|it| it.parse()).transpose();
+    parsed.map_err(|_torn| {
+        Problem::new(
+            Code::Refused,
+            format!("{name} is not as an answer had it: send all of it, an ETag with its quotes"),
+        )
+    })
+}
+
+impl Siblings {
+    fn of(value: &Value) -> Self {
+        let sibling = |it: &chinwag_client::Sibling| {
+            let value = str::from_utf8(&it.value).ok().map(str::to_owned);
+            Sibling {
+                dot: dot(it.dot),
+                value_base64: value.is_none().then(|| STANDARD.encode(&it.value)),
+                value,
+            }
+        };
+        Self { siblings: value.siblings.iter().map(sibling).collect(), context: value.context.to_string() }
+    }
+}
+
+/// Whether `Accept` names `multipart/mixed`, and gives JSON no greater weight.
+fn prefers_multipart(call: &Call) -> bool {
+    let weight = |wanted: &str| {
+        call.list(ACCEPT).find_map(|item| {
+            let mut parts = item.split(';').map(str::trim);
+            let is_it = parts.next()?.eq_ignore_ascii_case(wanted);
+            is_it.then(|| parts.find_map(|it| it.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0_f32))
+        })
+    };
+    weight("multipart/mixed").is_some_and(|it| it > 0.0 && Some(it) >= weight("application/json"))
+}
+
+/// The boundary is a hash of the values, so that none of them can hold it.
+fn multipart(value: &Value) -> Response {
+    let (mut hash, mut body) = (digest::Context::new(&digest::SHA256), Vec::new());
+    value.siblings.iter().for_each(|it| hash.update(&it.value));
+    let boundary = URL_SAFE_NO_PAD.encode(hash.finish());
+    for sibling in &value.siblings {
+        let head = format!(
+            "--{boundary}\r\nContent-Type: application/octet-stream\r\nChinwag-Dot: {}\r\n\r\n",
+            dot(sibling.dot)
+        );
+        body.extend([head.as_bytes(), &sibling.value, b"\r\n"].concat());
+    }
+    body.extend(format!("--{boundary}--\r\n").bytes());
+    ([(CONTENT_TYPE, format!("multipart/mixed; boundary={boundary}"))], body).into_response()
+}
+
+fn no_value() -> Response {
+    Problem::new(Code::NoValue, "the key has no value").into_response()
+}
+
+fn dot((actor, seq): WireDot) -> String {
+    format!("{actor:016x}:{seq}")
+}
+
+fn with(mut response: Response, name: HeaderName, value: Option<String>) -> Response {
+    if let Some(value) = value {
+        response.headers_mut().insert(
+            name,
+            HeaderValue::try_from(value).expect("base64, digits and plain words may be in a header"),
+        );
+    }
+    response
+}
+
+fn with_context(response: Response, context: &Context) -> Response {
+    with(response, CONTEXT, (!context.is_empty()).then(|| context.to_string()))
+}
+
+fn with_tag(response: Response, version: Option<Version>) -> Response {
+    with(response, ETAG, version.map(|it| format!("\"{it}\"")))
+}

@@ -1,0 +1,22 @@
+//! A chinwag cluster over HTTP. The gateway is a [`Client`](chinwag_client::Client) like any other, of the member in whose process it
+//! runs or of a cluster elsewhere, and keeps nothing of its own.
+//!
+//! Reading order: `routes` is the one table of what can be asked, by whom, and what comes back; both the router and `openapi` are
+//! made of it. `call` is a request as handlers see it, `keys` and `cluster` are the handlers, `problem` their errors. `server`
+//! has the connections, `limits` what each may take, and `token` who may enter.
+
+mod call;
+mod cluster;
+mod keys;
+mod limits;
+mod meters;
+mod openapi;
+mod problem;
+mod routes;
+mod server;
+#[cfg(test)]
+mod tests;
+mod token;
+
+pub use server::{BindError, Gateway, Listener, Settings};
+pub use token::{Grant, TokenKey};

@@ -1,0 +1,84 @@
+//! What a gateway counts and measures of itself.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use axum::http::StatusCode;
+use chinwag_client::metrics::{Histogram, Metric, MetricKind, sample};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::routes::ROUTES;
+
+#[derive(Debug)]
+pub(crate) struct Meters {
+    /// In the order of the routes.
+    durations: Vec<Histogram>,
+    statuses: Mutex<BTreeMap<StatusCode, u64>>,
+    pub(crate) turned_away: AtomicU64,
+}
+
+impl Meters {
+    pub(crate) fn new() -> Self {
+        Self {
+            durations: ROUTES.iter().map(|_| Histogram::default()).collect(),
+            statuses: Mutex::default(),
+            turned_away: 0.into(),
+        }
+    }
+
+    /// Measures the answer of the route with this number.
+    pub(crate) async fn time<T>(&self, route: usize, answering: impl Future<Output = T>) -> T {
+        let began = Instant::now();
+        let answer = answering.await;
+        self.durations[route].observe(began.elapsed());
+        answer
+    }
+
+    pub(crate) fn answered(&self, status: StatusCode) {
+        *self.statuses.lock().entry(status).or_default() += 1;
+    }
+
+    pub(crate) fn metrics(&self, connections: usize) -> Vec<Metric> {
+        let metric = |name: &str, help: &str, kind, samples| Metric {
+            name: name.into(),
+            help: help.into(),
+            kind,
+            samples,
+        };
+        let durations =
+            ROUTES.iter().zip(&self.durations).flat_map(|(route, it)| it.samples(&[("handler", route.id)]));
+        let statuses = self
+            .statuses
+            .lock()
+            .iter()
+            .map(|(code, count)| sample(&[("code", code.as_str())], *count))
+            .collect();
+        vec![
+            metric(
+                "chinwag_http_requests_total",
+                "HTTP requests that were answered, by status.",
+                MetricKind::Counter,
+                statuses,
+            ),
+            metric(
+                "chinwag_http_request_duration_seconds",
+                "From the end of a request's headers to its answer.",
+                MetricKind::Histogram,
+                durations.collect(),
+            ),
+            metric(
+                "chinwag_http_connections",
+                "HTTP connections that are open.",
+                MetricKind::Gauge,
+                vec![sample(&[], connections as u64)],
+            ),
+            metric(
+                "chinwag_http_connections_refused_total",
+                "Connections that were closed at once: there were too many, in all or from their address.",
+                MetricKind::Counter,
+                vec![sample(&[], self.turned_away.load(Relaxed))],
+            ),
+        ]
+    }
+}

@@ -1,0 +1,94 @@
+//! The OpenAPI 3.1 document: the table of routes, with the schemas of the types that are sent.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
+use serde_json::{Value as Json, json};
+
+use crate::problem::{Code, MEDIA_TYPE, Problem};
+use crate::routes::{
+    Access, CONTEXT, ETAG, Media, Parameter, Place, ROUTES, Reply, Route, SESSION, STALENESS,
+};
+
+pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
+    let settings = SchemaSettings::draft2020_12()
+        .for_serialize()
+        .with(|it| it.definitions_path = "/components/schemas".into());
+    let (mut schemas, mut paths) = (settings.into_generator(), json!({}));
+    for route in ROUTES {
+        paths[route.path.replace('*', "")][route.method] = operation(route, &mut schemas);
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": { "title": "chinwag", "version": env!("CARGO_PKG_VERSION"), "description": env!("CARGO_PKG_DESCRIPTION") },
+        "paths": paths,
+        "components": {
+            "schemas": schemas.take_definitions(true),
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "Needed with TLS." } },
+        },
+    })
+});
+
+fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
+    let parameter = |it: &Parameter| {
+        let mut object = header(it);
+        (object["name"], object["in"], object["required"]) =
+            (json!(it.name), json!(it.place), json!(it.place == Place::Path));
+        object
+    };
+    let parameters: Json = route.parameters.iter().map(parameter).collect();
+    let mut operation =
+        json!({ "operationId": route.id, "summary": route.summary, "parameters": parameters });
+    let mut problems = route.problems.to_vec();
+    if route.access != Access::Anybody {
+        operation["security"] = json!([{ "token": [] }, {}]);
+        problems.extend([Code::Invalid, Code::Unauthorized, Code::Forbidden]);
+    }
+    if let Some(body) = &route.body {
+        operation["requestBody"] =
+            json!({ "required": body.1.is_some(), "content": content(std::slice::from_ref(body), schemas) });
+        problems.extend([Code::TooSlow, Code::TooLarge, Code::TooMuch]);
+    }
+    let mut respond = |status: u16, description: &str, bodies: &[Media], headers: &[Parameter]| {
+        let headers: Json = headers.iter().map(|it| (it.name, header(it))).collect();
+        operation["responses"][status.to_string()] =
+            json!({ "description": description, "content": content(bodies, schemas), "headers": headers });
+    };
+    route.answers.iter().for_each(|&Reply(status, description, bodies, headers)| {
+        respond(status, description, bodies, headers)
+    });
+    let mut by_status = BTreeMap::<_, Vec<Code>>::new();
+    problems.into_iter().for_each(|it| by_status.entry(it.meaning().0.as_u16()).or_default().push(it));
+    for (status, codes) in by_status {
+        let lines: Vec<_> = codes.iter().map(|it| format!("{}: {}", json!(it), it.meaning().1)).collect();
+        let headers: &[Parameter] = match codes[0] {
+            Code::NoValue => &[CONTEXT, SESSION, STALENESS],
+            Code::Mismatch => &[ETAG, SESSION],
+            _ => &[],
+        };
+        respond(
+            status,
+            &lines.join("\n\n"),
+            &[Media(MEDIA_TYPE, Some(SchemaGenerator::subschema_for::<Problem>))],
+            headers,
+        );
+    }
+    operation
+}
+
+fn header(parameter: &Parameter) -> Json {
+    let schema: Json = parameter.schema.parse().expect("the table's schemas are JSON");
+    json!({ "description": parameter.description, "schema": schema })
+}
+
+fn content(bodies: &[Media], schemas: &mut SchemaGenerator) -> Json {
+    let raw = || json!({ "type": "string", "format": "binary" });
+    bodies
+        .iter()
+        .map(|Media(name, schema)| {
+            (*name, json!({ "schema": schema.map_or_else(raw, |of| of(schemas).into()) }))
+        })
+        .collect()
+}

@@ -1,0 +1,170 @@
+//! Errors as RFC 9457 has them: a code for programs, and for people what happened and what to do.
+
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use chinwag_client::{OperationId, RequestError};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+pub(crate) const MEDIA_TYPE: &str = "application/problem+json";
+
+/// What kind of problem it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Code {
+    Invalid,
+    Unauthorized,
+    Forbidden,
+    NoValue,
+    NoBucket,
+    NoRoute,
+    NoMethod,
+    TooSlow,
+    WrongKind,
+    Refused,
+    DependencyLost,
+    Mismatch,
+    TooLarge,
+    TooMuch,
+    SessionTooLarge,
+    Unavailable,
+    DependencyNotMet,
+    Unknown,
+}
+
+impl Code {
+    /// Its status, and what to do about it.
+    pub(crate) const fn meaning(self) -> (StatusCode, &'static str) {
+        match self {
+            Self::Invalid => (StatusCode::BAD_REQUEST, "Mend the request; /v1/openapi.json describes it."),
+            Self::Unauthorized => (
+                StatusCode::UNAUTHORIZED,
+                "Send `Authorization: Bearer TOKEN`, with a token from `chinwag token new`.",
+            ),
+            Self::Forbidden => (StatusCode::FORBIDDEN, "Use a token that allows this."),
+            Self::NoValue => {
+                (StatusCode::NOT_FOUND, "Put a value, with this answer's Chinwag-Context if it has one.")
+            }
+            Self::NoBucket => {
+                (StatusCode::NOT_FOUND, "Use the bucket `default`, or make one with `chinwag bucket create`.")
+            }
+            Self::NoRoute => (
+                StatusCode::NOT_FOUND,
+                "Keys are at /v1/buckets/BUCKET/keys/KEY; /v1/openapi.json has the rest.",
+            ),
+            Self::NoMethod => (StatusCode::METHOD_NOT_ALLOWED, "Use one of the methods in the header Allow."),
+            Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "Send it again, faster."),
+            Self::WrongKind => (
+                StatusCode::CONFLICT,
+                "Siblings take Chinwag-Context, registers take If-Match, lww takes neither.",
+            ),
+            Self::Refused => (
+                StatusCode::CONFLICT,
+                "It does not fit this cluster, bucket or key: do not repeat it as it is.",
+            ),
+            Self::DependencyLost => {
+                (StatusCode::GONE, "Begin a new session, or have an operator accept the loss.")
+            }
+            Self::Mismatch => (StatusCode::PRECONDITION_FAILED, "Get the register, and decide anew."),
+            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Send less."),
+            Self::TooMuch => (StatusCode::TOO_MANY_REQUESTS, "Send less at once, and try again."),
+            Self::SessionTooLarge => (
+                StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+                "Try again once all members are up, or begin a new session.",
+            ),
+            Self::Unavailable | Self::DependencyNotMet => {
+                (StatusCode::SERVICE_UNAVAILABLE, "Try again, here or at another member.")
+            }
+            Self::Unknown => (
+                StatusCode::GATEWAY_TIMEOUT,
+                "Repeat a register's change with its `operation` as Chinwag-Operation; get any other key before you repeat.",
+            ),
+        }
+    }
+}
+
+/// Why a request was not answered with what it asked for (RFC 9457).
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct Problem {
+    /// The status in words.
+    title: &'static str,
+    status: u16,
+    code: Code,
+    /// What happened.
+    detail: String,
+    /// What to do.
+    hint: &'static str,
+    outcome: Outcome,
+    /// The id of a register's change whose outcome is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operation: Option<String>,
+}
+
+/// Whether the request may have changed anything.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Outcome {
+    NotApplied,
+    Unknown,
+}
+
+impl Problem {
+    pub(crate) fn new(code: Code, detail: impl Into<String>) -> Self {
+        let (status, hint) = code.meaning();
+        let outcome = if code == Code::Unknown { Outcome::Unknown } else { Outcome::NotApplied };
+        let title = status.canonical_reason().unwrap_or_default();
+        Self { title, status: status.as_u16(), code, detail: detail.into(), hint, outcome, operation: None }
+    }
+
+    pub(crate) fn in_doubt(id: OperationId, reason: String) -> Self {
+        Self { operation: Some(id.to_string()), ..Self::new(Code::Unknown, reason) }
+    }
+
+    /// An operation that is repeated stays in doubt while the cluster cannot be asked.
+    pub(crate) fn repeating(self, operation: Option<OperationId>) -> Self {
+        match operation {
+            Some(id) if self.code == Code::Unavailable => Self::in_doubt(id, self.detail),
+            _ => self,
+        }
+    }
+
+    /// Of a request that changes nothing, and so has no outcome that could be unknown.
+    pub(crate) fn of_read(error: RequestError) -> Self {
+        match Self::of_write(error) {
+            Self { code: Code::Unknown, detail, .. } => Self::new(Code::Unavailable, detail),
+            problem => problem,
+        }
+    }
+
+    pub(crate) fn of_write(error: RequestError) -> Self {
+        match error {
+            RequestError::Invalid(why) => Self::new(Code::Refused, why),
+            RequestError::WrongKind(why) => Self::new(Code::WrongKind, why),
+            RequestError::Connect { .. } | RequestError::Unavailable(_) => {
+                Self::new(Code::Unavailable, error.to_string())
+            }
+            RequestError::DependencyNotMet(why) => Self::new(Code::DependencyNotMet, why),
+            RequestError::DependencyLost(why) => Self::new(Code::DependencyLost, why),
+            RequestError::TokenTooLarge(why) => Self::new(Code::SessionTooLarge, why),
+            RequestError::Unknown(why) => Self::new(Code::Unknown, why),
+            RequestError::Internal(_) | RequestError::Protocol(_) => {
+                Self::new(Code::Unknown, error.to_string())
+            }
+        }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let mut response =
+            (self.code.meaning().0, [(CONTENT_TYPE, MEDIA_TYPE)], crate::call::json(&self)).into_response();
+        let header = match self.code {
+            Code::Unauthorized => Some((WWW_AUTHENTICATE, "Bearer")),
+            Code::TooMuch | Code::Unavailable | Code::DependencyNotMet => Some((RETRY_AFTER, "1")),
+            _ => None,
+        };
+        response.headers_mut().extend(header.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response
+    }
+}

@@ -1,0 +1,356 @@
+//! All that can be asked: where, by whom, with what, and what comes back. The router is made of this table, and so is the OpenAPI
+//! document.
+
+use std::future::ready;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::response::IntoResponse;
+use axum::routing::{MethodFilter, get, on};
+use chinwag_client::admin::Status;
+use chinwag_client::wire::RingInfo;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+
+use crate::call::{Answer, Call, json};
+use crate::problem::{Code, Problem};
+use crate::server::Shared;
+use crate::{cluster, keys, openapi};
+
+/// One method on one path.
+pub(crate) struct Route {
+    pub(crate) id: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) method: &'static str,
+    pub(crate) path: &'static str,
+    pub(crate) access: Access,
+    pub(crate) parameters: &'static [Parameter],
+    pub(crate) body: Option<Media>,
+    pub(crate) answers: &'static [Reply],
+    /// Besides those of being let in.
+    pub(crate) problems: &'static [Code],
+    handler: Handler,
+}
+
+type Handler = fn(Call) -> Pin<Box<dyn Future<Output = Answer> + Send>>;
+
+/// Who may ask.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Anybody,
+    /// Who may read the bucket in the path.
+    Read,
+    Write,
+    /// Who may read all buckets.
+    Cluster,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Place {
+    Path,
+    Query,
+    Header,
+}
+
+/// Of a request, or a header of an answer.
+pub(crate) struct Parameter {
+    pub(crate) place: Place,
+    pub(crate) name: &'static str,
+    /// A JSON schema.
+    pub(crate) schema: &'static str,
+    pub(crate) description: &'static str,
+}
+
+/// A media type, with its schema if it is JSON.
+pub(crate) struct Media(pub(crate) &'static str, pub(crate) Option<fn(&mut SchemaGenerator) -> Schema>);
+
+/// A status, its meaning, its bodies and its headers.
+pub(crate) struct Reply(
+    pub(crate) u16,
+    pub(crate) &'static str,
+    pub(crate) &'static [Media],
+    pub(crate) &'static [Parameter],
+);
+
+const fn parameter(
+    place: Place,
+    name: &'static str,
+    schema: &'static str,
+    description: &'static str,
+) -> Parameter {
+    Parameter { place, name, schema, description }
+}
+
+const fn json_of<T: JsonSchema>() -> Media {
+    Media("application/json", Some(SchemaGenerator::subschema_for::<T>))
+}
+
+const RAW: Media = Media("application/octet-stream", None);
+const PLAIN: &[Media] = &[Media("text/plain", None)];
+const TEXT: &str = r#"{"type": "string"}"#;
+const FLAG: &str = r#"{"type": "boolean", "default": false}"#;
+const TAG: &str = r#"{"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}"#;
+
+const BUCKET: Parameter = parameter(
+    Place::Path,
+    "bucket",
+    r#"{"type": "string", "minLength": 1, "examples": ["default"]}"#,
+    "The bucket; `default` is always there.",
+);
+const KEY: Parameter = parameter(
+    Place::Path,
+    "key",
+    r#"{"type": "string", "minLength": 1, "examples": ["cart"]}"#,
+    "Up to 4,096 bytes of any kind, percent-encoded.",
+);
+const CONSISTENCY: Parameter = parameter(
+    Place::Query,
+    "consistency",
+    r#"{"type": "string", "enum": ["one", "quorum", "all", "1", "2", "3", "4", "5", "6", "7"], "default": "quorum"}"#,
+    "How many replicas must answer. A register always asks a majority.",
+);
+const TIMEOUT: Parameter = parameter(
+    Place::Query,
+    "timeout",
+    r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "5s"}"#,
+    "How long the cluster may take, such as `500ms`; a minute at most.",
+);
+const PRIMARIES: Parameter =
+    parameter(Place::Query, "primaries", FLAG, "Count the key's owners only: nobody stands in for one.");
+pub(crate) const SESSION: Parameter = parameter(
+    Place::Header,
+    "Chinwag-Session",
+    TEXT,
+    "A guarantee such as `causal` begins a session; each answer has what the next request is to send.",
+);
+pub(crate) const CONTEXT: Parameter = parameter(
+    Place::Header,
+    "Chinwag-Context",
+    TEXT,
+    "What was seen of the key: a write with it replaces just that. A delete among siblings needs it.",
+);
+pub(crate) const ETAG: Parameter = parameter(Place::Header, "ETag", TAG, "A register's version.");
+pub(crate) const STALENESS: Parameter = parameter(
+    Place::Header,
+    "Chinwag-Staleness",
+    TEXT,
+    "`fresh`, `stale;versions=1;age-ms=12` or `unverified`.",
+);
+const DOT: Parameter = parameter(Place::Header, "Chinwag-Dot", TEXT, "The value's name on every replica.");
+
+const PUT: Route = Route {
+    id: "put",
+    summary: "Write a value. Without a context it becomes a sibling of what is there",
+    method: "put",
+    path: "/v1/buckets/{bucket}/keys/{*key}",
+    access: Access::Write,
+    parameters: &[
+        BUCKET,
+        KEY,
+        CONSISTENCY,
+        TIMEOUT,
+        PRIMARIES,
+        CONTEXT,
+        SESSION,
+        parameter(Place::Header, "If-Match", TEXT, "Change a register only if it still has this one ETag."),
+        parameter(
+            Place::Header,
+            "If-None-Match",
+            r#"{"type": "string", "enum": ["*"]}"#,
+            "Change a register only if it has no value.",
+        ),
+        parameter(
+            Place::Header,
+            "Chinwag-Operation",
+            TEXT,
+            "Repeat the change of a register that ended in 504 with this `operation`: it is applied once in all.",
+        ),
+    ],
+    body: Some(RAW),
+    answers: &[Reply(204, "Done.", &[], &[CONTEXT, SESSION, ETAG])],
+    problems: &[
+        Code::NoBucket,
+        Code::WrongKind,
+        Code::Refused,
+        Code::Mismatch,
+        Code::SessionTooLarge,
+        Code::Unavailable,
+        Code::Unknown,
+    ],
+    handler: |call| Box::pin(keys::write(call, false)),
+};
+
+const GET: Route = Route {
+    id: "get",
+    summary: "Read a key",
+    method: "get",
+    path: PUT.path,
+    access: Access::Read,
+    parameters: &[
+        BUCKET,
+        KEY,
+        CONSISTENCY,
+        TIMEOUT,
+        PRIMARIES,
+        SESSION,
+        parameter(
+            Place::Query,
+            "local",
+            FLAG,
+            "What the member itself holds: it asks nobody. Not for registers.",
+        ),
+        parameter(
+            Place::Query,
+            "staleness",
+            FLAG,
+            "Wait for all owners, and say in Chinwag-Staleness whether the answer is stale.",
+        ),
+        parameter(Place::Header, "If-None-Match", TEXT, "Versions of a register that the client has."),
+    ],
+    body: None,
+    answers: &[
+        Reply(200, "The one value.", &[RAW], &[CONTEXT, SESSION, ETAG, STALENESS, DOT]),
+        Reply(
+            300,
+            "Siblings.",
+            &[json_of::<keys::Siblings>(), Media("multipart/mixed", None)],
+            &[CONTEXT, SESSION, STALENESS],
+        ),
+        Reply(304, "The register still has that version.", &[], &[SESSION, ETAG]),
+    ],
+    problems: &[
+        Code::NoValue,
+        Code::NoBucket,
+        Code::Refused,
+        Code::DependencyLost,
+        Code::SessionTooLarge,
+        Code::Unavailable,
+        Code::DependencyNotMet,
+    ],
+    handler: |call| Box::pin(keys::get(call)),
+};
+
+/// A `GET` without parameters, which its first answer describes.
+const fn about(
+    id: &'static str,
+    path: &'static str,
+    access: Access,
+    answers: &'static [Reply],
+    handler: Handler,
+) -> Route {
+    let problems: &[Code] = if matches!(access, Access::Cluster) { &[Code::Unavailable] } else { &[] };
+    Route {
+        id,
+        summary: answers[0].1,
+        method: "get",
+        path,
+        access,
+        parameters: &[],
+        body: None,
+        answers,
+        problems,
+        handler,
+    }
+}
+
+pub(crate) static ROUTES: &[Route] = &[
+    GET,
+    PUT,
+    Route {
+        id: "delete",
+        summary: "Delete what was seen of a key",
+        method: "delete",
+        body: None,
+        handler: |call| Box::pin(keys::write(call, true)),
+        ..PUT
+    },
+    about(
+        "buckets",
+        "/v1/buckets",
+        Access::Cluster,
+        &[Reply(200, "The buckets", &[json_of::<cluster::Buckets>()], &[])],
+        |call| Box::pin(cluster::buckets(call)),
+    ),
+    about(
+        "members",
+        "/v1/members",
+        Access::Cluster,
+        &[Reply(200, "Who is alive", &[json_of::<cluster::Members>()], &[])],
+        |call| Box::pin(cluster::members(call)),
+    ),
+    Route {
+        parameters: &[Parameter { place: Place::Query, ..BUCKET }],
+        problems: &[Code::NoBucket, Code::Unavailable],
+        ..about(
+            "ring",
+            "/v1/ring",
+            Access::Cluster,
+            &[Reply(200, "Who owns which partition", &[json_of::<RingInfo>()], &[])],
+            |call| Box::pin(cluster::ring(call)),
+        )
+    },
+    about(
+        "status",
+        "/v1/status",
+        Access::Cluster,
+        &[Reply(200, "How the cluster stands", &[json_of::<Status>()], &[])],
+        |call| Box::pin(cluster::status(call)),
+    ),
+    about(
+        "metrics",
+        "/metrics",
+        Access::Cluster,
+        &[Reply(200, "Metrics for Prometheus", PLAIN, &[])],
+        |call| Box::pin(cluster::metrics(call)),
+    ),
+    about("live", "/health/live", Access::Anybody, &[Reply(200, "The process runs", PLAIN, &[])], |_| {
+        Box::pin(ready(Ok("live\n".into_response())))
+    }),
+    about(
+        "ready",
+        "/health/ready",
+        Access::Anybody,
+        &[
+            Reply(200, "The member is admitted and knows the ring", PLAIN, &[]),
+            Reply(503, "Not yet", PLAIN, &[]),
+        ],
+        |call| Box::pin(cluster::ready(call)),
+    ),
+    about(
+        "openapi",
+        "/v1/openapi.json",
+        Access::Anybody,
+        &[Reply(200, "This document", &[json_of::<serde_json::Value>()], &[])],
+        |_| Box::pin(ready(Ok(json(&*openapi::DOCUMENT)))),
+    ),
+];
+
+pub(crate) fn router(shared: &Arc<Shared>) -> Router {
+    let mut router = Router::new();
+    for (number, route) in ROUTES.iter().enumerate() {
+        let shared = shared.clone();
+        let handler = move |request: Request| async move {
+            let answering =
+                async { (route.handler)(Call::admit(shared.clone(), route, request).await?).await };
+            shared.meters.time(number, answering).await
+        };
+        let method = route
+            .method
+            .to_uppercase()
+            .parse::<axum::http::Method>()
+            .ok()
+            .and_then(|it| MethodFilter::try_from(it).ok());
+        router = router.route(route.path, on(method.expect("the table has the standard's methods"), handler));
+    }
+    for (path, media_type, text) in cluster::DASHBOARD {
+        router = router.route(path, get(move || ready(cluster::file(media_type, text))));
+    }
+    let refuse = |code, why: &'static str| move || ready(Problem::new(code, why));
+    router
+        .fallback(refuse(Code::NoRoute, "there is nothing at this path"))
+        .method_not_allowed_fallback(refuse(Code::NoMethod, "this path does not take this method"))
+        // Otherwise each request would make its route anew.
+        .with_state(())
+}

@@ -1,0 +1,236 @@
+//! Listens, and serves connections until it is stopped. Refuses to speak without TLS and tokens anywhere but on loopback.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderValue, Request};
+use chinwag_client::admin::BucketKind;
+use chinwag_client::{Client, Tls};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, Impatient, Peer, Pool};
+use crate::meters::Meters;
+use crate::problem::{Code, Problem};
+use crate::routes::router;
+use crate::token::TokenKey;
+
+/// Requests under way get this long for their answers.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// After the system has refused a connection, as for want of files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a gateway stands on.
+#[derive(Debug)]
+pub struct Settings {
+    /// Whom it asks.
+    pub client: Client,
+    /// Whether that is one member alone, whose metrics it is to serve with its own.
+    pub is_in_member: bool,
+    /// Checks tokens.
+    pub tokens: TokenKey,
+    /// The time since 1970, by which they expire.
+    pub now: fn() -> Duration,
+}
+
+/// A port that is taken and not yet served.
+#[derive(Debug)]
+pub struct Listener {
+    socket: TcpListener,
+    address: SocketAddr,
+    tls: Option<Arc<ServerConfig>>,
+}
+
+/// A gateway cannot listen. Nothing was started.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    /// Anybody who reaches the address could read and write all keys.
+    #[error(
+        "other machines can reach {0}, so HTTP there needs TLS and tokens: give --http-cert and --http-key, or use 127.0.0.1"
+    )]
+    NeedsTls(SocketAddr),
+    /// A file holds no certificate, or no key.
+    #[error("cannot read {} as PEM: {}", .0.display(), .1)]
+    Pem(PathBuf, #[source] pem::Error),
+    /// The two do not belong together, or are of a kind that is not supported.
+    #[error("the certificate and the key cannot be used: {0}")]
+    Tls(#[from] rustls::Error),
+    /// The system does not give the address.
+    #[error("cannot listen on {0} for HTTP: {1}")]
+    Socket(SocketAddr, #[source] io::Error),
+}
+
+/// A gateway that runs. Dropping it leaves it running.
+#[derive(Debug)]
+pub struct Gateway(Arc<Shared>);
+
+/// What all connections have in common.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) settings: Settings,
+    pub(crate) needs_token: bool,
+    pub(crate) connections: Arc<Pool>,
+    /// For bodies, in bytes.
+    pub(crate) memory: Arc<Pool>,
+    pub(crate) meters: Meters,
+    /// No bucket goes, and none changes its kind.
+    kinds: Mutex<BTreeMap<String, BucketKind>>,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+/// With or without TLS.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+impl Listener {
+    /// Takes a port. `tls` names the PEM files of a certificate chain and its key; with them every request needs a token.
+    ///
+    /// # Errors
+    /// See [`BindError`].
+    pub async fn bind(address: SocketAddr, tls: Option<(&Path, &Path)>) -> Result<Self, BindError> {
+        if tls.is_none() && !address.ip().is_loopback() {
+            return Err(BindError::NeedsTls(address));
+        }
+        let tls = tls.map(|(chain, key)| tls_config(chain, key)).transpose()?;
+        let socket = TcpListener::bind(address).await.map_err(|error| BindError::Socket(address, error))?;
+        Ok(Self { address: socket.local_addr().unwrap_or(address), socket, tls })
+    }
+
+    /// Where it is asked, with the port that the system chose.
+    pub fn url(&self) -> String {
+        format!("{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.address)
+    }
+
+    /// Begins to serve, on the ambient tokio runtime.
+    pub fn serve(self, settings: Settings) -> Gateway {
+        let shared = Shared::new(settings, self.tls.is_some());
+        shared.tasks.spawn(shared.stop.clone().run_until_cancelled_owned(self.accept(shared.clone())));
+        Gateway(shared)
+    }
+
+    async fn accept(self, shared: Arc<Shared>) {
+        let router = router(&shared);
+        loop {
+            let Ok((stream, from)) = self
+                .socket
+                .accept()
+                .await
+                .inspect_err(|error| tracing::warn!(%error, "an HTTP connection was not taken"))
+            else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let Some(share) = shared.connections.take(from.ip().into(), 1) else {
+                shared.meters.turned_away.fetch_add(1, Relaxed);
+                continue;
+            };
+            stream.set_nodelay(true).ok();
+            let (this, router, tls) = (shared.clone(), router.clone(), self.tls.clone());
+            shared.tasks.spawn(async move {
+                let stream: Box<dyn Stream> = match tls.map(TlsAcceptor::from) {
+                    None => Box::new(stream),
+                    Some(tls) => match timeout(HEAD_TIMEOUT, tls.accept(stream)).await {
+                        Ok(Ok(stream)) => Box::new(stream),
+                        Ok(Err(_)) | Err(_) => return,
+                    },
+                };
+                this.serve(router, from.ip().into(), stream).await;
+                drop(share);
+            });
+        }
+    }
+}
+
+fn tls_config(chain: &Path, key: &Path) -> Result<Arc<ServerConfig>, BindError> {
+    let certificates = CertificateDer::pem_file_iter(chain).and_then(Iterator::collect);
+    let certificates = certificates.map_err(|error| BindError::Pem(chain.to_owned(), error))?;
+    let key = PrivateKeyDer::from_pem_file(key).map_err(|error| BindError::Pem(key.to_owned(), error))?;
+    let config =
+        ServerConfig::builder_with_provider(Tls::default().provider).with_safe_default_protocol_versions()?;
+    Ok(Arc::new(config.with_no_client_auth().with_single_cert(certificates, key)?))
+}
+
+impl Gateway {
+    /// Takes no more connections, and waits a few seconds at most for the requests under way.
+    pub async fn stop(self) {
+        self.0.stop.cancel();
+        self.0.tasks.close();
+        timeout(STOP_TIMEOUT, self.0.tasks.wait()).await.ok();
+    }
+}
+
+impl Shared {
+    pub(crate) fn new(settings: Settings, needs_token: bool) -> Arc<Self> {
+        Arc::new(Self {
+            settings,
+            needs_token,
+            connections: Pool::new(CONNECTIONS_MAX),
+            memory: Pool::new(BODIES_BYTES_MAX),
+            meters: Meters::new(),
+            kinds: Mutex::default(),
+            stop: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        })
+    }
+
+    /// Answers one request after the other. How a connection ends is not logged: its errors may quote what was sent.
+    pub(crate) async fn serve(&self, router: Router, peer: Peer, stream: Box<dyn Stream>) {
+        let router = TowerToHyperService::new(router);
+        let service = service_fn(|mut request: Request<Incoming>| {
+            request.extensions_mut().insert(peer);
+            let answering = router.call(request);
+            async {
+                let Ok(mut response) = answering.await;
+                self.meters.answered(response.status());
+                // A cache would add staleness that nobody counts, and a value that a browser takes for a page could steal a token.
+                response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+                response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+        let mut connection = pin!(http.serve_connection(TokioIo::new(Impatient::new(stream)), service));
+        if self.stop.run_until_cancelled(connection.as_mut()).await.is_none() {
+            connection.as_mut().graceful_shutdown();
+            connection.await.ok();
+        }
+    }
+
+    pub(crate) async fn kind_of(&self, bucket: &str, client: &Client) -> Result<BucketKind, Problem> {
+        if let Some(kind) = self.kinds.lock().get(bucket) {
+            return Ok(*kind);
+        }
+        let buckets = Box::pin(client.buckets()).await.map_err(Problem::of_read)?;
+        let mut kinds = self.kinds.lock();
+        kinds.extend(buckets.into_iter().filter_map(|it| Some((it.name, it.kind?))));
+        kinds
+            .get(bucket)
+            .copied()
+            .ok_or_else(|| Problem::new(Code::NoBucket, format!("there is no bucket {bucket:?}")))
+    }
+}

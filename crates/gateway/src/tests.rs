@@ -1,0 +1,181 @@
+//! Who may ask what, and what a client may take: whole connections in memory, on a clock that is paused.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::wire::{Ask, Refusal, Request, Response};
+use chinwag_client::{Client, ClusterSecret, OperationId};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::limits::{BODIES_BYTES_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, TRANSFER_TIMEOUT};
+use crate::routes::{ROUTES, router};
+use crate::server::Shared;
+use crate::{Grant, Settings, TokenKey};
+
+/// A member with the buckets `b` and `r` whose replicas never answer in time.
+#[derive(Debug)]
+struct Silent;
+
+impl Ask for Silent {
+    fn ask(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
+        let bucket = |name: &str, kind| BucketSettings {
+            name: name.into(),
+            kind: Some(kind),
+            ..BucketSettings::default()
+        };
+        let (answer, answered) = oneshot::channel();
+        let response = match request {
+            Request::Buckets => {
+                Response::Buckets(vec![bucket("b", BucketKind::Siblings), bucket("r", BucketKind::Register)])
+            }
+            Request::FirstId => Response::FirstId(OperationId { born: 1, client: 1 }),
+            _ => Response::Refused(Refusal::unknown("the member's reason")),
+        };
+        answer.send(response).unwrap();
+        answered
+    }
+}
+
+fn key(secret: u8) -> TokenKey {
+    TokenKey::new(&ClusterSecret::from_bytes([secret; 32]))
+}
+
+fn gateway(needs_token: bool) -> Arc<Shared> {
+    let client = Client::in_process(Arc::new(Silent));
+    Shared::new(
+        Settings { client, is_in_member: false, tokens: key(1), now: || Duration::from_secs(100) },
+        needs_token,
+    )
+}
+
+/// A connection from a host over which `sent` has gone, and the task that serves it.
+async fn connect(gateway: &Arc<Shared>, host: u8, sent: &str) -> (DuplexStream, JoinHandle<()>) {
+    let ((mut near, far), gateway) = (duplex(1024), gateway.clone());
+    let serving = tokio::spawn(async move {
+        gateway.serve(router(&gateway), IpAddr::from([10, 0, 0, host]).into(), Box::new(far)).await
+    });
+    near.write_all(sent.as_bytes()).await.ok();
+    (near, serving)
+}
+
+async fn ask_from(gateway: &Arc<Shared>, host: u8, line: &str, header: &str, body: &str) -> (u16, String) {
+    let (request, mut answer) =
+        (format!("{line} HTTP/1.1\r\nConnection: close\r\n{header}\r\n\r\n{body}"), String::new());
+    connect(gateway, host, &request).await.0.read_to_string(&mut answer).await.unwrap();
+    (answer[9..12].parse().unwrap(), answer)
+}
+
+async fn ask(gateway: &Arc<Shared>, line: &str, header: &str) -> (u16, String) {
+    ask_from(gateway, 1, line, header, "").await
+}
+
+#[tokio::test]
+async fn who_may_do_what() {
+    const IN: u16 = 0;
+    let token = |secret, expires, is_read_only, buckets: &[&str]| {
+        let grant = Grant { expires, is_read_only, buckets: buckets.iter().map(|&it| it.into()).collect() };
+        format!("Authorization: Bearer {}", key(secret).sign(&grant))
+    };
+    // With TLS or not, the header; then reading a key, changing one, and asking about the cluster.
+    let table = [
+        (true, "Host: localhost".to_owned(), [401, 401, 401]),
+        (true, "Authorization: Bearer nonsense".to_owned(), [401, 401, 401]),
+        (true, token(2, 101, false, &[]), [401, 401, 401]),
+        (true, token(1, 100, false, &[]), [401, 401, 401]),
+        (true, token(1, 101, false, &[]), [IN, IN, IN]),
+        (true, token(1, 101, true, &[]), [IN, 403, IN]),
+        (true, token(1, 101, false, &["a", "b"]), [IN, IN, 403]),
+        (true, token(1, 101, true, &["b"]), [IN, 403, 403]),
+        (true, token(1, 101, false, &["bb", ""]), [403, 403, 403]),
+        (false, "Host: 127.0.0.1:8001".to_owned(), [IN, IN, IN]),
+        (false, "Host: [::1]:8001".to_owned(), [IN, IN, IN]),
+        (false, "Host: elsewhere.example".to_owned(), [401, 401, 401]),
+        (false, token(1, 101, true, &[]), [IN, 403, IN]),
+        (false, token(1, 100, false, &[]), [401, 401, 401]),
+    ];
+    for (needs_token, header, [read, write, cluster]) in table {
+        for route in ROUTES {
+            let expected = match route.id {
+                "live" | "ready" | "openapi" => IN,
+                "get" => read,
+                "put" | "delete" => write,
+                _ => cluster,
+            };
+            for method in [route.method, &route.method.replace("get", "head")] {
+                let line = format!(
+                    "{} {}",
+                    method.to_uppercase(),
+                    route.path.replace("{bucket}", "b").replace("{*key}", "k")
+                );
+                let (status, _) = ask(&gateway(needs_token), &line, &header).await;
+                assert_eq!(
+                    if matches!(status, 401 | 403 | 405) { status } else { IN },
+                    expected,
+                    "{line} with {header}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn errors_say_whether_anything_may_have_changed() {
+    for (line, header, status, words) in [
+        ("PUT /v1/buckets/b/keys/k", "A: a", 504, r#""outcome":"unknown"}"#),
+        ("PUT /v1/buckets/r/keys/k", "A: a", 504, r#""outcome":"unknown","operation":"#),
+        ("GET /v1/buckets/b/keys/k", "A: a", 503, "retry-after: 1"),
+        ("PUT /v1/buckets/b/keys/k", "If-None-Match: *", 409, "wrong-kind"),
+        ("PUT /v1/buckets/r/keys/k", "If-Match: 7", 400, "with its quotes"),
+        ("PUT /v1/buckets/b/keys/k?consistancy=all", "A: a", 400, "none of: consistency"),
+        ("PUT /v1/buckets/b/keys/k", "Content-Length: 3000000", 413, "not-applied"),
+        ("GET /v1/buckets/c/keys/k", "A: a", 404, "no-bucket"),
+        ("POST /v1/buckets/b/keys/k", "A: a", 405, "allow: GET"),
+        ("GET /v1/b/k", "A: a", 404, "application/problem+json"),
+        ("GET /health/ready", "A: a", 503, "\r\n\r\nnot ready\n"),
+        ("GET /health/live", &format!("A: {}", "a".repeat(2 * HEAD_BYTES_MAX)), 431, ""),
+    ] {
+        let answer = ask(&gateway(false), line, header).await;
+        assert!(answer.0 == status && answer.1.contains(words), "{line}: {answer:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_sends_or_takes_a_byte_a_second_is_dropped() {
+    for (sent, limit) in [
+        ("GET / HTTP/1.1\r\nA: ", HEAD_TIMEOUT),
+        ("PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 1000\r\n\r\n", TRANSFER_TIMEOUT),
+        ("GET /v1/openapi.json HTTP/1.1\r\n\r\n", TRANSFER_TIMEOUT),
+    ] {
+        let ((mut stream, serving), began) = (connect(&gateway(false), 1, sent).await, Instant::now());
+        tokio::spawn(async move {
+            while stream.write_u8(b'a').await.is_ok() {
+                timeout(Duration::ZERO, stream.read_u8()).await.ok();
+                sleep(Duration::from_secs(1)).await;
+            }
+        });
+        serving.await.unwrap();
+        assert_eq!(began.elapsed().as_secs(), limit.as_secs(), "{sent}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_takes_all_it_gets_leaves_half_to_the_others() {
+    let (gateway, put, mut held) = (gateway(false), "PUT /v1/buckets/b/keys/k", Vec::new());
+    for _ in 0..100 {
+        held.push(
+            connect(&gateway, 1, &format!("{put} HTTP/1.1\r\nContent-Length: {BODY_BYTES_MAX}\r\n\r\n"))
+                .await,
+        );
+    }
+    for (host, status) in [(1, 429), (2, 504)] {
+        assert_eq!(ask_from(&gateway, host, put, "Content-Length: 1", "v").await.0, status);
+    }
+    assert_eq!(gateway.memory.taken(), BODIES_BYTES_MAX / 2);
+    sleep(2 * TRANSFER_TIMEOUT).await;
+    assert_eq!(gateway.memory.taken(), 0);
+}

@@ -1,0 +1,118 @@
+//! `chinwag gateway` and `chinwag token`: HTTP in front of a cluster, and who may use it.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use chinwag_client::{Client, ClusterSecret};
+use chinwag_gateway::{BindError, Gateway, Grant, Listener, Settings, TokenKey};
+use chinwag_node::WallClock;
+
+use super::connection::Connection;
+use super::failure::{Exit, Explained, Failure, NoSignals};
+use super::node::SystemClock;
+use super::signals::Ending;
+use super::{output, secret};
+
+/// Serve a cluster over HTTP, from a process that is no member
+///
+/// Keys, status and the dashboard, as `chinwag node --http` has them. It finds the owners of each key, and goes on when a member
+/// is down. Its /metrics are its own: those of a member are that member's to serve.
+#[derive(Debug, clap::Args)]
+pub(crate) struct GatewayCommand {
+    /// Where it takes HTTP. Anywhere but on loopback it needs --http-cert and --http-key
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8001")]
+    http: SocketAddr,
+
+    /// A PEM file with the certificate chain for TLS. With it every request needs a token from `chinwag token new`
+    #[arg(long, value_name = "FILE", requires = "http_key")]
+    http_cert: Option<PathBuf>,
+
+    /// A PEM file with that certificate's key
+    #[arg(long, value_name = "FILE", requires = "http_cert")]
+    http_key: Option<PathBuf>,
+
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Make a token for HTTP
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Make a bearer token and print it
+    ///
+    /// It is signed with the cluster's secret, and no member is asked. All gateways of the cluster take it until it expires; it
+    /// cannot be taken back before.
+    New {
+        /// It may change nothing
+        #[arg(long)]
+        read_only: bool,
+
+        /// It may use the keys of these buckets, and nothing else [default: all buckets, status and metrics]
+        #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        bucket: Vec<String>,
+
+        /// How long it holds, up to 100 years
+        #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse_life)]
+        expires: Duration,
+
+        /// The file with the cluster secret
+        #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
+        secret: PathBuf,
+    },
+}
+
+impl Explained for BindError {}
+
+fn parse_life(text: &str) -> Result<Duration, &'static str> {
+    let life = humantime::parse_duration(text).ok();
+    life.filter(|it| (1..=100 * 366 * 86_400).contains(&it.as_secs()))
+        .ok_or("give a time from 1s to 100y, such as 30d")
+}
+
+/// Serves HTTP through a client, by this machine's clock.
+pub(crate) fn serve(
+    listener: Listener,
+    client: Client,
+    is_in_member: bool,
+    secret: &ClusterSecret,
+) -> Gateway {
+    listener.serve(Settings {
+        client,
+        is_in_member,
+        tokens: TokenKey::new(secret),
+        now: || SystemClock.now(),
+    })
+}
+
+impl GatewayCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let listener =
+            Listener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
+        let (client, url, mut signals) =
+            (self.connection.client()?, listener.url(), Ending::new().map_err(NoSignals)?);
+        let gateway = serve(listener, client.clone(), false, &secret::read(&self.connection.secret)?);
+        output::print(&format!("gateway serves {url}\n"))?;
+        if let Err(error) = client.ready().await {
+            tracing::warn!(%error, "the cluster does not serve yet; each request tries anew");
+        }
+        signals.asked().await;
+        gateway.stop().await;
+        client.close().await;
+        Ok(Exit::Done)
+    }
+}
+
+impl TokenCommand {
+    pub(crate) fn run(self) -> Result<Exit, Failure> {
+        let Self::New { read_only, bucket, expires, secret } = self;
+        let end = SystemClock.now() + expires;
+        let grant = Grant { expires: end.as_secs(), is_read_only: read_only, buckets: bucket };
+        output::print(&format!("{}\n", TokenKey::new(&secret::read(&secret)?).sign(&grant)))?;
+        output::note(&format!(
+            "it holds until {}",
+            humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + end)
+        ));
+        Ok(Exit::Done)
+    }
+}

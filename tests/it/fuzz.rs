@@ -1,0 +1,260 @@
+//! Valid messages with random changes, at every door of a running member: packets without a handshake, frames of clients and of
+//! members, gossip, and HTTP with its tokens, contexts and sessions. A client that means well asks in between.
+//!
+//! `CHINWAG_FUZZ=1h cargo test --test it fuzz -- --nocapture` goes on for an hour.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use chinwag_client::wire::{Request, RequestOptions, Response};
+use chinwag_client::{Consistency, Credential, Expect, Guarantees, OperationId, Role};
+use chinwag_node::membership::chain::{Configuration, Report, Slot, Version};
+use chinwag_node::membership::{NodeId, Partitioner};
+use chinwag_node::storage::{Actor, BucketId, Causal, Content, Dot, KeyState, RegisterKey, StoreKey, TreeId};
+use chinwag_protocol::codec::{self, PROTOCOL_VERSION, encode};
+use chinwag_protocol::frame::Caller;
+use chinwag_protocol::register::{Change, Operation, RegisterRequest};
+use chinwag_protocol::session::WireToken;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+use crate::cluster::Cluster;
+use crate::http::alone;
+
+/// Each sends one message to each door.
+const ROUNDS_MIN: u64 = 1000;
+/// A message that was cut short gets no answer. Nothing rests on how long that is waited for.
+const PATIENCE: Duration = Duration::from_millis(20);
+/// The member's `--memory`: it may grow by no more.
+const MEMORY_MIB: u64 = 64;
+
+/// A way in over QUIC, with a certificate of the cluster. It is opened again whenever the member has closed it.
+struct Door {
+    endpoint: quinn::Endpoint,
+    address: SocketAddr,
+    open: Option<(quinn::Connection, Caller)>,
+}
+
+impl Door {
+    fn new(address: SocketAddr, credential: &Credential) -> Self {
+        let mut endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+        endpoint
+            .set_default_client_config(quinn::ClientConfig::new(Arc::new(credential.quic_client().unwrap())));
+        Self { endpoint, address, open: None }
+    }
+
+    async fn connect(&self) -> quinn::Connection {
+        self.endpoint.connect(self.address, Role::Member.server_name()).unwrap().await.unwrap()
+    }
+
+    async fn caller(&mut self) -> &Caller {
+        if self.open.as_ref().is_none_or(|(_, it)| it.is_closed()) {
+            let connection = self.connect().await;
+            let (send, receive) = connection.open_bi().await.unwrap();
+            let (caller, driver) = Caller::new(connection.clone(), send, receive, None);
+            tokio::spawn(driver);
+            self.open = Some((connection, caller));
+        }
+        &self.open.as_ref().unwrap().1
+    }
+
+    /// Sends a request in a sound frame, and now and then in one that is changed too or opens an exchange; whether it was answered.
+    async fn knock(&mut self, request: Vec<u8>, rng: &mut StdRng) -> bool {
+        if rng.random_ratio(9, 10) {
+            return matches!(timeout(PATIENCE, self.caller().await.call(request.into())).await, Ok(Ok(_)));
+        }
+        let head = [&u32::try_from(request.len()).unwrap().to_le_bytes()[..], &[0; 8]].concat();
+        let head = if rng.random() { head } else { mutated(&[head.into()], rng) };
+        let (mut send, mut receive) = self.connect().await.open_bi().await.unwrap();
+        send.write_all(&[head, request].concat()).await.ok();
+        matches!(timeout(PATIENCE, receive.read_u8()).await, Ok(Ok(_)))
+    }
+}
+
+fn mutated(seeds: &[Bytes], rng: &mut StdRng) -> Vec<u8> {
+    const LARGEST: [u8; 10] = [255, 255, 255, 255, 255, 255, 255, 255, 255, 1];
+    let mut bytes = seeds.choose(rng).unwrap().to_vec();
+    for _ in 0..[1, 1, 2, 4][rng.random_range(0..4)] {
+        let (at, other) = (rng.random_range(0..bytes.len().max(1)), seeds.choose(rng).unwrap());
+        let (length, with) = match rng.random_range(0..8) {
+            0 | 1 => (1, vec![rng.random()]),
+            2 | 3 => (1, vec![rng.random_range(0..24)]),
+            4 => (1, vec![rng.random_range(b' '..=b'z')]),
+            5 => (1, LARGEST[rng.random_range(0..2) * 5..].to_vec()),
+            6 => (rng.random_range(1..9), Vec::new()),
+            _ => (bytes.len(), other[rng.random_range(0..other.len())..].to_vec()),
+        };
+        bytes.splice(at..bytes.len().min(at + length), with);
+    }
+    bytes
+}
+
+async fn of_clients(door: &mut Door) -> Vec<Bytes> {
+    let options = RequestOptions {
+        consistency: Consistency::One,
+        primaries: false,
+        timeout_ms: 1000,
+        trace: None,
+        staleness: true,
+    };
+    let (key, session) =
+        (Bytes::from("k"), |sealed| Some(WireToken { guarantees: Guarantees::CAUSAL, sealed }));
+    let put = |context, sealed| Request::Put {
+        bucket: None,
+        key: key.clone(),
+        value: Some("v".into()),
+        context,
+        options,
+        session: session(sealed),
+    };
+    let answer = door.caller().await.call(encode(&put(None, Bytes::new()))).await.unwrap();
+    let Response::Written(written) = codec::decode(&answer).unwrap() else { panic!("a put is taken") };
+    let change = Change {
+        id: OperationId { born: 9, client: 9 },
+        settled: 1,
+        expect: Some(Expect::Absent),
+        value: None,
+        dependencies: Bytes::new(),
+    };
+    let requests = [
+        put(Some(written.context), written.session.clone()),
+        Request::Get {
+            bucket: None,
+            key: key.clone(),
+            options,
+            local: false,
+            evidence: true,
+            session: session(written.session),
+            accept_loss: false,
+        },
+        Request::Register(RegisterRequest {
+            bucket: Some("register".into()),
+            key: key.clone(),
+            operation: Operation::Change(change),
+            timeout_ms: 9,
+            session: None,
+        }),
+        Request::Locate { bucket: Some("lww".into()), key },
+        Request::Dump { after: Some(vec![1; 24].into()) },
+        Request::Backup { after: Some(vec![3, 1, 0].into()) },
+        Request::AntiEntropy { partition: Some(1) },
+    ];
+    requests.iter().map(encode).collect()
+}
+
+/// Their type is private: each is written as the number of its variant and its fields.
+async fn of_members(door: &mut Door) -> Vec<Bytes> {
+    let (caller, none) = (door.caller().await, None::<u8>);
+    let greeted = caller.call(encode(&(7_u8, Version::default(), none))).await.unwrap();
+    let (_, member, report, configuration): (u8, NodeId, Report, Option<Configuration>) =
+        codec::decode(&greeted).unwrap();
+    let (tree, fence) =
+        (TreeId { partition: 0, n: 1 }, configuration.unwrap().fence(Slot { partition: 0, n: 1 }));
+    let (key, mut state) =
+        (StoreKey::new(BucketId::DEFAULT, Partitioner::Md5.position(b"m").0, "m"), KeyState::default());
+    state.put(&Causal::default(), Dot { actor: Actor(1), seq: 1 }, Content::Value("v".into()), 1);
+    let mut seeds = vec![
+        encode(&(0_u8, &key, fence, [true; 3], none, none)),
+        encode(&(1_u8, &key, fence, &state, none, none)),
+        encode(&(7_u8, &report.version, none)),
+        encode(&(8_u8, member, &report.version, [0_u8, 1, 1, 1, 1])),
+        encode(&(10_u8, member, report.version.fence(), vec![(tree, Actor(1))])),
+        encode(&(12_u8, RegisterKey::new(tree, &key), fence, [1_u8, 1, 0, 1, 1, 1, 1, 1, 7, 1, 0, 0, 0])),
+        encode(&(13_u8, member, tree, fence, Some("after"))),
+    ];
+    for seed in &seeds {
+        caller.call(seed.clone()).await.expect("a seed is a request");
+    }
+    seeds.push(encode(&(0_u8, member, tree, fence, 1_u8, state.context(), state.context())));
+    seeds.push(vec![PROTOCOL_VERSION, 3, 8, 4, 1, 1, 0, 1, 0, 0, 0].into());
+    seeds
+}
+
+async fn of_http(cluster: &Cluster) -> Vec<Bytes> {
+    let mut session = cluster.client(&["a"]).session(Guarantees::CAUSAL);
+    let (context, session) = (session.put("h", "v").await.unwrap().context, session.token());
+    let token = cluster.run("a", &["token", "new", "--bucket", "default"]).await;
+    let id = OperationId { born: 1 << 50, client: 1 };
+    let requests = [
+        (
+            "GET /v1/buckets/default/keys/h?consistency=1&timeout=9ms&staleness",
+            format!("Chinwag-Session: {session}\r\nAccept: multipart/mixed;q=0.5"),
+            "",
+        ),
+        ("PUT /v1/buckets/default/keys/%68", format!("Chinwag-Context: {context}\r\nContent-Length: 1"), "v"),
+        ("GET /v1/buckets/default/keys/h", format!("Authorization: Bearer {}", token.text().trim()), ""),
+        ("PUT /v1/buckets/lww/keys/h", "Transfer-Encoding: chunked".to_owned(), "1\r\nv\r\n0\r\n\r\n"),
+        ("DELETE /v1/buckets/register/keys/h", format!("If-Match: \"1\"\r\nChinwag-Operation: {id}"), ""),
+        ("GET /v1/ring?bucket=lww", "Host: [::1]:80".to_owned(), ""),
+    ];
+    requests.map(|(line, headers, body)| format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").into()).into()
+}
+
+/// In MiB, and its open files; nothing where there is no `/proc`.
+fn resident(pid: u32) -> Option<(u64, usize)> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kib: u64 = status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse().ok()?;
+    Some((kib >> 10, std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
+}
+
+#[tokio::test]
+async fn nothing_that_is_sent_makes_a_member_panic_grow_or_fail_others() {
+    let length =
+        std::env::var("CHINWAG_FUZZ").map_or(Duration::ZERO, |it| humantime::parse_duration(&it).unwrap());
+    let mut cluster = alone(&["--memory", &format!("{MEMORY_MIB}MiB"), "--partitions", "4"]).await;
+    let (data, gossip) = (cluster.address("a"), cluster.announced_after("a", "gossip on ").parse().unwrap());
+    let secret = std::fs::read_to_string(cluster.secret()).unwrap().parse().unwrap();
+    let credential =
+        |role| Credential::mint(&secret, role, [1; 32], SystemTime::UNIX_EPOCH.elapsed().unwrap()).unwrap();
+    let [mut clients, mut members] = [Role::Client, Role::Member].map(|it| Door::new(data, &credential(it)));
+    let (gossiper, stranger) =
+        (Door::new(gossip, &credential(Role::Member).for_gossip()), UdpSocket::bind("127.0.0.1:0").unwrap());
+    let seeds = [of_clients(&mut clients).await, of_members(&mut members).await, of_http(&cluster).await];
+    let [packet, datagram] =
+        [&[0xc0, 0, 0, 0, 1, 8][..], &[4]].map(|first| [Bytes::from([first, &[1; 1200]].concat())]);
+    let (honest, before, began) =
+        (cluster.client(&["a"]).bucket("lww"), resident(cluster.pid("a")), Instant::now());
+    let (rng, mut answered, mut gossiping) =
+        (&mut StdRng::seed_from_u64(1), [0; 3], gossiper.connect().await);
+    for round in (1..).take_while(|&it| it <= ROUNDS_MIN || began.elapsed() < length) {
+        let [request, of_member, http] = seeds.each_ref().map(|it| mutated(it, rng));
+        // An operator may do these, and then others do notice.
+        if !matches!(
+            codec::decode(&request),
+            Ok(Request::ChangeRing(_) | Request::SetBucket(_) | Request::CreateBucket(_))
+        ) {
+            answered[0] += u64::from(clients.knock(request, rng).await);
+        }
+        answered[1] += u64::from(members.knock(of_member, rng).await);
+        let mut stream = TcpStream::connect(cluster.announced_after("a", "http://")).await.unwrap();
+        stream.write_all(&http).await.ok();
+        answered[2] += u64::from(matches!(timeout(PATIENCE, stream.read_u8()).await, Ok(Ok(_))));
+        stranger.send_to(&mutated(&packet, rng), [data, gossip].choose(rng).unwrap()).unwrap();
+        if gossiping.send_datagram(mutated(&[datagram[0].slice(..40)], rng).into()).is_err() {
+            gossiping = gossiper.connect().await;
+        }
+        honest.put("honest", round.to_string()).await.unwrap();
+        assert_eq!(honest.get("honest").await.unwrap().siblings[0].value, round.to_string());
+        if round % ROUNDS_MIN == 0
+            && let Some(((mib, files), before)) = resident(cluster.pid("a")).zip(before)
+        {
+            println!(
+                "{} s, {round} rounds, answered {answered:?}: {mib} MiB, {files} files",
+                began.elapsed().as_secs()
+            );
+            assert!(mib < before.0 + MEMORY_MIB && files < before.1 + 100);
+        }
+    }
+    assert!(
+        answered.iter().all(|it| *it > ROUNDS_MIN / 20),
+        "too little got past the decoders: {answered:?}"
+    );
+    assert!(cluster.interrupt("a").await.success());
+    assert_eq!(cluster.log("a").lines().find(|it| it.contains("panicked")), None);
+}
