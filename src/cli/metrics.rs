@@ -41,10 +41,10 @@ fn json(metrics: &[Metric]) -> Json {
         let sample = |sample: &chinwag_client::metrics::Sample| {
             let labels: Map<String, Json> =
                 sample.labels.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
-            json!({ "labels": labels, "value": sample.value })
+            json!({ "labels": labels, "value": metric.shown_value(sample).parse::<Json>().ok() })
         };
         json!({
-            "name": metric.name,
+            "name": metric.shown_name(),
             "help": metric.help,
             "kind": metric.kind.name(),
             "samples": metric.samples.iter().map(sample).collect::<Vec<_>>(),
@@ -60,6 +60,18 @@ mod tests {
     use chinwag_client::metrics::MetricKind;
 
     use super::*;
+
+    #[test]
+    fn times_are_shown_in_seconds() {
+        for (name, kind, value) in
+            [("a_milliseconds", MetricKind::Gauge, 1500), ("a_seconds", MetricKind::Histogram, 1_500_000)]
+        {
+            let samples = vec![Sample { labels: Vec::new(), value }];
+            let shown =
+                &json(&[Metric { name: name.to_owned(), help: String::new(), kind, samples }])["metrics"][0];
+            assert_eq!((&shown["name"], &shown["samples"][0]["value"]), (&json!("a_seconds"), &json!(1.5)));
+        }
+    }
 
     #[test]
     fn json_has_labels_as_an_object() {

@@ -20,6 +20,22 @@ pub struct Metric<V = u64> {
     pub samples: Vec<Sample<V>>,
 }
 
+impl<V: Display> Metric<V> {
+    /// Its name as users see it. Times travel as whole numbers of small units, and are shown in seconds.
+    pub fn shown_name(&self) -> String {
+        self.name.replace("_milliseconds", "_seconds")
+    }
+
+    /// One of its numbers, in the unit of [that name](Self::shown_name).
+    pub fn shown_value(&self, Sample { labels, value }: &Sample<V>) -> String {
+        match self.kind {
+            MetricKind::Histogram if labels.iter().all(|(name, _)| name != "le") => format!("{value}e-6"),
+            _ if self.name.contains("_milliseconds") => format!("{value}e-3"),
+            _ => value.to_string(),
+        }
+    }
+}
+
 /// How a metric's numbers move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetricKind {
@@ -107,29 +123,23 @@ pub struct Sample<V = u64> {
     pub value: V,
 }
 
-/// Metrics in Prometheus' text exposition format, version 0.0.4. What is counted in milliseconds is given in seconds, its base unit.
+/// Metrics in Prometheus' text exposition format, version 0.0.4.
 pub fn prometheus_text<V: Display>(metrics: &[Metric<V>]) -> String {
     let mut text = String::new();
-    for Metric { name, help, kind, samples } in metrics {
+    for metric @ Metric { help, kind, samples, .. } in metrics {
         let help = help.replace('\\', r"\\").replace('\n', r"\n");
-        let (name, scale) = match name.strip_suffix("_milliseconds") {
-            Some(stem) => (format!("{stem}_seconds"), "e-3"),
-            None => (name.clone(), ""),
-        };
+        let name = metric.shown_name();
         // Writing to a string cannot fail.
         writeln!(text, "# HELP {name} {help}\n# TYPE {name} {}", kind.name()).ok();
-        for Sample { labels, value } in samples {
-            let mut line = |suffix, labels, exponent| {
-                writeln!(text, "{name}{suffix}{} {value}{exponent}", braced(labels)).ok()
-            };
+        for sample @ Sample { labels, .. } in samples {
+            let value = metric.shown_value(sample);
+            let mut line = |suffix, labels| writeln!(text, "{name}{suffix}{} {value}", braced(labels)).ok();
             match (kind, labels.split_last()) {
-                (MetricKind::Counter | MetricKind::Gauge, _) => line("", labels, scale),
+                (MetricKind::Counter | MetricKind::Gauge, _) => line("", labels),
                 (MetricKind::Histogram, Some(((last, bound), rest))) if last == "le" => {
-                    line("_bucket", labels, "")
-                        .filter(|()| bound == "+Inf")
-                        .and_then(|()| line("_count", rest, ""))
+                    line("_bucket", labels).filter(|()| bound == "+Inf").and_then(|()| line("_count", rest))
                 }
-                (MetricKind::Histogram, _) => line("_sum", labels, "e-6"),
+                (MetricKind::Histogram, _) => line("_sum", labels),
             };
         }
     }
