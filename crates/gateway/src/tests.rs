@@ -130,7 +130,7 @@ async fn errors_say_whether_anything_may_have_changed() {
         ("PUT /v1/buckets/r/keys/k", "A: a", 504, r#""outcome":"unknown","operation":"#),
         ("GET /v1/buckets/b/keys/k", "A: a", 503, "retry-after: 1"),
         ("PUT /v1/buckets/b/keys/k", "If-None-Match: *", 409, "wrong-kind"),
-        ("PUT /v1/buckets/r/keys/k", "If-Match: 7", 400, "with its quotes"),
+        ("PUT /v1/buckets/r/keys/k", "If-Match: 7", 409, "with its quotes"),
         ("PUT /v1/buckets/b/keys/k?consistancy=all", "A: a", 400, "none of: consistency"),
         ("PUT /v1/buckets/b/keys/k", "Content-Length: 3000000", 413, "not-applied"),
         ("GET /v1/buckets/c/keys/k", "A: a", 404, "no-bucket"),
