@@ -2,15 +2,12 @@
 
 mod cli;
 
-use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::cli::failure::{Exit, Failure};
+use crate::cli::log::{Log, LogFormat};
 use crate::cli::{Cli, Command, output};
 
 /// A member allocates for every message, and with this a tenth of its CPU time is saved.
@@ -25,7 +22,10 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<Exit> {
-    start_logging(command.log_default())?;
+    if let Some(default) = command.log_default() {
+        Log::start(std::env::var("CHINWAG_LOG").as_deref().unwrap_or(default), LogFormat::Text, None)
+            .map_err(Failure::from)?;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -39,6 +39,10 @@ async fn carry_out(command: Command) -> anyhow::Result<Exit> {
         Command::Get(command) => command.run().await?,
         Command::Put(command) => command.run().await?,
         Command::Delete(command) => command.run().await?,
+        Command::List(command) => command.run().await?,
+        Command::Watch(command) => command.run().await?,
+        Command::Completions(command) => command.run()?,
+        Command::Man(command) => command.run()?,
         Command::Read(command) => command.run().await?,
         Command::Write(command) => command.run().await?,
         Command::Cas(command) => command.run().await?,
@@ -77,17 +81,6 @@ async fn carry_out(command: Command) -> anyhow::Result<Exit> {
         #[cfg(feature = "parquet")]
         Command::Export(command) => command.run()?,
     })
-}
-
-/// Logs go to standard error; `CHINWAG_LOG` says which: a level, or levels of modules with commas between them.
-fn start_logging(default: &str) -> anyhow::Result<()> {
-    let wanted = std::env::var("CHINWAG_LOG");
-    let text = wanted.as_deref().unwrap_or(default);
-    let filter: Targets = text.parse().with_context(|| format!("CHINWAG_LOG is `{text}`"))?;
-    let log = tracing_subscriber::fmt::layer().with_ansi(io::stderr().is_terminal()).with_writer(io::stderr);
-    // Otherwise a line that cannot be written, as when the terminal is gone, would end the process with a panic.
-    tracing_subscriber::registry().with(log.log_internal_errors(false)).with(filter).init();
-    Ok(())
 }
 
 /// An error and what caused it, each said once.

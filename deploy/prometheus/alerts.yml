@@ -51,3 +51,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found damaged records"
           description: "Other replicas fill them in. Check its disk."
+      - alert: ChinwagCertificateEnds
+        expr: (chinwag_http_certificate_expiry_timestamp_seconds or chinwag_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} ends within a week"
+          description: "Replace the files of --http-cert and --http-key; the member's log says if it cannot use them."

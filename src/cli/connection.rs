@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, Consistency, Credential, Role, SetupError};
+use chinwag_client::{Client, Consistency, SetupError};
 
-use super::failure::{Explained, Failure, NoRandomness};
+use super::failure::{Explained, Failure};
 use super::output;
 use super::request::read_failed;
 use super::secret;
@@ -36,7 +36,7 @@ pub(crate) struct Connection {
     pub(crate) secret: PathBuf,
 
     /// How long the member may take to answer, e.g. 500ms, 5s, 2m
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_timeout)]
+    #[arg(long, value_name = "TIME", env = "CHINWAG_TIMEOUT", default_value = "5s", value_parser = parse_timeout)]
     timeout: Duration,
 }
 
@@ -140,7 +140,10 @@ impl Connection {
     }
 
     fn client_of(&self, names: &[String]) -> Result<Client, Failure> {
-        self.client_at(&resolve_all(names)?)
+        // For its warnings and hints.
+        resolve_all(names)?;
+        let names: Vec<_> = names.iter().filter_map(|it| with_port(it).ok()).collect();
+        connect(&names, &self.secret, self.timeout)
     }
 
     /// Whether the first member is a name that several machines answer to.
@@ -162,12 +165,17 @@ pub(crate) fn client_at(
     addresses: &[SocketAddr],
     timeout: Duration,
 ) -> Result<Client, Failure> {
-    let secret = secret::read(secret)?;
-    let mut key_seed = [0; 32];
-    getrandom::fill(&mut key_seed).map_err(NoRandomness)?;
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let credential = Credential::mint(&secret, Role::Client, key_seed, now).map_err(SetupError::from)?;
-    Ok(Client::new(addresses, &credential)?.with_timeout(timeout))
+    connect(&Vec::from_iter(addresses.iter().map(SocketAddr::to_string)), secret, timeout)
+}
+
+fn connect(members: &[String], secret: &Path, timeout: Duration) -> Result<Client, Failure> {
+    secret::warn_if_open(secret);
+    match Client::connect(&members.join(","), secret) {
+        Err(SetupError::Secret(path, source)) => {
+            Err(secret::SecretFileError::Read { path: path.display().to_string(), source }.into())
+        }
+        client => Ok(client?.with_timeout(timeout)),
+    }
 }
 
 /// The addresses behind `names`, in order. A name that cannot be resolved is passed over while another can.

@@ -10,8 +10,9 @@ use chinwag_node::WallClock;
 
 use super::connection::Connection;
 use super::failure::{Exit, Explained, Failure, NoSignals};
+use super::log::{Log, LogFormat};
 use super::node::SystemClock;
-use super::signals::Ending;
+use super::signals::{Order, Orders};
 use super::{output, secret};
 
 /// Serve a cluster over HTTP, from a process that is no member
@@ -21,16 +22,26 @@ use super::{output, secret};
 #[derive(Debug, clap::Args)]
 pub(crate) struct GatewayCommand {
     /// Where it takes HTTP. Anywhere but on loopback it needs --http-cert and --http-key
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8001")]
+    #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", default_value = "127.0.0.1:8001")]
     http: SocketAddr,
 
     /// A PEM file with the certificate chain for TLS. With it every request needs a token from `chinwag token new`
-    #[arg(long, value_name = "FILE", requires = "http_key")]
+    #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE", requires = "http_key")]
     http_cert: Option<PathBuf>,
 
     /// A PEM file with that certificate's key
-    #[arg(long, value_name = "FILE", requires = "http_cert")]
+    #[arg(long, env = "CHINWAG_HTTP_KEY", value_name = "FILE", requires = "http_cert")]
     http_key: Option<PathBuf>,
+
+    /// What is logged: a level, or levels of modules with commas between them [default: info]
+    #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
+    log: Option<String>,
+    /// Whether a line of the log is text or a JSON object [default: text]
+    #[arg(long, env = "CHINWAG_LOG_FORMAT", value_name = "FORMAT")]
+    log_format: Option<LogFormat>,
+    /// A file to append the log to, which SIGHUP reopens [default: standard error]
+    #[arg(long, env = "CHINWAG_LOG_FILE", value_name = "FILE")]
+    log_file: Option<PathBuf>,
 
     #[command(flatten)]
     connection: Connection,
@@ -85,18 +96,41 @@ pub(crate) fn serve(
     })
 }
 
+/// Has a gateway show the certificate that is in its files now, and go by a secret that has changed.
+pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
+    if let Some(secret) = secret {
+        gateway.set_tokens(TokenKey::new(secret));
+    }
+    if let Err(error) = gateway.reread_certificate() {
+        tracing::warn!(%error, "the certificate for HTTP stays as it was");
+    }
+}
+
 impl GatewayCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        let log = Log::start(
+            self.log.as_deref().unwrap_or("info"),
+            self.log_format.unwrap_or_default(),
+            self.log_file.as_deref(),
+        )?;
+        let mut followed = secret::Followed::read(&self.connection.secret)?;
         let listener =
             Listener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
-        let (client, url, mut signals) =
-            (self.connection.client()?, listener.url(), Ending::new().map_err(NoSignals)?);
-        let gateway = serve(listener, client.clone(), false, &secret::read(&self.connection.secret)?);
+        let (client, url, mut orders) =
+            (self.connection.client()?, listener.url(), Orders::new().map_err(NoSignals)?);
+        let gateway = serve(listener, client.clone(), false, &followed.secret);
         output::print(&format!("gateway serves {url}\n"))?;
         if let Err(error) = client.ready().await {
             tracing::warn!(%error, "the cluster does not serve yet; each request tries anew");
         }
-        signals.asked().await;
+        while let order @ (Order::Reload | Order::Refresh) = orders.next().await {
+            if order == Order::Reload
+                && let Err(error) = log.reopen(self.log_file.as_deref())
+            {
+                tracing::warn!(%error, "the log goes where it went");
+            }
+            refresh(&gateway, followed.changed());
+        }
         gateway.stop().await;
         client.close().await;
         Ok(Exit::Done)

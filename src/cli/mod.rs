@@ -25,9 +25,12 @@ pub(crate) mod failure;
 pub(crate) mod format;
 pub(crate) mod gateway;
 pub(crate) mod get;
+pub(crate) mod list;
 pub(crate) mod live;
 pub(crate) mod load;
 pub(crate) mod lock;
+pub(crate) mod log;
+pub(crate) mod manual;
 pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod names;
@@ -56,6 +59,7 @@ pub(crate) mod sweep;
 pub(crate) mod table;
 pub(crate) mod text;
 pub(crate) mod threshold;
+pub(crate) mod watch;
 pub(crate) mod write;
 
 use std::ffi::OsString;
@@ -99,6 +103,8 @@ Environment:
   CHINWAG_CONNECT  members to ask, HOST:PORT, separated by commas (--connect)
   CHINWAG_SECRET   the file with the cluster secret (--secret)
   CHINWAG_LOG      what is logged to standard error, e.g. debug or chinwag_client=trace
+  CHINWAG_...      any flag of node and gateway, in capitals and with _ for -
+
 
 Exit codes:
   0  done
@@ -109,7 +115,7 @@ Exit codes:
      the member should not be stopped now
   2  failed: a write or delete has changed nothing
   3  unknown: a write or delete that may or may not have been applied
-  4  undecided: a check could not tell whether a history has anomalies";
+  4  undecided: a check could not tell whether a history has anomalies; a list is incomplete";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -133,6 +139,8 @@ pub(crate) enum Command {
     Get(get::GetCommand),
     Put(write::PutCommand),
     Delete(write::DeleteCommand),
+    List(list::ListCommand),
+    Watch(watch::WatchCommand),
     Read(register::ReadCommand),
     Write(register::WriteCommand),
     Cas(register::CasCommand),
@@ -159,54 +167,21 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Store(store::StoreCommand),
     Console(console::ConsoleCommand),
+    Completions(manual::CompletionsCommand),
+    Man(manual::ManCommand),
 }
 
 impl Command {
-    /// What is logged unless `CHINWAG_LOG` says otherwise.
-    pub(crate) fn log_default(&self) -> &'static str {
+    pub(crate) fn log_default(&self) -> Option<&'static str> {
         match self {
+            Self::Node(_) | Self::Gateway(_) => None,
             // Damage is what they are about, and they tell it themselves.
-            Self::Store(_) | Self::Backup(_) | Self::Restore(_) => "off",
-            Self::Secret(_)
-            | Self::Token(_)
-            | Self::Gateway(_)
-            | Self::Get(_)
-            | Self::Put(_)
-            | Self::Delete(_)
-            | Self::Read(_)
-            | Self::Write(_)
-            | Self::Cas(_)
-            | Self::Resolve(_)
-            | Self::Lock(_)
-            | Self::Status(_)
-            | Self::Join(_)
-            | Self::Leave(_)
-            | Self::Remove(_)
-            | Self::Replace(_)
-            | Self::Recover(_)
-            | Self::Bucket(_)
-            | Self::Members(_)
-            | Self::Metrics(_)
-            | Self::Ring(_)
-            | Self::Bench(_)
-            | Self::Dump(_)
-            | Self::Repair(_)
-            | Self::AntiEntropy(_)
-            | Self::Console(_) => "warn",
-            // Members that crash and rejoin are what it is about: it tells in its own words.
-            Self::Demo(_)
-            | Self::Observe(_)
-            | Self::Soak(_)
-            | Self::Sweep(_)
-            | Self::Advise(_)
-            | Self::Report(_)
-            | Self::Check(_)
-            | Self::Explain(_)
-            | Self::Predict(_) => "off",
-            #[cfg(feature = "parquet")]
-            Self::Export(_) => "off",
-            // The database's own lines are for its authors; what comes of them the store says in its words.
-            Self::Node(_) => "info,lsm_tree=off",
+            Self::Store(_) | Self::Backup(_) | Self::Restore(_) => Some("off"),
+            // Members that crash and rejoin are what they are about, likewise.
+            Self::Demo(_) | Self::Observe(_) | Self::Soak(_) | Self::Sweep(_) | Self::Advise(_) => {
+                Some("off")
+            }
+            _ => Some("warn"),
         }
     }
 }

@@ -21,29 +21,32 @@ const INTERVAL_WAITING: Duration = Duration::from_secs(1);
 /// Names or addresses as `HOST:PORT`, and what was found behind them.
 #[derive(Debug)]
 pub(super) struct Names {
-    seeds: Vec<String>,
+    pub(super) seeds: Vec<String>,
     own: Option<String>,
     listen: SocketAddr,
     /// In order, so that all members find the same one first.
     found: BTreeMap<String, BTreeSet<SocketAddr>>,
+    /// What the member knows of them.
+    told_seeds: Option<Vec<Option<SocketAddr>>>,
+    told_own: Option<SocketAddr>,
 }
 
 impl Names {
     /// Looks names up for a member that listens at `listen`, until its `own` has an address.
     pub(super) async fn look_up(seeds: Vec<String>, own: Option<String>, listen: SocketAddr) -> Self {
-        let mut names = Self { seeds, own, listen, found: BTreeMap::new() };
+        let mut names = Self { seeds, own, listen, found: BTreeMap::new(), told_seeds: None, told_own: None };
         names.look().await;
         while names.own.is_some() && names.own().is_none() {
             sleep(INTERVAL_WAITING).await;
             names.look().await;
         }
-        names
+        Self { told_own: names.own(), ..names }
     }
 
     /// The seeds' addresses, in the order in which they were given; `None` for a name that has none.
     pub(super) fn seeds(&self) -> Vec<Option<SocketAddr>> {
         let mut seeds = Vec::new();
-        for found in self.seeds.iter().filter_map(|name| self.found.get(name)) {
+        for found in self.seeds.iter().map(|name| self.found.get(name).cloned().unwrap_or_default()) {
             seeds.extend(found.iter().copied().map(Some).chain(found.is_empty().then_some(None)));
         }
         seeds
@@ -54,21 +57,22 @@ impl Names {
         self.found.get(self.own.as_ref()?)?.first().copied()
     }
 
-    /// Tells the member what is found, as long as it runs.
-    pub(super) async fn follow(mut self, node: &Node) -> Infallible {
-        node.join(self.seeds()).await;
+    pub(super) async fn follow(&mut self, node: &Node) -> Infallible {
         loop {
-            let (seeds, own) = (self.seeds(), self.own());
-            sleep(if seeds.contains(&None) { INTERVAL_WAITING } else { INTERVAL }).await;
-            self.look().await;
-            if self.seeds() != seeds {
-                tracing::info!(seeds = ?Vec::from_iter(self.seeds().into_iter().flatten()), "found seeds behind their names");
-                node.join(self.seeds()).await;
+            let seeds = self.seeds();
+            if self.told_seeds.as_ref() != Some(&seeds) {
+                node.join(seeds.clone()).await;
+                if self.told_seeds.replace(seeds.clone()).is_some() {
+                    tracing::info!(seeds = ?Vec::from_iter(seeds.iter().flatten()), "found seeds behind their names");
+                }
             }
-            if let Some(address) = self.own().filter(|it| Some(*it) != own) {
+            if let Some(address) = self.own().filter(|it| Some(*it) != self.told_own) {
                 tracing::info!(%address, "this member's name has another address");
                 node.advertise(address).await;
+                self.told_own = Some(address);
             }
+            sleep(if seeds.contains(&None) { INTERVAL_WAITING } else { INTERVAL }).await;
+            self.look().await;
         }
     }
 

@@ -1,15 +1,18 @@
 //! The file with the cluster secret: makes a new one, and reads it for every command that talks to a cluster.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use chinwag_client::{ClusterSecret, SecretError};
+use chinwag_protocol::secret::Rotation;
 
 use super::failure::{Exit, Explained, Failure, NoRandomness};
 use super::output;
 
-/// Make a cluster secret
+/// Make a cluster secret, or change it
+
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SecretCommand {
     /// Make a new cluster secret and print it
@@ -17,6 +20,15 @@ pub(crate) enum SecretCommand {
     /// Every member and client of a cluster is given the same secret; nobody without it completes a handshake.
     /// Keep it in a file that only its owner can read (mode 0600): --out makes such a file.
     New(SecretNewCommand),
+    /// Take the next of three steps to a new secret, while the cluster runs
+    ///
+    /// It changes the file and asks no member. After each step, copy the file to all members, gateways and clients before you take the
+    /// next: they read it again by themselves.
+    Rotate {
+        /// The file with the cluster secret
+        #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
+        secret: PathBuf,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -82,16 +94,16 @@ impl Explained for SecretFileError {
 
 impl SecretCommand {
     pub(crate) fn run(self) -> Result<Exit, Failure> {
-        let Self::New(SecretNewCommand { out }) = self;
         let mut bytes = [0; ClusterSecret::BYTES];
         getrandom::fill(&mut bytes).map_err(NoRandomness)?;
         let line = format!("{}\n", ClusterSecret::from_bytes(bytes).expose());
-        match out {
-            Some(path) => {
+        match self {
+            Self::Rotate { secret } => rotate(&secret, bytes)?,
+            Self::New(SecretNewCommand { out: Some(path) }) => {
                 write_new(&path, &line)?;
                 output::note(&format!("wrote {}", path.display()));
             }
-            None => {
+            Self::New(SecretNewCommand { out: None }) => {
                 output::print(&line)?;
                 advise_about_stdout();
             }
@@ -100,16 +112,83 @@ impl SecretCommand {
     }
 }
 
+fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), Failure> {
+    let secret = read(path)?.rotated(fresh);
+    // At once, as members read it all the time, and with the owner and mode that it had.
+    let replace = || {
+        let (before, path) = (path.metadata()?, path.canonicalize()?);
+        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+        fchown(&file, Some(before.uid()), Some(before.gid()))?;
+        file.as_file().set_permissions(before.permissions())?;
+        writeln!(file, "{}", secret.expose())?;
+        file.as_file().sync_all()?;
+        Ok(file.persist(path)?)
+    };
+    replace().map_err(|source| SecretNewError::Write { path: path.display().to_string(), source })?;
+    output::print(match secret.rotation() {
+        Some(Rotation::Announced) => {
+            "step 1 of 3: a new secret is taken too. Once everybody has this file, rotate again\n"
+        }
+        Some(Rotation::Switched) => {
+            "step 2 of 3: the new secret is used. Once everybody has this file, and all HTTP tokens are made anew, rotate again\n"
+        }
+        None => {
+            "step 3 of 3: the old secret and its tokens are no longer taken. Open connections stay: if it has leaked, restart the members in turn\n"
+        }
+    })
+}
+
+/// The secret of a server, which follows its file.
+#[derive(Debug)]
+pub(crate) struct Followed {
+    path: PathBuf,
+    pub(crate) secret: ClusterSecret,
+}
+
+impl Followed {
+    pub(crate) fn read(path: &Path) -> Result<Self, SecretFileError> {
+        Ok(Self { path: path.to_owned(), secret: read(path)? })
+    }
+
+    /// Reads the file again; the secret if it is another step of the same cluster's.
+    pub(crate) fn changed(&mut self) -> Option<&ClusterSecret> {
+        // A pipe gives its secret once.
+        if !self.path.is_file() {
+            return None;
+        }
+        match read_quietly(&self.path) {
+            Ok(secret) if secret == self.secret => {}
+            Ok(secret) if secret.origin() == self.secret.origin() => {
+                let step = secret.rotation().map_or(3, |it| if it == Rotation::Announced { 1 } else { 2 });
+                tracing::info!(step, "the secret has changed");
+                self.secret = secret;
+                return Some(&self.secret);
+            }
+            Ok(_) => {
+                tracing::warn!(file = %self.path.display(), "another cluster's secret is not taken: see `chinwag secret rotate`")
+            }
+            Err(error) => tracing::warn!(%error, "the secret stays as it was"),
+        }
+        None
+    }
+}
+
 /// Reads the secret in `path`, and says so if others can read it too.
 pub(crate) fn read(path: &Path) -> Result<ClusterSecret, SecretFileError> {
-    let unreadable = |source| SecretFileError::Read { path: path.display().to_string(), source };
-    let mut file = File::open(path).map_err(unreadable)?;
-    if others_can_read(&file) {
+    warn_if_open(path);
+    read_quietly(path)
+}
+
+pub(crate) fn warn_if_open(path: &Path) {
+    if path.is_file() && File::open(path).is_ok_and(|it| others_can_read(&it)) {
         let path = path.display();
         output::note(&format!("warning: everyone on this machine can read {path}: chmod 600 {path}"));
     }
-    let mut text = Vec::new();
-    file.read_to_end(&mut text).map_err(unreadable)?;
+}
+
+fn read_quietly(path: &Path) -> Result<ClusterSecret, SecretFileError> {
+    let text = std::fs::read(path)
+        .map_err(|source| SecretFileError::Read { path: path.display().to_string(), source })?;
     // What is no text is no secret either.
     String::from_utf8_lossy(&text)
         .parse()

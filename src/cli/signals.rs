@@ -1,7 +1,9 @@
 //! What asks a command that runs for long to end: Ctrl-C, the polite kill, and the end of the terminal it was started in.
-//! SIGQUIT (Ctrl-\) is left to the system, for who wants the process gone at once, with a core dump.
+//! SIGQUIT (Ctrl-\) is left to the system, for who wants the process gone at once, with a core dump. A server takes SIGHUP
+//! from anybody but its terminal as the wish that it read its files again.
 
-use std::io;
+use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -46,6 +48,49 @@ impl Ending {
             _ = hung_up => {}
         }
     }
+}
+
+/// What a server is to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    End,
+    /// Reopen its log and read all its files again.
+    Reload,
+    /// Read its secret and certificate again. Whatever renews them in a container sends no signal.
+    Refresh,
+}
+
+/// Where a server's orders come from.
+#[derive(Debug)]
+pub(crate) struct Orders {
+    pub(crate) ending: Ending,
+    hangup: Signal,
+    ends_with_terminal: bool,
+}
+
+impl Orders {
+    const REFRESH: Duration = Duration::from_secs(10);
+
+    pub(crate) fn new() -> io::Result<Self> {
+        let mut ending = Ending::new()?;
+        let ends_with_terminal = ending.hangup.take().is_some() && has_terminal();
+        Ok(Self { ending, hangup: signal(SignalKind::hangup())?, ends_with_terminal })
+    }
+
+    pub(crate) async fn next(&mut self) -> Order {
+        let order = tokio::select! {
+            biased;
+            () = self.ending.asked() => return Order::End,
+            _ = self.hangup.recv() => Order::Reload,
+            () = tokio::time::sleep(Self::REFRESH) => return Order::Refresh,
+        };
+        if self.ends_with_terminal && !has_terminal() { Order::End } else { order }
+    }
+}
+
+/// One that has hung up is none.
+fn has_terminal() -> bool {
+    io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal()
 }
 
 /// Whether this process ignores a signal, as the kernel says in the field `SigIgn` of proc(5)'s `status`. Where there is no such

@@ -29,6 +29,12 @@ pub(crate) struct StatusCommand {
     /// First wait until nothing is under way: newcomers are admitted and filled, former owners have handed over
     #[arg(long)]
     wait: bool,
+    /// First wait until it is safe to stop the member: for rolling restarts
+    #[arg(long, conflicts_with = "wait")]
+    until_safe: bool,
+    /// Only say whether the member is admitted and knows the ring, and ask no other: for readiness probes
+    #[arg(long, conflicts_with_all = ["wait", "until_safe", "json"])]
+    ready: bool,
     #[command(flatten)]
     output: Output,
     #[command(flatten)]
@@ -38,7 +44,19 @@ pub(crate) struct StatusCommand {
 impl StatusCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
         let client = self.connection.client_of_first()?;
-        let status = if self.wait { settled(&client, 0).await } else { client.status().await };
+        if self.ready {
+            let ready = client.ready().await;
+            client.close().await;
+            ready.map_err(read_failed)?;
+            return output::print("ready\n").map(|()| Exit::Done);
+        }
+        let status = if self.wait {
+            settled(&client, 0).await
+        } else if self.until_safe {
+            until(&client, |it| Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())).await
+        } else {
+            client.status().await
+        };
         client.close().await;
         let status = status.map_err(read_failed)?;
         if self.output.json {
@@ -50,16 +68,24 @@ impl StatusCommand {
     }
 }
 
-/// Waits until nothing is under way as of `epoch` or later. Shows progress, and says once what holds it up.
+/// Waits until nothing is under way as of `epoch` or later.
 pub(super) async fn settled(client: &Client, epoch: u64) -> Result<Status, RequestError> {
+    until(client, |it| (!it.under_way.is_empty() || it.epoch < epoch).then(|| under_way(it))).await
+}
+
+/// Asks until `awaited` names nothing to wait for. Shows progress, and says once what holds it up.
+async fn until(
+    client: &Client,
+    awaited: impl Fn(&Status) -> Option<Vec<String>>,
+) -> Result<Status, RequestError> {
     let (progress, mut told, mut failures) = (Progress::new(100), BTreeSet::new(), 0);
     let outcome = loop {
         match client.status().await {
-            Ok(status) if status.under_way.is_empty() && status.epoch >= epoch => break Ok(status),
             Ok(status) => {
+                let Some(awaited) = awaited(&status) else { break Ok(status) };
                 failures = 0;
                 let done = (100 * status.moved).checked_div(status.moving).unwrap_or(100);
-                progress.show(done, &under_way(&status).join("; "));
+                progress.show(done, &awaited.join("; "));
                 for obstacle in status.obstacles.into_iter().filter(|it| told.insert(it.clone())) {
                     progress.note(&format!("warning: {obstacle}"));
                 }

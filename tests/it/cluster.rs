@@ -6,10 +6,10 @@ use std::fs::{File, OpenOptions};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use chinwag_client::Client;
 use chinwag_client::wire::DumpEntry;
-use chinwag_client::{Client, ClusterSecret, Credential, Role};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -107,6 +107,9 @@ impl Cluster {
             let (process, address) = self.served(&name, &member, process).await;
             member.process = Some(process);
             member.address = address;
+            if let Some(flag) = member.flags.iter().position(|it| it == "--http") {
+                member.flags[flag + 1] = self.announced_after(&name, "://");
+            }
             self.members.insert(name, member);
         }
     }
@@ -208,14 +211,8 @@ impl Cluster {
 
     /// A client of these members, in this process; each is tried in turn.
     pub(crate) fn client(&self, members: &[&str]) -> Client {
-        let text = std::fs::read_to_string(self.secret()).unwrap();
-        let secret: ClusterSecret = text.parse().expect("the file holds a secret");
-        let mut key_seed = [0; 32];
-        getrandom::fill(&mut key_seed).expect("the system gives randomness");
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-        let credential = Credential::mint(&secret, Role::Client, key_seed, now).unwrap();
-        let addresses: Vec<_> = members.iter().map(|name| self.address(name)).collect();
-        Client::new(&addresses, &credential).unwrap()
+        let addresses: Vec<_> = members.iter().map(|name| self.address(name).to_string()).collect();
+        Client::connect(&addresses.join(","), self.secret()).unwrap()
     }
 
     /// Everything one member itself holds: its records, and the hints it keeps.

@@ -15,6 +15,7 @@ use chinwag_node::membership::{NodeId, Partitioner};
 use chinwag_node::storage::{Actor, BucketId, Causal, Content, Dot, KeyState, RegisterKey, StoreKey, TreeId};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION, encode};
 use chinwag_protocol::frame::Caller;
+use chinwag_protocol::listing::{ChangesRequest, Coverage, Keys, ListRequest};
 use chinwag_protocol::register::{Change, Operation, RegisterRequest};
 use chinwag_protocol::session::WireToken;
 use rand::rngs::StdRng;
@@ -122,7 +123,20 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
         value: None,
         dependencies: Bytes::new(),
     };
+    let coverage = Coverage { bucket: None, consistency: Consistency::One, timeout_ms: 99 };
     let requests = [
+        Request::List(ListRequest {
+            coverage: coverage.clone(),
+            prefix: key.clone(),
+            after: key.clone(),
+            limit: 9,
+        }),
+        Request::Changes(ChangesRequest {
+            coverage,
+            keys: Keys::One(key.clone()),
+            after: [(1, (1, 1))].into(),
+            patience_ms: 1,
+        }),
         put(Some(written.context), written.session.clone()),
         Request::Get {
             bucket: None,
@@ -167,6 +181,17 @@ async fn of_members(door: &mut Door) -> Vec<Bytes> {
         encode(&(10_u8, member, report.version.fence(), vec![(tree, Actor(1))])),
         encode(&(12_u8, RegisterKey::new(tree, &key), fence, [1_u8, 1, 0, 1, 1, 1, 1, 1, 7, 1, 0, 0, 0])),
         encode(&(13_u8, member, tree, fence, Some("after"))),
+        encode(&(17_u8, member, report.version.fence(), "lww", 0_u8, "h", "h", 9_u8)),
+        encode(&(
+            17_u8,
+            member,
+            report.version.fence(),
+            "default",
+            1_u8,
+            Keys::One("m".into()),
+            Some([1_u8; 2]),
+            member,
+        )),
     ];
     for seed in &seeds {
         caller.call(seed.clone()).await.expect("a seed is a request");
@@ -180,6 +205,7 @@ async fn of_http(cluster: &Cluster) -> Vec<Bytes> {
     let mut session = cluster.client(&["a"]).session(Guarantees::CAUSAL);
     let (context, session) = (session.put("h", "v").await.unwrap().context, session.token());
     let token = cluster.run("a", &["token", "new", "--bucket", "default"]).await;
+    let cursor = cluster.client(&["a"]).watch(Keys::One("h".into())).next().await.unwrap().cursor;
     let id = OperationId { born: 1 << 50, client: 1 };
     let requests = [
         (
@@ -191,6 +217,17 @@ async fn of_http(cluster: &Cluster) -> Vec<Bytes> {
         ("GET /v1/buckets/default/keys/h", format!("Authorization: Bearer {}", token.text().trim()), ""),
         ("PUT /v1/buckets/lww/keys/h", "Transfer-Encoding: chunked".to_owned(), "1\r\nv\r\n0\r\n\r\n"),
         ("DELETE /v1/buckets/register/keys/h", format!("If-Match: \"1\"\r\nChinwag-Operation: {id}"), ""),
+        ("GET /v1/buckets/lww/keys?prefix=h&after=%68&limit=9", "A: a".to_owned(), ""),
+        (
+            "GET /v1/buckets/default/watch?key=h&wait=1ms",
+            format!("Last-Event-ID: {cursor}\r\nAccept: text/event-stream"),
+            "",
+        ),
+        (
+            "POST /v1/buckets/lww/batch/put",
+            "Content-Type: application/json\r\nContent-Length: 39".to_owned(),
+            r#"[{"key":"h","value":{"base64":"/w=="}}]"#,
+        ),
         ("GET /v1/ring?bucket=lww", "Host: [::1]:80".to_owned(), ""),
     ];
     requests.map(|(line, headers, body)| format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").into()).into()

@@ -24,6 +24,21 @@ pub(crate) async fn alone(flags: &[&str]) -> Cluster {
     cluster
 }
 
+/// Writes a certificate that ends when this year begins, and its key; returns their paths.
+pub(crate) fn certify(cluster: &Cluster, year: i32) -> [String; 2] {
+    let (mut params, key) = (
+        rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(),
+        rcgen::KeyPair::generate().unwrap(),
+    );
+    params.not_after = rcgen::date_time_ymd(year, 1, 1);
+    [("CERTIFICATE", params.self_signed(&key).unwrap().der().to_vec()), ("PRIVATE KEY", key.serialize_der())]
+        .map(|(label, der)| {
+            let text = format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der));
+            std::fs::write(cluster.path(label), text).unwrap();
+            cluster.path(label).display().to_string()
+        })
+}
+
 /// `…` stands for anything.
 fn is_like(text: &str, pattern: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('…') else { return text == pattern };
@@ -59,16 +74,7 @@ async fn the_walk_through_runs_as_it_is_written() {
 #[tokio::test]
 async fn a_gateway_of_its_own_serves_any_bytes_over_tls_to_who_has_a_token() {
     let cluster = alone(&[]).await;
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let [chain, key] =
-        [("CERTIFICATE", made.cert.der().to_vec()), ("PRIVATE KEY", made.signing_key.serialize_der())].map(
-            |(label, der)| {
-                let text =
-                    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der));
-                std::fs::write(cluster.path(label), text).unwrap();
-                cluster.path(label).display().to_string()
-            },
-        );
+    let [chain, key] = certify(&cluster, 2099);
     cluster.run("a", &["gateway", "--http", "192.0.2.1:1"]).await.assert_failed(2, &["needs TLS"]);
     let mut command = chinwag();
     command
@@ -163,6 +169,8 @@ async fn prometheus_takes_the_metrics_and_all_that_is_shipped_names_some() {
 async fn schemathesis_finds_nothing() {
     if is_installed("schemathesis") {
         let (cluster, mut command) = (alone(&[]).await, Command::new("schemathesis"));
+        // It sends back the cursors that it gets, and would wait out each long poll.
+        std::fs::write(cluster.path("schemathesis.toml"), "parameters = { 'query.wait' = '10ms' }").unwrap();
         command.args([
             "run",
             &format!("{}/v1/openapi.json", cluster.url("a")),
@@ -171,14 +179,7 @@ async fn schemathesis_finds_nothing() {
             "--seed",
             "1",
         ]);
-        let ran = Ran::to_end(
-            command
-                .args(["--phases", "examples,coverage,fuzzing"])
-                .env("no_proxy", "*")
-                .current_dir(cluster.path("")),
-            b"",
-        )
-        .await;
+        let ran = Ran::to_end(command.env("no_proxy", "*").current_dir(cluster.path("")), b"").await;
         assert_eq!(ran.code, Some(0), "{}", String::from_utf8_lossy(&ran.stdout));
     }
 }

@@ -47,24 +47,20 @@ async fn a_member_whose_log_nobody_reads_goes_on() {
 }
 
 #[tokio::test]
-async fn a_member_says_goodbye_when_its_terminal_closes_unless_it_is_to_outlive_it() {
-    let mut cluster = Cluster::start(&["a", "b"], &[]).await;
-    let status = cluster.end_by("b", "HUP").await;
-    assert_eq!(status.code(), Some(0), "{}", cluster.log("b"));
-    cluster.seen_as("b", "left").await;
-
-    // `nohup` has the signal ignored.
-    let mut command = Command::new("nohup");
-    command.arg(chinwag().get_program()).args(["node", "--name", "b", "--listen", "127.0.0.1:0", "--secret"]);
-    command.arg(cluster.secret()).arg("--data").arg(cluster.data("b"));
-    let mut b = Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()));
-    cluster.seen_as("b", "alive").await;
-    let signal = |signal: &str| Command::new("kill").args([signal, &b.id().to_string()]).status().unwrap();
-    assert!(signal("-HUP").success());
-    assert!(signal("-TERM").success());
-    assert_eq!(
-        b.end(LIMIT).await.code(),
-        Some(0),
-        "the first was none to it: a second one ends a member at once, with 2"
+async fn a_member_says_goodbye_when_its_terminal_closes() {
+    if !crate::process::is_installed("script") {
+        return;
+    }
+    let (cluster, mut terminal) = (Cluster::start(&["a"], &[]).await, Command::new("script"));
+    let line = format!(
+        "exec {:?} node --name b --listen 127.0.0.1:0 --seed {}",
+        chinwag().get_program(),
+        cluster.address("a")
     );
+    terminal.args(["--command", &line, "/dev/null"]).current_dir(cluster.path(""));
+    let mut terminal = Process::spawn(terminal.stdin(Stdio::piped()).stdout(Stdio::null()));
+    cluster.seen_as("b", "alive").await;
+    cluster.run("a", &["status", "--wait"]).await;
+    terminal.kill();
+    cluster.seen_as("b", "left").await;
 }

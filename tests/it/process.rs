@@ -20,7 +20,8 @@ const STATE_POLL: Duration = Duration::from_millis(50);
 /// `chinwag` with its environment cleaned of what the developer's shell may have set.
 pub(crate) fn chinwag() -> Command {
     let mut command = Command::new(CHINWAG);
-    for variable in ["CHINWAG_CONNECT", "CHINWAG_SECRET", "CHINWAG_LOG"] {
+    for (variable, _) in std::env::vars_os().filter(|(it, _)| it.as_encoded_bytes().starts_with(b"CHINWAG_"))
+    {
         command.env_remove(variable);
     }
     command.stdin(Stdio::null());

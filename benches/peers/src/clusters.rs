@@ -27,9 +27,9 @@ const CHINWAG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/release
 
 pub struct Cluster {
     pub name: &'static str,
-    addresses: Vec<SocketAddr>,
-/// Where it takes HTTP.
-web: Vec<SocketAddr>,
+    pub addresses: Vec<SocketAddr>,
+    /// Where it takes HTTP.
+    web: Vec<SocketAddr>,
     processes: Vec<Child>,
     directory: TempDir,
 }
@@ -64,7 +64,7 @@ impl Cluster {
                 .arg("--data")
                 .arg(cluster.directory.path().join(number.to_string()));
             command.args(["--http", &cluster.web[number].to_string()]);
-if number > 0 {
+            if number > 0 {
                 command.args(["--seed", &first.to_string()]);
             }
             cluster.start(&mut command)?;
@@ -85,12 +85,12 @@ if number > 0 {
     }
 
     /// The same, asked over HTTP.
-pub fn over_http(mut self) -> Self {
-self.name = if self.name == "etcd" { "etcd HTTP" } else { "chinwag HTTP" };
-self
-}
+    pub fn over_http(mut self) -> Self {
+        self.name = if self.name == "etcd" { "etcd HTTP" } else { "chinwag HTTP" };
+        self
+    }
 
-/// chinwag, asked in a bucket of registers.
+    /// chinwag, asked in a bucket of registers.
     pub async fn registers() -> Result<Self> {
         let mut cluster = Self::chinwag().await?;
         cluster.name = "registers";
@@ -163,9 +163,11 @@ self
             "registers" => Store::Registers(
                 self.addresses.iter().map(|&it| Ok(self.client(it)?.bucket("r"))).collect::<Result<_>>()?,
             ),
-            "chinwag HTTP" => Store::Http(self.web.clone(), Some(Arc::new((0..keys).map(|_| Mutex::default()).collect()))),
-"etcd HTTP" => Store::Http(self.addresses.clone(), None),
-"etcd" => {
+            "chinwag HTTP" => {
+                Store::Http(self.web.clone(), Some(Arc::new((0..keys).map(|_| Mutex::default()).collect())))
+            }
+            "etcd HTTP" => Store::Http(self.addresses.clone(), None),
+            "etcd" => {
                 let mut channels = Vec::new();
                 // Two for each, as one HTTP/2 connection is a bottleneck.
                 for address in self.addresses.iter().chain(&self.addresses) {
@@ -190,14 +192,20 @@ self
     }
 
     fn new(name: &'static str) -> Result<Self> {
-        Ok(Self { name, addresses: free_ports()?, web: free_ports()?, processes: Vec::new(), directory: tempfile::tempdir()? })
+        Ok(Self {
+            name,
+            addresses: free_ports()?,
+            web: free_ports()?,
+            processes: Vec::new(),
+            directory: tempfile::tempdir()?,
+        })
     }
 
     fn secret(&self) -> std::path::PathBuf {
         self.directory.path().join("cluster.secret")
     }
 
-    fn client(&self, address: SocketAddr) -> Result<Client> {
+    pub fn client(&self, address: SocketAddr) -> Result<Client> {
         let secret: ClusterSecret = std::fs::read_to_string(self.secret())?.trim().parse()?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         Ok(Client::new(&[address], &Credential::mint(&secret, Role::Client, [7; 32], now)?)?)

@@ -13,6 +13,7 @@
 //! beside QUIC and beside etcd's gateway, with a connection for each session.
 
 mod clusters;
+mod listing;
 mod load;
 mod stores;
 
@@ -38,14 +39,20 @@ struct Arguments {
     /// Compare linearizable registers with etcd
     #[arg(long)]
     registers: bool,
-/// Compare HTTP with QUIC, and with etcd's gateway
-#[arg(long, conflicts_with = "registers")]
-http: bool,
+    /// Compare HTTP with QUIC, and with etcd's gateway
+    #[arg(long, conflicts_with = "registers")]
+    http: bool,
+    /// Compare pages of a listing among 10,000 keys and among a million
+    #[arg(long, conflicts_with_all = ["registers", "http"])]
+    listing: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys, registers, http } = Arguments::parse();
+    let Arguments { rounds, seconds, keys, registers, http, listing } = Arguments::parse();
+    if listing {
+        return listing::run(keys.unwrap_or(1_000_000), rounds, Duration::from_secs(seconds)).await;
+    }
     let case = |sessions, keys, reads, value_bytes| Case { sessions, keys, reads, value_bytes };
     let (clusters, cases) = if registers {
         let keys = keys.unwrap_or(10_000);
@@ -56,9 +63,16 @@ async fn main() -> Result<()> {
             mixed.chain([0, 100].map(|reads| case(64, keys, reads, 100))).collect(),
         )
     } else if http {
-(vec![Cluster::chinwag().await?.over_http(), Cluster::chinwag().await?, Cluster::etcd().await?.over_http()], Vec::from([50, 100, 0].map(|reads| case(64, keys.unwrap_or(4_000), reads, 100))))
-} else {
-let keys = keys.unwrap_or(4_000);
+        (
+            vec![
+                Cluster::chinwag().await?.over_http(),
+                Cluster::chinwag().await?,
+                Cluster::etcd().await?.over_http(),
+            ],
+            Vec::from([50, 100, 0].map(|reads| case(64, keys.unwrap_or(4_000), reads, 100))),
+        )
+    } else {
+        let keys = keys.unwrap_or(4_000);
         let mut cases = Vec::from([1, 64, 256].map(|sessions| case(sessions, keys, 50, 100)));
         // Large values would fill the memory with many keys.
         cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
@@ -89,11 +103,14 @@ let keys = keys.unwrap_or(4_000);
                 cluster.name
             );
         }
-        let ratios = clusters
-            .iter()
-            .zip(&medians)
-            .skip(1)
-            .map(|(other, it)| format!("{:.2} x {} at {:.2} x its CPU", medians[0].rate / it.rate, other.name, medians[0].cpu / it.cpu));
+        let ratios = clusters.iter().zip(&medians).skip(1).map(|(other, it)| {
+            format!(
+                "{:.2} x {} at {:.2} x its CPU",
+                medians[0].rate / it.rate,
+                other.name,
+                medians[0].cpu / it.cpu
+            )
+        });
         println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
     }
     Ok(())

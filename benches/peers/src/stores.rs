@@ -25,8 +25,8 @@ pub enum Store {
     /// One that was given each member's address.
     Registers(Vec<Client>),
     Etcd(Vec<Channel>),
-/// The addresses; with the context last seen of each key if it is chinwag, and not etcd.
-Http(Vec<std::net::SocketAddr>, Option<Arc<Vec<Mutex<String>>>>),
+    /// The addresses; with the context last seen of each key if it is chinwag, and not etcd.
+    Http(Vec<std::net::SocketAddr>, Option<Arc<Vec<Mutex<String>>>>),
     /// The primary's address.
     Redis(String),
 }
@@ -35,7 +35,8 @@ Http(Vec<std::net::SocketAddr>, Option<Arc<Vec<Mutex<String>>>>),
 pub enum Session {
     Chinwag { client: Client, contexts: Arc<Vec<Mutex<Option<Context>>>> },
     Registers(Client),
-    Etcd(Grpc<Channel>), Http(Http, Option<Arc<Vec<Mutex<String>>>>),
+    Etcd(Grpc<Channel>),
+    Http(Http, Option<Arc<Vec<Mutex<String>>>>),
     Redis { stream: TcpStream, received: BytesMut },
 }
 
@@ -48,11 +49,11 @@ impl Store {
             },
             Self::Registers(clients) => Session::Registers(clients[number % clients.len()].clone()),
             Self::Http(addresses, contexts) => {
-let stream = TcpStream::connect(addresses[number % addresses.len()]).await?;
-stream.set_nodelay(true)?;
-Session::Http(Http(stream, BytesMut::with_capacity(8192)), contexts.clone())
-}
-Self::Etcd(channels) => Session::Etcd(Grpc::new(channels[number % channels.len()].clone())),
+                let stream = TcpStream::connect(addresses[number % addresses.len()]).await?;
+                stream.set_nodelay(true)?;
+                Session::Http(Http(stream, BytesMut::with_capacity(8192)), contexts.clone())
+            }
+            Self::Etcd(channels) => Session::Etcd(Grpc::new(channels[number % channels.len()].clone())),
             Self::Redis(address) => {
                 let stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
@@ -73,8 +74,8 @@ impl Session {
             }
             Self::Registers(client) => ensure!(client.read(name(key)).await?.is_some(), "there is no value"),
             Self::Http(http, Some(contexts)) => http.chinwag("GET", key, &contexts[key], b"").await?,
-Self::Http(http, None) => http.etcd("range", key, String::new()).await?,
-Self::Etcd(grpc) => {
+            Self::Http(http, None) => http.etcd("range", key, String::new()).await?,
+            Self::Etcd(grpc) => {
                 let request = RangeRequest { key: name(key).into() };
                 let found: RangeResponse = ask(grpc, request, "/etcdserverpb.KV/Range").await?;
                 ensure!(found.count == 1, "there is no value");
@@ -99,8 +100,10 @@ Self::Etcd(grpc) => {
             }
             Self::Registers(client) => drop(client.write(name(key), value).await?),
             Self::Http(http, Some(contexts)) => http.chinwag("PUT", key, &contexts[key], &value).await?,
-Self::Http(http, None) => http.etcd("put", key, format!(r#","value":"{}""#, STANDARD.encode(value))).await?,
-Self::Etcd(grpc) => {
+            Self::Http(http, None) => {
+                http.etcd("put", key, format!(r#","value":"{}""#, STANDARD.encode(value))).await?
+            }
+            Self::Etcd(grpc) => {
                 let request = PutRequest { key: name(key).into(), value };
                 let _: PutResponse = ask(grpc, request, "/etcdserverpb.KV/Put").await?;
             }
@@ -120,35 +123,58 @@ Self::Etcd(grpc) => {
 pub struct Http(TcpStream, BytesMut);
 
 impl Http {
-async fn chinwag(&mut self, method: &str, key: usize, context: &Mutex<String>, value: &[u8]) -> Result<()> {
-let known = if method == "PUT" { context.lock().expect("nobody panics with it").clone() } else { String::new() };
-let head = self.ask(format!("{method} /v1/buckets/default/keys/{} HTTP/1.1\r\n{known}", name(key)), value).await?;
-let header = head.split_inclusive('\n').find(|it| it.starts_with("chinwag-context"));
-*context.lock().expect("nobody panics with it") = header.unwrap_or_default().to_owned();
-Ok(())
-}
+    async fn chinwag(
+        &mut self,
+        method: &str,
+        key: usize,
+        context: &Mutex<String>,
+        value: &[u8],
+    ) -> Result<()> {
+        let known = if method == "PUT" {
+            context.lock().expect("nobody panics with it").clone()
+        } else {
+            String::new()
+        };
+        let head = self
+            .ask(format!("{method} /v1/buckets/default/keys/{} HTTP/1.1\r\n{known}", name(key)), value)
+            .await?;
+        let header = head.split_inclusive('\n').find(|it| it.starts_with("chinwag-context"));
+        *context.lock().expect("nobody panics with it") = header.unwrap_or_default().to_owned();
+        Ok(())
+    }
 
-async fn etcd(&mut self, what: &str, key: usize, more: String) -> Result<()> {
-let body = format!(r#"{{"key":"{}"{more}}}"#, STANDARD.encode(name(key)));
-self.ask(format!("POST /v3/kv/{what} HTTP/1.1\r\n"), body.as_bytes()).await.map(drop)
-}
+    async fn etcd(&mut self, what: &str, key: usize, more: String) -> Result<()> {
+        let body = format!(r#"{{"key":"{}"{more}}}"#, STANDARD.encode(name(key)));
+        self.ask(format!("POST /v3/kv/{what} HTTP/1.1\r\n"), body.as_bytes()).await.map(drop)
+    }
 
-/// Returns the head of an answer that is no error.
-async fn ask(&mut self, head: String, body: &[u8]) -> Result<String> {
-let Self(stream, received) = self;
-stream.write_all(&[format!("{head}Host: localhost\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(), body].concat()).await?;
-loop {
-ensure!(stream.read_buf(received).await? > 0, "the connection was closed");
-let Some(end) = received.windows(4).position(|it| it == b"\r\n\r\n") else { continue };
-let head = String::from_utf8_lossy(&received[..end + 4]).into_owned();
-let length = head.lines().filter_map(|it| it.split_once(": ")).find(|it| it.0.eq_ignore_ascii_case("content-length"));
-if received.len() >= head.len() + length.map_or(Ok(0), |it| it.1.parse())? {
-received.clear();
-ensure!(matches!(head.get(9..12), Some("200" | "204" | "300")), "{head}");
-return Ok(head);
-}
-}
-}
+    /// Returns the head of an answer that is no error.
+    async fn ask(&mut self, head: String, body: &[u8]) -> Result<String> {
+        let Self(stream, received) = self;
+        stream
+            .write_all(
+                &[
+                    format!("{head}Host: localhost\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(),
+                    body,
+                ]
+                .concat(),
+            )
+            .await?;
+        loop {
+            ensure!(stream.read_buf(received).await? > 0, "the connection was closed");
+            let Some(end) = received.windows(4).position(|it| it == b"\r\n\r\n") else { continue };
+            let head = String::from_utf8_lossy(&received[..end + 4]).into_owned();
+            let length = head
+                .lines()
+                .filter_map(|it| it.split_once(": "))
+                .find(|it| it.0.eq_ignore_ascii_case("content-length"));
+            if received.len() >= head.len() + length.map_or(Ok(0), |it| it.1.parse())? {
+                received.clear();
+                ensure!(matches!(head.get(9..12), Some("200" | "204" | "300")), "{head}");
+                return Ok(head);
+            }
+        }
+    }
 }
 
 fn name(key: usize) -> String {

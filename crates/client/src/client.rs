@@ -1,11 +1,15 @@
 //! Requests to a cluster, and what comes of them.
 
 mod admin;
+mod many;
 mod register;
 mod request;
 mod session;
+mod update;
+mod watch;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,9 +28,13 @@ use tokio::time::{Instant, timeout_at};
 use crate::connections::{Connections, Contact};
 use crate::context::Context;
 use crate::ids::Ids;
+use crate::machine::Whereabouts;
+pub use many::{Entry, List, Page};
 pub use register::{RegisterChange, RegisterError};
 pub use request::{Get, Put, Receipt, Sibling, Value};
 pub use session::{Session, Token, TokenError};
+pub use update::{MergeError, UpdateError};
+pub use watch::{Changes, Cursor, CursorError, Watch};
 
 /// How long a coordinator may take unless a request says otherwise.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
@@ -45,6 +53,8 @@ pub struct Client {
     bucket: Option<String>,
     /// Whether its requests count primaries only, unless they are told otherwise.
     primaries: bool,
+    /// Likewise how many replicas must answer.
+    consistency: Consistency,
 }
 
 /// How a client reaches members.
@@ -60,6 +70,12 @@ pub enum SetupError {
     /// No address of a member was given.
     #[error("no member to connect to: give the address of at least one")]
     NoAddress,
+    /// None of the members' names has an address.
+    #[error("cannot resolve `{0}`, which is to be HOST:PORT with commas between several: {1}")]
+    Resolve(String, #[source] std::io::Error),
+    /// The file with the secret cannot be read, or holds none.
+    #[error("cannot read the cluster secret {}: {}", .0.display(), .1)]
+    Secret(PathBuf, #[source] std::io::Error),
     /// The local UDP socket could not be opened.
     #[error("cannot open a UDP socket: {0}")]
     Socket(#[from] std::io::Error),
@@ -125,9 +141,34 @@ impl RequestError {
             Self::Unknown(_) | Self::Internal(_) | Self::Protocol(_) => false,
         }
     }
+
+    /// Whether the same request may succeed a little later.
+    pub fn may_pass(&self) -> bool {
+        matches!(
+            self,
+            Self::Connect { reason: DialError::Failed(_), .. }
+                | Self::Unavailable(_)
+                | Self::Unknown(_)
+                | Self::DependencyNotMet(_)
+        )
+    }
 }
 
 impl Client {
+    /// A client of the cluster that `members` belong to: `HOST:PORT`, with commas between several, which are tried in order.
+    ///
+    /// For each connection it draws a key and reads the file `secret` anew, and it looks the names up again when a member does not
+    /// answer: it outlasts its certificates, a change of the secret, and new addresses. Otherwise it is as one from [`Client::new`].
+    ///
+    /// # Errors
+    /// [`SetupError`] if no name has an address or the file holds no secret. Must be called within a tokio runtime.
+    pub fn connect(members: &str, secret: impl Into<PathBuf>) -> Result<Self, SetupError> {
+        let whereabouts = Whereabouts { members: members.to_owned(), secret: secret.into() };
+        let mut connections = over_udp(&whereabouts.addresses()?, &whereabouts.credential()?)?;
+        connections.whereabouts = Some(whereabouts);
+        Ok(Self::by(Way::Quic(connections.into())))
+    }
+
     /// A client of the cluster that the members at `addresses` belong to, which are tried in order. It connects with the first
     /// request, and learns from the cluster who owns which key: gets and puts then go to an owner of their key, the same one as
     /// long as it can be reached. Everything else goes to the first address that answers: what is about one member (gets that
@@ -136,14 +177,7 @@ impl Client {
     /// # Errors
     /// [`SetupError`] if there is no address, no socket or no usable credential. Must be called within a tokio runtime.
     pub fn new(addresses: &[SocketAddr], credential: &Credential) -> Result<Self, SetupError> {
-        // A socket of IPv6 reaches both families; a machine without IPv6 still reaches the addresses of IPv4.
-        let both = || socket::bind((Ipv6Addr::UNSPECIFIED, 0).into());
-        let v4 = || socket::bind((Ipv4Addr::UNSPECIFIED, 0).into());
-        let socket =
-            if addresses.iter().any(SocketAddr::is_ipv6) { both().or_else(|_no_ipv6| v4())? } else { v4()? };
-        let runtime = Arc::new(quinn::TokioRuntime);
-        let endpoint = quinn::Endpoint::new(quinn::EndpointConfig::default(), None, socket, runtime)?;
-        Self::of(endpoint, quic_config(credential)?, addresses, true)
+        Ok(Self::by(Way::Quic(over_udp(addresses, credential)?.into())))
     }
 
     /// A client that uses a given QUIC endpoint, with a configuration made by [`quic_config`]: many clients on one
@@ -156,20 +190,7 @@ impl Client {
         config: quinn::ClientConfig,
         addresses: &[SocketAddr],
     ) -> Result<Self, SetupError> {
-        Self::of(endpoint, config, addresses, false)
-    }
-
-    fn of(
-        endpoint: quinn::Endpoint,
-        config: quinn::ClientConfig,
-        addresses: &[SocketAddr],
-        finds_owners: bool,
-    ) -> Result<Self, SetupError> {
-        if addresses.is_empty() {
-            return Err(SetupError::NoAddress);
-        }
-        let connections = Arc::new(Connections::new(endpoint, config, addresses.to_vec(), finds_owners));
-        Ok(Self::by(Way::Quic(connections)))
+        Ok(Self::by(Way::Quic(Connections::new(endpoint, config, addresses, false)?.into())))
     }
 
     /// A client of a member that runs in this process.
@@ -178,7 +199,14 @@ impl Client {
     }
 
     fn by(way: Way) -> Self {
-        Self { way, ids: Arc::default(), timeout: TIMEOUT_DEFAULT, bucket: None, primaries: false }
+        Self {
+            way,
+            ids: Arc::default(),
+            timeout: TIMEOUT_DEFAULT,
+            bucket: None,
+            primaries: false,
+            consistency: Consistency::Quorum,
+        }
     }
 
     /// The same client with another timeout for requests that set none of their own, [`Client::repair`] excepted.
@@ -209,6 +237,12 @@ impl Client {
         Self { primaries, ..self.clone() }
     }
 
+    /// The same client, whose requests wait for so many replicas unless they are told otherwise: a quorum at first.
+    #[must_use]
+    pub fn consistency(&self, consistency: Consistency) -> Self {
+        Self { consistency, ..self.clone() }
+    }
+
     /// Reads `key`. Await the request, or set its options first.
     pub fn get(&self, key: impl Into<Bytes>) -> Get<'_> {
         Get::new(self, key.into())
@@ -231,7 +265,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn members(&self) -> Result<Vec<MemberInfo>, RequestError> {
-        match self.ask(&Request::Members, self.timeout).await? {
+        match self.ask(Request::Members, self.timeout).await? {
             Response::Members(members) => Ok(members),
             other => Err(unexpected(other)),
         }
@@ -242,7 +276,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn ring(&self) -> Result<RingInfo, RequestError> {
-        match self.ask(&Request::Ring { bucket: self.bucket.clone() }, self.timeout).await? {
+        match self.ask(Request::Ring { bucket: self.bucket.clone() }, self.timeout).await? {
             Response::Ring(ring) => Ok(ring),
             other => Err(unexpected(other)),
         }
@@ -254,7 +288,7 @@ impl Client {
     /// [`RequestError`]; nothing was changed.
     pub async fn locate(&self, key: impl Into<Bytes>) -> Result<Located, RequestError> {
         let request = Request::Locate { bucket: self.bucket.clone(), key: key.into() };
-        match self.ask(&request, self.timeout).await? {
+        match self.ask(request, self.timeout).await? {
             Response::Located(located) => Ok(located),
             other => Err(unexpected(other)),
         }
@@ -265,7 +299,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, RequestError> {
-        match self.ask(&Request::Dump { after }, self.timeout).await? {
+        match self.ask(Request::Dump { after }, self.timeout).await? {
             Response::Dump(page) => Ok(page),
             other => Err(unexpected(other)),
         }
@@ -276,7 +310,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn backup(&self, after: Option<Bytes>) -> Result<(Bytes, Option<Bytes>), RequestError> {
-        match self.ask(&Request::Backup { after }, self.timeout).await? {
+        match self.ask(Request::Backup { after }, self.timeout).await? {
             Response::Backup { page, next } => Ok((page, next)),
             other => Err(unexpected(other)),
         }
@@ -295,7 +329,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; a broken-off repair has changed nothing but what it repaired.
     pub async fn repair_within(&self, scope: RepairScope) -> Result<RepairReport, RequestError> {
-        match self.ask(&Request::Repair(scope), REPAIR_TIMEOUT).await? {
+        match self.ask(Request::Repair(scope), REPAIR_TIMEOUT).await? {
             Response::Repaired(report) => Ok(report),
             other => Err(unexpected(other)),
         }
@@ -306,7 +340,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn anti_entropy(&self, partition: Option<u16>) -> Result<Vec<PairStatus>, RequestError> {
-        match self.ask(&Request::AntiEntropy { partition }, self.timeout).await? {
+        match self.ask(Request::AntiEntropy { partition }, self.timeout).await? {
             Response::AntiEntropy(pairs) => Ok(pairs),
             other => Err(unexpected(other)),
         }
@@ -317,7 +351,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn metrics(&self) -> Result<Vec<Metric>, RequestError> {
-        match self.ask(&Request::Metrics, self.timeout).await? {
+        match self.ask(Request::Metrics, self.timeout).await? {
             Response::Metrics(metrics) => Ok(metrics),
             other => Err(unexpected(other)),
         }
@@ -336,7 +370,7 @@ impl Client {
         patience: Duration,
     ) -> Result<Watched, RequestError> {
         let request = Request::Watch { after, patience_ms: whole_milliseconds(patience) };
-        match self.ask(&request, patience + self.timeout).await? {
+        match self.ask(request, patience + self.timeout).await? {
             Response::Watched(watched) => Ok(watched),
             other => Err(unexpected(other)),
         }
@@ -351,7 +385,7 @@ impl Client {
 
     fn options(&self) -> RequestOptions {
         RequestOptions {
-            consistency: Consistency::Quorum,
+            consistency: self.consistency,
             primaries: self.primaries,
             timeout_ms: whole_milliseconds(self.timeout),
             trace: None,
@@ -360,8 +394,8 @@ impl Client {
     }
 
     /// Sends a request to the contact, and gives its answer.
-    async fn ask(&self, request: &Request, patience: Duration) -> Result<Response, RequestError> {
-        self.ask_in_turn(Vec::new(), request.clone(), patience).await
+    async fn ask(&self, request: Request, patience: Duration) -> Result<Response, RequestError> {
+        self.ask_in_turn(Vec::new(), request, patience).await
     }
 
     /// Sends a request until one member has received it, and gives its answer: `owners` first, as long as they do not serve, and
@@ -380,7 +414,7 @@ impl Client {
         let body = codec::encode(&request);
         let mut owners = owners.into_iter();
         let mut refused = None;
-        let mut attempts_left = connections.addresses.len();
+        let mut attempts_left = connections.choices();
         let deadline = Instant::now() + patience + ANSWER_GRACE;
         loop {
             let owner = owners.next();
@@ -402,7 +436,12 @@ impl Client {
                         refused = Some(error);
                         continue;
                     }
-                    answer => return answer,
+                    answer => {
+                        if is_cut_off(&request, &answer) && connections.choices() > 1 {
+                            connections.abandon(&caller);
+                        }
+                        return answer;
+                    }
                 },
                 Ok(Err(CallError::TooLong)) => {
                     return Err(RequestError::Invalid(CallError::TooLong.to_string()));
@@ -448,6 +487,18 @@ impl Client {
     }
 }
 
+/// Connections from a socket of their own.
+fn over_udp(addresses: &[SocketAddr], credential: &Credential) -> Result<Connections, SetupError> {
+    // A socket of IPv6 reaches both families; a machine without IPv6 still reaches the addresses of IPv4.
+    let both = || socket::bind((Ipv6Addr::UNSPECIFIED, 0).into());
+    let v4 = || socket::bind((Ipv4Addr::UNSPECIFIED, 0).into());
+    let socket =
+        if addresses.iter().any(SocketAddr::is_ipv6) { both().or_else(|_no_ipv6| v4())? } else { v4()? };
+    let runtime = Arc::new(quinn::TokioRuntime);
+    let endpoint = quinn::Endpoint::new(quinn::EndpointConfig::default(), None, socket, runtime)?;
+    Connections::new(endpoint, quic_config(credential)?, addresses, true)
+}
+
 /// The QUIC settings of a client that shows `credential`.
 ///
 /// # Errors
@@ -483,18 +534,27 @@ impl From<Refusal> for RequestError {
 
 /// The member keeps to the request's timeout itself.
 async fn ask_in_process(member: &Arc<dyn Ask>, request: Request) -> Result<Response, RequestError> {
-    match member.clone().ask(request).await {
-        Ok(Response::Refused(refusal)) => Err(refusal.into()),
-        Ok(response) => Ok(response),
-        Err(_dropped) => Err(RequestError::Unknown("the member has stopped".to_owned())),
+    let answer = member.clone().ask(request).await;
+    unless_refused(answer.map_err(|_dropped| RequestError::Unknown("the member has stopped".to_owned()))?)
+}
+
+/// Whether a member has reached too few owners for a listing or a watch: another may reach more.
+fn is_cut_off(request: &Request, answer: &Result<Response, RequestError>) -> bool {
+    match answer {
+        Ok(Response::Listed(listed)) => listed.incomplete.is_some(),
+        Err(RequestError::Unavailable(_)) => matches!(request, Request::List(_) | Request::Changes(_)),
+        Ok(_) | Err(_) => false,
     }
 }
 
 fn understand(answer: &[u8]) -> Result<Response, RequestError> {
-    match codec::decode(answer) {
-        Ok(Response::Refused(refusal)) => Err(refusal.into()),
-        Ok(response) => Ok(response),
-        Err(error) => Err(RequestError::Protocol(error.to_string())),
+    unless_refused(codec::decode(answer).map_err(|error| RequestError::Protocol(error.to_string()))?)
+}
+
+fn unless_refused(response: Response) -> Result<Response, RequestError> {
+    match response {
+        Response::Refused(refusal) => Err(refusal.into()),
+        response => Ok(response),
     }
 }
 

@@ -13,7 +13,9 @@ use chinwag_protocol::wire::{Request, Response};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::client::{SetupError, quic_config};
 use crate::first::first;
+use crate::machine::Whereabouts;
 use crate::route::Routes;
 
 /// How long a member gets to complete a handshake. The next one is tried long before.
@@ -27,9 +29,11 @@ type Unreachable = (SocketAddr, DialError);
 #[derive(Debug)]
 pub(crate) struct Connections {
     endpoint: quinn::Endpoint,
-    config: quinn::ClientConfig,
-    /// Those that it was given.
-    pub(crate) addresses: Vec<SocketAddr>,
+    config: parking_lot::Mutex<quinn::ClientConfig>,
+    /// Those that it was given, or has found behind their names: one at least.
+    addresses: parking_lot::Mutex<Vec<SocketAddr>>,
+    /// Where both are had anew, if it was told.
+    pub(crate) whereabouts: Option<Whereabouts>,
     contacts: Mutex<Contacts>,
     /// `None` if all requests go to the contact.
     owners: Option<parking_lot::Mutex<Owners>>,
@@ -60,15 +64,30 @@ pub(crate) struct Contact {
 }
 
 impl Connections {
-    /// None yet, to members at `addresses`, of which there must be one.
+    /// None yet, to members at `addresses`.
     pub(crate) fn new(
         endpoint: quinn::Endpoint,
         config: quinn::ClientConfig,
-        addresses: Vec<SocketAddr>,
+        addresses: &[SocketAddr],
         finds_owners: bool,
-    ) -> Self {
+    ) -> Result<Self, SetupError> {
+        if addresses.is_empty() {
+            return Err(SetupError::NoAddress);
+        }
         let owners = finds_owners.then(parking_lot::Mutex::default);
-        Self { endpoint, config, addresses, contacts: Mutex::default(), owners }
+        Ok(Self {
+            endpoint,
+            config: config.into(),
+            addresses: addresses.to_vec().into(),
+            whereabouts: None,
+            contacts: Mutex::default(),
+            owners,
+        })
+    }
+
+    /// How many members could be its contact.
+    pub(crate) fn choices(&self) -> usize {
+        self.addresses.lock().len()
     }
 
     /// Ends them; the members learn of it at once. Later requests open new ones.
@@ -89,7 +108,7 @@ impl Connections {
         // Whoever holds the lock is dialling.
         let mut contacts = match timeout_at(deadline, self.contacts.lock()).await {
             Ok(contacts) => contacts,
-            Err(_elapsed) => return Err((self.addresses[0], silent())),
+            Err(_elapsed) => return Err((self.addresses.lock()[0], silent())),
         };
         if let Some(contact) = &contacts.open
             && !contact.caller.is_closed()
@@ -98,10 +117,15 @@ impl Connections {
         }
         contacts.open = None;
         if contacts.failed.as_ref().is_none_or(|(when, _)| when.elapsed() > RECONNECT_PAUSE) {
-            let count = self.addresses.len();
-            let addresses = (contacts.next..).take(count).map(|index| self.addresses[index % count]);
+            let known = self.addresses.lock().clone();
+            let count = known.len();
+            let addresses = (contacts.next..).take(count).map(|index| known[index % count]);
             let attempts = addresses.map(|address| self.clone().connect(address, deadline));
-            match first(attempts).await {
+            let reached = first(attempts).await;
+            if self.whereabouts.is_some() && !matches!(reached, Ok((0, _))) {
+                tokio::spawn(self.clone().look_up());
+            }
+            match reached {
                 Ok((place, (contact, driver))) => {
                     tokio::spawn(driver);
                     contacts.next = (contacts.next + place) % count;
@@ -113,6 +137,30 @@ impl Connections {
             }
         }
         Err(contacts.failed.clone().expect("a client tries at least one address").1)
+    }
+
+    /// Looks the members' names up again, as one of them did not answer.
+    async fn look_up(self: Arc<Self>) {
+        if let Some(whereabouts) = &self.whereabouts
+            && let found = whereabouts.look_up().await
+            && !found.is_empty()
+        {
+            *self.addresses.lock() = found;
+        }
+    }
+
+    /// With a new certificate if one can be minted, and else with the last: a pipe gives its secret once.
+    fn config(&self) -> quinn::ClientConfig {
+        let mut config = self.config.lock();
+        if let Some(new) = self
+            .whereabouts
+            .as_ref()
+            .filter(|it| it.secret.is_file())
+            .and_then(|it| quic_config(&it.credential().ok()?).ok())
+        {
+            *config = new;
+        }
+        config.clone()
     }
 
     /// Gives up the connection that `failed` is on, unless another request has replaced it already.
@@ -188,6 +236,8 @@ impl Connections {
             None => match self.clone().connect(address, Instant::now() + CONNECT_TIMEOUT).await {
                 Ok((owner, driver)) => {
                     tokio::spawn(driver);
+                    // A member learns of a stream with its first request, and only then says goodbye on it.
+                    timeout(CONNECT_TIMEOUT, owner.caller.call(codec::encode(&Request::Ready))).await.ok();
                     owner
                 }
                 Err(_unreachable) => return,
@@ -210,7 +260,7 @@ impl Connections {
         let handshake = async {
             let connecting = self
                 .endpoint
-                .connect_with(self.config.clone(), address, Role::Member.server_name())
+                .connect_with(self.config(), address, Role::Member.server_name())
                 .map_err(|error| DialError::Failed(error.to_string()))?;
             let connection = connecting.await?;
             let (send, recv) = connection.open_bi().await?;

@@ -4,35 +4,24 @@
 //! all. The application merges them and puts the result with that context, which replaces exactly what it saw:
 //!
 //! ```no_run
-//! use chinwag_client::{Client, ClusterSecret, Credential, Role};
-//! use std::time::{Duration, SystemTime};
+//! use chinwag_client::Client;
+//! use chinwag_client::merge::{self, Merge, Set};
 //!
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let secret: ClusterSecret = std::fs::read_to_string("cluster.secret")?.parse()?;
-//! let mut key_seed = [0; 32];
-//! // Fill it from the operating system, e.g. with `getrandom::fill(&mut key_seed)`.
-//! # key_seed[0] = 1;
-//! let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-//! let credential = Credential::mint(&secret, Role::Client, key_seed, now)?;
-//! let client = Client::new(&["127.0.0.1:7001".parse()?], &credential)?;
+//! # async fn example() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+//! let client = Client::connect("127.0.0.1:7001,127.0.0.1:7002", "cluster.secret")?;
 //!
-//! // A shopping cart is a set of lines: siblings merge by union.
-//! let cart = client.get("cart").await?;
-//! let mut lines: Vec<String> = cart
-//!     .siblings
-//!     .iter()
-//!     .flat_map(|sibling| String::from_utf8_lossy(&sibling.value).lines().map(str::to_owned).collect::<Vec<_>>())
-//!     .collect();
-//! lines.push("1 x tea".to_owned());
-//! lines.sort();
-//! lines.dedup();
-//! client.put("cart", lines.join("\n")).context(cart.context).await?;
+//! // Reads the cart, merges its siblings, changes the result and writes it back.
+//! client.update("cart", merge::with(|cart: &mut Set| cart.insert("tea"))).await?;
+//!
+//! let cart = Set::of(&client.get("cart").await?.siblings)?;
+//! assert!(cart.iter().any(|it| it == "tea"));
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! In a [`Session`] a client never sees less than it has seen or written, whichever member it asks. In a bucket of
-//! kind `register` each key is linearizable: see [`Client::cas`].
+//! kind `register` each key is linearizable: see [`Client::cas`]. [`Client::list`] tells which keys there are, and a
+//! [`Watch`] what changes.
 //!
 //! A request that times out may have been applied: it fails with [`RequestError::Unknown`], never with "failed".
 //!
@@ -44,15 +33,19 @@ mod connections;
 pub mod context;
 mod first;
 mod ids;
+mod machine;
+pub mod merge;
 mod route;
 
+pub use chinwag_protocol::listing::{Keys, PAGE_KEYS_MAX};
 pub use chinwag_protocol::register::{Expect, IdError, OperationId, Version, Versioned};
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, Credential, CredentialError, DialError, Guarantees, GuaranteesError,
     Mismatch, Role, SecretError, Tls, admin, metrics, staleness, wire,
 };
 pub use client::{
-    Client, Get, Put, Receipt, RegisterChange, RegisterError, RequestError, Session, SetupError, Sibling,
-    TIMEOUT_DEFAULT, Token, TokenError, Value,
+    Changes, Client, Cursor, CursorError, Entry, Get, List, MergeError, Page, Put, Receipt, RegisterChange,
+    RegisterError, RequestError, Session, SetupError, Sibling, TIMEOUT_DEFAULT, Token, TokenError,
+    UpdateError, Value, Watch,
 };
 pub use context::{Context, ContextError};

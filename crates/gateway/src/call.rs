@@ -52,7 +52,7 @@ impl Call {
         Ok(call)
     }
 
-    fn authorize(&self, access: Access) -> Result<(), Problem> {
+    pub(crate) fn authorize(&self, access: Access) -> Result<(), Problem> {
         let refused = |code, why: &str| Err(Problem::new(code, why));
         let Some(header) = self.head.headers.get(AUTHORIZATION) else {
             // A page from elsewhere can have its own name lead to this machine (DNS rebinding), but not send another name.
@@ -65,7 +65,7 @@ impl Call {
             .ok()
             .and_then(|it| it.split_once(' '))
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let Some(grant) = token.and_then(|(_, token)| self.shared.settings.tokens.open(token.trim())) else {
+        let Some(grant) = token.and_then(|(_, token)| self.shared.tokens.lock().open(token.trim())) else {
             return refused(Code::Unauthorized, "this is no token of this cluster");
         };
         if (self.shared.settings.now)().as_secs() >= grant.expires {
@@ -139,15 +139,33 @@ impl Call {
         percent_decode_str(self.head.uri.path().splitn(6, '/').nth(5).unwrap_or_default()).collect()
     }
 
-    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+    fn pairs(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         let pairs = self.head.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty());
-        pairs.map(|it| it.split_once('=').unwrap_or((it, "true")))
+        pairs.map(|it| it.split_once('=').map_or((it, None), |(name, value)| (name, Some(value))))
     }
 
     /// A parameter of the query. One without a value is `true`.
     pub(crate) fn query<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
         let value = self.pairs().find(|(its, _)| *its == name);
-        value.map(|(_, it)| parse(name, &percent_decode_str(it).decode_utf8_lossy())).transpose()
+        value
+            .map(|(_, it)| parse(name, &percent_decode_str(it.unwrap_or("true")).decode_utf8_lossy()))
+            .transpose()
+    }
+
+    /// A parameter of any bytes. `+` is a space, as forms and most libraries write it.
+    pub(crate) fn query_bytes(&self, name: &str) -> Option<Bytes> {
+        let (_, value) = self.pairs().find(|(its, _)| *its == name)?;
+        Some(percent_decode_str(&value.unwrap_or_default().replace('+', " ")).collect())
+    }
+
+    /// The body. Its type must be said: a page from elsewhere cannot have a browser post that one unasked.
+    pub(crate) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, Problem> {
+        if !self.header::<String>(&CONTENT_TYPE)?.is_some_and(|it| {
+            it.split(';').next().is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json"))
+        }) {
+            return Err(Problem::new(Code::Invalid, "send `Content-Type: application/json`"));
+        }
+        serde_json::from_slice(&self.body).map_err(|error| Problem::new(Code::Invalid, error.to_string()))
     }
 
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {

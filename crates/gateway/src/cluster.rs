@@ -53,7 +53,10 @@ pub(crate) async fn status(call: Call) -> Answer {
 }
 
 pub(crate) async fn metrics(call: Call) -> Answer {
-    let mut metrics = call.shared.meters.metrics(call.shared.connections.taken());
+    let mut metrics = call.shared.meters.metrics(
+        call.shared.connections.taken(),
+        call.shared.certificate.lock().as_ref().and_then(|it| it.expires),
+    );
     if call.shared.settings.is_in_member {
         metrics.extend(call.shared.settings.client.metrics().await.map_err(Problem::of_read)?);
     }

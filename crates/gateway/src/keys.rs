@@ -10,9 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use chinwag_client::admin::BucketKind;
 use chinwag_client::wire::WireDot;
-use chinwag_client::{
-    Client, Consistency, Context, Expect, RegisterError, Session, TIMEOUT_DEFAULT, Value, Version,
-};
+use chinwag_client::{Client, Context, Expect, RegisterError, Session, TIMEOUT_DEFAULT, Value, Version};
 use ring::digest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -21,7 +19,7 @@ use crate::call::{Answer, Call, json};
 use crate::problem::{Code, Problem};
 
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
-const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
+pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
 const OPERATION: HeaderName = HeaderName::from_static("chinwag-operation");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
 const DOT: HeaderName = HeaderName::from_static("chinwag-dot");
@@ -53,7 +51,7 @@ struct Sibling {
 struct Asking {
     client: Client,
     session: Option<Session>,
-    consistency: Consistency,
+
     is_register: bool,
 }
 
@@ -70,7 +68,7 @@ impl FromStr for Tag {
 }
 
 /// Whole seconds or milliseconds, as the OpenAPI document has it.
-struct Timeout(Duration);
+pub(crate) struct Timeout(pub(crate) Duration);
 
 impl FromStr for Timeout {
     type Err = &'static str;
@@ -78,21 +76,20 @@ impl FromStr for Timeout {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let count = |unit| text.strip_suffix(unit)?.parse().ok().filter(|it| (1..100_000).contains(it));
         let timeout = count("ms").map(Duration::from_millis).or_else(|| count("s").map(Duration::from_secs));
-        timeout.map(Self).ok_or("give seconds or milliseconds, such as 2s or 500ms")
+        timeout.map(|it| Self(TIMEOUT_MAX.min(it))).ok_or("give seconds or milliseconds, such as 2s or 500ms")
     }
+}
+
+/// A client of the request's bucket, with the options of its query.
+pub(crate) fn client_for(call: &Call) -> Result<Client, Problem> {
+    let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |Timeout(it)| it);
+    let client = call.shared.settings.client.consistency(call.query("consistency")?.unwrap_or_default());
+    Ok(client.primaries(call.flag("primaries")?).bucket(call.bucket()).with_timeout(timeout))
 }
 
 impl Asking {
     async fn of(call: &Call) -> Result<Self, Problem> {
-        let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |Timeout(it)| TIMEOUT_MAX.min(it));
-        let (consistency, bucket) = (call.query("consistency")?.unwrap_or_default(), call.bucket());
-        let client = call
-            .shared
-            .settings
-            .client
-            .primaries(call.flag("primaries")?)
-            .bucket(&*bucket)
-            .with_timeout(timeout);
+        let client = client_for(call)?;
         let session = call.header::<String>(&SESSION)?.map(|text| {
             let begun = text.parse().map(|guarantees| client.session(guarantees));
             let session = begun.or_else(|_no_guarantee| text.parse().map(|token| client.resume(token)));
@@ -103,9 +100,11 @@ impl Asking {
                 )
             })
         });
-        let (session, is_register) =
-            (session.transpose()?, call.shared.kind_of(&bucket, &client).await? == BucketKind::Register);
-        Ok(Self { client, session, consistency, is_register })
+        let (session, is_register) = (
+            session.transpose()?,
+            call.shared.kind_of(&call.bucket(), &client).await? == BucketKind::Register,
+        );
+        Ok(Self { client, session, is_register })
     }
 
     fn with_session(&self, response: Response) -> Response {
@@ -123,12 +122,7 @@ pub(crate) async fn get(call: Call) -> Answer {
         Some(session) => session.get(call.key()),
         None => asking.client.get(call.key()),
     };
-    let value = get
-        .consistency(asking.consistency)
-        .local(local)
-        .staleness(staleness)
-        .await
-        .map_err(Problem::of_read)?;
+    let value = get.local(local).staleness(staleness).await.map_err(Problem::of_read)?;
     let response = match &value.siblings[..] {
         [] => no_value(),
         [only] => with(only.value.clone().into_response(), DOT, Some(dot(only.dot))),
@@ -205,7 +199,7 @@ pub(crate) async fn write(call: Call, deletes: bool) -> Answer {
             (None, true) => asking.client.delete(key, None),
         };
         let put = if let Some(context) = context { put.context(context) } else { put };
-        let receipt = put.consistency(asking.consistency).await.map_err(Problem::of_write)?;
+        let receipt = put.await.map_err(Problem::of_write)?;
         with_context(StatusCode::NO_CONTENT.into_response(), &receipt.context)
     };
     Ok(asking.with_session(response))

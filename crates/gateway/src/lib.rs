@@ -2,13 +2,14 @@
 //! runs or of a cluster elsewhere, and keeps nothing of its own.
 //!
 //! Reading order: `routes` is the one table of what can be asked, by whom, and what comes back; both the router and `openapi` are
-//! made of it. `call` is a request as handlers see it, `keys` and `cluster` are the handlers, `problem` their errors. `server`
-//! has the connections, `limits` what each may take, and `token` who may enter.
+//! made of it. `call` is a request as handlers see it, `keys`, `many` and `cluster` are the handlers, `problem` their errors. `server`
+//! has the connections, `limits` what each may take, `tls` the certificate, and `token` who may enter.
 
 mod call;
 mod cluster;
 mod keys;
 mod limits;
+mod many;
 mod meters;
 mod openapi;
 mod problem;
@@ -16,6 +17,7 @@ mod routes;
 mod server;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod token;
 
 pub use server::{BindError, Gateway, Listener, Settings};

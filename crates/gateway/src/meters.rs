@@ -39,7 +39,7 @@ impl Meters {
         *self.statuses.lock().entry(status).or_default() += 1;
     }
 
-    pub(crate) fn metrics(&self, connections: usize) -> Vec<Metric> {
+    pub(crate) fn metrics(&self, connections: usize, certificate_expires: Option<u64>) -> Vec<Metric> {
         let metric = |name: &str, help: &str, kind, samples| Metric {
             name: name.into(),
             help: help.into(),
@@ -78,6 +78,12 @@ impl Meters {
                 "Connections that were closed at once: there were too many, in all or from their address.",
                 MetricKind::Counter,
                 vec![sample(&[], self.turned_away.load(Relaxed))],
+            ),
+            metric(
+                "chinwag_http_certificate_expiry_timestamp_seconds",
+                "When the certificate of --http-cert ends, since 1970.",
+                MetricKind::Gauge,
+                Vec::from_iter(certificate_expires.map(|it| sample(&[], it))),
             ),
         ]
     }

@@ -90,7 +90,7 @@ pub(crate) struct Problem {
     /// The status in words.
     title: &'static str,
     status: u16,
-    code: Code,
+    pub(crate) code: Code,
     /// What happened.
     detail: String,
     /// What to do.

@@ -16,7 +16,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use crate::call::{Answer, Call, json};
 use crate::problem::{Code, Problem};
 use crate::server::Shared;
-use crate::{cluster, keys, openapi};
+use crate::{cluster, keys, many, openapi};
 
 /// One method on one path.
 pub(crate) struct Route {
@@ -232,6 +232,96 @@ const GET: Route = Route {
     handler: |call| Box::pin(keys::get(call)),
 };
 
+const PREFIX: Parameter =
+    parameter(Place::Query, "prefix", TEXT, "What the keys begin with: any bytes, percent-encoded.");
+
+const LIST: Route = Route {
+    id: "list",
+    summary: "List keys, in order",
+    method: "get",
+    path: "/v1/buckets/{bucket}/keys",
+    access: Access::Read,
+    parameters: &[
+        BUCKET,
+        PREFIX,
+        parameter(
+            Place::Query,
+            "after",
+            TEXT,
+            "The key after which the page begins: the last page's `next`.",
+        ),
+        parameter(
+            Place::Query,
+            "limit",
+            r#"{"type": "integer", "minimum": 1, "maximum": 1000, "default": 1000}"#,
+            "Most keys of the page.",
+        ),
+        CONSISTENCY,
+        TIMEOUT,
+    ],
+    body: None,
+    answers: &[Reply(200, "A page, which says whether it is complete.", &[json_of::<many::Page>()], &[])],
+    problems: &[Code::NoBucket, Code::Refused, Code::Unavailable],
+    handler: |call| Box::pin(many::list(call)),
+};
+
+const WATCH: Route = Route {
+    id: "watch",
+    summary: "Wait for changes to a key or a prefix",
+    path: "/v1/buckets/{bucket}/watch",
+    parameters: &[
+        BUCKET,
+        PREFIX,
+        parameter(Place::Query, "key", TEXT, "One key, in place of a prefix."),
+        parameter(Place::Query, "cursor", TEXT, "Of the last answer. Without one all keys are told first."),
+        parameter(Place::Header, "Last-Event-ID", TEXT, "The same, as browsers send it."),
+        parameter(
+            Place::Query,
+            "wait",
+            r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "30s"}"#,
+            "After how long it says that nothing has changed; a minute at most.",
+        ),
+        CONSISTENCY,
+        TIMEOUT,
+    ],
+    answers: &[Reply(
+        200,
+        "One answer, or by `Accept` a stream of events, each with the same JSON.",
+        &[json_of::<many::Changes>(), Media(many::EVENT_STREAM, None)],
+        &[],
+    )],
+    handler: |call| Box::pin(many::watch(call)),
+    ..LIST
+};
+
+const BATCH_GET: Route = Route {
+    id: "batch_get",
+    summary: "Get many keys, each for itself",
+    method: "post",
+    path: "/v1/buckets/{bucket}/batch/get",
+    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, PRIMARIES],
+    body: Some(json_of::<many::Batch<many::Data>>()),
+    answers: &[Reply(200, "What came of each, in order.", &[json_of::<Vec<many::Item<many::Entry>>>()], &[])],
+    handler: |call| Box::pin(many::get(call)),
+    ..LIST
+};
+
+const BATCH_PUT: Route = Route {
+    id: "batch_put",
+    summary: "Put many values, each for itself",
+    path: "/v1/buckets/{bucket}/batch/put",
+    access: Access::Write,
+    body: Some(json_of::<many::Batch<many::Put>>()),
+    answers: &[Reply(
+        200,
+        "What came of each, in order.",
+        &[json_of::<Vec<many::Item<many::Written>>>()],
+        &[],
+    )],
+    handler: |call| Box::pin(many::put(call)),
+    ..BATCH_GET
+};
+
 /// A `GET` without parameters, which its first answer describes.
 const fn about(
     id: &'static str,
@@ -266,6 +356,10 @@ pub(crate) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(keys::write(call, true)),
         ..PUT
     },
+    LIST,
+    WATCH,
+    BATCH_GET,
+    BATCH_PUT,
     about(
         "buckets",
         "/v1/buckets",

@@ -11,19 +11,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{CACHE_CONTROL, CONNECTION, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderValue, Request};
+use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::{Client, Tls};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
-use rustls::ServerConfig;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use rustls::pki_types::pem;
+
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -35,10 +35,14 @@ use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEAD_TIME
 use crate::meters::Meters;
 use crate::problem::{Code, Problem};
 use crate::routes::router;
+use crate::tls::Certificate;
 use crate::token::TokenKey;
 
 /// Requests under way get this long for their answers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// For so long after the stop a connection may bring one more request, and is told to close with the answer. Its client could not tell
+/// whether a request that crossed the closing was carried out.
+const LAST_CALL: Duration = Duration::from_secs(1);
 /// After the system has refused a connection, as for want of files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -49,7 +53,7 @@ pub struct Settings {
     pub client: Client,
     /// Whether that is one member alone, whose metrics it is to serve with its own.
     pub is_in_member: bool,
-    /// Checks tokens.
+    /// Checks tokens, until [`Gateway::set_tokens`].
     pub tokens: TokenKey,
     /// The time since 1970, by which they expire.
     pub now: fn() -> Duration,
@@ -60,7 +64,7 @@ pub struct Settings {
 pub struct Listener {
     socket: TcpListener,
     address: SocketAddr,
-    tls: Option<Arc<ServerConfig>>,
+    tls: Option<Certificate>,
 }
 
 /// A gateway cannot listen. Nothing was started.
@@ -91,13 +95,15 @@ pub struct Gateway(Arc<Shared>);
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) needs_token: bool,
+    pub(crate) tokens: Mutex<TokenKey>,
+    pub(crate) certificate: Mutex<Option<Certificate>>,
     pub(crate) connections: Arc<Pool>,
     /// For bodies, in bytes.
     pub(crate) memory: Arc<Pool>,
     pub(crate) meters: Meters,
     /// No bucket goes, and none changes its kind.
     kinds: Mutex<BTreeMap<String, BucketKind>>,
-    stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
     tasks: TaskTracker,
 }
 
@@ -115,7 +121,7 @@ impl Listener {
         if tls.is_none() && !address.ip().is_loopback() {
             return Err(BindError::NeedsTls(address));
         }
-        let tls = tls.map(|(chain, key)| tls_config(chain, key)).transpose()?;
+        let tls = tls.map(|(chain, key)| Certificate::read(chain, key)).transpose()?;
         let socket = TcpListener::bind(address).await.map_err(|error| BindError::Socket(address, error))?;
         Ok(Self { address: socket.local_addr().unwrap_or(address), socket, tls })
     }
@@ -126,8 +132,9 @@ impl Listener {
     }
 
     /// Begins to serve, on the ambient tokio runtime.
-    pub fn serve(self, settings: Settings) -> Gateway {
+    pub fn serve(mut self, settings: Settings) -> Gateway {
         let shared = Shared::new(settings, self.tls.is_some());
+        *shared.certificate.lock() = self.tls.take();
         shared.tasks.spawn(shared.stop.clone().run_until_cancelled_owned(self.accept(shared.clone())));
         Gateway(shared)
     }
@@ -149,7 +156,11 @@ impl Listener {
                 continue;
             };
             stream.set_nodelay(true).ok();
-            let (this, router, tls) = (shared.clone(), router.clone(), self.tls.clone());
+            let (this, router, tls) = (
+                shared.clone(),
+                router.clone(),
+                shared.certificate.lock().as_ref().map(|it| it.config.clone()),
+            );
             shared.tasks.spawn(async move {
                 let stream: Box<dyn Stream> = match tls.map(TlsAcceptor::from) {
                     None => Box::new(stream),
@@ -165,16 +176,20 @@ impl Listener {
     }
 }
 
-fn tls_config(chain: &Path, key: &Path) -> Result<Arc<ServerConfig>, BindError> {
-    let certificates = CertificateDer::pem_file_iter(chain).and_then(Iterator::collect);
-    let certificates = certificates.map_err(|error| BindError::Pem(chain.to_owned(), error))?;
-    let key = PrivateKeyDer::from_pem_file(key).map_err(|error| BindError::Pem(key.to_owned(), error))?;
-    let config =
-        ServerConfig::builder_with_provider(Tls::default().provider).with_safe_default_protocol_versions()?;
-    Ok(Arc::new(config.with_no_client_auth().with_single_cert(certificates, key)?))
-}
-
 impl Gateway {
+    /// Checks tokens with another key from now on.
+    pub fn set_tokens(&self, tokens: TokenKey) {
+        *self.0.tokens.lock() = tokens;
+    }
+
+    /// Shows new connections the certificate that its files hold now, if it has any.
+    ///
+    /// # Errors
+    /// [`BindError`]; it goes on with the one it had.
+    pub fn reread_certificate(&self) -> Result<(), BindError> {
+        self.0.certificate.lock().as_mut().map_or(Ok(()), Certificate::reread)
+    }
+
     /// Takes no more connections, and waits a few seconds at most for the requests under way.
     pub async fn stop(self) {
         self.0.stop.cancel();
@@ -186,6 +201,8 @@ impl Gateway {
 impl Shared {
     pub(crate) fn new(settings: Settings, needs_token: bool) -> Arc<Self> {
         Arc::new(Self {
+            tokens: Mutex::new(settings.tokens.clone()),
+            certificate: Mutex::default(),
             settings,
             needs_token,
             connections: Pool::new(CONNECTIONS_MAX),
@@ -209,13 +226,18 @@ impl Shared {
                 // A cache would add staleness that nobody counts, and a value that a browser takes for a page could steal a token.
                 response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
                 response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+                if self.stop.is_cancelled() {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
                 Ok::<_, Infallible>(response)
             }
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
         let mut connection = pin!(http.serve_connection(TokioIo::new(Impatient::new(stream)), service));
-        if self.stop.run_until_cancelled(connection.as_mut()).await.is_none() {
+        if self.stop.run_until_cancelled(connection.as_mut()).await.is_none()
+            && timeout(LAST_CALL, connection.as_mut()).await.is_err()
+        {
             connection.as_mut().graceful_shutdown();
             connection.await.ok();
         }

@@ -74,7 +74,7 @@ async fn ask(gateway: &Arc<Shared>, line: &str, header: &str) -> (u16, String) {
     ask_from(gateway, 1, line, header, "").await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_may_do_what() {
     const IN: u16 = 0;
     let token = |secret, expires, is_read_only, buckets: &[&str]| {
@@ -102,8 +102,8 @@ async fn who_may_do_what() {
         for route in ROUTES {
             let expected = match route.id {
                 "live" | "ready" | "openapi" => IN,
-                "get" => read,
-                "put" | "delete" => write,
+                "get" | "list" | "watch" | "batch_get" => read,
+                "put" | "delete" | "batch_put" => write,
                 _ => cluster,
             };
             for method in [route.method, &route.method.replace("get", "head")] {
@@ -125,6 +125,7 @@ async fn who_may_do_what() {
 
 #[tokio::test]
 async fn errors_say_whether_anything_may_have_changed() {
+    let repeated = OperationId { born: 7, client: 7 }.to_string();
     for (line, header, status, words) in [
         ("PUT /v1/buckets/b/keys/k", "A: a", 504, r#""outcome":"unknown"}"#),
         ("PUT /v1/buckets/r/keys/k", "A: a", 504, r#""outcome":"unknown","operation":"#),
@@ -133,6 +134,9 @@ async fn errors_say_whether_anything_may_have_changed() {
         ("PUT /v1/buckets/r/keys/k", "If-Match: 7", 409, "with its quotes"),
         ("PUT /v1/buckets/b/keys/k?consistancy=all", "A: a", 400, "none of: consistency"),
         ("PUT /v1/buckets/b/keys/k", "Content-Length: 3000000", 413, "not-applied"),
+        ("POST /v1/buckets/b/batch/put", "Content-Type: text/plain", 400, "Content-Type: application/json"),
+        ("GET /v1/buckets/b/watch?cursor=torn", "A: a", 409, "not the cursor"),
+        ("PUT /v1/buckets/r/keys/k", &format!("Chinwag-Operation: {repeated}"), 504, &repeated),
         ("GET /v1/buckets/c/keys/k", "A: a", 404, "no-bucket"),
         ("POST /v1/buckets/b/keys/k", "A: a", 405, "allow: GET"),
         ("GET /v1/b/k", "A: a", 404, "application/problem+json"),

@@ -22,19 +22,21 @@ pub struct Grant {
 }
 
 /// Makes and checks the tokens of one cluster, with HMAC-SHA256.
-#[derive(Debug)]
-pub struct TokenKey(hmac::Key);
+#[derive(Debug, Clone)]
+pub struct TokenKey(Vec<hmac::Key>);
 
 impl TokenKey {
-    /// Of the cluster with this secret.
+    /// Of the cluster with this secret. While that is changed, tokens of the old one and the new one are taken.
     pub fn new(secret: &ClusterSecret) -> Self {
-        Self(hmac::Key::new(hmac::HMAC_SHA256, &secret.derive("http token")))
+        Self(
+            secret.accepted().map(|it| hmac::Key::new(hmac::HMAC_SHA256, &it.derive("http token"))).collect(),
+        )
     }
 
     /// The token for a grant. Its holder can read what it grants, and learns nothing of the secret.
     pub fn sign(&self, grant: &Grant) -> String {
         let mut bytes = postcard::to_stdvec(grant).expect("plain values always serialize");
-        bytes.extend_from_slice(hmac::sign(&self.0, &bytes).as_ref());
+        bytes.extend_from_slice(hmac::sign(&self.0[0], &bytes).as_ref());
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
@@ -42,7 +44,7 @@ impl TokenKey {
     pub(crate) fn open(&self, token: &str) -> Option<Grant> {
         let bytes = URL_SAFE_NO_PAD.decode(token.strip_prefix(PREFIX)?).ok()?;
         let (grant, tag) = bytes.split_last_chunk::<32>()?;
-        hmac::verify(&self.0, grant, tag).ok()?;
+        self.0.iter().find_map(|key| hmac::verify(key, grant, tag).ok())?;
         postcard::from_bytes(grant).ok()
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use chinwag_membership::FoundingMismatch;
 use chinwag_merkle::TreeKey;
 use chinwag_protocol::wire::{Ask, MemberInfo};
-use chinwag_protocol::{ClusterSecret, Role};
+use chinwag_protocol::{ClusterSecret, CredentialError, Role};
 use chinwag_storage::{
     CloseError, CommitError, ContextKey, Engine, Health, ReadError, Refusal, StoreOpenError, WriteError,
 };
@@ -33,7 +33,7 @@ use crate::repair::{Repair, anti_entropy, handover, hints, pull, refill, tending
 use crate::replica::Replica;
 use crate::requests::tokens::Tokens;
 use crate::requests::{Requests, sweep};
-use crate::service::{Doors, Member};
+use crate::service::{Doors, Member, Watches};
 use crate::transport::data::Links;
 use crate::transport::endpoint::{Channel, Endpoint, EndpointError};
 use crate::transport::gossip::Gossip;
@@ -47,6 +47,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Tasks that do not end by then wait for a disk that hangs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Certificates are minted anew this often, long before they end.
+const RENEWAL: Duration = Duration::from_hours(30 * 24);
 /// Closed connections get this long to tell the other side.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -169,6 +171,19 @@ impl Node {
         self.member.cluster.advertise(address).await;
     }
 
+    /// Goes by a later [step](ClusterSecret::rotated) of the cluster's secret in all handshakes to come.
+    ///
+    /// # Errors
+    /// [`CredentialError`] if no certificate can be minted.
+    pub fn set_secret(&self, secret: &ClusterSecret) -> Result<(), CredentialError> {
+        renew_certificates(&self.member, Some(secret))
+    }
+
+    /// Changes [`Limits::repair_bandwidth`](crate::Limits::repair_bandwidth).
+    pub fn set_repair_bandwidth(&self, bytes_per_second: u64) {
+        self.member.repair.set_bandwidth(bytes_per_second);
+    }
+
     /// Waits until the member has left or was removed, has handed over all it held, and is needed no more.
     pub async fn dismissed(&self) {
         self.member.cluster.dismissed.cancelled().await;
@@ -182,7 +197,7 @@ impl Node {
         }
     }
 
-    /// Says goodbye, finishes the requests under way, closes the store. Takes a few seconds at most, unless the
+    /// Finishes the requests under way, says goodbye, closes the store. Takes a few seconds at most, unless the
     /// disk hangs. Of a member whose disk has failed the others are told that it is down, not that it has left.
     ///
     /// # Errors
@@ -190,13 +205,16 @@ impl Node {
     pub async fn shutdown(self) -> Result<(), CloseError> {
         let Member { store, cluster, doors, .. } = &*self.member;
         let failed = matches!(store.admit(), Err(Refusal::Poisoned));
-        if timeout(LEAVE_TIMEOUT, cluster.leave(failed)).await.is_err() {
-            tracing::debug!("nobody heard the goodbye");
-        }
+
         // No new requests; those under way get their answers.
         doors.closing.cancel();
         if timeout(ANSWER_TIMEOUT, doors.answering.ended()).await.is_err() {
             tracing::warn!(requests = doors.answering.len(), "stopping without answering everyone");
+        }
+        // Members hang up on one that has left, so they get their answers first.
+        timeout(DRAIN_TIMEOUT, doors.streams.ended()).await.ok();
+        if timeout(LEAVE_TIMEOUT, cluster.leave(failed)).await.is_err() {
+            tracing::debug!("nobody heard the goodbye");
         }
         self.stop().await;
         let [data, gossip] = &doors.endpoints;
@@ -267,9 +285,9 @@ fn run(
         ambient.clone(),
         cluster.clone(),
         replica.clone(),
-        ContextKey::new(half(secret.derive("context"))),
+        ContextKey::new(lasting_key(secret, "context")),
         Tokens::new(
-            ContextKey::new(half(secret.derive("session"))),
+            ContextKey::new(lasting_key(secret, "session")),
             cluster.clone(),
             store.clone(),
             replica.settled.clone(),
@@ -290,9 +308,11 @@ fn run(
         endpoints,
         datagrams: gossip.datagrams.clone(),
         answering,
+        streams: Tasks::new(parts.runtime.clone()),
         closing: ambient.stop.child_token(),
     };
     let member = Arc::new(Member {
+        watches: Watches::new(store.journals()),
         config,
         ambient,
         store,
@@ -331,7 +351,25 @@ fn start_tasks(
     tasks.spawn(member.requests.voting.clone().run().instrument(span.clone()));
     tasks.spawn(sweep::run(member.requests.voting.clone()).instrument(span.clone()));
     tasks.spawn(refill::run(member.repair.clone()).instrument(span.clone()));
-    tasks.spawn(watch_store(member.cluster.clone(), member.ambient.clone(), engine).instrument(span));
+    tasks.spawn(watch_store(member.cluster.clone(), member.ambient.clone(), engine).instrument(span.clone()));
+    tasks.spawn(member.clone().tell_of_changes().instrument(span.clone()));
+    tasks.spawn(keep_certified(member.clone()).instrument(span));
+}
+
+async fn keep_certified(member: Arc<Member>) {
+    while member.ambient.unless_stopped(sleep(RENEWAL)).await.is_some() {
+        if let Err(error) = renew_certificates(&member, None) {
+            tracing::error!(%error, "the certificates were not renewed");
+        }
+    }
+}
+
+fn renew_certificates(
+    Member { doors, ambient, .. }: &Member,
+    secret: Option<&ClusterSecret>,
+) -> Result<(), CredentialError> {
+    let now = Duration::from_millis(ambient.now());
+    doors.endpoints.iter().try_for_each(|it| ambient.draw(|rng| it.renew(secret, now, rng)))
 }
 
 async fn serve(member: Arc<Member>, endpoint: Endpoint) {
@@ -342,6 +380,8 @@ async fn serve(member: Arc<Member>, endpoint: Endpoint) {
         queues: member.ambient.queues.clone(),
         room: Room::new(member.config.limits.memory / 32),
         closing: closing.clone(),
+        stop: member.ambient.stop.clone(),
+        streams: member.doors.streams.clone(),
         turned_away: endpoint.turned_away.clone(),
     };
     let handle = move |role, connection: quinn::Connection| {
@@ -385,9 +425,10 @@ async fn watch_store(cluster: Arc<Cluster>, ambient: Arc<Ambient>, engine: Arc<d
 }
 
 fn tree_key(secret: &ClusterSecret) -> TreeKey {
-    TreeKey::new(half(secret.derive("merkle tree")))
+    TreeKey::new(lasting_key(secret, "merkle tree"))
 }
 
-fn half(key: [u8; 32]) -> [u8; 16] {
-    *key.first_chunk().expect("16 bytes are fewer than 32")
+/// A key that stays the same when the secret is changed.
+fn lasting_key(secret: &ClusterSecret, label: &str) -> [u8; 16] {
+    *secret.origin().derive(label).first_chunk().expect("16 bytes are fewer than 32")
 }

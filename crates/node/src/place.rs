@@ -81,11 +81,15 @@ impl Place {
 
     /// How many replicas `consistency` asks for.
     pub(crate) fn needed(&self, consistency: Consistency) -> Result<usize, Refusal> {
-        let (n, bucket) = (self.tree.n, &self.bucket.name);
-        consistency.needed(n).map(usize::from).ok_or_else(|| {
+        needed(consistency, self.tree.n, &self.bucket.name)
+    }
+}
+
+/// How many of a bucket's `n` replicas `consistency` asks for.
+pub(crate) fn needed(consistency: Consistency, n: u8, bucket: &str) -> Result<usize, Refusal> {
+    consistency.needed(n).map(usize::from).ok_or_else(|| {
             Refusal::invalid(format!(
                 "consistency {consistency} asks for more replicas than there are: keys have N = {n} in the bucket {bucket}"
             ))
         })
-    }
 }

@@ -39,14 +39,14 @@ pub(crate) type Holds = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 pub(crate) struct Reply {
     line: Arc<Line>,
     call: u64,
-    _holds: Holds,
+    holds: Option<Holds>,
     _answering: TaskTrackerToken,
 }
 
 impl Reply {
     /// To the call with this number.
     pub(crate) const fn new(line: Arc<Line>, call: u64, holds: Holds, answering: TaskTrackerToken) -> Self {
-        Self { line, call, _holds: holds, _answering: answering }
+        Self { line, call, holds: Some(holds), _answering: answering }
     }
 
     /// Sends the answer, or `too_long` in its place if it is longer than the other side would take.
@@ -106,6 +106,18 @@ impl ClientReply {
                 reply.send(&response, |why| Response::Refused(Refusal::internal(why)))
             }
             Recipient::InProcess { answer, .. } => drop(answer.send(response)),
+        }
+    }
+
+    /// Gives its place and memory to other requests, and waits until the client has gone: for a request that changes nothing, waits
+    /// for long, and has a bound of its own.
+    pub(crate) async fn stand_aside(&mut self) {
+        match &mut self.to {
+            Recipient::Stream(reply) => {
+                drop(reply.holds.take());
+                reply.line.connection.closed().await;
+            }
+            Recipient::InProcess { answer, .. } => answer.closed().await,
         }
     }
 

@@ -21,8 +21,8 @@ use crate::secret::ClusterSecret;
 const REQUESTS: &str = "chinwag";
 const GOSSIP: &str = "chinwag-gossip";
 
-/// How long a minted certificate is valid. It is minted anew at every start.
-const VALIDITY: Duration = Duration::from_secs(400 * 24 * 3600);
+/// How long a minted certificate is valid.
+pub const VALIDITY: Duration = Duration::from_secs(400 * 24 * 3600);
 /// How far the clocks of two machines may differ before a fresh certificate is refused.
 const CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
@@ -82,20 +82,25 @@ impl Default for Tls {
     }
 }
 
-/// A certificate with its key and the authority it trusts: what a handshake needs on either side.
+/// A certificate with its key and the authorities it trusts: what a handshake needs on either side.
 #[derive(Debug)]
 pub struct Credential {
     tls: Tls,
     role: Role,
     protocol: &'static str,
-    authority: CertificateDer<'static>,
+    authorities: Vec<CertificateDer<'static>>,
     certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
 }
 
-/// The certificate library refused. Nothing was changed; this is a defect or a clock far out of range.
+/// No certificate could be made or used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialError {
+    /// Anybody could guess the private key.
+    #[error(
+        "the key seed is all zeros: fill it from the operating system, or let `Client::connect` draw one"
+    )]
+    ZeroSeed,
     /// A certificate could not be made.
     #[error("cannot mint a certificate: {0}")]
     Mint(#[from] rcgen::Error),
@@ -116,24 +121,27 @@ impl Credential {
     /// `key_seed` must be fresh randomness for each call: it is the private key.
     ///
     /// # Errors
-    /// [`CredentialError`] if `now` cannot stand in a certificate.
+    /// [`CredentialError`] if `now` cannot stand in a certificate, or `key_seed` is all zeros.
     pub fn mint(
         secret: &ClusterSecret,
         role: Role,
         key_seed: [u8; 32],
         now: Duration,
     ) -> Result<Self, CredentialError> {
-        let authority = authority(secret)?;
+        if key_seed == [0; 32] {
+            return Err(CredentialError::ZeroSeed);
+        }
+        let authorities = secret.accepted().map(|it| authority(&it)).collect::<Result<Vec<_>, _>>()?;
         let mut params = CertificateParams::new(vec![role.server_name().to_owned()])?;
         params.not_before = instant(now.saturating_sub(CLOCK_SKEW));
         params.not_after = instant(now + VALIDITY);
         // The library's default is a hash of the key, whose encoded length varies.
         params.serial_number = Some(SerialNumber::from(1u64));
         let key = ed25519(key_seed)?;
-        let certificate = params.signed_by(&key, &authority)?.der().clone();
+        let certificate = params.signed_by(&key, &authorities[0])?.der().clone();
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let (tls, authority) = (Tls::default(), authority.der().clone());
-        Ok(Self { tls, role, protocol: REQUESTS, authority, certificate, key })
+        let (tls, authorities) = (Tls::default(), authorities.iter().map(|it| it.der().clone()).collect());
+        Ok(Self { tls, role, protocol: REQUESTS, authorities, certificate, key })
     }
 
     /// The same credential with other cryptography, randomness and time, as simulations need.
@@ -195,7 +203,7 @@ impl Credential {
 
     fn roots(&self) -> Result<RootCertStore, CredentialError> {
         let mut roots = RootCertStore::empty();
-        roots.add(self.authority.clone())?;
+        self.authorities.iter().try_for_each(|it| roots.add(it.clone()))?;
         Ok(roots)
     }
 }
@@ -217,7 +225,7 @@ pub enum Mismatch {
     Secret,
     /// A certificate is not valid at this time, as the side that was shown it sees the time.
     #[error(
-        "are both clocks right? A certificate is valid from a day before its owner started to 400 days after that"
+        "are both clocks right? A certificate is valid from a day before its owner made it to 400 days after that"
     )]
     Clock,
     /// The other side speaks another protocol.
@@ -320,6 +328,12 @@ mod tests {
     }
 
     #[test]
+    fn a_key_seed_that_was_never_filled_is_refused() {
+        let minted = Credential::mint(&ClusterSecret::from_bytes([1; 32]), Role::Client, [0; 32], VALIDITY);
+        assert!(matches!(minted, Err(CredentialError::ZeroSeed)));
+    }
+
+    #[test]
     fn certificate_tells_its_role() {
         for role in [Role::Member, Role::Client] {
             assert_eq!(Role::of(&credential(1, role).certificate), role);
@@ -330,8 +344,8 @@ mod tests {
     #[test]
     fn same_secret_gives_the_same_authority() {
         let member = credential(1, Role::Member);
-        assert_eq!(member.authority, credential(1, Role::Client).authority);
-        assert_ne!(member.authority, credential(2, Role::Member).authority);
+        assert_eq!(member.authorities, credential(1, Role::Client).authorities);
+        assert_ne!(member.authorities, credential(2, Role::Member).authorities);
         member.quic_client().unwrap();
         member.quic_server().unwrap();
     }

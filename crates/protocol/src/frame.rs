@@ -38,6 +38,9 @@ const SPARE_BYTES_MAX: usize = 64 << 10;
 /// Frames of this call say nothing: they are sent to be acknowledged, and readers pass over them.
 const NUDGE: u64 = u64::MAX;
 
+/// A frame of this call is the last that a member sends before it stops: whatever it has not answered by then it has not read.
+pub const GOODBYE: u64 = u64::MAX - 1;
+
 /// One message of one call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {

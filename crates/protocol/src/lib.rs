@@ -4,7 +4,7 @@
 //! the proof of a role; it refuses to ask or to answer anything.
 //!
 //! Reading order: [`secret`] and [`credential`] (who may enter), [`wire`], [`session`], [`register`], [`staleness`],
-//! [`admin`] and [`metrics`] (what is said), [`codec`] (its
+//! [`listing`], [`admin`] and [`metrics`] (what is said), [`codec`] (its
 //! bytes), [`frame`] (many calls on one stream), [`socket`] (what carries it).
 
 pub mod admin;
@@ -12,6 +12,7 @@ pub mod codec;
 pub mod credential;
 pub mod frame;
 pub mod ids;
+pub mod listing;
 pub mod metrics;
 #[cfg(feature = "pinned")]
 pub mod pinned;

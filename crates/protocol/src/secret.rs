@@ -13,8 +13,28 @@ const PREFIX: &str = "chinwag-secret-1:";
 /// 256 bits of randomness that make a cluster: whoever holds them can mint members and clients.
 ///
 /// Keys for single purposes are derived with HKDF-SHA256 (RFC 5869) and never written down.
+///
+/// It can be [changed](Self::rotated) while the cluster runs. Its text then has further lines, each with a word and a secret.
 #[derive(Clone, PartialEq, Eq)]
-pub struct ClusterSecret([u8; Self::BYTES]);
+pub struct ClusterSecret {
+    /// What its holder shows.
+    current: Key,
+    /// What it takes from others besides, during a change.
+    other: Option<(Rotation, Key)>,
+    /// The cluster's first secret. Once it was replaced it lets nobody in.
+    origin: Key,
+}
+
+type Key = [u8; ClusterSecret::BYTES];
+
+/// How far a change of the secret has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rotation {
+    /// The old secret is shown, and the new one is taken too.
+    Announced,
+    /// The new secret is shown, and the old one is still taken.
+    Switched,
+}
 
 /// The text is not a cluster secret. Nothing was changed; give the file that `chinwag secret new` wrote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -25,14 +45,9 @@ pub enum SecretError {
     )]
     Foreign,
     /// It was one: some of it is missing, was altered, or is followed by something.
-    #[error(
-        "this cluster secret is not whole: copy the cluster's own again, one line of {TEXT_BYTES} characters"
-    )]
+    #[error("this cluster secret is not whole: copy the cluster's own again, all lines of it")]
     Altered,
 }
-
-/// Length of the text form: 32 bytes in base64, without padding.
-const TEXT_BYTES: usize = PREFIX.len() + 43;
 
 impl ClusterSecret {
     /// Length of a secret in bytes.
@@ -40,12 +55,12 @@ impl ClusterSecret {
 
     /// A secret from bytes that the caller drew from the operating system (or from a seed, in simulation).
     pub fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
-        Self(bytes)
+        Self { current: bytes, other: None, origin: bytes }
     }
 
     /// A 256-bit key for one purpose, named by `label`; different labels give independent keys.
     pub fn derive(&self, label: &str) -> [u8; 32] {
-        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"chinwag").extract(&self.0);
+        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"chinwag").extract(&self.current);
         let mut key = [0; 32];
         secret
             .expand(&[label.as_bytes()], hkdf::HKDF_SHA256)
@@ -54,9 +69,43 @@ impl ClusterSecret {
         key
     }
 
+    /// The secrets whose holders are let in, the current one first.
+    pub fn accepted(&self) -> impl Iterator<Item = Self> {
+        [self.current].into_iter().chain(self.other.map(|(_, key)| key)).map(Self::from_bytes)
+    }
+
+    /// The cluster's first secret, for keys that grant no access and must never change: of contexts, sessions and hash trees.
+    pub fn origin(&self) -> Self {
+        Self::from_bytes(self.origin)
+    }
+
+    /// How far its change has come, if one is under way.
+    pub fn rotation(&self) -> Option<Rotation> {
+        self.other.map(|(rotation, _)| rotation)
+    }
+
+    /// The next of three steps to a new secret, which the first makes of `fresh`. Holders of one step and of the next let each other in.
+    #[must_use]
+    pub fn rotated(&self, fresh: [u8; Self::BYTES]) -> Self {
+        match self.other {
+            None => Self { other: Some((Rotation::Announced, fresh)), ..*self },
+            Some((Rotation::Announced, next)) => {
+                Self { current: next, other: Some((Rotation::Switched, self.current)), ..*self }
+            }
+            Some((Rotation::Switched, _)) => Self { other: None, ..*self },
+        }
+    }
+
     /// The text form, as it stands in a secret file. Anyone who reads it can join the cluster.
     pub fn expose(&self) -> String {
-        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(self.0))
+        let other = self
+            .other
+            .map(|(it, key)| (if it == Rotation::Announced { "\nnext " } else { "\nprevious " }, key));
+        let origin = (self.origin != self.current).then_some(("origin ", self.origin));
+        // The origin comes first, so that a text which has lost its end does not pass for that of another cluster.
+        let current = (if origin.is_some() { "\ncurrent " } else { "" }, self.current);
+        let lines = origin.into_iter().chain([current]).chain(other);
+        lines.map(|(word, key)| format!("{word}{PREFIX}{}", URL_SAFE_NO_PAD.encode(key))).collect()
     }
 }
 
@@ -64,9 +113,24 @@ impl FromStr for ClusterSecret {
     type Err = SecretError;
 
     fn from_str(text: &str) -> Result<Self, SecretError> {
-        let encoded = text.trim().strip_prefix(PREFIX).ok_or(SecretError::Foreign)?;
-        let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_not_base64| SecretError::Altered)?;
-        bytes.try_into().map(Self).map_err(|_wrong_length| SecretError::Altered)
+        let key = |word: &str| {
+            let bytes = word.strip_prefix(PREFIX).and_then(|it| URL_SAFE_NO_PAD.decode(it).ok());
+            bytes.and_then(|it| it.try_into().ok()).ok_or(SecretError::Altered)
+        };
+        let words: Vec<_> = text.split_whitespace().collect();
+        let (origin, current, rest) = match &words[..] {
+            ["origin", origin, "current", current, rest @ ..] => (origin, current, rest),
+            ["origin", ..] => return Err(SecretError::Altered),
+            [only, rest @ ..] if only.starts_with(PREFIX) => (only, only, rest),
+            _ => return Err(SecretError::Foreign),
+        };
+        let other = match rest {
+            [] => None,
+            ["next", next] => Some((Rotation::Announced, key(next)?)),
+            ["previous", previous] => Some((Rotation::Switched, key(previous)?)),
+            _ => return Err(SecretError::Altered),
+        };
+        Ok(Self { current: key(current)?, other, origin: key(origin)? })
     }
 }
 
@@ -81,11 +145,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn neighbouring_steps_of_a_change_let_each_other_in_and_the_last_shuts_the_first_out() {
+        let mut steps = vec![ClusterSecret::from_bytes([0; 32])];
+        (1..=6).for_each(|it| steps.push(steps.last().unwrap().rotated([it; 32])));
+        let takes =
+            |one: &ClusterSecret, other: &ClusterSecret| one.accepted().any(|it| it.current == other.current);
+        for [one, next] in steps.array_windows() {
+            assert!(takes(one, next) && takes(next, one));
+            assert_eq!((next.expose().parse(), next.origin()), (Ok(next.clone()), steps[0].clone()));
+        }
+        assert!(!takes(&steps[3], &steps[0]) && !takes(&steps[6], &steps[3]));
+    }
+
+    #[test]
     fn text_form_round_trips_and_debug_hides_it() {
         let secret = ClusterSecret::from_bytes([7; 32]);
         let text = format!("{}\n", secret.expose());
         assert_eq!(text.parse(), Ok(secret.clone()));
-        assert_eq!(text.trim().len(), TEXT_BYTES);
+        assert_eq!(text.trim().len(), 60);
         assert_eq!(format!("{secret:?}"), "ClusterSecret(..)");
     }
 

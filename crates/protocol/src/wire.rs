@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::admin::{BucketSettings, Plan, RingChange, Status};
+use crate::listing::{Changed, ChangesRequest, ListRequest, Listed};
 use crate::metrics::Metric;
 use crate::register::{Decided, OperationId, RegisterRequest};
 use crate::session::WireToken;
@@ -199,6 +200,10 @@ pub enum Request {
         /// Say which these are, and do nothing.
         dry_run: bool,
     },
+    /// A page of keys.
+    List(ListRequest),
+    /// Which keys have changed.
+    Changes(ChangesRequest),
 }
 
 /// What a coordinator answers.
@@ -247,6 +252,10 @@ pub enum Response {
     FirstId(OperationId),
     /// To `Salvage`: their partitions.
     Salvaged(Vec<u16>),
+    /// To `List`.
+    Listed(Listed),
+    /// To `Changes`.
+    Changed(Changed),
 }
 
 /// A version's identity: the replica that coordinated it and its number there.

@@ -14,6 +14,9 @@
 //! marks   | partition u16 | n u8 | first position u128 | depth u8 |
 //! registers, absences
 //!         | partition u16 | n u8 | bucket u32 | key ... |      a tree's floor: the first two alone
+//! index   | bucket u32 | key ... |
+//! journal | bucket u32 | the entry's number u64, with all bits turned |
+
 //! ```
 //!
 //! Every record is the same envelope around a postcard body:
@@ -31,6 +34,8 @@
 //!      in meta     IdentityBody | a note's bytes
 //!      in registers  the caller's
 //!      in absences   milliseconds since 1970
+//!      in index    IndexBody
+//!      in journal  the term u64 | the key's bytes
 //! ```
 //!
 //! The checksum covers table and key too, so a sound record in the wrong place is as bad as a rotten one. It guards
@@ -82,6 +87,14 @@ pub(crate) struct SumBody {
     pub(crate) count: u64,
     #[serde(with = "postcard::fixint::le")]
     pub(crate) sum: u128,
+}
+
+/// What a listing needs to know of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IndexBody {
+    pub(crate) partition: u16,
+    /// When its last value expires, in milliseconds of wall time.
+    pub(crate) expires_at: Option<u64>,
 }
 
 /// Who a directory is.
@@ -215,6 +228,27 @@ pub(crate) fn parse_mark_key(bytes: &[u8]) -> Option<(TreeId, Interval)> {
     Some((tree, Interval::new(first, depth)?))
 }
 
+/// Where a key is, in `Table::Index`.
+pub(crate) fn index_key(bucket: BucketId, key: &[u8]) -> Bytes {
+    [&bucket.0.to_be_bytes(), key].concat().into()
+}
+
+/// Where an entry is, in `Table::Journal`. Engines scan forwards only, and so find the newest first.
+pub(crate) fn journal_key(bucket: BucketId, number: u64) -> Bytes {
+    index_key(bucket, &(!number).to_be_bytes())
+}
+
+/// The bucket and number of the entry at `bytes`; `None` if none is there.
+pub(crate) fn parse_journal_key(mut bytes: &[u8]) -> Option<(BucketId, u64)> {
+    Some((BucketId(bytes.try_get_u32().ok()?), !bytes.try_get_u64().ok()?))
+}
+
+/// The least key after all that begin with `prefix`; `None` if there is none.
+pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|&it| it < u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat().into())
+}
+
 /// Where a note is, in `Table::Meta`.
 pub(crate) fn note_key(name: &str) -> Bytes {
     Bytes::from([b"note/", name.as_bytes()].concat())
@@ -245,7 +279,7 @@ pub(crate) fn in_words(table: Table, place: &Bytes) -> String {
         Table::Registers | Table::Absences => RegisterKey::try_from(place.clone())
             .ok()
             .map(|it| format!("register {}", it.key().escape_ascii())),
-        Table::Meta => None,
+        Table::Meta | Table::Index | Table::Journal => None,
     };
     known.unwrap_or_else(|| place.escape_ascii().to_string())
 }

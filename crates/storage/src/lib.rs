@@ -60,9 +60,10 @@ pub use engine::{
 pub use format::BadRecord;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
-    Answer, Backlog, Bound, Change, Counters, Dropped, Fault, Identity, Inspection, Item, Life, Merged,
-    Outset, ParkError, Parked, Purged, RegisterBatch, RegisterPage, RegisterTables, Scrubbed, Size,
-    StatePage, Store, StoreOpenError, StoreOptions, Swap, SwapError, WriteError, Written, inspect,
+    Answer, Backlog, Bound, Change, Counters, Dropped, Fault, Identity, IndexPage, Inspection, Item,
+    Journals, Life, Merged, Offset, Outset, ParkError, Parked, Purged, RegisterBatch, RegisterPage,
+    RegisterTables, Scrubbed, Size, StatePage, Store, StoreOpenError, StoreOptions, Swap, SwapError,
+    WriteError, Written, inspect,
 };
 pub use version::{
     Actor, Causal, Content, ContextError, ContextKey, Dot, Draft, Floors, KeyState, MergeReport, SessionPast,

@@ -16,7 +16,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn status(&self) -> Result<Status, RequestError> {
-        self.ask_status(&Request::Status, self.timeout).await
+        self.ask_status(Request::Status, self.timeout).await
     }
 
     /// Whether the coordinator is admitted, and sure that it has the newest ring. It asks nobody for this.
@@ -24,7 +24,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`] says why not.
     pub async fn ready(&self) -> Result<(), RequestError> {
-        self.ask(&Request::Ready, self.timeout).await.map(drop)
+        self.ask(Request::Ready, self.timeout).await.map(drop)
     }
 
     /// Has the cluster decide who comes and goes. Partitions move afterwards, as [`status`](Self::status) shows.
@@ -32,7 +32,7 @@ impl Client {
     /// # Errors
     /// [`RequestError::Invalid`] says why it cannot be; `Unavailable`, that no majority of the voters answers.
     pub async fn change_ring(&self, change: RingChange) -> Result<Plan, RequestError> {
-        match self.ask(&Request::ChangeRing(change), DECISION_TIMEOUT).await? {
+        match self.ask(Request::ChangeRing(change), DECISION_TIMEOUT).await? {
             Response::Plan(plan) => Ok(plan),
             other => Err(unexpected(other)),
         }
@@ -44,7 +44,7 @@ impl Client {
     /// # Errors
     /// [`RequestError::Invalid`] while a majority of the voters answers, or if the coordinator is not a member.
     pub async fn recover(&self, dry_run: bool) -> Result<Status, RequestError> {
-        self.ask_status(&Request::Recover { dry_run }, DECISION_TIMEOUT).await
+        self.ask_status(Request::Recover { dry_run }, DECISION_TIMEOUT).await
     }
 
     /// Lets the registers that have lost too many copies go on from the newest that is left, or with `dry_run` only finds them. Returns
@@ -53,7 +53,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; ask again.
     pub async fn salvage_registers(&self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
-        match self.ask(&Request::Salvage { dry_run }, DECISION_TIMEOUT).await? {
+        match self.ask(Request::Salvage { dry_run }, DECISION_TIMEOUT).await? {
             Response::Salvaged(partitions) => Ok(partitions),
             other => Err(unexpected(other)),
         }
@@ -64,7 +64,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn buckets(&self) -> Result<Vec<BucketSettings>, RequestError> {
-        self.ask_buckets(&Request::Buckets, self.timeout).await
+        self.ask_buckets(Request::Buckets, self.timeout).await
     }
 
     /// Makes a bucket; returns all of them.
@@ -72,7 +72,7 @@ impl Client {
     /// # Errors
     /// As [`change_ring`](Self::change_ring); `Invalid` too if it is there with other settings.
     pub async fn create_bucket(&self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
-        self.ask_buckets(&Request::CreateBucket(bucket), DECISION_TIMEOUT).await
+        self.ask_buckets(Request::CreateBucket(bucket), DECISION_TIMEOUT).await
     }
 
     /// Changes the limits of a bucket; returns all of them.
@@ -80,10 +80,10 @@ impl Client {
     /// # Errors
     /// As [`change_ring`](Self::change_ring); `Invalid` too if there is no such bucket.
     pub async fn set_bucket(&self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
-        self.ask_buckets(&Request::SetBucket(bucket), DECISION_TIMEOUT).await
+        self.ask_buckets(Request::SetBucket(bucket), DECISION_TIMEOUT).await
     }
 
-    async fn ask_status(&self, request: &Request, patience: Duration) -> Result<Status, RequestError> {
+    async fn ask_status(&self, request: Request, patience: Duration) -> Result<Status, RequestError> {
         match self.ask(request, patience).await? {
             Response::Status(status) => Ok(*status),
             other => Err(unexpected(other)),
@@ -92,7 +92,7 @@ impl Client {
 
     async fn ask_buckets(
         &self,
-        request: &Request,
+        request: Request,
         patience: Duration,
     ) -> Result<Vec<BucketSettings>, RequestError> {
         match self.ask(request, patience).await? {

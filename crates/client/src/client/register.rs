@@ -168,8 +168,8 @@ impl<'a> RegisterChange<'a> {
         Self { repeats: Some(id), ..self }
     }
 
-    pub(super) fn within(self, session: &'a mut WireToken) -> Self {
-        Self { session: Some(session), ..self }
+    pub(super) fn within(self, session: Option<&'a mut WireToken>) -> Self {
+        Self { session, ..self }
     }
 
     async fn send(self) -> Result<Version, RegisterError> {
@@ -291,7 +291,7 @@ impl<'a> Attempts<'a> {
         };
         loop {
             let owners = connections.owners(&client.bucket, &self.key, client.timeout);
-            let has_choice = !owners.is_empty() || connections.addresses.len() > 1;
+            let has_choice = !owners.is_empty() || connections.choices() > 1;
             let patience = if has_choice { PATIENCE + self.began.elapsed() / 2 } else { Duration::MAX };
             let member = match owners.get(attempt % (owners.len() + 1)) {
                 Some(owner) => Ok(owner.clone()),
@@ -306,15 +306,10 @@ impl<'a> Attempts<'a> {
                 Err((address, reason)) => RequestError::Connect { address: *address, reason: reason.clone() },
             };
             self.is_in_doubt |= !error.nothing_changed();
-            let may_pass = matches!(
-                error,
-                RequestError::Connect { reason: DialError::Failed(_), .. }
-                    | RequestError::Unavailable(_)
-                    | RequestError::Unknown(_)
-            );
+            let may_pass = error.may_pass();
             if may_pass && let Ok(member) = &member {
                 connections.doubt();
-                if connections.addresses.len() > 1 {
+                if connections.choices() > 1 {
                     connections.abandon(&member.caller);
                 }
             }

@@ -14,7 +14,7 @@ use chinwag_protocol::wire::{
 use super::{Client, RequestError, unexpected, whole_milliseconds};
 use crate::context::Context;
 
-type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
+pub(super) type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
 
 /// A read in preparation; await it to send it.
 #[derive(Debug)]
@@ -66,6 +66,12 @@ pub struct Sibling {
     pub value: Bytes,
 }
 
+impl AsRef<[u8]> for Sibling {
+    fn as_ref(&self) -> &[u8] {
+        &self.value
+    }
+}
+
 /// What a put left behind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receipt {
@@ -80,7 +86,7 @@ pub struct Receipt {
 macro_rules! request_options {
     ($request:ident) => {
         impl<'a> $request<'a> {
-            /// How many replicas must answer; [`Consistency::Quorum`] unless said otherwise.
+            /// How many replicas must answer; as the [client](Client::consistency) has it unless said otherwise.
             pub fn consistency(mut self, consistency: Consistency) -> Self {
                 self.options.consistency = consistency;
                 self
@@ -104,8 +110,8 @@ macro_rules! request_options {
                 self
             }
 
-            pub(super) fn within(self, session: &'a mut WireToken) -> Self {
-                Self { session: Some(session), ..self }
+            pub(super) fn within(self, session: Option<&'a mut WireToken>) -> Self {
+                Self { session, ..self }
             }
 
             fn patience(&self) -> Duration {

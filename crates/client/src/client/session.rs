@@ -9,7 +9,7 @@ use bytes::Bytes;
 use chinwag_protocol::register::{Expect, Versioned};
 use chinwag_protocol::session::{Guarantees, WireToken};
 
-use super::{Client, Get, Put, RegisterChange, RequestError};
+use super::{Client, Get, MergeError, Put, RegisterChange, RequestError, UpdateError};
 use crate::context::Context;
 
 /// Requests of which each knows of those before it, whichever members they go to.
@@ -65,17 +65,29 @@ impl Client {
 impl Session {
     /// As [`Client::get`]. Only owners count that have a complete copy.
     pub fn get(&mut self, key: impl Into<Bytes>) -> Get<'_> {
-        self.client.get(key).within(&mut self.token)
+        self.client.get(key).within(Some(&mut self.token))
     }
 
     /// As [`Client::put`]: what it replaces is still up to its context.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put<'_> {
-        self.client.put(key, value).within(&mut self.token)
+        self.client.put(key, value).within(Some(&mut self.token))
     }
 
     /// As [`Client::delete`].
     pub fn delete(&mut self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
-        self.client.delete(key, context).within(&mut self.token)
+        self.client.delete(key, context).within(Some(&mut self.token))
+    }
+
+    /// As [`Client::update`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn update(
+        &mut self,
+        key: impl Into<Bytes>,
+        mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, MergeError> + Send,
+    ) -> Result<Bytes, UpdateError> {
+        self.client.update_within(key.into(), &mut merge, Some(&mut self.token)).await
     }
 
     /// As [`Client::read`]. The session inherits what the value's writer had seen.
@@ -88,7 +100,7 @@ impl Session {
 
     /// As [`Client::write`]. What the session has seen is stored with the value.
     pub fn write(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> RegisterChange<'_> {
-        self.client.write(key, value).within(&mut self.token)
+        self.client.write(key, value).within(Some(&mut self.token))
     }
 
     /// As [`Client::cas`], and likewise.
@@ -103,7 +115,7 @@ impl Session {
 
     /// As [`Client::delete_register`]. What the session has seen is kept only until the register is forgotten.
     pub fn delete_register(&mut self, key: impl Into<Bytes>) -> RegisterChange<'_> {
-        self.client.delete_register(key).within(&mut self.token)
+        self.client.delete_register(key).within(Some(&mut self.token))
     }
 
     /// What it is promised.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, Version};
+use super::{State, Version, Versioned};
 use crate::rule::Rule;
 use crate::{Ballot, Reply, Vote};
 
@@ -110,4 +110,9 @@ pub fn copy(own: Option<&Record>, other: Record) -> Option<Record> {
 /// Whether a record holds no value, so that a [sweep](super::Operation::Sweep) is due one day.
 pub fn is_absent(record: &Record) -> bool {
     record.accepted().is_none_or(|it| it.is_absent())
+}
+
+/// The value that a record has accepted, which need not be chosen.
+pub fn value(record: &Record) -> Option<Versioned> {
+    record.accepted()?.current()
 }

@@ -14,12 +14,12 @@ use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, Written};
-use chinwag_storage::{Actor, KeyState, StoreKey, TreeClocks};
+use chinwag_storage::{Actor, BucketId, KeyState, StoreKey, TreeClocks};
 use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
 
-use super::wire::{Clocks, Fetched, ForwardedPut, MemberRequest, MemberResponse, Sizes};
+use super::wire::{Clocks, Fetched, ForwardedPut, MemberRequest, MemberResponse, Scan, Scanned, Sizes};
 use crate::clocks::Told;
 use crate::transport::data::{Asker, CONNECT_PATIENCE, LinkError};
 
@@ -72,6 +72,7 @@ impl AskError {
             | MemberResponse::Fetched(_)
             | MemberResponse::RolledBack(_)
             | MemberResponse::Staleness(_)
+            | MemberResponse::Scanned(..)
             | MemberResponse::Stored
             | MemberResponse::Coordinated(_)
             | MemberResponse::Membership(_)
@@ -190,6 +191,31 @@ impl Cluster {
             MemberResponse::Staleness(reads) => Ok(reads),
             other => Err(AskError::instead(other)),
         }
+    }
+
+    /// What another member says of many keys, and of which partitions its copy is not complete.
+    pub(crate) async fn scan(
+        &self,
+        member: NodeId,
+        fence: Fence,
+        bucket: String,
+        scan: Scan,
+    ) -> Result<(Scanned, Vec<u16>), AskError> {
+        // It would not know the request, and hang up on all others that are under way.
+        if self.view().members.get(&member).is_some_and(|it| it.record.version == "0.0.0") {
+            return Err(AskError::NotSent("it runs 0.0.0, which neither lists nor watches".to_owned()));
+        }
+        match self.ask(member, &MemberRequest::Scan { member, fence, bucket, scan }).await? {
+            MemberResponse::Scanned(scanned, incomplete) => Ok((*scanned, incomplete)),
+            other => Err(AskError::instead(other)),
+        }
+    }
+
+    /// Tells a member that has read this one's journal of a bucket that there is more. If it does not hear, it finds out later.
+    pub(crate) async fn journal_grew(&self, reader: NodeId, bucket: BucketId) {
+        timeout_at(Instant::now() + MEMBER_TIMEOUT, self.ask(reader, &MemberRequest::JournalGrew(bucket)))
+            .await
+            .ok();
     }
 
     /// How much another member holds.

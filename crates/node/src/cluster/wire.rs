@@ -7,10 +7,13 @@ use chinwag_consensus::{Answer, Ask, register};
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Configuration, Epoch, Fence, Identity, Report, Seat, Slot, Version};
 use chinwag_merkle::{Cut, Element, Message, Roots, TreeId};
+use chinwag_protocol::listing::{Excerpt, Keys, Offset};
 use chinwag_protocol::session::WireToken;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
-use chinwag_storage::{Actor, Causal, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks};
+use chinwag_storage::{
+    Actor, BucketId, Causal, IndexPage, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::clocks::Told;
@@ -53,6 +56,26 @@ pub(crate) enum MemberRequest {
     Mark { member: NodeId, identity: Identity, found: Mark, mark: Mark },
     /// How stale were your answers?
     Staleness,
+    /// Answer this of a bucket, if you are `member`.
+    Scan { member: NodeId, fence: Fence, bucket: String, scan: Scan },
+    /// My journal of this bucket has grown since you read it.
+    JournalGrew(BucketId),
+}
+
+/// A question about many keys, as they are stored.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Scan {
+    /// Which have a value?
+    Index { prefix: Bytes, after: Bytes, limit: usize },
+    /// Which have changed? Tell `reader` once there is more.
+    Journal { keys: Keys, after: Option<Offset>, reader: NodeId },
+}
+
+/// The answer to a [`Scan`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Scanned {
+    Index(IndexPage),
+    Journal(Excerpt),
 }
 
 /// How far a data directory has come in voting on registers.
@@ -115,7 +138,8 @@ pub(crate) enum MemberResponse {
     State(Arc<KeyState>),
     /// To `Read`: the same as the asker.
     Same,
-    /// To `Write`: it is as durable as this member is configured to make it. To `Admit`: writes are taken. To `GiveUp` and `Salvage`.
+    /// To `Write`: it is as durable as this member is configured to make it. To `Admit`: writes are taken. To `GiveUp`,
+    /// `Salvage` and `JournalGrew`.
     Stored,
     /// To `Coordinate`.
     Coordinated(Result<Written, Refusal>),
@@ -155,6 +179,8 @@ pub(crate) enum MemberResponse {
     RolledBack(bool),
     /// To `Staleness`.
     Staleness(Vec<StaleReads>),
+    /// To `Scan`, with the partitions of which its copy is not complete.
+    Scanned(Box<Scanned>, Vec<u16>),
 }
 
 /// How much a member holds.

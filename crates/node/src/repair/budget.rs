@@ -1,6 +1,7 @@
 //! Owns how much of a member's network and of its thread repair may take. Refuses to stop it: what is late is done slowly.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// What all exchanges may take together, both those this member opens and those it serves.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    bytes_per_second: u64,
+    bytes_per_second: AtomicU64,
     demand: Arc<Demand>,
     /// When what was taken so far is paid for.
     paid: Mutex<Option<Instant>>,
@@ -30,12 +31,16 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn new(bytes_per_second: u64, demand: Arc<Demand>) -> Self {
-        Self { bytes_per_second, demand, paid: Mutex::default() }
+        Self { bytes_per_second: bytes_per_second.into(), demand, paid: Mutex::default() }
+    }
+
+    pub(super) fn set(&self, bytes_per_second: u64) {
+        self.bytes_per_second.store(bytes_per_second.max(1), Relaxed);
     }
 
     /// Waits until what was taken before is paid for, and charges `bytes` to be sent.
     pub(crate) async fn spend(&self, bytes: usize) {
-        let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second;
+        let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second.load(Relaxed);
         let cost = |is_busy| Duration::from_nanos(nanos) * if is_busy { FOREGROUND_SHARE } else { 1 };
         let (start, _end) = self.charge(cost);
         sleep_until(start).await;

@@ -95,6 +95,10 @@ impl Repair {
         Self { counts, pairs, config, ambient, cluster, replica, store, exchanges, rounds, answering }
     }
 
+    pub(crate) fn set_bandwidth(&self, bytes_per_second: u64) {
+        self.exchanges.budget.set(bytes_per_second);
+    }
+
     /// What exchanges changed here.
     pub(crate) fn log(&self) -> &RepairLog {
         &self.exchanges.log

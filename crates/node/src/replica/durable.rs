@@ -82,7 +82,7 @@ impl Replica {
     }
 
     /// Waits until a write is durable. One that waits for a disk that hangs has failed, although it may become durable yet.
-    pub(super) async fn until_durable(&self, commit: Commit) -> Result<(), String> {
+    pub(crate) async fn until_durable(&self, commit: Commit) -> Result<(), String> {
         tokio::select! {
             biased;
             outcome = commit => outcome.map_err(|error| error.to_string()),

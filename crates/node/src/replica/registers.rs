@@ -38,12 +38,12 @@ impl Registers {
         now: u64,
     ) -> Result<(Answer, Commit), WriteError> {
         let (mut record, mut floor) = (self.tables.get(key)?, self.floor(key.tree())?);
-        let was_absent = record.as_ref().is_some_and(is_absent);
+        let before = record.clone();
         let effect = register::answer(&mut record, &mut floor, ask);
         let mut stored = None;
         if effect.is_changed {
             let mut batch = RegisterBatch::default();
-            self.set(&mut batch, key, record.as_ref(), was_absent, now);
+            self.set(&mut batch, key, record.as_ref(), before.as_ref(), now);
             stored = Some(if record.is_some() {
                 self.tables.commit(batch)?
             } else {
@@ -82,7 +82,7 @@ impl Registers {
         for (key, other) in records.into_iter().filter(|(key, _)| key.tree() == tree) {
             let own: Option<Record> = unless_damaged(self.tables.get(&key), &damaged)?;
             if let Some(better) = register::copy(own.as_ref(), other) {
-                self.set(&mut batch, &key, Some(&better), own.as_ref().is_some_and(is_absent), now);
+                self.set(&mut batch, &key, Some(&better), own.as_ref(), now);
             }
         }
         floor.raise(unless_damaged(self.floor(tree), &damaged)?);
@@ -136,14 +136,18 @@ impl Registers {
         batch: &mut RegisterBatch,
         key: &RegisterKey,
         record: Option<&Record>,
-        was_absent: bool,
+        before: Option<&Record>,
         now: u64,
     ) {
         batch.set(key, record);
+        let [was, is] = [before, record].map(|it| register::value(it?));
+        if was != is {
+            batch.note_change(key, was.is_some(), is.is_some());
+        }
         if record.is_some_and(is_absent) {
             batch.set_absence(key, Some(now));
             self.sweep_later(key.tree());
-        } else if was_absent {
+        } else if before.is_some_and(is_absent) {
             batch.set_absence(key, None);
         }
     }

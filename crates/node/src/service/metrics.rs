@@ -200,8 +200,12 @@ fn transport(member: &Member, metrics: &mut Metrics) {
         "QUIC connections that are open, of members and clients (data) and of members (gossip).",
         each(&|it| it.quic.open_connections() as u64),
     );
-    metrics.counters(
-        "chinwag_transport_handshakes_failed_total",
+    metrics.gauges(
+        "chinwag_certificate_expiry_timestamp_seconds",
+        "When the member's certificate ends, since 1970. It mints a new one every 30 days.",
+        each(&|it| it.expires().as_secs()),
+    );
+    metrics.counters( "chinwag_transport_handshakes_failed_total",
         "Incoming connections that did not complete their handshake: strangers have no certificate of the cluster.",
         each(&|it| it.turned_away.handshakes.value()),
     );

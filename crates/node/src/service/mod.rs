@@ -1,12 +1,17 @@
 //! Answers what arrives on streams, from clients and from other members: the one place that decides who may ask what.
 //!
 //! `pages` are answers that take many messages; `metrics` is what a member says of itself, `status` of its
-//! cluster; `admin` is what an operator changes.
+//! cluster; `admin` is what an operator changes. `listing` and `watches` are about many keys, and ask all owners through `coverage`.
 
 mod admin;
+mod coverage;
+mod listing;
 pub(crate) mod metrics;
 mod pages;
 mod status;
+mod watches;
+
+pub(crate) use watches::Watches;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +54,7 @@ pub(crate) struct Member {
     pub(crate) replica: Arc<Replica>,
     pub(crate) requests: Arc<Requests>,
     pub(crate) repair: Arc<Repair>,
+    pub(crate) watches: Watches,
     pub(crate) doors: Doors,
 }
 
@@ -60,6 +66,8 @@ pub(crate) struct Doors {
     pub(crate) datagrams: Arc<Datagrams>,
     /// Requests being answered.
     pub(crate) answering: Tasks,
+    /// Streams that have not said goodbye.
+    pub(crate) streams: Tasks,
     /// No more requests are taken.
     pub(crate) closing: CancellationToken,
 }
@@ -216,9 +224,17 @@ impl Member {
             MemberRequest::Fetch { member, tree, fence, after } if member == self.cluster.me => {
                 refill::serve(&self.repair, tree, fence, after).await
             }
-            MemberRequest::Vote { .. } | MemberRequest::Clocks { .. } | MemberRequest::Fetch { .. } => {
-                MemberResponse::Failed("this is another member".to_owned())
+            MemberRequest::Scan { member, fence, bucket, scan } if member == self.cluster.me => {
+                self.answer_scan(fence, &bucket, scan).await
             }
+            MemberRequest::JournalGrew(bucket) => {
+                self.watches.wake(bucket);
+                MemberResponse::Stored
+            }
+            MemberRequest::Scan { .. }
+            | MemberRequest::Vote { .. }
+            | MemberRequest::Clocks { .. }
+            | MemberRequest::Fetch { .. } => MemberResponse::Failed("this is another member".to_owned()),
             MemberRequest::GiveUp { versions, epoch } => {
                 self.requests.tokens.give_up(versions, epoch);
                 MemberResponse::Stored
@@ -254,7 +270,7 @@ impl Member {
     }
 
     /// Takes a client's request in hand, likewise.
-    fn take_clients(self: &Arc<Self>, request: Request, reply: ClientReply) {
+    fn take_clients(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
         self.ambient.demand.clients.increment();
         match request {
             Request::Get { bucket, key, options, local, evidence, session, accept_loss } => {
@@ -271,6 +287,17 @@ impl Member {
                 self.ambient.demand.asked();
                 self.requests.register(request, reply);
             }
+            Request::Changes(request) => {
+                let this = self.clone();
+                self.ambient.tasks.spawn(async move {
+                    tokio::select! {
+                        biased;
+                        () = this.ambient.stop.cancelled() => {}
+                        changed = this.changes(request) => reply.send(changed.map(Response::Changed)),
+                        () = reply.stand_aside() => {}
+                    }
+                });
+            }
             request => {
                 let this = self.clone();
                 let answering = async move {
@@ -286,7 +313,7 @@ impl Member {
     /// The answer to a client that does not ask for a key's data.
     async fn answer_client(&self, request: Request) -> Result<Response, Refusal> {
         match request {
-            Request::Get { .. } | Request::Put { .. } | Request::Register(_) => {
+            Request::Get { .. } | Request::Put { .. } | Request::Register(_) | Request::Changes(_) => {
                 Err(Refusal::internal("this is no such request"))
             }
             Request::Members => Ok(Response::Members(self.cluster.member_infos())),
@@ -310,6 +337,8 @@ impl Member {
             Request::Ready => Err(Refusal::unavailable(
                 "this member is not admitted, or has not met the voters since its start",
             )),
+            Request::List(request) => self.list(request).await.map(Response::Listed),
+
             Request::Status => Ok(self.status().await),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use chinwag_protocol::credential::DialError;
+use chinwag_protocol::credential::{DialError, VALIDITY};
 use chinwag_protocol::ids::{SeededIds, first_ids};
-use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role};
+use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, Tls};
+use parking_lot::Mutex;
 use quinn::{AckFrequencyConfig, IdleTimeout, TimeSource, VarInt};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -28,6 +29,30 @@ pub(crate) enum Channel {
 }
 
 impl Channel {
+    fn credential(
+        self,
+        secret: &ClusterSecret,
+        tls: &Tls,
+        now: Duration,
+        rng: &mut StdRng,
+    ) -> Result<Credential, CredentialError> {
+        let credential = Credential::mint(secret, Role::Member, rng.random(), now)?.with_tls(tls.clone());
+        Ok(match self {
+            Self::Gossip => credential.for_gossip(),
+            Self::Data => credential,
+        })
+    }
+
+    fn client(
+        self,
+        credential: &Credential,
+        rng: &mut StdRng,
+    ) -> Result<quinn::ClientConfig, CredentialError> {
+        let mut client = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
+        client.initial_dst_cid_provider(first_ids(rng)).transport_config(Arc::new(transport(self)));
+        Ok(client)
+    }
+
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Gossip => "gossip",
@@ -60,8 +85,19 @@ pub enum EndpointError {
 pub(crate) struct Endpoint {
     pub(crate) channel: Channel,
     pub(crate) quic: quinn::Endpoint,
-    client: quinn::ClientConfig,
+    handshakes: Arc<Mutex<Handshakes>>,
     pub(crate) turned_away: Arc<TurnedAway>,
+}
+
+/// What the next handshakes go by.
+#[derive(Debug)]
+struct Handshakes {
+    secret: ClusterSecret,
+    tls: Tls,
+    server: quinn::ServerConfig,
+    client: quinn::ClientConfig,
+    /// When the certificate in these was minted, since 1970.
+    minted: Duration,
 }
 
 impl Endpoint {
@@ -74,38 +110,56 @@ impl Endpoint {
         parts: &Parts,
         rng: &mut StdRng,
     ) -> Result<Self, EndpointError> {
-        let credential = Credential::mint(secret, Role::Member, rng.random(), parts.clock.now())?
-            .with_tls(parts.tls.clone());
-        let credential = match channel {
-            Channel::Gossip => credential.for_gossip(),
-            Channel::Data => credential,
-        };
+        let minted = parts.clock.now();
+        let credential = channel.credential(secret, &parts.tls, minted, rng)?;
         let bind = |source| EndpointError::Bind { address, channel: channel.label(), source };
         let socket = parts.sockets.bind(address).map_err(bind)?;
-        let transport = Arc::new(transport(channel));
+
         let token_key =
             ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&rng.random::<[u8; 32]>());
         let mut server = quinn::ServerConfig::new(Arc::new(credential.quic_server()?), Arc::new(token_key));
         server.time_source(Arc::new(TokenTime(parts.clock.clone())));
-        server.transport_config(transport.clone());
-        let mut client = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
-        client.initial_dst_cid_provider(first_ids(rng));
-        client.transport_config(transport);
+        server.transport_config(Arc::new(transport(channel)));
+        let client = channel.client(&credential, rng)?;
         let quic = quinn::Endpoint::new_with_abstract_socket(
             endpoint_config(channel, name, secret, rng),
-            Some(server),
+            Some(server.clone()),
             socket,
             parts.runtime.clone(),
         )
         .map_err(bind)?;
-        Ok(Self { channel, quic, client, turned_away: Arc::default() })
+        let handshakes =
+            Handshakes { secret: secret.clone(), tls: parts.tls.clone(), server, client, minted };
+        Ok(Self { channel, quic, handshakes: Arc::new(Mutex::new(handshakes)), turned_away: Arc::default() })
+    }
+
+    /// Mints a new certificate, of another secret if one is given. Connections that are open stay so.
+    pub(crate) fn renew(
+        &self,
+        secret: Option<&ClusterSecret>,
+        now: Duration,
+        rng: &mut StdRng,
+    ) -> Result<(), CredentialError> {
+        let it = &mut *self.handshakes.lock();
+        let secret = secret.unwrap_or(&it.secret).clone();
+        let credential = self.channel.credential(&secret, &it.tls, now, rng)?;
+        (it.server.crypto, it.client) =
+            (Arc::new(credential.quic_server()?), self.channel.client(&credential, rng)?);
+        (it.secret, it.minted) = (secret, now);
+        self.quic.set_server_config(Some(it.server.clone()));
+        Ok(())
+    }
+
+    /// When its certificate ends, since 1970.
+    pub(crate) fn expires(&self) -> Duration {
+        self.handshakes.lock().minted + VALIDITY
     }
 
     /// Shakes hands with the member at `address`.
     pub(crate) async fn dial(&self, address: SocketAddr) -> Result<quinn::Connection, DialError> {
         let connecting = self
             .quic
-            .connect_with(self.client.clone(), address, Role::Member.server_name())
+            .connect_with(self.handshakes.lock().client.clone(), address, Role::Member.server_name())
             .map_err(|error| DialError::Failed(error.to_string()))?;
         connecting.await.map_err(DialError::from)
     }

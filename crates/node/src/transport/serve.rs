@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::Role;
-use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, frame_writer};
+use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, frame_writer};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -21,6 +21,8 @@ use crate::transport::room::Room;
 
 /// A stranger gets this long to complete its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member that stops waits for the other side to take its last answers.
+const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Most requests of one stream that are worked on at once; more wait unread.
 pub(crate) const REQUESTS_PER_STREAM_MAX: usize = 512;
 
@@ -51,21 +53,20 @@ pub(crate) fn role_of(connection: &quinn::Connection) -> Role {
     chain.and_then(|chain| chain.first()).map_or(Role::Client, Role::of)
 }
 
-/// Accepts connections on `endpoint` until it is closed or `stop` is called, handing each to `handle` with its role.
+/// Accepts connections on `endpoint` until it is closed, handing each to `handle` with its role. After `stop` it refuses them.
 pub(crate) async fn accept_loop<F, H>(endpoint: Endpoint, stop: CancellationToken, tasks: Tasks, handle: F)
 where
     F: Fn(Role, quinn::Connection) -> H + Clone + Send + 'static,
     H: Future<Output = ()> + Send + 'static,
 {
     loop {
-        let incoming = tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            incoming = endpoint.quic.accept() => incoming,
-        };
-        let Some(incoming) = incoming else { return };
+        let Some(incoming) = endpoint.quic.accept().await else { return };
+        if stop.is_cancelled() {
+            incoming.refuse();
+            continue;
+        }
         let remote = incoming.remote_address();
-        let (handle, stop, turned_away) = (handle.clone(), stop.clone(), endpoint.turned_away.clone());
+        let (handle, turned_away) = (handle.clone(), endpoint.turned_away.clone());
         let serving = async move {
             let connection = match timeout(HANDSHAKE_TIMEOUT, incoming.into_future()).await {
                 Ok(Ok(connection)) => connection,
@@ -79,8 +80,7 @@ where
                     return;
                 }
             };
-            let role = role_of(&connection);
-            tokio::select! { biased; () = stop.cancelled() => {}, () = handle(role, connection) => {} }
+            handle(role_of(&connection), connection).await;
         };
         tasks.spawn(serving.in_current_span());
     }
@@ -99,6 +99,10 @@ pub(crate) struct Serving {
     pub(crate) room: Room,
     /// When it is called nothing more is read; answers are still written.
     pub(crate) closing: CancellationToken,
+    /// When it is called requests are dropped without an answer.
+    pub(crate) stop: CancellationToken,
+    /// Counts the streams that have not said goodbye.
+    pub(crate) streams: Tasks,
     /// Where connections are counted that are closed for what they carried.
     pub(crate) turned_away: Arc<TurnedAway>,
 }
@@ -115,21 +119,13 @@ pub(crate) async fn serve_connection<S: Service>(
         let reader = FrameReader::new(recv);
         let (service, serving, connection) = (service.clone(), serving.clone(), connection.clone());
         let tasks = serving.tasks.clone();
-        let stream = async move {
-            let closing = serving.closing.clone();
-            tokio::select! {
-                biased;
-                () = closing.cancelled() => {}
-                () = serve_stream(service, role, connection, reader, writer, serving) => {}
-            }
-        };
+        let stream = serve_stream(service, role, connection, reader, writer, serving);
         tasks.spawn(stream.in_current_span());
         tasks.spawn(writing.in_current_span());
     }
 }
 
-/// Takes the requests of one stream in hand, those that arrived together one after the other: what they cause is written
-/// together as well.
+/// Serves one stream until it ends, or the member closes.
 async fn serve_stream<S: Service>(
     service: Arc<S>,
     role: Role,
@@ -139,32 +135,65 @@ async fn serve_stream<S: Service>(
     serving: Serving,
 ) {
     let places = Arc::new(Semaphore::new(REQUESTS_PER_STREAM_MAX));
-    let Serving { answering, queues, turned_away, room, .. } = serving;
+    let (queues, turned_away, _open) =
+        (serving.queues.clone(), serving.turned_away.clone(), serving.streams.token());
     let answer_bytes = AtomicUsize::new(0);
     let line = Arc::new(Line { connection, frames: writer, queues, turned_away, answer_bytes });
+    let taken = tokio::select! {
+        biased;
+        () = serving.closing.cancelled() => None,
+        taken = take_requests(&service, role, &mut reader, &line, &places, &serving) => Some(taken),
+    };
+    match taken {
+        Some(Some(opening)) => {
+            let exchange = service.exchange(role, opening, reader, line.frames.clone());
+            if serving.closing.run_until_cancelled(exchange).await == Some(None) {
+                line.refuse();
+            }
+        }
+        Some(None) => {}
+        None => say_goodbye(reader, &line, &places, &serving.stop).await,
+    }
+}
+
+/// Once all that was taken is answered, tells the caller that it may ask another for the rest, and waits until it hangs up.
+async fn say_goodbye(mut reader: FrameReader, line: &Line, places: &Semaphore, stop: &CancellationToken) {
+    let all = REQUESTS_PER_STREAM_MAX.try_into().expect("they are a few hundred");
+    stop.run_until_cancelled(places.acquire_many(all)).await;
+    if !stop.is_cancelled() && line.frames.push_bytes(GOODBYE, &[]).is_ok() {
+        timeout(GOODBYE_TIMEOUT, async { while let Ok(Some(_)) = reader.next().await {} }).await.ok();
+    }
+}
+
+/// Takes the requests of one stream in hand, those that arrived together one after the other: what they cause is written
+/// together as well. Returns at the stream's end, or with the opening of an exchange.
+async fn take_requests<S: Service>(
+    service: &Arc<S>,
+    role: Role,
+    reader: &mut FrameReader,
+    line: &Arc<Line>,
+    places: &Arc<Semaphore>,
+    Serving { answering, room, .. }: &Serving,
+) -> Option<Bytes> {
     let mut was_refused = false;
     loop {
         // Whoever does not take its answers is asked for no more requests.
         line.frames.room().await;
         let frame = match reader.next().await {
-            Ok(Some(frame)) => frame,
-            Ok(None) => return,
+            Ok(frame) => frame?,
             Err(error) => {
                 tracing::debug!(remote = %line.connection.remote_address(), %error, "stream ended");
                 if matches!(error, FrameError::TooLong(_)) {
                     line.refuse();
                 }
-                return;
+                return None;
             }
         };
         let Frame { call, body } = frame;
         if call == OPENING_CALL {
-            if service.exchange(role, body, reader, line.frames.clone()).await.is_none() {
-                line.refuse();
-            }
-            return;
+            return Some(body);
         }
-        let Ok(place) = places.clone().acquire_owned().await else { return };
+        let place = places.clone().acquire_owned().await.ok()?;
         line.queues.requests.note(REQUESTS_PER_STREAM_MAX - places.available_permits());
         // What members ask is part of some client's request: if it waited for others, all might wait for each other.
         let memory = match role {

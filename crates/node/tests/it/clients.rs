@@ -1,6 +1,7 @@
 //! What clients may do who choose their keys: nothing that hides a difference from members, or makes finding it dear.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chinwag_merkle::TreeKey;
 use chinwag_node::membership::{Partitioner, Partitions};
@@ -8,7 +9,7 @@ use chinwag_node::storage::{BucketId, Causal, Content, MemoryEngine, Store, Stor
 use chinwag_node::{Config, Node};
 
 use super::holdings;
-use super::support::{acquainted, client, of_two, start};
+use super::support::{HandClock, acquainted, client, of_two, quiet, start, start_at};
 
 /// Keys of everybody else.
 const HONEST: u64 = 8_000;
@@ -124,4 +125,24 @@ async fn a_repair_leaves_no_difference_behind() {
         (spread(key), lacks)
     });
     cost(keys).await;
+}
+
+#[tokio::test]
+async fn after_a_month_a_member_shakes_hands_with_a_new_certificate() {
+    let clock = HandClock::off_by(0);
+    let node = start_at(quiet("a", 1, &[]), Arc::new(MemoryEngine::new()), clock.clone()).await;
+    let expires = async || {
+        let metrics = client(&node).metrics().await.unwrap();
+        metrics.iter().find(|it| it.name == "chinwag_certificate_expiry_timestamp_seconds").unwrap().samples
+            [0]
+        .value
+    };
+    let before = expires().await;
+    // The clock by which certificates are judged here stands still.
+    clock.advance(Duration::from_secs(60));
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_hours(31 * 24)).await;
+    tokio::time::resume();
+    assert_eq!(expires().await, before + 60);
+    node.shutdown().await.unwrap();
 }

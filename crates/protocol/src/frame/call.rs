@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Frame, FrameReader, FrameSender, NUDGE, Sender, Unsent, frame_writer};
+use super::{Frame, FrameReader, FrameSender, GOODBYE, NUDGE, Sender, Unsent, frame_writer};
 use crate::codec::MESSAGE_BYTES_MAX;
 
 /// With so many bytes waiting, whoever cannot wait is refused.
@@ -32,7 +32,7 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// A call got no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The stream was closed before the request went out: nothing happened, another connection may be tried.
+    /// The stream was closed before the request was read: nothing happened, another connection may be tried.
     #[error("the connection was closed before the request was sent")]
     NotSent,
     /// Too much waits to be sent to the other end: nothing happened.
@@ -87,7 +87,7 @@ struct Pending {
 /// Who is told the answer of a call.
 #[derive(Debug)]
 enum Waiting {
-    Task(oneshot::Sender<Bytes>),
+    Task(oneshot::Sender<Result<Bytes, CallError>>),
     /// The listener, if the answer comes before it no longer listens.
     Listener {
         tag: u64,
@@ -115,13 +115,16 @@ impl Caller {
         let driven = calls.clone();
         let driver = async move {
             // The writer's end alone (all callers gone) also ends the reader: nobody is left to wait.
-            tokio::select! {
+            let error = tokio::select! {
                 biased;
-                () = writer => {}
-                () = read_answers(recv, &driven) => {}
-                () = silence(&connection, &driven, &nudges) => connection.close(0u32.into(), b"silent"),
-            }
-            driven.close();
+                () = writer => CallError::Lost,
+                error = read_answers(recv, &driven) => error,
+                () = silence(&connection, &driven, &nudges) => {
+                    connection.close(0u32.into(), b"silent");
+                    CallError::Lost
+                }
+            };
+            driven.close(error);
         };
         (Self { frames, calls }, driver)
     }
@@ -136,7 +139,7 @@ impl Caller {
         let call = self.calls.add(Waiting::Task(sender))?;
         let _forget = Forget { caller: self, call };
         self.frames.push_bytes(call, &body)?;
-        answer.await.map_err(|_dropped| CallError::Lost)
+        answer.await.unwrap_or(Err(CallError::Lost))
     }
 
     /// Sends one request at once; the listener is told what came of it, if that is known before `until`. If this fails it is
@@ -190,29 +193,27 @@ impl Calls {
     /// Hands an answer to whoever waits for it. Nobody does for that of a call that timed out.
     fn answer(&self, Frame { call, body }: Frame) {
         let waiting = self.pending.lock().waiting.remove(&call);
-        match waiting {
-            Some(Waiting::Task(sender)) => drop(sender.send(body)),
-            Some(Waiting::Listener { tag, .. }) => self.tell(tag, Ok(body)),
-            None => {}
+        if let Some(waiting) = waiting {
+            self.tell(waiting, Ok(body));
         }
     }
 
-    fn tell(&self, tag: u64, answer: Result<Bytes, CallError>) {
-        if let Some(listener) = &self.listener {
-            listener.answered(tag, answer);
+    fn tell(&self, waiting: Waiting, answer: Result<Bytes, CallError>) {
+        match (waiting, &self.listener) {
+            (Waiting::Task(sender), _) => drop(sender.send(answer)),
+            (Waiting::Listener { tag, .. }, Some(listener)) => listener.answered(tag, answer),
+            (Waiting::Listener { .. }, None) => {}
         }
     }
 
-    /// Ends all calls; those that were made may have been carried out.
-    fn close(&self) {
+    /// Ends all calls.
+    fn close(&self, error: CallError) {
         let mut pending = self.pending.lock();
         pending.closed = true;
         let waiting = std::mem::take(&mut pending.waiting);
         drop(pending);
         for waiting in waiting.into_values() {
-            if let Waiting::Listener { tag, .. } = waiting {
-                self.tell(tag, Err(CallError::Lost));
-            }
+            self.tell(waiting, Err(error));
         }
     }
 }
@@ -229,15 +230,17 @@ impl Drop for Forget<'_> {
     }
 }
 
-async fn read_answers(stream: quinn::RecvStream, calls: &Calls) {
+/// Returns what has become of the calls that are left.
+async fn read_answers(stream: quinn::RecvStream, calls: &Calls) -> CallError {
     let mut reader = FrameReader::new(stream);
     loop {
         match reader.next().await {
+            Ok(Some(Frame { call: GOODBYE, .. })) => return CallError::NotSent,
             Ok(Some(frame)) => calls.answer(frame),
-            Ok(None) => return,
+            Ok(None) => return CallError::Lost,
             Err(error) => {
                 tracing::debug!(%error, "stream cannot be read");
-                return;
+                return CallError::Lost;
             }
         }
     }

@@ -2,14 +2,16 @@
 //! inside the database.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 /// The file that marks a directory as ours and carries the lock.
 const MARK: &str = "chinwag-store";
 /// What the mark says, followed by the layout's number and a line end.
 const MARK_TEXT: &str = "chinwag store, layout ";
-const LAYOUT: u32 = 2;
+const LAYOUT: u32 = 3;
+/// It has no index and no journal. A build that knows neither would take their records for damage, so the mark changes first.
+const LAYOUT_BEFORE: u32 = 2;
 /// A mark is one short line; whatever is longer is none.
 const MARK_BYTES_MAX: u64 = 64;
 
@@ -36,7 +38,7 @@ pub enum OpenError {
     },
     /// The directory was written by another version of chinwag. Use that version, or start empty and let the cluster
     /// fill the member again.
-    #[error("{} has layout {found}, this chinwag reads layout {LAYOUT}", .path.display())]
+    #[error("{} has layout {found}, this chinwag reads layouts {LAYOUT_BEFORE} and {LAYOUT}", .path.display())]
     Layout {
         /// The directory.
         path: PathBuf,
@@ -147,7 +149,7 @@ fn lock(file: &File, path: &Path) -> Result<(), OpenError> {
 
 fn check_mark(mark: &str, path: &Path) -> Result<(), OpenError> {
     match mark.strip_prefix(MARK_TEXT).map(str::trim_end) {
-        Some(found) if found == LAYOUT.to_string() => Ok(()),
+        Some(found) if matches!(found.parse(), Ok(LAYOUT | LAYOUT_BEFORE)) => Ok(()),
         Some(found) => Err(OpenError::Layout { path: path.to_owned(), found: found.to_owned() }),
         None => Err(OpenError::Foreign { path: path.to_owned() }),
     }
@@ -160,11 +162,12 @@ fn read_mark(file: &mut File) -> io::Result<String> {
 }
 
 /// What the mark says; it is written first if the file is empty, which is a new directory or one whose first start was
-/// cut short.
+/// cut short, or names the layout before.
 fn read_or_write_mark(file: &mut File) -> io::Result<String> {
     let mut mark = read_mark(file)?;
-    if mark.is_empty() {
+    if mark.is_empty() || mark == format!("{MARK_TEXT}{LAYOUT_BEFORE}\n") {
         mark = format!("{MARK_TEXT}{LAYOUT}\n");
+        file.rewind()?;
         file.write_all(mark.as_bytes())?;
         file.sync_all()?;
     }

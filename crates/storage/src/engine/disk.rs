@@ -307,7 +307,7 @@ fn recover(directory: &LockedDirectory, tables: &Tables, path: &Path) -> Result<
 /// Removes what may claim what is not there. Clocks claim nothing then, which is the safe side: the store takes them up anew
 /// from the versions that are there, and exchanges teach them the rest. Sums are made anew.
 fn forget_claims(tables: &Tables, recent: &mut Recent) -> Result<(), ReadError> {
-    for table in [Table::Clocks, Table::Sums, Table::Marks, Table::Meta] {
+    for table in [Table::Clocks, Table::Sums, Table::Marks, Table::Meta, Table::Journal] {
         let mut claims: Vec<Bytes> = recent.range(table, b"", None).map(|(key, _)| key.clone()).collect();
         for record in tables.range(table, b"", None) {
             claims.push(record?.0);

@@ -51,11 +51,15 @@ pub enum Table {
     Registers,
     /// Those of the registers that hold no value, and since when.
     Absences,
+    /// The keys and registers that have a value, by bucket and key. It can be made anew from the tables above.
+    Index,
+    /// Which keys have changed lately, by bucket and with the newest first.
+    Journal,
 }
 
 impl Table {
     /// Every table, in order.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::Keys,
         Self::Hints,
         Self::Clocks,
@@ -64,6 +68,8 @@ impl Table {
         Self::Marks,
         Self::Registers,
         Self::Absences,
+        Self::Index,
+        Self::Journal,
     ];
 
     /// The table's name on disk.
@@ -78,6 +84,8 @@ impl Table {
             Self::Marks => "marks",
             Self::Registers => "registers",
             Self::Absences => "absences",
+            Self::Index => "index",
+            Self::Journal => "journal",
         }
     }
 
@@ -92,6 +100,8 @@ impl Table {
             Self::Marks => 5,
             Self::Registers => 6,
             Self::Absences => 7,
+            Self::Index => 8,
+            Self::Journal => 9,
         }
     }
 

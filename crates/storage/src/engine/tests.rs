@@ -76,9 +76,12 @@ fn a_batch_is_seen_at_once_and_by_the_next_process() {
             (Table::Marks, "k", Some("6")),
             (Table::Registers, "k", Some("7")),
             (Table::Absences, "k", Some("8")),
+            (Table::Index, "k", Some("9")),
+            (Table::Journal, "k", Some("10")),
         ]));
         let all = |engine: &dyn Engine| Table::ALL.map(|table| engine.get(table, b"k").unwrap());
-        let expected = ["1", "2", "3", "4", "5", "6", "7", "8"].map(|record| Some(Bytes::from(record)));
+        let expected =
+            ["1", "2", "3", "4", "5", "6", "7", "8", "9", "10"].map(|record| Some(Bytes::from(record)));
         assert_eq!(all(&*engine), expected, "before the commit resolved");
         commit.wait().unwrap();
         assert_eq!(all(&*engine), expected, "after the commit resolved");

@@ -226,7 +226,9 @@ impl Inspection {
         engine: &dyn Engine,
         visit: &mut impl FnMut(Item<'_>),
     ) -> Result<(), ReadError> {
-        for table in [Table::Sums, Table::Marks, Table::Registers, Table::Absences] {
+        for table in
+            [Table::Sums, Table::Marks, Table::Registers, Table::Absences, Table::Index, Table::Journal]
+        {
             let mut records = Records::new(table, Bytes::new(), None);
             while let Some((place, record)) = records.next(engine)? {
                 self.count(table, &place, &record);

@@ -7,6 +7,8 @@ use super::contents::Contents;
 use super::graves::Graves;
 use super::hints::Backlogs;
 use super::identity::{Identity, put_identity};
+use super::index;
+use super::journal::Journals;
 use super::replica::Replica;
 use super::saved::Walk;
 use super::scan::Records;
@@ -118,7 +120,10 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
     let generation = past.saturating_add(1).max(options.first_generation);
     let mut rng = StdRng::seed_from_u64(SipHasher24::new_with_keys(options.seed, generation).hash(b"ids"));
     let directory = stored.as_ref().map_or_else(|| rng.next_u64(), |stored| stored.directory);
+    index::ensure(&**engine, &layout)?;
+    let term = SipHasher24::new_with_keys(options.seed, generation).hash(b"term");
     let mut replica = Replica {
+        journals: Arc::new(Journals::open(engine.clone(), term)?),
         engine: Arc::clone(engine),
         identity: Identity { directory, generation, actor: Actor(0) },
         clocks: BTreeMap::new(),

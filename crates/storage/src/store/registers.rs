@@ -1,7 +1,7 @@
 //! Owns where votes on registers rest: apart from key states, as a promise cannot be merged, and in no hash tree. Refuses to know
 //! what a vote says, and to take a damaged one for none.
 
-use super::{Store, WriteError};
+use super::{Journals, Store, WriteError, index};
 use crate::engine::{Batch, Commit, Engine, Page, ReadError, Table};
 use crate::format;
 use crate::key::RegisterKey;
@@ -23,7 +23,10 @@ const SCAN_RECORDS: usize = 16;
 /// # Errors
 /// Of all methods: see [`ReadError`] and [`WriteError`]. A record that is not what was written is `Damaged`.
 #[derive(Debug)]
-pub struct RegisterTables(Arc<dyn Engine>);
+pub struct RegisterTables {
+    engine: Arc<dyn Engine>,
+    journals: Arc<Journals>,
+}
 
 /// Some of one tree's registers, in order.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -38,13 +41,17 @@ pub struct RegisterPage<T> {
 
 /// Changes of registers that take effect together.
 #[derive(Debug, Default)]
-pub struct RegisterBatch(Batch);
+pub struct RegisterBatch {
+    batch: Batch,
+    /// For the journals.
+    changed: Vec<RegisterKey>,
+}
 
 impl Store {
     /// Its registers.
     #[must_use]
     pub fn registers(&self) -> RegisterTables {
-        RegisterTables(self.engine.clone())
+        RegisterTables { engine: self.engine.clone(), journals: self.journals() }
     }
 }
 
@@ -59,6 +66,14 @@ impl RegisterBatch {
         self.write(Table::Absences, key.0.clone(), since.as_ref());
     }
 
+    /// Notes for listings and watches that a register holds something else than before.
+    pub fn note_change(&mut self, key: &RegisterKey, had_value: bool, has_value: bool) {
+        if !(had_value && has_value) {
+            index::set_register(&mut self.batch, key, has_value);
+        }
+        self.changed.push(key.clone());
+    }
+
     /// Writes a tree's floor, or removes it.
     pub fn set_floor(&mut self, tree: TreeId, floor: Option<&impl Serialize>) {
         self.write(Table::Registers, Bytes::copy_from_slice(&RegisterKey::prefix(tree)), floor);
@@ -66,8 +81,8 @@ impl RegisterBatch {
 
     fn write(&mut self, table: Table, place: Bytes, body: Option<&impl Serialize>) {
         match body.map(|it| format::seal(table, &place, it)) {
-            Some(record) => self.0.put(table, place, record),
-            None => self.0.remove(table, place),
+            Some(record) => self.batch.put(table, place, record),
+            None => self.batch.remove(table, place),
         }
     }
 }
@@ -84,14 +99,14 @@ impl RegisterTables {
     }
 
     /// Submits a batch. The commit resolves once it survives a loss of power, whatever durability the engine has.
-    pub fn commit(&self, batch: RegisterBatch) -> Result<Commit, WriteError> {
-        self.0.admit()?;
-        Ok(self.0.commit(batch.0.synced()))
+    pub fn commit(&self, RegisterBatch { batch, changed }: RegisterBatch) -> Result<Commit, WriteError> {
+        self.engine.admit()?;
+        Ok(self.journals.commit(batch.synced(), changed.iter().map(|it| (it.bucket(), it.key()))))
     }
 
     /// Resolves once all commits so far have.
     pub fn barrier(&self) -> Commit {
-        self.0.commit(Batch::default())
+        self.engine.commit(Batch::default())
     }
 
     /// The records of a tree beyond `after`, or its first.
@@ -111,7 +126,7 @@ impl RegisterTables {
     /// The trees of which anything is here, found by leaping from one to the next.
     pub fn trees(&self) -> Result<Vec<TreeId>, ReadError> {
         let (mut trees, mut from) = (Vec::new(), [0; 3]);
-        while let Some((place, _)) = self.0.scan(Table::Registers, &from, None, 1)?.first()
+        while let Some((place, _)) = self.engine.scan(Table::Registers, &from, None, 1)?.first()
             && let [high, low, n, ..] = place[..]
             && n < u8::MAX
         {
@@ -134,22 +149,25 @@ impl RegisterTables {
         let is_within = |place: &Bytes| until.is_none_or(|it| place <= it);
         for (place, record) in page.into_iter().filter(|(place, _)| is_within(place)) {
             if !only_damaged || !format::is_sound(Table::Registers, &place, &record) {
+                if let Ok(key) = place.clone().try_into() {
+                    index::set_register(&mut batch, &key, false);
+                }
                 batch.remove(Table::Absences, place.clone());
                 batch.remove(Table::Registers, place);
             }
         }
-        Ok((next.filter(is_within), self.0.commit(batch)))
+        Ok((next.filter(is_within), self.engine.commit(batch)))
     }
 
     /// See [`Engine::reclaim`].
     #[must_use]
     pub fn reclaim(&self, removed: u64) -> bool {
-        self.0.reclaim(removed)
+        self.engine.reclaim(removed)
     }
 
     fn read<T: DeserializeOwned>(&self, place: &[u8]) -> Result<Option<T>, ReadError> {
         let table = Table::Registers;
-        let body = self.0.get(table, place)?.map(|record| format::open(table, place, &record));
+        let body = self.engine.get(table, place)?.map(|record| format::open(table, place, &record));
         body.transpose().map_err(|bad| ReadError::Damaged { table, reason: bad.to_string() })
     }
 
@@ -178,7 +196,7 @@ impl RegisterTables {
         let (mut page, mut bytes) = (Page::new(), 0);
         let mut after = after.unwrap_or_default().max(Bytes::copy_from_slice(&floor));
         loop {
-            let records = self.0.scan(table, &format::successor(&after), Some(&end), SCAN_RECORDS)?;
+            let records = self.engine.scan(table, &format::successor(&after), Some(&end), SCAN_RECORDS)?;
             let is_last = records.len() < SCAN_RECORDS;
             for (place, record) in records {
                 (bytes, after) = (bytes + place.len() + record.len(), place.clone());
@@ -207,7 +225,15 @@ mod tests {
     }
 
     fn filled() -> RegisterTables {
-        let (tables, mut batch) = (RegisterTables(Arc::new(MemoryEngine::new())), RegisterBatch::default());
+        let (tables, mut batch) = (
+            Store::open(
+                Arc::new(MemoryEngine::new()),
+                &crate::StoreOptions::new(crate::TreeKey::new([0; 16]), 1, 1),
+            )
+            .unwrap()
+            .registers(),
+            RegisterBatch::default(),
+        );
         for tree in TREES {
             batch.set_floor(tree, Some(&"floor"));
             (0..300).for_each(|it| batch.set(&key(tree, it), Some(&it)));
@@ -237,7 +263,7 @@ mod tests {
     fn a_damaged_vote_is_not_taken_for_none() {
         let (tables, key, mut batch) = (filled(), key(TREES[0], 5), Batch::default());
         batch.put(Table::Registers, key.0.clone(), "rot");
-        tables.0.commit(batch).wait().unwrap();
+        tables.engine.commit(batch).wait().unwrap();
         assert!(matches!(tables.get::<u64>(&key), Err(ReadError::Damaged { .. })));
         assert!(tables.records::<u64>(TREES[0], None).unwrap().is_damaged);
         drop(tables.drop_page(TREES[0], None, None, true).unwrap());

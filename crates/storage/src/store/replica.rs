@@ -18,6 +18,7 @@ use super::cache::{Hot, HotStates};
 use super::contents::Contents;
 use super::graves::Graves;
 use super::hints::Backlogs;
+use super::journal::Journals;
 use super::rule::Rule;
 use super::saved::Walk;
 use super::scan::{Records, element_of, read_state};
@@ -37,6 +38,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) engine: Arc<dyn Engine>,
+    pub(super) journals: Arc<Journals>,
     pub(super) identity: Identity,
     /// What was seen of each tree; one without a clock has seen nothing.
     pub(super) clocks: BTreeMap<TreeId, Causal>,
@@ -418,8 +420,14 @@ impl Replica {
                     self.recount_hints(target);
                 }
             }
-            Table::Clocks | Table::Meta | Table::Sums | Table::Marks | Table::Registers | Table::Absences => {
-            }
+            Table::Clocks
+            | Table::Meta
+            | Table::Sums
+            | Table::Marks
+            | Table::Registers
+            | Table::Absences
+            | Table::Index
+            | Table::Journal => {}
         }
     }
 
@@ -565,7 +573,7 @@ impl Replica {
             let record = format::seal(Table::Marks, &mark, &());
             batch.put(Table::Marks, mark, record);
         }
-        let commit = self.engine.commit(batch);
+        let commit = self.commit_indexed(batch, key, old.state.as_deref(), state.map(|it| &**it));
 
         self.bad.remove(&(Table::Keys, place));
         match state.zip(element) {

@@ -9,6 +9,7 @@ mod graves;
 mod hints;
 mod identity;
 mod latest;
+mod listing;
 mod oracle;
 mod ownership;
 mod rot;

@@ -1,0 +1,17 @@
+# One static binary and nothing else, run by a user who is not root.
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo rustc --release --locked --package chinwag --bin chinwag -- -C target-feature=+crt-static -C strip=symbols
+RUN install -D target/release/chinwag image/usr/local/bin/chinwag \
+    && install -d -m 1777 image/tmp \
+    && install -d -o 65532 -g 65532 image/data image/etc/chinwag \
+    && echo 'hosts: files dns' >image/etc/nsswitch.conf
+
+FROM scratch
+COPY --from=build /source/image/ /
+USER 65532:65532
+WORKDIR /data
+EXPOSE 7001/udp
+ENTRYPOINT ["/usr/local/bin/chinwag"]
+CMD ["--help"]

@@ -1,0 +1,65 @@
+#!/usr/bin/env bash
+# A rolling upgrade of four members, as docs/upgrade.md has it, while clients of both builds write: benches/upgrade.sh OLD NEW.
+set -euo pipefail
+old=$(realpath "${1:?give the old binary}") new=$(realpath "${2:?give the new binary}")
+work=$(mktemp -d)
+trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$work"' EXIT
+cd "$work"
+declare -A pid address
+
+start() { # BINARY NAME FLAGS...
+  rm -f said && mkfifo said
+  "$1" node --name "${@:2}" >said 2>>"$2.log" &
+  pid[$2]=$!
+  read -r _ _ _ _ "address[$2]" _ <said
+}
+
+stop() { # NAME
+  "$new" status --until-safe --connect "${address[$1]}" >/dev/null
+  kill "${pid[$1]}" && wait "${pid[$1]}"
+}
+
+write() { # BINARY VERB BUCKET
+  for ((count = 0; ; count++)); do
+    [ ! -e enough ] || break
+    key=$BASHPID-$count
+    if "$1" "$2" "$key" value --bucket "$3" >/dev/null 2>>errors; then echo "$key" >>"$3"; fi
+  done
+}
+
+go_on() { # until 200 more puts are acknowledged
+  local goal=$(($(wc -l <default) + 200))
+  until [ "$(wc -l <default)" -ge $goal ]; do sleep 0.1; done
+}
+
+"$old" secret new --out cluster.secret
+start "$old" a --listen 127.0.0.1:0
+for name in b c d; do start "$old" $name --listen 127.0.0.1:0 --seed "${address[a]}"; done
+export CHINWAG_CONNECT=${address[a]},${address[b]},${address[c]},${address[d]}
+"$new" status --until-safe >/dev/null
+"$old" bucket create registers --kind register >/dev/null
+touch default errors
+for binary in "$old" "$new"; do
+  write "$binary" put default &
+  writers+=($!)
+  write "$binary" write registers &
+  writers+=($!)
+done
+
+for name in a b c d; do
+  go_on
+  stop $name
+  start "$new" $name
+  go_on
+  echo "$name runs $("$new" --version). $("$new" list --consistency all 2>&1 >/dev/null && echo 'The list is complete.')"
+done
+touch enough && wait "${writers[@]}"
+echo "$(grep -c ^error errors) writes failed" && cat errors
+for bucket in default registers; do
+  "$new" list --bucket $bucket --consistency all | sort >listed
+  lost=$(sort $bucket | comm -23 - listed | wc -l)
+  echo "$bucket: $(wc -l <$bucket) acknowledged, $lost lost"
+  [ "$lost" = 0 ]
+done
+stop d
+echo "the old build on an upgraded directory: $(timeout 5 "$old" node --name d 2>&1)"

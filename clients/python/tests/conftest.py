@@ -1,0 +1,54 @@
+"""Three real members, from `cargo build` or else from the PATH."""
+
+import os
+import re
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import chinwag
+
+os.environ["PATH"] = f"{Path(__file__).parents[3] / 'target/debug'}:{os.environ['PATH']}"
+os.environ["no_proxy"] = "*"
+
+
+@pytest.fixture(scope="session")
+def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+    folder, urls = tmp_path_factory.mktemp("cluster"), []
+    env = {"PATH": os.environ["PATH"], "CHINWAG_LISTEN": "127.0.0.1:0", "CHINWAG_HTTP": "127.0.0.1:0"}
+
+    def run(line: str) -> None:
+        subprocess.run(["chinwag", *line.split()], cwd=folder, env=env, check=True, timeout=60)
+
+    with ExitStack() as members:
+        run("secret new --out cluster.secret")
+        for name in "abc":
+            member = members.enter_context(
+                subprocess.Popen(
+                    ["chinwag", "node", "--name", name],
+                    cwd=folder,
+                    env=env,
+                    stdout=subprocess.PIPE,
+                    text=True,
+                )
+            )
+            members.callback(member.kill)
+            assert member.stdout
+            address, _gossip, http = re.findall(r"127.0.0.1:\d+", member.stdout.readline())
+            env["CHINWAG_CONNECT"] = env.setdefault("CHINWAG_SEED", address)
+            urls.append(f"http://{http}")
+        run("status --until-safe")
+        run("bucket create register --kind register")
+        run("bucket create lww --kind lww")
+        run("bucket create few --siblings-max 2")
+        run("status --until-safe")
+        yield urls
+
+
+@pytest.fixture
+def client(urls: list[str]) -> Iterator[chinwag.Client]:
+    with chinwag.Client(urls, timeout=30) as client:
+        yield client

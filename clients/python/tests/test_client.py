@@ -1,0 +1,103 @@
+"""Both clients against real members."""
+
+import asyncio
+import doctest
+from pathlib import Path
+
+import httpx
+import nbclient
+import nbformat
+import pytest
+
+from chinwag import (
+    AsyncClient,
+    Client,
+    Counter,
+    Entry,
+    Mismatch,
+    Receipt,
+    Refused,
+    Unavailable,
+    UnknownOutcome,
+)
+
+HERE = Path(__file__).parents[1]
+INCREMENT = Counter.changing(Counter.add)
+
+
+def test_the_readme_runs_as_it_is_written(urls: list[str]) -> None:
+    ran = doctest.testfile(str(HERE / "README.md"), module_relative=False, globs={"URLS": ",".join(urls)})
+    assert ran.attempted and not ran.failed
+
+
+@pytest.mark.parametrize("bucket", ["default", "lww", "register"])
+@pytest.mark.parametrize("key", [b"..", b"a b+c/?&=%41#", b"\xff\x00"])
+def test_any_key_is_read_listed_and_watched_at_any_member(
+    client: Client, urls: list[str], bucket: str, key: bytes
+) -> None:
+    client = client.bucket(bucket)
+    written = client.put(key, key)
+    assert (client.get(key).value, list(client.keys(key))) == (key, [key])
+    first = client.poll(key)
+    assert first.reset and [(it.value, it.version) for it in first.entries] == [(key, written.version)]
+    client.delete(key, written.context)
+    with Client(urls[2]).bucket(bucket) as elsewhere:
+        then = next(elsewhere.watch(key, cursor=first.cursor))
+    assert not then.reset and [(it.key, it.value) for it in then.entries] == [(key, None)]
+    assert list(client.keys(key)) == []
+
+
+def test_batches_of_any_size_tell_of_each_key(client: Client) -> None:
+    values = {b"many/%04d" % at: bytes(900_000 if at < 7 else 1) for at in range(1100)}
+    assert [type(it) for it in client.put_many([("", ""), *values.items()])] == [Refused] + [Receipt] * 1100
+    assert {it.key: it.value for it in client.get_many(values) if isinstance(it, Entry)} == values
+    assert list(client.keys("many/")) == list(values)
+    assert isinstance(client.session().get_many(["many/0009"])[0], Refused)
+
+
+@pytest.mark.parametrize(("bucket", "writers"), [("default", 100), ("few", 10), ("register", 10)])
+def test_no_increment_is_lost(urls: list[str], bucket: str, writers: int) -> None:
+    async def count() -> None:
+        async with AsyncClient(urls, timeout=30).bucket(bucket) as client:
+            await asyncio.gather(*(client.update("visits", INCREMENT) for _ in range(writers)))
+            assert [key async for key in client.keys("visits")] == [b"visits"]
+            assert Counter.of((await anext(client.watch("visits"))).entries[0].values).value == writers
+
+    asyncio.run(count())
+
+
+def test_a_write_whose_answer_is_lost_is_repeated_only_if_it_counts_once(client: Client) -> None:
+    losses = [True, True]
+
+    def lose(answer: httpx.Response) -> None:
+        if answer.request.method == "PUT" and losses and losses.pop():
+            raise httpx.ReadError("lost")
+
+    client._http.event_hooks["response"].append(lose)
+    with pytest.raises(UnknownOutcome):
+        client.put("lost/put", "v")
+    client.update("lost/update", INCREMENT)
+    siblings = client.get("lost/update").values
+    assert (client.get("lost/put").values, len(siblings), Counter.of(siblings).value) == ([b"v"], 2, 1)
+
+
+def test_errors_say_what_happened(client: Client, urls: list[str]) -> None:
+    with pytest.raises(Mismatch):
+        client.bucket("register").cas("absent", 7, "v")
+    with pytest.raises(Refused, match="another kind"):
+        client.bucket("lww").update("absent", INCREMENT)
+    with pytest.raises(Refused, match="the limit is"):
+        client.update("absent", lambda _: bytes(2**20 + 1))
+    with pytest.raises(Refused, match="no token"), Client(urls, token="wrong") as stranger:
+        stranger.get("absent")
+    with pytest.raises(Unavailable), Client("http://127.0.0.1:1", timeout=0.01) as lonely:
+        lonely.put("absent", "v")
+    with Client(["http://127.0.0.1:1", urls[1]]) as second:
+        assert second.get("absent").value is None
+
+
+def test_the_notebook_draws_a_run(tmp_path: Path) -> None:
+    notebook = nbformat.read(HERE / "staleness.ipynb", as_version=4)  # type: ignore[no-untyped-call]
+    nbclient.execute(notebook, cwd=str(tmp_path))
+    outputs = [it for cell in notebook.cells for it in cell.get("outputs", [])]
+    assert sum("image/png" in it.get("data", {}) for it in outputs) == 2

@@ -1,0 +1,272 @@
+//! Follows keys: lists them once, and then reads those that the owners' journals name. The offsets are taken before the listing, and
+//! move past an entry only once its key was read, so that nothing falls in between.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use chinwag_protocol::listing::{Changed, ChangesRequest, Excerpt, Keys, Offset};
+use chinwag_protocol::wire::{Request, Response};
+use futures_util::StreamExt;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::update::Retries;
+use super::{Client, Entry, RequestError, unexpected, whole_milliseconds};
+
+/// No more keys are read for one answer once their values have so many bytes.
+const ANSWER_BYTES: usize = 1 << 20;
+/// The first byte of a cursor.
+const CURSOR_VERSION: u8 = 1;
+
+/// Tells what some keys hold, and then whenever that changes.
+///
+/// Whoever applies all [`Changes`] in order ends up with what the keys hold, whichever members restart or are asked meanwhile. A key
+/// may be told twice, and of several writes in quick succession only the last.
+///
+/// ```no_run
+/// # use chinwag_client::{Client, Keys, RequestError};
+/// # async fn example(client: Client) -> Result<(), RequestError> {
+/// let (mut watch, mut mirror) = (client.watch(Keys::Prefix("flags/".into())), std::collections::BTreeMap::new());
+/// loop {
+///     let changes = watch.next().await?;
+///     if changes.is_reset {
+///         mirror.clear();
+///     }
+///     mirror.extend(changes.entries.into_iter().map(|it| (it.key, it.values)));
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Watch {
+    client: Client,
+    keys: Keys,
+    cursor: Cursor,
+}
+
+/// How far a [`Watch`] has come. Any member takes it, for the same bucket and keys. Its text is safe in URLs, headers and files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    offsets: BTreeMap<u64, Offset>,
+    /// After which key the listing goes on, until it has ended.
+    listing: Option<Bytes>,
+}
+
+/// The text is not a cursor. Nothing was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("this is not the cursor of a watch: give all of one, or none to begin anew")]
+pub struct CursorError;
+
+/// What a watcher does not know yet.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// Forget all that was told before: every key that has a value is told anew. So it is at first, and when some owner's journal
+    /// is gone or does not reach back to the cursor.
+    pub is_reset: bool,
+    /// Keys, and what they hold now.
+    pub entries: Vec<Entry>,
+    /// Where to go on once these are applied.
+    pub cursor: Cursor,
+}
+
+impl Client {
+    /// A watch of one key or of a prefix, at the client's [consistency](Self::consistency). Nothing is sent yet.
+    pub fn watch(&self, keys: Keys) -> Watch {
+        Watch { client: self.clone(), keys, cursor: Cursor::default() }
+    }
+}
+
+impl Watch {
+    /// Goes on where an earlier watch of the same keys was.
+    #[must_use]
+    pub fn after(self, cursor: Cursor) -> Self {
+        Self { cursor, ..self }
+    }
+
+    /// Waits for news. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`RequestError`], if too few owners have answered for as long as the client's timeout. Nothing is lost: call it again.
+    pub async fn next(&mut self) -> Result<Changes, RequestError> {
+        self.poll(Duration::MAX).await
+    }
+
+    /// The same, but answers with none once `patience` is over. The cursor may have moved all the same.
+    ///
+    /// # Errors
+    /// As [`next`](Self::next).
+    pub async fn poll(&mut self, patience: Duration) -> Result<Changes, RequestError> {
+        let (began, mut retries) = (Instant::now(), None);
+        loop {
+            match self.step(patience.saturating_sub(began.elapsed())).await {
+                Ok(changes) => {
+                    let has_news =
+                        changes.is_reset || !changes.entries.is_empty() || self.cursor.is_listing();
+                    (self.cursor, retries) = (changes.cursor.clone(), None);
+                    if has_news || began.elapsed() >= patience {
+                        return Ok(changes);
+                    }
+                }
+                Err(error) => retries.get_or_insert_with(|| Retries::new(&self.client)).after(error).await?,
+            }
+        }
+    }
+
+    async fn step(&self, patience: Duration) -> Result<Changes, RequestError> {
+        let Self { client, keys, cursor } = self;
+        // The journals are followed during a listing too: a long one would leave them too far ahead.
+        let patience_ms = if cursor.is_listing() { 0 } else { whole_milliseconds(patience) };
+        let request = ChangesRequest {
+            coverage: client.coverage(),
+            keys: keys.clone(),
+            after: cursor.offsets.clone(),
+            patience_ms,
+        };
+        let patience = Duration::from_millis(patience_ms.into()) + client.timeout;
+        let Changed { journals, has_registers } =
+            match client.ask(Request::Changes(request), patience).await? {
+                Response::Changed(changed) => changed,
+                other => return Err(unexpected(other)),
+            };
+        let is_reset = journals.values().flatten().any(|it| it.entries.is_none())
+            || !cursor.offsets.keys().all(|it| journals.contains_key(it));
+        let (due, mut listing) = match (is_reset, keys) {
+            (true, Keys::Prefix(_)) => (Vec::new(), Some(Bytes::new())),
+            (true, Keys::One(key)) => (vec![key.clone()], None),
+            (false, _) => (oldest_first(&journals), cursor.listing.clone()),
+        };
+        let mut entries = self.read(due, has_registers).await?;
+        let read: BTreeSet<_> = entries.iter().map(|it| &it.key).collect();
+        let offsets = cursor.past(&journals, |key| is_reset || read.contains(key));
+        let is_behind = journals.values().flatten().any(|it| it.has_more);
+        if let Some(after) = listing.take_if(|_| !is_behind)
+            && let Keys::Prefix(prefix) = keys
+        {
+            listing = self.list(prefix, after, &mut entries).await?;
+        }
+        Ok(Changes { is_reset, entries, cursor: Cursor { offsets, listing } })
+    }
+
+    /// Adds the next keys that have a value to `told`; returns after which to go on.
+    async fn list(
+        &self,
+        prefix: &Bytes,
+        after: Bytes,
+        told: &mut Vec<Entry>,
+    ) -> Result<Option<Bytes>, RequestError> {
+        let listed = self.client.list(prefix.clone()).after(after).candidates().await?;
+        if let Some(reason) = listed.incomplete {
+            return Err(RequestError::Unavailable(reason));
+        }
+        let entries =
+            self.read(listed.keys.iter().map(|(key, _)| key.clone()).collect(), listed.has_registers).await?;
+        let listing = if entries.len() < listed.keys.len() {
+            entries.last().map(|it| it.key.clone())
+        } else {
+            listed.next
+        };
+        told.extend(entries.into_iter().filter(|it| !it.values.is_empty()));
+        Ok(listing)
+    }
+
+    /// As many of the first keys as fit an answer, one at least.
+    async fn read(&self, keys: Vec<Bytes>, are_registers: bool) -> Result<Vec<Entry>, RequestError> {
+        let (mut reads, mut entries, mut bytes) = (self.client.entries(keys, are_registers), Vec::new(), 0);
+        while bytes < ANSWER_BYTES
+            && let Some(entry) = reads.next().await.transpose()?
+        {
+            bytes += entry.key.len() + entry.values.iter().map(Bytes::len).sum::<usize>();
+            entries.push(entry);
+        }
+        Ok(entries)
+    }
+}
+
+/// The keys in these journals, each once. Journals take turns, so that all move on if only some keys are read.
+fn oldest_first(journals: &BTreeMap<u64, Option<Excerpt>>) -> Vec<Bytes> {
+    let ranked = journals
+        .values()
+        .flatten()
+        .flat_map(|it| it.entries.iter().flatten().map(|(_, key)| key).enumerate());
+    let mut seen = BTreeSet::new();
+    BTreeSet::from_iter(ranked)
+        .into_iter()
+        .filter(|(_, key)| seen.insert(*key))
+        .map(|(_, key)| key.clone())
+        .collect()
+}
+
+impl Cursor {
+    /// Whether more keys are to come of the last [reset](Changes::is_reset): until then, one that was not told may still be there.
+    pub fn is_listing(&self) -> bool {
+        self.listing.is_some()
+    }
+
+    /// Its offsets, each moved up to the first entry whose key was not read.
+    fn past(
+        &self,
+        journals: &BTreeMap<u64, Option<Excerpt>>,
+        is_read: impl Fn(&Bytes) -> bool,
+    ) -> BTreeMap<u64, Offset> {
+        let moved = |excerpt: &Excerpt| {
+            let entries = excerpt.entries.as_deref().unwrap_or_default();
+            match entries.iter().position(|(_, key)| !is_read(key)) {
+                Some(unread) => entries[..unread].last().map(|(offset, _)| *offset),
+                None => Some(excerpt.end),
+            }
+        };
+        let offset = |(&owner, excerpt): (&u64, &Option<Excerpt>)| {
+            Some((owner, excerpt.as_ref().and_then(moved).or_else(|| self.offsets.get(&owner).copied())?))
+        };
+        journals.iter().filter_map(offset).collect()
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            &URL_SAFE_NO_PAD
+                .encode(postcard::to_stdvec(&(CURSOR_VERSION, self)).expect("plain values always serialize")),
+        )
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = CursorError;
+
+    fn from_str(text: &str) -> Result<Self, CursorError> {
+        match URL_SAFE_NO_PAD.decode(text.trim()).as_deref().map(postcard::take_from_bytes) {
+            Ok(Ok(((CURSOR_VERSION, cursor), []))) => Ok(cursor),
+            _ => Err(CursorError),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_offset_passes_a_key_that_was_not_read_and_a_silent_owner_keeps_its_own() {
+        let excerpt = |keys: &[&'static str]| {
+            Some(Excerpt {
+                entries: Some((1..).zip(keys).map(|(at, &key)| ((at, 0), key.into())).collect()),
+                end: (9, 0),
+                has_more: false,
+            })
+        };
+        let journals =
+            (0..).zip([excerpt(&["a", "c", "a"]), excerpt(&["b", "a"]), excerpt(&["a"]), None]).collect();
+        let cursor = Cursor { offsets: (0..5).map(|it| (it, (0, 0))).collect(), listing: None };
+        assert_eq!(oldest_first(&journals), ["a", "b", "c"]);
+        assert_eq!(
+            Vec::from_iter(cursor.past(&journals, |it| it == "a").values().map(|it| it.0)),
+            [1, 0, 9, 0]
+        );
+        assert_eq!(cursor.to_string().parse(), Ok(cursor));
+    }
+}

@@ -1,0 +1,63 @@
+//! All that a client takes from the machine it runs on: names, the file with the secret, the time and randomness. A simulated client
+//! is handed these, and never comes here.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use chinwag_protocol::{Credential, Role};
+use futures_util::future::join_all;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use crate::SetupError;
+
+/// How long a name may take to be looked up again.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Where a client finds its cluster. Both may change while it runs.
+#[derive(Debug)]
+pub(crate) struct Whereabouts {
+    /// `HOST:PORT`, with commas between several.
+    pub(crate) members: String,
+    pub(crate) secret: PathBuf,
+}
+
+impl Whereabouts {
+    /// A new key and its certificate, of the secret as it is now.
+    #[expect(clippy::disallowed_methods, reason = "see the top of the file")]
+    pub(crate) fn credential(&self) -> Result<Credential, SetupError> {
+        let secret =
+            std::fs::read_to_string(&self.secret).and_then(|it| it.parse().map_err(io::Error::other));
+        let secret = secret.map_err(|error| SetupError::Secret(self.secret.clone(), error))?;
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        Ok(Credential::mint(&secret, Role::Client, random(), now)?)
+    }
+
+    /// The addresses of those members that have any. Blocks.
+    pub(crate) fn addresses(&self) -> Result<Vec<SocketAddr>, SetupError> {
+        let (found, failed): (Vec<_>, Vec<_>) =
+            self.names().map(str::to_socket_addrs).partition(Result::is_ok);
+        match failed.into_iter().find_map(Result::err) {
+            Some(error) if found.is_empty() => Err(SetupError::Resolve(self.members.clone(), error)),
+            _ => Ok(found.into_iter().flatten().flatten().collect()),
+        }
+    }
+
+    /// The same without blocking; none if no name has any.
+    pub(crate) async fn look_up(&self) -> Vec<SocketAddr> {
+        let found = join_all(self.names().map(|it| timeout(PATIENCE, lookup_host(it)))).await;
+        found.into_iter().flatten().flatten().flatten().collect()
+    }
+
+    fn names(&self) -> impl Iterator<Item = &str> {
+        self.members.split(',').map(str::trim)
+    }
+}
+
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).expect("a system that shakes hands has randomness");
+    bytes
+}

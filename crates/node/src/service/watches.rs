@@ -1,0 +1,195 @@
+//! Tells clients which keys have changed. The coordinator reads the journals of all owners, and each of them calls back once when its
+//! journal grows: no request waits between members. Refuses to keep anything of a client: its offsets travel with it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::Wake;
+use std::time::Duration;
+
+use chinwag_membership::NodeId;
+use chinwag_protocol::listing::{Changed, ChangesRequest, Excerpt, Keys, Offset};
+use chinwag_protocol::wire::Refusal;
+use chinwag_storage::{BucketId, Journals, ReadError};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Member;
+use crate::buckets::Kind;
+use crate::cluster::wire::{Scan, Scanned};
+
+/// Most requests that wait at one member, and for how long: their clients may have gone.
+const WAITING_MAX: usize = 1024;
+const PATIENCE_MAX: Duration = Duration::from_secs(10);
+/// The journals are read this often even if nobody calls back: a call may be lost, and so may an owner.
+const RECHECK: Duration = Duration::from_secs(2);
+/// From a call back until the journals are read, so that the copies of one write are found together and told once. It doubles
+/// while only other keys change.
+const LINGER: Duration = Duration::from_millis(10);
+const LINGER_MAX: Duration = Duration::from_millis(160);
+/// Most entries that are looked at for one excerpt, and bytes of keys after which it ends.
+const EXCERPT_ENTRIES_MAX: u64 = 1024;
+const EXCERPT_BYTES: usize = 64 << 10;
+
+/// Who waits for changes at this member.
+#[derive(Debug)]
+pub(crate) struct Watches {
+    journals: Arc<Journals>,
+    grown: Arc<Grown>,
+    /// The members to call back, each once the journal is beyond this entry.
+    readers: Mutex<BTreeMap<(BucketId, NodeId), u64>>,
+    /// Where the requests of clients wait for such a call.
+    waiting: Mutex<BTreeMap<BucketId, Arc<Notify>>>,
+    seats: Semaphore,
+}
+
+/// Some journal has grown.
+#[derive(Debug, Default)]
+struct Grown(Notify);
+
+impl Wake for Grown {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+impl Watches {
+    pub(crate) fn new(journals: Arc<Journals>) -> Self {
+        let grown = Arc::<Grown>::default();
+        journals.on_change(grown.clone().into());
+        Self {
+            journals,
+            grown,
+            readers: Mutex::default(),
+            waiting: Mutex::default(),
+            seats: Semaphore::new(WAITING_MAX),
+        }
+    }
+
+    /// What follows an offset in this member's journal. The reader is called back once there is more.
+    pub(super) fn read(
+        &self,
+        bucket: BucketId,
+        keys: &Keys,
+        after: Option<Offset>,
+        reader: Option<NodeId>,
+    ) -> Result<Excerpt, ReadError> {
+        let read =
+            after.map(|it| self.journals.after(bucket, it, EXCERPT_ENTRIES_MAX)).transpose()?.flatten();
+        let Some((mut end, read)) = after.zip(read) else {
+            return Ok(Excerpt { entries: None, end: self.journals.end(bucket)?, has_more: false });
+        };
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for (offset, key) in read {
+            end = offset;
+            if keys.contains(&key) {
+                bytes += key.len();
+                entries.push((offset, key));
+            }
+            if bytes >= EXCERPT_BYTES {
+                break;
+            }
+        }
+        if let Some(reader) = reader {
+            self.readers.lock().entry((bucket, reader)).or_insert(end.0);
+        }
+        Ok(Excerpt { entries: Some(entries), end, has_more: self.journals.head(bucket) > Some(end.0) })
+    }
+
+    /// Takes a call back.
+    pub(super) fn wake(&self, bucket: BucketId) {
+        self.waiting.lock().get(&bucket).inspect(|it| it.notify_waiters());
+    }
+}
+
+impl Member {
+    /// Calls readers back, until the member stops.
+    pub(crate) async fn tell_of_changes(self: Arc<Self>) {
+        let Watches { journals, grown, readers, .. } = &self.watches;
+        while self.ambient.unless_stopped(grown.0.notified()).await.is_some() {
+            let due = Vec::from_iter(
+                readers.lock().extract_if(.., |(bucket, _), read| journals.head(*bucket) > Some(*read)),
+            );
+            for ((bucket, reader), _) in due {
+                if reader == self.cluster.me {
+                    self.watches.wake(bucket);
+                } else {
+                    let cluster = self.cluster.clone();
+                    self.ambient.tasks.spawn(async move { cluster.journal_grew(reader, bucket).await });
+                }
+            }
+        }
+    }
+
+    /// Answers once there is something to tell, the client's patience is over, or the member closes.
+    pub(super) async fn changes(&self, mut request: ChangesRequest) -> Result<Changed, Refusal> {
+        let _seat = self.watches.seats.try_acquire().map_err(|_full| {
+            Refusal::unavailable(format!(
+                "overloaded: {WAITING_MAX} watches wait at this member: ask another"
+            ))
+        })?;
+        let deadline = Instant::now() + PATIENCE_MAX.min(Duration::from_millis(request.patience_ms.into()));
+        let bucket =
+            BucketId::of(&self.cluster.view().buckets()?.bucket(request.coverage.bucket.as_deref())?.name);
+        let (waiting, mut linger) = (self.watches.waiting.lock().entry(bucket).or_default().clone(), LINGER);
+        loop {
+            // Made before the look, so that no call after it goes unnoticed.
+            let called = waiting.notified();
+            let changed = self.read_journals(&request).await?;
+            let has_news = changed
+                .journals
+                .values()
+                .flatten()
+                .any(|it| it.has_more || it.entries.as_ref().is_none_or(|it| !it.is_empty()));
+            let has_lost_owner = !request.after.keys().all(|it| changed.journals.contains_key(it));
+            if has_news || has_lost_owner || Instant::now() >= deadline {
+                return Ok(changed);
+            }
+            request
+                .after
+                .extend(changed.journals.iter().filter_map(|(&owner, it)| Some((owner, it.as_ref()?.end))));
+            match self
+                .doors
+                .closing
+                .run_until_cancelled(timeout_at(deadline.min(Instant::now() + RECHECK), called))
+                .await
+            {
+                Some(Ok(())) => {
+                    sleep(linger).await;
+                    linger = LINGER_MAX.min(2 * linger);
+                }
+                Some(Err(_elapsed)) => linger = LINGER,
+                None => return Ok(changed),
+            }
+        }
+    }
+
+    /// Refused if too few owners answer: that nothing has changed would then be a guess.
+    async fn read_journals(
+        &self,
+        ChangesRequest { coverage, keys, after, .. }: &ChangesRequest,
+    ) -> Result<Changed, Refusal> {
+        let (keys, only) = match keys {
+            Keys::Prefix(prefix) => (Keys::Prefix(self.stored_prefix(prefix)?), None),
+            Keys::One(key) => {
+                let place = self.cluster.view().place(coverage.bucket.as_deref(), key)?;
+                (Keys::One(place.key.key), Some(place.tree.partition))
+            }
+        };
+        let scan = |owner: NodeId| Scan::Journal {
+            keys: keys.clone(),
+            after: after.get(&owner.0).copied(),
+            reader: self.cluster.me,
+        };
+        let covered = self.cover(coverage, scan).await?;
+        if let Some(reason) = covered.shortfall(only) {
+            return Err(Refusal::unavailable(reason));
+        }
+        let journals = covered.answers.into_iter().map(|(owner, answer)| {
+            let Ok((Scanned::Journal(mut excerpt), _)) = answer else { return (owner.0, None) };
+            excerpt.entries.iter_mut().flatten().for_each(|(_, key)| *key = self.written_key(key));
+            (owner.0, Some(excerpt))
+        });
+        Ok(Changed { journals: journals.collect(), has_registers: covered.bucket.kind == Kind::Register })
+    }
+}

@@ -1,0 +1,92 @@
+//! What is logged, in which form and where to.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Layer, Registry, fmt, reload};
+
+use super::failure::Explained;
+
+/// The form of a line.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
+
+/// The log of this process.
+#[derive(Debug)]
+pub(crate) struct Log {
+    filter: reload::Handle<Targets, Registry>,
+    sink: Arc<Sink>,
+}
+
+/// A file, or else standard error.
+#[derive(Debug, Default)]
+struct Sink(Mutex<Option<File>>);
+
+/// The log stays as it was.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LogError {
+    #[error("`{0}` in CHINWAG_LOG or --log is neither a level nor levels of modules: {1}")]
+    Filter(String, #[source] ParseError),
+    #[error("cannot log to {}: {}", .0.display(), .1)]
+    File(PathBuf, #[source] io::Error),
+}
+
+impl Explained for LogError {}
+
+impl Log {
+    /// Once in a process. `filter` is a level, or levels of modules with commas between them.
+    pub(crate) fn start(filter: &str, format: LogFormat, file: Option<&Path>) -> Result<Self, LogError> {
+        let (filtering, handle) = reload::Layer::new(Targets::new());
+        let log = Self { filter: handle, sink: Arc::default() };
+        // Otherwise a line that cannot be written, as when the terminal is gone, would end the process with a panic.
+        let lines = fmt::layer().with_writer(log.sink.clone()).log_internal_errors(false);
+        let lines = match format {
+            LogFormat::Text => lines.with_ansi(file.is_none() && io::stderr().is_terminal()).boxed(),
+            LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        };
+        tracing_subscriber::registry().with(filtering).with(lines).init();
+        log.filter(filter)?;
+        log.reopen(file)?;
+        Ok(log)
+    }
+
+    pub(crate) fn filter(&self, text: &str) -> Result<(), LogError> {
+        let filter: Targets = text.parse().map_err(|error| LogError::Filter(text.to_owned(), error))?;
+        self.filter.reload(filter).expect("the log lasts as long as the process");
+        Ok(())
+    }
+
+    /// Appends to the file that has this name now: the last one may have been moved away.
+    pub(crate) fn reopen(&self, file: Option<&Path>) -> Result<(), LogError> {
+        let open = |path: &Path| {
+            File::options()
+                .create(true)
+                .append(true)
+                .open(path)
+                .map_err(|error| LogError::File(path.to_owned(), error))
+        };
+        *self.sink.0.lock() = file.map(open).transpose()?;
+        Ok(())
+    }
+}
+
+impl Write for &Sink {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.lock().as_mut().map_or_else(|| io::stderr().write(line), |file| file.write(line))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

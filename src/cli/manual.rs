@@ -1,0 +1,49 @@
+//! `chinwag completions` and `chinwag man`: the command line, described for shells and for man(1).
+
+use std::io;
+use std::path::PathBuf;
+
+use clap::CommandFactory;
+
+use super::failure::{Exit, Explained, Failure};
+use super::{Cli, output};
+
+/// Print the script with which a shell completes commands and flags
+///
+/// In bash, for example: source <(chinwag completions bash)
+#[derive(Debug, clap::Args)]
+pub(crate) struct CompletionsCommand {
+    /// The shell
+    shell: clap_complete::Shell,
+}
+
+/// Write a manual page for each command
+#[derive(Debug, clap::Args)]
+pub(crate) struct ManCommand {
+    /// The folder for them, such as ~/.local/share/man/man1
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write to {}: {}", .0.display(), .1)]
+struct PagesNotWritten(PathBuf, #[source] io::Error);
+
+impl Explained for PagesNotWritten {}
+
+impl CompletionsCommand {
+    pub(crate) fn run(self) -> Result<Exit, Failure> {
+        let mut script = Vec::new();
+        clap_complete::generate(self.shell, &mut Cli::command(), "chinwag", &mut script);
+        output::print_bytes(&script).map(|()| Exit::Done)
+    }
+}
+
+impl ManCommand {
+    pub(crate) fn run(self) -> Result<Exit, Failure> {
+        let written = std::fs::create_dir_all(&self.out)
+            .and_then(|()| clap_mangen::generate_to(Cli::command(), &self.out));
+        written.map_err(|error| PagesNotWritten(self.out, error))?;
+        Ok(Exit::Done)
+    }
+}

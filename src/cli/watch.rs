@@ -1,0 +1,113 @@
+//! `chinwag watch`: prints what keys hold, and then each change.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use chinwag_client::{Changes, Consistency, Cursor, Entry, Keys, Watch};
+use serde_json::{Map, Value as Json, json};
+
+use super::connection::{Connection, InBucket, Output};
+use super::failure::{Exit, Failure, NoSignals};
+use super::request::read_failed;
+use super::signals::asked_to_end;
+use super::{output, text};
+
+/// Print what a key holds, or all keys with a prefix, and then whenever that changes
+///
+/// A line has the key and, after a tab each, its values: none if it was deleted. It goes on through restarts of members and misses no
+/// change, but of several quick writes to a key it may show the last alone, and that twice. With --json a line is an object with
+/// `reset`, `listing`, `entries` and `cursor`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WatchCommand {
+    /// The key [default: all of the bucket]
+    key: Option<OsString>,
+
+    /// All keys that begin so
+    #[arg(long, conflicts_with = "key")]
+    prefix: Option<OsString>,
+
+    /// Go on where an earlier watch of the same keys has ended
+    #[arg(long)]
+    cursor: Option<Cursor>,
+
+    /// How many owners of each partition must answer: one, quorum, all, or a number
+    #[arg(long, value_name = "LEVEL", default_value_t)]
+    consistency: Consistency,
+
+    #[command(flatten)]
+    bucket: InBucket,
+
+    #[command(flatten)]
+    output: Output,
+
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl WatchCommand {
+    pub(crate) async fn run(mut self) -> Result<Exit, Failure> {
+        let client = self.bucket.of(self.connection.client()?).consistency(self.consistency);
+        let [key, prefix] = [self.key, self.prefix].map(|it| Some(Bytes::from(it?.into_encoded_bytes())));
+        let keys = key.map_or_else(|| Keys::Prefix(prefix.unwrap_or_default()), Keys::One);
+        let watch = client.watch(keys).after(self.cursor.clone().unwrap_or_default());
+        let ended = tokio::select! {
+            biased;
+            asked = asked_to_end() => asked.map_err(|error| NoSignals(error).into()),
+            failed = print_all(watch, &mut self.cursor, self.output.json) => failed,
+        };
+        client.close().await;
+        ended?;
+        self.cursor.inspect(|it| output::note(&format!("to go on from here: --cursor {it}")));
+        Ok(Exit::Done)
+    }
+}
+
+/// Once it has begun it outwaits any outage.
+async fn print_all(mut watch: Watch, printed: &mut Option<Cursor>, as_json: bool) -> Result<(), Failure> {
+    loop {
+        match watch.next().await {
+            Ok(changes) => {
+                if changes.is_reset && printed.is_some() {
+                    output::note(
+                        "warning: it is not known what has changed meanwhile: all that has a value is told anew",
+                    );
+                }
+                output::print_part(&if as_json {
+                    format!("{}\n", json(&changes))
+                } else {
+                    changes.entries.iter().map(line).collect()
+                })?;
+                *printed = Some(changes.cursor);
+            }
+            Err(error) if error.may_pass() && printed.is_some() => {
+                output::note(&format!("warning: {error}; trying on"))
+            }
+            Err(error) => return Err(read_failed(error)),
+        }
+    }
+}
+
+fn line(Entry { key, values, .. }: &Entry) -> String {
+    Vec::from_iter([key].into_iter().chain(values).map(|it| text::readable(it))).join("\t") + "\n"
+}
+
+fn json(Changes { is_reset, entries, cursor }: &Changes) -> Json {
+    let sibling = |value: &Bytes| {
+        let mut object = Map::new();
+        text::insert_bytes(&mut object, "value", value);
+        object
+    };
+    let entry = |it: &Entry| {
+        let mut object = text::object_about(&it.key);
+        object.insert("siblings".to_owned(), it.values.iter().map(sibling).collect());
+        object.extend(it.context.as_ref().map(|it| ("context".to_owned(), json!(it.to_string()))));
+        object.extend(it.version.map(|it| ("version".to_owned(), json!(it))));
+        object
+    };
+    json!({
+        "reset": is_reset,
+        "listing": cursor.is_listing(),
+        "entries": Json::from_iter(entries.iter().map(entry)),
+        "cursor": cursor.to_string(),
+    })
+}

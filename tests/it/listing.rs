@@ -1,0 +1,179 @@
+//! Listings, batches, watches and updates, while members come and go.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::merge::{self, Counter, Merge};
+use chinwag_client::{Consistency, Keys, RequestError, UpdateError, Watch};
+use tokio::task::JoinSet;
+
+use crate::cluster::Cluster;
+use crate::http::alone;
+use crate::process::{LIMIT, Process, chinwag, satisfied, wait_until};
+
+/// What a watcher has been told.
+#[derive(Default)]
+pub(crate) struct Mirror {
+    pub(crate) keys: BTreeMap<Bytes, Vec<Bytes>>,
+    pub(crate) resets: u32,
+}
+
+impl Mirror {
+    pub(crate) async fn follow(&mut self, watch: &mut Watch, until: impl Fn(&Self) -> bool) {
+        while !until(self) {
+            let changes = tokio::time::timeout(LIMIT, watch.next()).await.unwrap().unwrap();
+            if changes.is_reset {
+                *self = Self { resets: self.resets + 1, ..Self::default() };
+            }
+            self.keys.extend(changes.entries.into_iter().map(|it| (it.key, it.values)));
+            self.keys.retain(|_, values| !values.is_empty());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_list_is_right_although_an_owner_lags_and_says_when_it_cannot_be_sure() {
+    let flags = ["--hinted-handoff", "off", "--anti-entropy", "off", "--read-repair", "off"];
+    let mut cluster = Cluster::start(&["a", "b", "c"], &flags).await;
+    let client = cluster.client(&["a"]);
+    let mut written = client
+        .consistency(Consistency::All)
+        .put_many(["j", "k/1", "k/3", "l", "k/2"].map(|it| (it, "v", None)))
+        .await;
+    cluster.interrupt("c").await;
+    client.delete("k/2", written.pop().unwrap().unwrap().context).await.unwrap();
+    client.put("k/4", "v").await.unwrap();
+    let unsure = cluster.run("a", &["list", "k/", "--consistency", "all"]).await;
+    unsure.assert_failed(4, &["incomplete", "c: it cannot be reached"]);
+    assert_eq!(unsure.stdout, b"k/1\nk/3\nk/4\n");
+    let mut watch = client
+        .consistency(Consistency::All)
+        .with_timeout(Duration::from_millis(200))
+        .watch(Keys::One("j".into()));
+    assert!(watch.next().await.unwrap_err().may_pass());
+
+    cluster.restart(&["c"]).await;
+    wait_until("c counts", async || {
+        let ran = cluster.run("c", &["list", "--consistency", "all"]).await;
+        satisfied(ran.code == Some(0), ran)
+    })
+    .await;
+    assert_eq!(cluster.run("c", &["list"]).await.text(), "j\nk/1\nk/3\nk/4\nl\n");
+    assert_eq!(
+        cluster.run("c", &["list", "--after", "k/1", "--limit", "1", "--json"]).await.json()["key"],
+        "k/3"
+    );
+}
+
+#[tokio::test]
+async fn a_watch_goes_on_elsewhere_after_all_members_were_killed_and_begins_anew_after_a_lost_disk() {
+    const ALL: [&str; 3] = ["a", "b", "c"];
+    let (mut cluster, keys) = (Cluster::start(&ALL, &[]).await, Keys::Prefix("k/".into()));
+    let client = cluster.client(&["a"]).consistency(Consistency::All).with_timeout(LIMIT);
+    let gone = client.put("k/gone", "v").await.unwrap().context;
+    let first = client.watch(keys.clone()).next().await.unwrap();
+    assert!(first.is_reset && !first.cursor.is_listing());
+    let mut mirror =
+        Mirror { keys: first.entries.into_iter().map(|it| (it.key, it.values)).collect(), resets: 0 };
+    // More than one excerpt, page or answer holds.
+    let expected = BTreeMap::from_iter(
+        (0..1200).map(|it| (Bytes::from(format!("k/{it}")), vec![Bytes::from(vec![7; 2000])])),
+    );
+    assert!(
+        client
+            .put_many(expected.iter().map(|(key, it)| (key.clone(), it[0].clone(), None)))
+            .await
+            .iter()
+            .all(Result::is_ok)
+    );
+    client.put("other", "v").await.unwrap();
+    client.delete("k/gone", gone).await.unwrap();
+    ALL.iter().for_each(|it| cluster.kill(it));
+    cluster.restart(&ALL).await;
+
+    let mut watch = cluster
+        .client(&["b"])
+        .with_timeout(LIMIT)
+        .watch(keys)
+        .after(first.cursor.to_string().parse().unwrap());
+    mirror.follow(&mut watch, |it| it.keys == expected).await;
+    assert_eq!(mirror.resets, 0);
+
+    cluster.kill("c");
+    std::fs::remove_dir_all(cluster.data("c")).unwrap();
+    cluster.restart(&["c"]).await;
+    mirror.follow(&mut watch, |it| it.resets == 1 && it.keys == expected).await;
+}
+
+#[tokio::test]
+async fn a_watch_forgets_the_keys_that_went_with_a_member() {
+    let mut cluster = Cluster::start(&["a", "b", "c"], &["--n", "1"]).await;
+    let (client, mut mirror) = (cluster.client(&["a"]).with_timeout(LIMIT), Mirror::default());
+    client.put_many((0..30).map(|it| (it.to_string(), "v", None))).await;
+    let mut watch = client.watch(Keys::Prefix(Bytes::new()));
+    mirror.follow(&mut watch, |it| it.keys.len() == 30).await;
+    let lost = cluster.dump("c").await.len();
+    cluster.interrupt("c").await;
+    cluster.run("a", &["remove", "c", "--data-is-lost"]).await.text();
+    mirror.follow(&mut watch, |it| it.resets == 2 && it.keys.len() == 30 - lost).await;
+}
+
+#[tokio::test]
+async fn events_and_the_command_go_on_from_a_cursor() {
+    let cluster = alone(&[]).await;
+    let events = |header: &str| {
+        let mut curl = Command::new("curl");
+        curl.args(["-sN", "--noproxy", "*", "-H", "Accept: text/event-stream", "-H", header]);
+        curl.arg(format!("{}/v1/buckets/lww/watch?prefix&wait=50ms", cluster.url("a")));
+        curl
+    };
+    let (_, cursor) = Process::saying(&mut events("A: a"), "id: ").await;
+    cluster.client(&["a"]).bucket("lww").put("k", "v").await.unwrap();
+    let told = r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","values":["v"]}]"#;
+    for words in [told, r#""entries":[]"#] {
+        Process::saying(&mut events(&format!("Last-Event-ID: {cursor}")), words).await;
+    }
+    let mut command = chinwag();
+    command.args([
+        "watch",
+        "--bucket",
+        "lww",
+        "--cursor",
+        &cursor,
+        "--connect",
+        &cluster.address("a").to_string(),
+    ]);
+    assert_eq!(Process::saying(command.current_dir(cluster.path("")), "k\t").await.1, "v");
+}
+
+#[tokio::test]
+async fn a_hundred_writers_lose_no_increment() {
+    let cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+    for flags in
+        [["few", "--siblings-max", "10"], ["register", "--kind", "register"], ["lww", "--kind", "lww"]]
+    {
+        cluster.run("a", &[&["bucket", "create"], &flags[..]].concat()).await.text();
+    }
+    cluster.settled().await;
+    let clients = ["a", "b", "c"].map(|it| cluster.client(&[it]).with_timeout(LIMIT));
+    let adding = |amount| merge::with(move |it: &mut Counter| it.add(amount));
+    for (bucket, each) in [("default", 3), ("few", 1), ("register", 1)] {
+        let writers = (0..100).map(|it| clients[it % 3].bucket(bucket)).map(|client| async move {
+            for _ in 0..each {
+                client.update("visits", adding(1)).await.unwrap();
+            }
+        });
+        JoinSet::from_iter(writers).join_all().await;
+        let merged = clients[0]
+            .bucket(bucket)
+            .session(chinwag_client::Guarantees::CAUSAL)
+            .update("visits", adding(0))
+            .await
+            .unwrap();
+        assert_eq!(Counter::of(&[merged]).unwrap().value(), 100 * each, "{bucket}");
+    }
+    let refused = clients[0].bucket("lww").update("visits", adding(1)).await;
+    assert!(matches!(refused, Err(UpdateError::NotApplied(RequestError::WrongKind(_)))));
+}
