@@ -12,7 +12,6 @@ use super::failure::{Exit, Explained, Failure, NoRandomness};
 use super::output;
 
 /// Make a cluster secret, or change it
-
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SecretCommand {
     /// Make a new cluster secret and print it

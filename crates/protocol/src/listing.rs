@@ -91,6 +91,14 @@ pub struct Changed {
     pub has_registers: bool,
 }
 
+impl Changed {
+    /// Whether a change since these offsets may go untold: some journal does not reach back to its offset, or has gone with its owner.
+    pub fn has_gap(&self, after: &BTreeMap<u64, Offset>) -> bool {
+        self.journals.values().flatten().any(|it| it.entries.is_none())
+            || !after.keys().all(|it| self.journals.contains_key(it))
+    }
+}
+
 /// A stretch of one journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Excerpt {

@@ -16,7 +16,6 @@
 //!         | partition u16 | n u8 | bucket u32 | key ... |      a tree's floor: the first two alone
 //! index   | bucket u32 | key ... |
 //! journal | bucket u32 | the entry's number u64, with all bits turned |
-
 //! ```
 //!
 //! Every record is the same envelope around a postcard body:
@@ -42,7 +41,7 @@
 //! against accidents; it is no authentication. Replicas compare key states by a keyed hash over key and body, so the
 //! body of a key state is also what a cluster agrees on and outlives this file's version.
 
-use crate::engine::Table;
+use crate::engine::{Batch, Table};
 use crate::key::{BucketId, RegisterKey, StoreKey};
 use crate::version::{Actor, KeyState};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -300,6 +299,14 @@ pub(crate) fn seal(table: Table, key: &[u8], body: &impl Serialize) -> Bytes {
     header.put_u64(checksum(table, key, VERSION, body));
     // Records are kept: one that is small takes no more room than it needs.
     if record.len() < RECORD_BYTES_USUAL { Bytes::copy_from_slice(&record) } else { Bytes::from(record) }
+}
+
+/// Has a batch write the record that carries `body` at `key`, or without one remove what is there.
+pub(crate) fn set(batch: &mut Batch, table: Table, key: Bytes, body: Option<&impl Serialize>) {
+    match body.map(|it| seal(table, &key, it)) {
+        Some(record) => batch.put(table, key, record),
+        None => batch.remove(table, key),
+    }
 }
 
 /// What the record at `key` carries.

@@ -127,13 +127,12 @@ impl Watch {
             patience_ms,
         };
         let patience = Duration::from_millis(patience_ms.into()) + client.timeout;
-        let Changed { journals, has_registers } =
-            match client.ask(Request::Changes(request), patience).await? {
-                Response::Changed(changed) => changed,
-                other => return Err(unexpected(other)),
-            };
-        let is_reset = journals.values().flatten().any(|it| it.entries.is_none())
-            || !cursor.offsets.keys().all(|it| journals.contains_key(it));
+        let changed = match client.ask(Request::Changes(request), patience).await? {
+            Response::Changed(changed) => changed,
+            other => return Err(unexpected(other)),
+        };
+        let is_reset = changed.has_gap(&cursor.offsets);
+        let Changed { journals, has_registers } = changed;
         let (due, mut listing) = match (is_reset, keys) {
             (true, Keys::Prefix(_)) => (Vec::new(), Some(Bytes::new())),
             (true, Keys::One(key)) => (vec![key.clone()], None),

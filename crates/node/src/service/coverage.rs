@@ -34,21 +34,22 @@ pub(super) struct Covered {
 impl Covered {
     /// For each partition, the owners whose answers count.
     pub(super) fn witnesses(&self) -> Vec<Vec<NodeId>> {
-        let of = |(tree, placement): (TreeId, &Placement)| {
-            let vouches = |it: &&NodeId| matches!(self.answers.get(it), Some(Ok((_, lacks))) if lacks.binary_search(&tree.partition).is_err());
-            placement.readers().iter().filter(vouches).copied().collect()
-        };
-        placements(&self.view, &self.bucket).map(of).collect()
+        placements(&self.view, &self.bucket).map(|(tree, it)| self.witnesses_of(tree, it).collect()).collect()
+    }
+
+    fn witnesses_of(&self, tree: TreeId, placement: &Placement) -> impl Iterator<Item = NodeId> {
+        placement.readers().iter().copied().filter(move |owner| match self.answers.get(owner) {
+            Some(Ok((_, lacks))) => lacks.binary_search(&tree.partition).is_err(),
+            Some(Err(_)) | None => false,
+        })
     }
 
     /// Why these are too few in some partition, or in the `only` one that matters.
     pub(super) fn shortfall(&self, only: Option<u16>) -> Option<String> {
-        let short = placements(&self.view, &self.bucket).zip(self.witnesses()).filter(
-            |((tree, placement), witnesses)| {
-                only.is_none_or(|it| it == tree.partition)
-                    && witnesses.len() < placement.read_quorum(self.level).needed
-            },
-        );
+        let short = placements(&self.view, &self.bucket).filter(|&(tree, placement)| {
+            only.is_none_or(|it| it == tree.partition)
+                && self.witnesses_of(tree, placement).count() < placement.read_quorum(self.level).needed
+        });
         let reasons = self.answers.iter().filter_map(|(&owner, answer)| match answer {
             Ok((_, lacks)) if lacks.is_empty() => None,
             Ok(_) => Some(format!("; {} has just started, or is being filled", self.view.name(owner))),
@@ -65,7 +66,11 @@ impl Covered {
     }
 }
 
-fn placements<'a>(view: &'a View, bucket: &Bucket) -> impl Iterator<Item = (TreeId, &'a Placement)> {
+/// Who owns each partition of a bucket, in ring order.
+pub(super) fn placements<'a>(
+    view: &'a View,
+    bucket: &Bucket,
+) -> impl Iterator<Item = (TreeId, &'a Placement)> {
     let n = bucket.copies(view.configuration.founding().n).get();
     view.configuration.placements().filter(move |(slot, _)| slot.n == n).map(|(slot, it)| (tree_of(slot), it))
 }

@@ -338,7 +338,6 @@ impl Member {
                 "this member is not admitted, or has not met the voters since its start",
             )),
             Request::List(request) => self.list(request).await.map(Response::Listed),
-
             Request::Status => Ok(self.status().await),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {
@@ -381,7 +380,7 @@ impl Member {
         let n = bucket.copies(founding.n).get();
         let nodes: Vec<_> = view.configuration.present().collect();
         let index = |node| u16::try_from(nodes.binary_search(node).ok()?).ok();
-        let placements = view.configuration.placements().filter(|(slot, _)| slot.n == n);
+        let placements = coverage::placements(&view, bucket);
         Ok(RingInfo {
             partitioner: founding.partitioner.to_string(),
             n,

@@ -140,9 +140,8 @@ impl Member {
                 .journals
                 .values()
                 .flatten()
-                .any(|it| it.has_more || it.entries.as_ref().is_none_or(|it| !it.is_empty()));
-            let has_lost_owner = !request.after.keys().all(|it| changed.journals.contains_key(it));
-            if has_news || has_lost_owner || Instant::now() >= deadline {
+                .any(|it| it.has_more || it.entries.as_ref().is_some_and(|it| !it.is_empty()));
+            if has_news || changed.has_gap(&request.after) || Instant::now() >= deadline {
                 return Ok(changed);
             }
             request

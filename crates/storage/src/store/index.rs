@@ -101,11 +101,7 @@ pub(super) fn set_register(batch: &mut Batch, key: &RegisterKey, has_value: bool
 }
 
 fn set(batch: &mut Batch, bucket: BucketId, key: &[u8], entry: Option<IndexBody>) {
-    let place = format::index_key(bucket, key);
-    match entry.map(|it| format::seal(Table::Index, &place, &it)) {
-        Some(record) => batch.put(Table::Index, place, record),
-        None => batch.remove(Table::Index, place),
-    }
+    format::set(batch, Table::Index, format::index_key(bucket, key), entry.as_ref());
 }
 
 /// Makes the index anew unless it is noted to be whole. Blocks.

@@ -58,12 +58,12 @@ impl Store {
 impl RegisterBatch {
     /// Writes a register's record, or removes it.
     pub fn set(&mut self, key: &RegisterKey, record: Option<&impl Serialize>) {
-        self.write(Table::Registers, key.0.clone(), record);
+        format::set(&mut self.batch, Table::Registers, key.0.clone(), record);
     }
 
     /// Notes since when a register holds no value, in milliseconds since 1970, or that this is no longer so.
     pub fn set_absence(&mut self, key: &RegisterKey, since: Option<u64>) {
-        self.write(Table::Absences, key.0.clone(), since.as_ref());
+        format::set(&mut self.batch, Table::Absences, key.0.clone(), since.as_ref());
     }
 
     /// Notes for listings and watches that a register holds something else than before.
@@ -76,14 +76,12 @@ impl RegisterBatch {
 
     /// Writes a tree's floor, or removes it.
     pub fn set_floor(&mut self, tree: TreeId, floor: Option<&impl Serialize>) {
-        self.write(Table::Registers, Bytes::copy_from_slice(&RegisterKey::prefix(tree)), floor);
-    }
-
-    fn write(&mut self, table: Table, place: Bytes, body: Option<&impl Serialize>) {
-        match body.map(|it| format::seal(table, &place, it)) {
-            Some(record) => self.batch.put(table, place, record),
-            None => self.batch.remove(table, place),
-        }
+        format::set(
+            &mut self.batch,
+            Table::Registers,
+            Bytes::copy_from_slice(&RegisterKey::prefix(tree)),
+            floor,
+        );
     }
 }
 

@@ -336,12 +336,7 @@ impl Replica {
                 unsaved.remove(&actor);
             }
             let (place, dots) = (format::clock_key(tree, actor), self.clock(tree).of(actor));
-            if dots.is_empty() {
-                batch.remove(Table::Clocks, place);
-            } else {
-                let record = format::seal(Table::Clocks, &place, &dots);
-                batch.put(Table::Clocks, place, record);
-            }
+            format::set(batch, Table::Clocks, place, Some(&dots).filter(|it| !it.is_empty()));
         }
     }
 
