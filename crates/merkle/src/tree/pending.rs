@@ -6,7 +6,7 @@
 //! out of the directory's sums and puts in the last version before the cut.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::RangeInclusive;
 
 use crate::cut::{CUT_MILLIS, Cut};
 use crate::element::Element;
@@ -17,9 +17,8 @@ pub(super) const VERSIONS_MAX: usize = 16;
 /// Keys with young versions, at most; beyond them a young version counts at once, and may show as a difference.
 const LINES_MAX: usize = 1 << 18;
 
-/// Lines are found by position and by what the key holds now: keys with colliding positions have a line each.
-/// The number tells keys apart that hold nothing any more.
-type Name = (u128, Option<Element>, u32);
+/// A position, and a number that tells the lines of keys with colliding positions apart.
+type Name = (u128, u32);
 
 #[derive(Debug)]
 pub(super) struct Pending {
@@ -35,7 +34,9 @@ struct Line {
     before: Option<Element>,
     /// Superseded versions, by rising stamp, none of the same time between cuts as another or as the last.
     earlier: Vec<(u64, Option<Element>)>,
-    /// When what the key holds now was written.
+    /// What the key holds now: by that its line is found.
+    held: Option<Element>,
+    /// When that was written.
     stamp: u64,
 }
 
@@ -44,19 +45,17 @@ impl Pending {
 
     /// Notes that a key's element became `new`, by a version written at `stamp`.
     pub(super) fn apply(&mut self, position: u128, old: Option<Element>, new: Option<Element>, stamp: u64) {
-        let Some((name, mut line)) = self.take(position, old) else {
-            if !self.is_settled(stamp) && self.lines.len() < LINES_MAX {
-                let line = Line { before: old, earlier: Vec::new(), stamp };
-                self.insert(position, new, line);
+        if let Some(line) = self.line_mut(position, old) {
+            if stamp / CUT_MILLIS > line.stamp / CUT_MILLIS {
+                line.note(line.stamp, old);
             }
-            return;
-        };
-        if stamp > line.stamp {
-            line.note(line.stamp, name.1);
-            line.stamp = stamp;
+            (line.held, line.stamp) = (new, stamp.max(line.stamp));
             line.forget_same_time();
+        } else if !self.is_settled(stamp) && self.lines.len() < LINES_MAX {
+            self.named = self.named.wrapping_add(1);
+            self.lines
+                .insert((position, self.named), Line { before: old, earlier: Vec::new(), held: new, stamp });
         }
-        self.insert(position, new, line);
     }
 
     /// Notes a version that arrived late: the key holds, and keeps, `held`, which has a later one.
@@ -64,7 +63,7 @@ impl Pending {
         if self.is_settled(stamp) {
             return;
         }
-        if let Some(line) = self.lines.range_mut(named(position, held)).next().map(|(_, line)| line)
+        if let Some(line) = self.line_mut(position, held)
             && stamp < line.stamp
         {
             line.note(stamp, Some(arrived));
@@ -86,9 +85,9 @@ impl Pending {
         cut: Cut,
         interval: Interval,
     ) -> impl Iterator<Item = (u128, Option<Element>, Option<Element>)> + '_ {
-        let within = (interval.first(), None, 0)..=(interval.last(), Some(Element(u128::MAX)), u32::MAX);
-        let at_cut = move |((position, held, _), line): (&Name, &Line)| {
-            (!cut.counts(line.stamp)).then(|| (*position, *held, line.at(cut)))
+        let within = (interval.first(), 0)..=(interval.last(), u32::MAX);
+        let at_cut = move |((position, _), line): (&Name, &Line)| {
+            (!cut.counts(line.stamp)).then(|| (*position, line.held, line.at(cut)))
         };
         self.lines.range(within).filter_map(at_cut)
     }
@@ -101,7 +100,12 @@ impl Pending {
     /// When what a key holds was written, or anything younger that it had held before; 0 if it counts at every cut.
     pub(super) fn stamp(&self, position: u128, held: Option<Element>) -> u64 {
         // Keys that hold nothing any more are not told apart.
-        self.lines.range(named(position, held)).map(|(_, line)| line.stamp).max().unwrap_or(0)
+        self.lines
+            .range(at(position))
+            .filter(|(_, line)| line.held == held)
+            .map(|(_, line)| line.stamp)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Whether comparisons at a cut can still be told from others.
@@ -127,14 +131,8 @@ impl Pending {
         self.floor.is_none_or(|floor| floor.counts(stamp))
     }
 
-    fn take(&mut self, position: u128, held: Option<Element>) -> Option<(Name, Line)> {
-        let name = *self.lines.range(named(position, held)).next()?.0;
-        self.lines.remove(&name).map(|line| (name, line))
-    }
-
-    fn insert(&mut self, position: u128, held: Option<Element>, line: Line) {
-        self.named = self.named.wrapping_add(1);
-        self.lines.insert((position, held, self.named), line);
+    fn line_mut(&mut self, position: u128, held: Option<Element>) -> Option<&mut Line> {
+        self.lines.range_mut(at(position)).map(|(_, line)| line).find(|line| line.held == held)
     }
 }
 
@@ -175,7 +173,7 @@ impl Line {
     }
 }
 
-/// The lines of keys that hold `held` at a position.
-fn named(position: u128, held: Option<Element>) -> (Bound<Name>, Bound<Name>) {
-    (Bound::Included((position, held, 0)), Bound::Included((position, held, u32::MAX)))
+/// The lines of the keys at a position.
+const fn at(position: u128) -> RangeInclusive<Name> {
+    (position, 0)..=(position, u32::MAX)
 }
