@@ -2,6 +2,7 @@
 
 mod cli;
 
+use std::pin::Pin;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -30,49 +31,47 @@ fn run(command: Command) -> anyhow::Result<Exit> {
         .enable_all()
         .build()
         .context("cannot start the asynchronous runtime")?;
-    runtime.block_on(carry_out(command))
-}
-
-async fn carry_out(command: Command) -> anyhow::Result<Exit> {
+    // One type for all, or the runtime's loop is compiled for each.
+    let finish = |running: Pin<Box<dyn Future<Output = Result<Exit, Failure>>>>| runtime.block_on(running);
     Ok(match command {
         Command::Secret(command) => command.run()?,
-        Command::Get(command) => command.run().await?,
-        Command::Put(command) => command.run().await?,
-        Command::Delete(command) => command.run().await?,
-        Command::List(command) => command.run().await?,
-        Command::Watch(command) => command.run().await?,
+        Command::Get(command) => finish(Box::pin(command.run()))?,
+        Command::Put(command) => finish(Box::pin(command.run()))?,
+        Command::Delete(command) => finish(Box::pin(command.run()))?,
+        Command::List(command) => finish(Box::pin(command.run()))?,
+        Command::Watch(command) => finish(Box::pin(command.run()))?,
         Command::Completions(command) => command.run()?,
         Command::Man(command) => command.run()?,
-        Command::Read(command) => command.run().await?,
-        Command::Write(command) => command.run().await?,
-        Command::Cas(command) => command.run().await?,
-        Command::Resolve(command) => command.run().await?,
-        Command::Lock(command) => command.run().await?,
-        Command::Status(command) => command.run().await?,
-        Command::Join(command) => command.run().await?,
-        Command::Leave(command) => command.run().await?,
-        Command::Remove(command) => command.run().await?,
-        Command::Replace(command) => command.run().await?,
-        Command::Recover(command) => command.run().await?,
-        Command::Bucket(command) => command.run().await?,
-        Command::Members(command) => command.run().await?,
-        Command::Metrics(command) => command.run().await?,
-        Command::Ring(command) => command.run().await?,
-        Command::Bench(command) => command.run().await?,
-        Command::Dump(command) => command.run().await?,
-        Command::Repair(command) => command.run().await?,
-        Command::AntiEntropy(command) => command.run().await?,
-        Command::Backup(command) => command.run().await?,
+        Command::Read(command) => finish(Box::pin(command.run()))?,
+        Command::Write(command) => finish(Box::pin(command.run()))?,
+        Command::Cas(command) => finish(Box::pin(command.run()))?,
+        Command::Resolve(command) => finish(Box::pin(command.run()))?,
+        Command::Lock(command) => finish(Box::pin(command.run()))?,
+        Command::Status(command) => finish(Box::pin(command.run()))?,
+        Command::Join(command) => finish(Box::pin(command.run()))?,
+        Command::Leave(command) => finish(Box::pin(command.run()))?,
+        Command::Remove(command) => finish(Box::pin(command.run()))?,
+        Command::Replace(command) => finish(Box::pin(command.run()))?,
+        Command::Recover(command) => finish(Box::pin(command.run()))?,
+        Command::Bucket(command) => finish(Box::pin(command.run()))?,
+        Command::Members(command) => finish(Box::pin(command.run()))?,
+        Command::Metrics(command) => finish(Box::pin(command.run()))?,
+        Command::Ring(command) => finish(Box::pin(command.run()))?,
+        Command::Bench(command) => finish(Box::pin(command.run()))?,
+        Command::Dump(command) => finish(Box::pin(command.run()))?,
+        Command::Repair(command) => finish(Box::pin(command.run()))?,
+        Command::AntiEntropy(command) => finish(Box::pin(command.run()))?,
+        Command::Backup(command) => finish(Box::pin(command.run()))?,
         Command::Restore(command) => command.run()?,
         Command::Store(command) => command.run()?,
-        Command::Console(command) => command.run().await?,
-        Command::Node(command) => command.run().await?,
-        Command::Gateway(command) => command.run().await?,
+        Command::Console(command) => finish(Box::pin(command.run()))?,
+        Command::Node(command) => command.run(runtime)?,
+        Command::Gateway(command) => finish(Box::pin(command.run()))?,
         Command::Token(command) => command.run()?,
-        Command::Demo(command) => command.run().await?,
-        Command::Observe(command) => command.run().await?,
-        Command::Soak(command) => command.run().await?,
-        Command::Sweep(command) => command.run().await?,
+        Command::Demo(command) => finish(Box::pin(command.run()))?,
+        Command::Observe(command) => finish(Box::pin(command.run()))?,
+        Command::Soak(command) => finish(Box::pin(command.run()))?,
+        Command::Sweep(command) => finish(Box::pin(command.run()))?,
         Command::Advise(command) => command.run()?,
         Command::Report(command) => command.run()?,
         Command::Check(command) => command.run()?,

@@ -512,6 +512,10 @@ pub fn quic_config(credential: &Credential) -> Result<quinn::ClientConfig, Crede
 /// What a client connection asks of QUIC: noticed within seconds when the member is gone, kept open when idle.
 fn transport() -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
+    // A batch is a few packets, which its answer acknowledges in passing. With more, a small congestion window would wait for a timer.
+    let mut ack = quinn::AckFrequencyConfig::default();
+    ack.ack_eliciting_threshold(3_u8.into());
+    transport.ack_frequency_config(Some(ack));
     transport.keep_alive_interval(Some(Duration::from_secs(3)));
     transport.max_idle_timeout(Some(quinn::IdleTimeout::from(quinn::VarInt::from_u32(10_000))));
     transport

@@ -19,6 +19,11 @@ pub trait SocketFactory: fmt::Debug + Send + Sync {
     /// # Errors
     /// What the operating system says when the address cannot be bound.
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>>;
+
+    /// How many datagrams for the socket at this address were dropped because its buffer was full, if that is known.
+    fn drops(&self, _address: SocketAddr) -> Option<u64> {
+        None
+    }
 }
 
 /// Tells the wall time. Nothing in a member asks the machine for it.
@@ -39,6 +44,10 @@ pub struct UdpSockets;
 impl SocketFactory for UdpSockets {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
         quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, chinwag_protocol::socket::bind(address)?)
+    }
+
+    fn drops(&self, address: SocketAddr) -> Option<u64> {
+        chinwag_protocol::socket::drops(address)
     }
 }
 

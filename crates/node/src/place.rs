@@ -1,5 +1,6 @@
 //! Where a key lives: its bucket, its position on the ring, and the tree it counts in. Refuses to know who is there.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -48,7 +49,10 @@ impl Buckets {
         key: &Bytes,
     ) -> Result<Place, Refusal> {
         let bucket = self.bucket(bucket)?.clone();
-        let key = founding.key_space.parse(key).map_err(|error| Refusal::invalid(error.to_string()))?;
+        let key = match founding.key_space.parse(key).map_err(|error| Refusal::invalid(error.to_string()))? {
+            Cow::Borrowed(_) => key.clone(),
+            Cow::Owned(stored) => stored.into(),
+        };
         let position = founding.partitioner.position(&key);
         let partition = founding.partitions.of(position).0;
         let tree = TreeId { partition, n: bucket.copies(founding.n).get() };

@@ -121,6 +121,13 @@ impl ClientReply {
         }
     }
 
+    /// Gives its memory to other requests: its answer will be short.
+    pub(crate) fn free_memory(&mut self) {
+        if let Recipient::Stream(Reply { holds: Some((_, memory)), .. }) = &mut self.to {
+            *memory = None;
+        }
+    }
+
     /// Whether the client has gone.
     pub(crate) fn is_abandoned(&self) -> bool {
         match &self.to {

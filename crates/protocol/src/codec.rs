@@ -33,7 +33,12 @@ const MESSAGE_BYTES_USUAL: usize = 512;
 
 /// The bytes of `message`.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    Bytes::from(encode_after(message, Vec::with_capacity(MESSAGE_BYTES_USUAL)))
+    to_vec(message).into()
+}
+
+/// The same for who does not share them.
+pub fn to_vec<T: Serialize>(message: &T) -> Vec<u8> {
+    encode_after(message, Vec::with_capacity(MESSAGE_BYTES_USUAL))
 }
 
 /// The same after other bytes.

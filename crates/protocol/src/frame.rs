@@ -151,6 +151,8 @@ struct Queue {
     /// Whole frames.
     bytes: Vec<u8>,
     frames: usize,
+    /// How many were taken last.
+    frames_before: usize,
     /// What was taken last is still being written: QUIC has no room for it yet.
     is_writing: bool,
     /// Nothing follows.
@@ -162,6 +164,11 @@ struct Queue {
 impl Queue {
     fn has_room(&self) -> bool {
         self.frames < QUEUE_MAX && self.bytes.len() < QUEUE_BYTES_MAX || self.is_closed
+    }
+
+    /// Whether frames come in groups, so that it pays to wait for the rest of this one.
+    fn expects_more(&self) -> bool {
+        self.frames.max(self.frames_before) > 1
     }
 
     /// Adds a frame whose body is what `write` adds, and says how long that is.
@@ -284,7 +291,7 @@ impl FrameQueue {
                 if queue.is_writing {
                     let next = Vec::with_capacity(queue.bytes.len().min(SPARE_BYTES_MAX));
                     let bytes = std::mem::replace(&mut queue.bytes, next);
-                    queue.frames = 0;
+                    queue.frames_before = std::mem::take(&mut queue.frames);
                     drop(queue);
                     self.0.room.notify_waiters();
                     return Some(Bytes::from(bytes));
@@ -294,6 +301,11 @@ impl FrameQueue {
                 }
             }
             self.0.more.notified().await;
+            if self.0.queue.lock().expects_more() {
+                // Once for all that is ready to run, and once for the answers that wait for the append which follows.
+                yield_now().await;
+                yield_now().await;
+            }
         }
     }
 }

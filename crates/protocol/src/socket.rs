@@ -1,7 +1,7 @@
 //! UDP sockets with room for whole bursts, as QUIC sends them. Refuses to know what travels over them.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
 
@@ -25,4 +25,35 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
         }
     }
     Ok(socket.into())
+}
+
+/// How many datagrams the system has dropped for the socket at `address`, as its buffer was full; `None` unless it is Linux.
+pub fn drops(address: SocketAddr) -> Option<u64> {
+    let (table, octets) = match address.ip() {
+        IpAddr::V4(ip) => ("/proc/net/udp", ip.octets().to_vec()),
+        IpAddr::V6(ip) => ("/proc/net/udp6", ip.octets().to_vec()),
+    };
+    let words = octets.as_chunks().0.iter().map(|&word| format!("{:08X}", u32::from_be_bytes(word).to_be()));
+    let local = format!("{}:{:04X}", String::from_iter(words), address.port());
+    let table = std::fs::read_to_string(table).ok()?;
+    let row = table.lines().find(|row| row.split_whitespace().nth(1) == Some(&local))?;
+    row.split_whitespace().last()?.parse().ok()
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_overflows_a_buffer_is_counted() {
+        let socket = bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
+        // The table is read in pieces, and may skip a row when other sockets close meanwhile.
+        let dropped = || (0..10).find_map(|_| drops(address));
+        assert_eq!(dropped(), Some(0));
+        for _ in 0..4 * BUFFER_BYTES / 60_000 {
+            socket.send_to(&[0; 60_000], address).unwrap();
+        }
+        assert!(dropped() > Some(0));
+    }
 }

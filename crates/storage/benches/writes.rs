@@ -191,7 +191,7 @@ impl Round {
         let checkpoint = self.tree.as_mut().map(Tree::checkpoint).unwrap_or_default();
         for leaf in &checkpoint.leaves {
             let sum = [&leaf.sum.sum.to_be_bytes()[..], &leaf.sum.count.to_be_bytes(), &[0; 16]].concat();
-            batch.put(Table::Sums, leaf.interval.first().to_be_bytes().to_vec(), sum);
+            batch.put(Table::Sums, leaf.interval.first().to_be_bytes(), sum);
         }
         for mark in &checkpoint.marks {
             batch.remove(Table::Marks, mark_place(*mark));

@@ -41,7 +41,7 @@
 //! against accidents; it is no authentication. Replicas compare key states by a keyed hash over key and body, so the
 //! body of a key state is also what a cluster agrees on and outlives this file's version.
 
-use crate::engine::{Batch, Table};
+use crate::engine::{Batch, Place, Table};
 use crate::key::{BucketId, RegisterKey, StoreKey};
 use crate::version::{Actor, KeyState};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -55,14 +55,10 @@ use xxhash_rust::xxh3::Xxh3Default;
 const VERSION: u8 = 3;
 /// Bytes before the body.
 const HEADER_BYTES: usize = 1 + size_of::<u64>();
-/// What most records fit into.
-const RECORD_BYTES_USUAL: usize = 512;
 /// Bytes of the key of a clock's record.
 const CLOCK_KEY_BYTES: usize = 11;
 /// Bytes of the key of a sum's record.
 const SUM_KEY_BYTES: usize = 19;
-/// Bytes of a key before the part the client spells.
-const PREFIX_BYTES: usize = size_of::<u32>() + size_of::<u128>();
 
 /// The meta record that says who this directory is.
 pub(crate) const IDENTITY: &[u8] = b"identity";
@@ -133,9 +129,12 @@ pub enum BadRecord {
 
 /// Where a key's state is, in `Table::Keys`.
 pub(crate) fn state_key(key: &StoreKey) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + key.key.len());
-    put_key(&mut bytes, key);
-    bytes.freeze()
+    Bytes::copy_from_slice(&state_place(key))
+}
+
+/// The same for who does not keep it.
+pub(crate) fn state_place(key: &StoreKey) -> Place {
+    concat(&[&key.bucket.0.to_be_bytes(), &key.position.to_be_bytes(), &key.key])
 }
 
 /// The key whose state is at `bytes`; `None` if no key's is.
@@ -161,10 +160,7 @@ pub(crate) fn after_position(bucket: BucketId, position: u128) -> Option<Bytes> 
 
 /// Where a hint is, in `Table::Hints`.
 pub(crate) fn hint_key(target: u64, key: &StoreKey) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(size_of::<u64>() + PREFIX_BYTES + key.key.len());
-    bytes.put_u64(target);
-    put_key(&mut bytes, key);
-    bytes.freeze()
+    [&target.to_be_bytes(), &state_place(key)[..]].concat().into()
 }
 
 /// The target and key of the hint at `bytes`; `None` if no hint is.
@@ -180,12 +176,8 @@ pub(crate) fn hints_of(target: u64) -> Bytes {
 }
 
 /// Where what a tree's clock says of an actor is, in `Table::Clocks`.
-pub(crate) fn clock_key(tree: TreeId, actor: Actor) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(CLOCK_KEY_BYTES);
-    bytes.put_u16(tree.partition);
-    bytes.put_u8(tree.n);
-    bytes.put_u64(actor.0);
-    bytes.freeze()
+pub(crate) fn clock_key(tree: TreeId, actor: Actor) -> Place {
+    concat(&[&tree.partition.to_be_bytes(), &[tree.n], &actor.0.to_be_bytes()])
 }
 
 /// The tree whose clock says something at `bytes`; `None` if none does.
@@ -290,20 +282,29 @@ pub(crate) fn successor(key: &[u8]) -> Bytes {
 
 /// The record that carries `body` at `key`.
 pub(crate) fn seal(table: Table, key: &[u8], body: &impl Serialize) -> Bytes {
-    let mut record = Vec::with_capacity(RECORD_BYTES_USUAL);
-    record.resize(HEADER_BYTES, 0);
-    record = postcard::to_extend(body, record).expect("the store's own types always serialize into memory");
+    let mut record = encode_between(HEADER_BYTES, body, 0);
     let (header, body) = record.split_at_mut(HEADER_BYTES);
     let mut header = &mut *header;
     header.put_u8(VERSION);
     header.put_u64(checksum(table, key, VERSION, body));
-    // Records are kept: one that is small takes no more room than it needs.
-    if record.len() < RECORD_BYTES_USUAL { Bytes::copy_from_slice(&record) } else { Bytes::from(record) }
+    record.into()
+}
+
+/// `body` with so many zeros before and after it, in one allocation of the right size.
+pub(crate) fn encode_between(before: usize, body: &impl Serialize, after: usize) -> Vec<u8> {
+    const ALWAYS: &str = "the store's own types always serialize into memory";
+    let size: usize =
+        postcard::serialize_with_flavor(body, postcard::ser_flavors::Size::default()).expect(ALWAYS);
+    let mut bytes = Vec::with_capacity(before + size + after);
+    bytes.resize(before, 0);
+    bytes = postcard::to_extend(body, bytes).expect(ALWAYS);
+    bytes.resize(before + size + after, 0);
+    bytes
 }
 
 /// Has a batch write the record that carries `body` at `key`, or without one remove what is there.
-pub(crate) fn set(batch: &mut Batch, table: Table, key: Bytes, body: Option<&impl Serialize>) {
-    match body.map(|it| seal(table, &key, it)) {
+pub(crate) fn set(batch: &mut Batch, table: Table, key: impl AsRef<[u8]>, body: Option<&impl Serialize>) {
+    match body.map(|it| seal(table, key.as_ref(), it)) {
         Some(record) => batch.put(table, key, record),
         None => batch.remove(table, key),
     }
@@ -343,10 +344,10 @@ pub(crate) fn body(record: &[u8]) -> &[u8] {
     record.get(HEADER_BYTES..).unwrap_or_default()
 }
 
-fn put_key(bytes: &mut BytesMut, key: &StoreKey) {
-    bytes.put_u32(key.bucket.0);
-    bytes.put_u128(key.position);
-    bytes.put_slice(&key.key);
+fn concat(parts: &[&[u8]]) -> Place {
+    let mut place = Place::new();
+    parts.iter().for_each(|part| place.extend_from_slice(part));
+    place
 }
 
 fn checksum(table: Table, key: &[u8], version: u8, body: &[u8]) -> u64 {

@@ -54,7 +54,7 @@ pub use backup::{
 };
 pub use chinwag_merkle::{TreeId, TreeKey};
 pub use engine::{
-    Batch, CloseError, Commit, CommitError, DiskEngine, DiskOptions, Durability, Engine, Health,
+    Appender, Batch, CloseError, Commit, CommitError, DiskEngine, DiskOptions, Durability, Engine, Health,
     MemoryEngine, OpenError, Page, ReadError, Refusal, Table,
 };
 pub use format::BadRecord;
@@ -66,6 +66,6 @@ pub use store::{
     WriteError, Written, inspect,
 };
 pub use version::{
-    Actor, Causal, Content, ContextError, ContextKey, Dot, Draft, Floors, KeyState, MergeReport, SessionPast,
-    Sibling, Stamp, StampClock, TreeClocks, WrittenAt,
+    Actor, Causal, Content, ContextError, ContextKey, Delta, Dot, Draft, Floors, KeyState, MergeReport,
+    SessionPast, Sibling, Stamp, StampClock, TreeClocks, WrittenAt,
 };

@@ -2,6 +2,7 @@
 
 mod running;
 mod settings;
+mod threads;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -13,11 +14,12 @@ use chinwag_gateway::Listener;
 use chinwag_node::membership::{
     CopiesError, Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError,
 };
-use chinwag_node::storage::{DiskEngine, DiskOptions, OpenError};
+use chinwag_node::storage::{Appender, DiskEngine, DiskOptions, OpenError};
 use chinwag_node::{
     Config, ConfigError, EndpointError, Failure as NodeFailure, Node, Parts, StartError, UdpSockets,
     WallClock,
 };
+use tokio::runtime::Runtime;
 
 use super::addresses::{Addresses, AddressesError};
 use super::backup::note_address;
@@ -99,6 +101,8 @@ pub(crate) enum NodeError {
     Close(#[from] chinwag_node::storage::CloseError),
     #[error("cannot wait for signals: {0}")]
     Signal(#[source] io::Error),
+    #[error("cannot start the member's thread: {0}")]
+    Thread(#[source] io::Error),
 }
 
 impl Explained for NodeError {
@@ -158,7 +162,12 @@ impl NodeCommand {
         Ok(self.settings.clone().over(file.unwrap_or_default()))
     }
 
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self, runtime: Runtime) -> Result<Exit, Failure> {
+        let (running, orders, appender) = runtime.block_on(self.start())?;
+        Ok(threads::run(runtime, appender, running.serve(orders)).map_err(NodeError::Thread)??)
+    }
+
+    async fn start(self) -> Result<(Running, Orders, Appender), Failure> {
         let given = self.settings()?;
         let mut settings = given.clone();
         let log = Log::start(
@@ -183,7 +192,7 @@ impl NodeCommand {
         let durability = settings.durability()?;
         let options =
             DiskOptions { durability, memory_bytes: config.limits.memory / 4, ..DiskOptions::default() };
-        let engine = DiskEngine::open(&directory, options).map_err(NodeError::from)?;
+        let engine = Arc::new(DiskEngine::open(&directory, options).map_err(NodeError::from)?);
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(NoRandomness)?;
         let parts = Parts {
@@ -191,7 +200,7 @@ impl NodeCommand {
             runtime: Arc::new(quinn::TokioRuntime),
             clock: Arc::new(SystemClock),
             tls: Tls::default(),
-            engine: Arc::new(engine),
+            engine: engine.clone(),
             seed,
             witness: None,
         };
@@ -205,7 +214,7 @@ impl NodeCommand {
         let gateway = listener
             .map(|it| gateway::serve(it, Client::in_process(node.in_process()), true, &followed.secret));
         tell_if_alone(&started, &node);
-        Ok(Running { command: self, given, log, followed, names, node, gateway }.serve(orders).await?)
+        Ok((Running { command: self, given, log, followed, names, node, gateway }, orders, engine.appender()))
     }
 }
 

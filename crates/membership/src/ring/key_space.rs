@@ -1,5 +1,6 @@
 //! What counts as a key, and how keys are read from and shown to people.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
@@ -46,7 +47,7 @@ impl KeySpace {
     /// # Errors
     ///
     /// If the text is not a key of this key space; the message says what to do.
-    pub fn parse(self, text: &[u8]) -> Result<Vec<u8>, KeyError> {
+    pub fn parse(self, text: &[u8]) -> Result<Cow<'_, [u8]>, KeyError> {
         if text.is_empty() {
             return Err(KeyError::Empty);
         }
@@ -54,8 +55,8 @@ impl KeySpace {
             return Err(KeyError::TooLong(text.len()));
         }
         match self {
-            Self::Bytes => Ok(text.to_vec()),
-            Self::Integers => parse_integer(&String::from_utf8_lossy(text)).map(|key| vec![key]),
+            Self::Bytes => Ok(text.into()),
+            Self::Integers => parse_integer(&String::from_utf8_lossy(text)).map(|key| vec![key].into()),
         }
     }
 
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn integers_are_one_byte() {
         for key in 0..=u8::MAX {
-            assert_eq!(KeySpace::Integers.parse(key.to_string().as_bytes()), Ok(vec![key]));
+            assert_eq!(KeySpace::Integers.parse(key.to_string().as_bytes()), Ok(vec![key].into()));
             assert_eq!(KeySpace::Integers.display(&[key]), key.to_string());
         }
     }
@@ -141,7 +142,7 @@ mod tests {
 
     #[test]
     fn bytes_are_kept_and_bounded() {
-        assert_eq!(KeySpace::Bytes.parse(b"\x00\xff"), Ok(vec![0, 255]));
+        assert_eq!(KeySpace::Bytes.parse(b"\x00\xff"), Ok(vec![0, 255].into()));
         assert_eq!(KeySpace::Bytes.parse(&[7; KEY_BYTES_MAX]).unwrap().len(), KEY_BYTES_MAX);
         assert_eq!(KeySpace::Bytes.parse(&[7; KEY_BYTES_MAX + 1]), Err(KeyError::TooLong(4_097)));
         assert_eq!(KeySpace::Bytes.parse(b""), Err(KeyError::Empty));

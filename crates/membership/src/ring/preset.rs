@@ -169,7 +169,7 @@ mod tests {
         let tokened = members.iter().map(|(name, tokens)| (name.id(), tokens.positions(name)));
         let ring = Ring::build(preset.partitions(), preset.n(), tokened);
         for key in 0..=255_u8 {
-            let bytes = preset.key_space().parse(key.to_string().as_bytes()).unwrap();
+            let bytes = preset.key_space().parse(key.to_string().as_bytes()).unwrap().into_owned();
             let partition = preset.partitions().of(preset.partitioner().position(&bytes));
             // Keys 0-63 belong to 0, 1, 2; 64-127 to 1, 2, 3; 128-191 to 2, 3, 0; 192-255 to 3, 0, 1.
             let [first, second, third, fourth] = match key {

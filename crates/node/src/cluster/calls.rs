@@ -65,6 +65,7 @@ impl AskError {
             | MemberResponse::Greeted { .. }
             | MemberResponse::Voted(_)
             | MemberResponse::Sizes(_)
+            | MemberResponse::NeedsAll
             | MemberResponse::Same
             | MemberResponse::Vouched(..)
             | MemberResponse::Clocks(_)
@@ -134,7 +135,7 @@ impl Cluster {
 
     /// Sends an encoded [`MemberRequest`] to the member at `address`. The hearer is told the answer, or nothing if that takes longer
     /// than `until`.
-    pub(crate) fn ask_at(&self, address: SocketAddr, tag: u64, until: Instant, request: Bytes) {
+    pub(crate) fn ask_at(&self, address: SocketAddr, tag: u64, until: Instant, request: &[u8]) {
         self.calls.increment();
         self.links.ask(address, tag, until, request);
     }
@@ -202,7 +203,7 @@ impl Cluster {
         scan: Scan,
     ) -> Result<(Scanned, Vec<u16>), AskError> {
         // It would not know the request, and hang up on all others that are under way.
-        if self.view().members.get(&member).is_some_and(|it| it.record.version == "0.0.0") {
+        if self.view().runs(member, &["0.0.0"]) {
             return Err(AskError::NotSent("it runs 0.0.0, which neither lists nor watches".to_owned()));
         }
         match self.ask(member, &MemberRequest::Scan { member, fence, bucket, scan }).await? {

@@ -12,6 +12,7 @@ use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::{MemberInfo, MemberState, Refusal};
 use chinwag_storage::StoreKey;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::buckets::Buckets;
@@ -46,6 +47,9 @@ pub(crate) struct View {
     trusting_until: Instant,
 }
 
+/// One for each replica of a key: with the usual three, nothing is allocated.
+pub(crate) type Few<T> = SmallVec<[T; 3]>;
+
 /// A replica to ask, and for whom it stands in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
@@ -57,7 +61,7 @@ pub(crate) struct Target {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Targets {
     /// Owners that can be reached, in preference order.
-    pub(crate) primaries: Vec<Target>,
+    pub(crate) primaries: Few<Target>,
     /// Fallbacks for the owners that cannot, in order; none for a strict request.
     pub(crate) stand_ins: Vec<Target>,
     /// Owners that nobody stands in for.
@@ -184,6 +188,11 @@ impl View {
             MemberState::Down => it.is_remembered && Instant::now() < self.trusting_until,
             MemberState::Left => false,
         })
+    }
+
+    /// Whether the member runs one of these versions of chinwag.
+    pub(crate) fn runs(&self, node: NodeId, versions: &[&str]) -> bool {
+        self.members.get(&node).is_some_and(|it| versions.contains(&&*it.record.version))
     }
 
     /// Where the member takes requests.
@@ -361,11 +370,14 @@ pub(crate) mod tests {
             hint_for: hint_for.map(|it| nodes[it]),
         };
         let sloppy = targets(&view, ALL, true);
-        assert_eq!(sloppy.primaries, [target(0, None)]);
+        assert_eq!(sloppy.primaries[..], [target(0, None)]);
         assert_eq!(sloppy.stand_ins, [target(3, Some(1)), target(4, Some(2))]);
         assert_eq!(sloppy.unserved, []);
         let strict = targets(&view, ALL, false);
-        assert_eq!((strict.primaries, strict.unserved), (vec![target(0, None)], vec![nodes[1], nodes[2]]));
+        assert_eq!(
+            (strict.primaries.to_vec(), strict.unserved),
+            (vec![target(0, None)], vec![nodes[1], nodes[2]])
+        );
         assert_eq!(strict.stand_ins, []);
     }
 
@@ -374,7 +386,7 @@ pub(crate) mod tests {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
         let asked = targets(&view, ALL, true);
-        let asked = [asked.primaries, asked.stand_ins].concat();
+        let asked = [asked.primaries.to_vec(), asked.stand_ins].concat();
         let further = view.further_stand_ins(ALL, &[nodes[2], nodes[0]], &asked, |_| true);
         assert_eq!(further, [Target { replica: nodes[4], hint_for: Some(nodes[2]) }]);
         assert_eq!(view.further_stand_ins(ALL, &[nodes[2]], &asked, |it| it != nodes[4]), []);

@@ -12,7 +12,7 @@ use chinwag_protocol::session::WireToken;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
 use chinwag_storage::{
-    Actor, BucketId, Causal, IndexPage, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks,
+    Actor, BucketId, Causal, Delta, IndexPage, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks,
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,8 @@ pub(crate) enum MemberRequest {
     Scan { member: NodeId, fence: Fence, bucket: String, scan: Scan },
     /// My journal of this bucket has grown since you read it.
     JournalGrew(BucketId),
+    /// As a `Write` to an owner, without the siblings that you should have already.
+    Add { key: StoreKey, fence: Fence, delta: Box<Delta>, trace: Option<u64> },
 }
 
 /// A question about many keys, as they are stored.
@@ -181,6 +183,8 @@ pub(crate) enum MemberResponse {
     Staleness(Vec<StaleReads>),
     /// To `Scan`, with the partitions of which its copy is not complete.
     Scanned(Box<Scanned>, Vec<u16>),
+    /// To `Add`: this member lacks some of the other siblings. Nothing was changed.
+    NeedsAll,
 }
 
 /// How much a member holds.

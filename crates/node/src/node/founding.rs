@@ -61,7 +61,7 @@ pub(super) async fn found(
         n: config.founding.n.get(),
 
         stamps: Some(stamps.clone()),
-        cache_bytes: config.limits.memory / 16,
+        cache_bytes: config.limits.memory / 2,
         ..StoreOptions::new(tree_key(secret), rng.random(), parts.clock.now().as_secs())
     };
     let store = Store::open(parts.engine.clone(), &options)?;

@@ -38,10 +38,8 @@ impl Durable {
         Self { waiting: Mutex::new(Some(VecDeque::new())), more: Notify::new() }
     }
 
-    fn next(&self, is_due: impl FnOnce(&Commit) -> bool) -> Option<(Commit, Then)> {
-        let mut waiting = self.waiting.lock();
-        let waiting = waiting.as_mut()?;
-        if is_due(&waiting.front()?.0) { waiting.pop_front() } else { None }
+    fn next(&self) -> Option<(Commit, Then)> {
+        self.waiting.lock().as_mut()?.pop_front()
     }
 }
 
@@ -65,14 +63,11 @@ impl Replica {
         let durable = &self.durable;
         let watching = async {
             loop {
-                let Some((commit, then)) = durable.next(|_| true) else {
+                let Some((commit, then)) = durable.next() else {
                     durable.more.notified().await;
                     continue;
                 };
                 then(self.until_durable(commit).await);
-                while let Some((commit, then)) = durable.next(|commit| commit.outcome().is_some()) {
-                    then(self.until_durable(commit).await);
-                }
             }
         };
         let never: Option<()> = self.ambient.unless_stopped(watching).await;

@@ -98,17 +98,17 @@ impl Replica {
     }
 
     fn known_of(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
-        let (mut hinted, last) = (KeyState::default(), self.last_stamp());
+        let mut hinted = KeyState::default();
         for backlog in self.store.backlogs() {
             if let Some(state) = self.store.hinted(backlog.target, key)? {
-                hinted.take_answer(&state, last);
+                hinted.take_answer(&state, self.last_stamp());
             }
         }
         if hinted.siblings().is_empty() {
             return self.store.read_with_element(key);
         }
         if let Some(state) = self.store.get(key)? {
-            hinted.take_answer(&state, last);
+            hinted.take_answer(&state, self.last_stamp());
         }
         Ok((Arc::new(hinted), None))
     }

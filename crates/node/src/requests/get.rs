@@ -7,6 +7,7 @@ use bytes::Bytes;
 use chinwag_protocol::session::WireToken;
 use chinwag_protocol::wire::{Evidence, Got, GotSibling, Refusal, RequestOptions};
 use chinwag_storage::{Causal, Dot, KeyState};
+use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::outcomes::Asker;
@@ -72,13 +73,13 @@ impl Requests {
         let may_go_further = self.is_sloppy(options) && session.is_none();
         let begun = place.needed(options.consistency).and_then(|level| {
             if session.as_ref().is_some_and(|it| it.is_local) {
-                return Ok((1, vec![self.as_owner(&view, &place)?]));
+                return Ok((1, smallvec![self.as_owner(&view, &place)?]));
             }
             let quorum = view.placement(place.tree).read_quorum(level);
             let mut targets =
                 self.targets(&view, place.tree, may_go_further, &[Some(quorum.clone())], |_| true)?;
             let stand_ins = targets.stand_ins_counted(&quorum);
-            targets.primaries.extend(&targets.stand_ins[..stand_ins]);
+            targets.primaries.extend_from_slice(&targets.stand_ins[..stand_ins]);
             Ok((quorum.needed, targets.primaries))
         });
         match begun {
@@ -106,7 +107,7 @@ impl Requests {
 
     /// What this member holds itself, and asks nobody for.
     fn get_here(&self, place: &Place, view: &View, asker: Asker) {
-        let me = asker.evidence(view, vec![self.cluster.me]);
+        let me = asker.evidence(view, [self.cluster.me]);
         let state = self.replica.read_own(&place.key).map_err(|error| Refusal::internal(error.to_string()));
         asker.got(
             &self.outcomes,

@@ -16,10 +16,10 @@ pub(crate) mod tokens;
 mod voting;
 mod waiting;
 
+use std::cell::LazyCell;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::Quorum;
 use chinwag_merkle::{Element, TreeId};
@@ -31,7 +31,8 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use crate::ambient::Ambient;
-use crate::cluster::view::{Target, Targets, View};
+use crate::buckets::Kind;
+use crate::cluster::view::{Few, Target, Targets, View};
 use crate::cluster::wire::{MemberRequest, MemberResponse, Reading};
 use crate::cluster::{AskError, Cluster, Hearer, MEMBER_TIMEOUT};
 use crate::config::Config;
@@ -63,6 +64,8 @@ pub(crate) struct Requests {
     replica: Arc<Replica>,
     context_key: ContextKey,
     pending: Mutex<Pending<Asker>>,
+    /// Empty lists, to be filled again. There are several, as one step may lead to others.
+    spare_steps: Mutex<Vec<Vec<Step<Asker>>>>,
     /// Something is to be ended sooner than was known.
     sooner: Notify,
     /// For reads that wait for what their sessions depend on.
@@ -96,6 +99,7 @@ impl Requests {
             replica,
             context_key,
             pending: Mutex::default(),
+            spare_steps: Mutex::default(),
             sooner: Notify::new(),
             seats: Arc::new(Semaphore::new(waiting::WAITING_MAX)),
         });
@@ -131,7 +135,7 @@ impl Requests {
 
     /// Takes up a request and asks these members; `None` if the member stops. Returns the tag of the first one's answer.
     fn begin(&self, request: Request<Asker>, targets: &[Target]) -> Option<u64> {
-        let mut steps = Vec::new();
+        let mut steps = self.spare_steps.lock().pop().unwrap_or_default();
         let mut pending = self.pending.lock();
         let is_first = pending.next_deadline().is_none_or(|first| request.deadline < first);
         let tag = pending.begin(request, targets, &mut steps);
@@ -149,9 +153,9 @@ impl Requests {
     }
 
     fn happened(&self, what: impl FnOnce(&mut Pending<Asker>, &Surroundings<'_>, &mut Vec<Step<Asker>>)) {
-        let mut steps = Vec::new();
+        let mut steps = self.spare_steps.lock().pop().unwrap_or_default();
         let around = Surroundings {
-            last_stamp: self.replica.last_stamp(),
+            last_stamp: &|place| (place.bucket.kind == Kind::Lww).then(|| self.replica.last_stamp())?,
             takes_writes: &|member| self.cluster.takes_writes(member),
             now: &Instant::now,
             time: &|| self.ambient.clocks.now(),
@@ -160,12 +164,12 @@ impl Requests {
         self.carry_out(steps);
     }
 
-    fn carry_out(&self, steps: Vec<Step<Asker>>) {
-        for step in steps {
+    fn carry_out(&self, mut steps: Vec<Step<Asker>>) {
+        for step in steps.drain(..) {
             match step {
                 Step::Ask(question) => {
                     let is_own = |(_, target): &(u64, Target)| target.replica == self.cluster.me;
-                    let (own, others) = question.asked.iter().partition(|it| is_own(it));
+                    let (own, others) = question.asked.iter().copied().partition(is_own);
                     match &question.state {
                         None => self.read(&question, own, others),
                         Some(state) => self.write(&question, state, own, others),
@@ -197,6 +201,7 @@ impl Requests {
                 Step::Hint { place, state, missed } => self.keep_hints(&place, &state, &missed),
             }
         }
+        self.spare_steps.lock().push(steps);
     }
 
     /// Begins a request anew, under the newest configuration.
@@ -222,7 +227,7 @@ impl Requests {
     }
 
     /// Asks replicas what they hold. This member is the first: those that hold the same need not send it.
-    fn read(&self, question: &Question, own: Vec<(u64, Target)>, others: Vec<(u64, Target)>) {
+    fn read(&self, question: &Question, own: Few<(u64, Target)>, others: Few<(u64, Target)>) {
         let &Question { ref place, ref view, trace, reading, .. } = question;
         let mut seen = None;
         for (tag, target) in own {
@@ -238,8 +243,8 @@ impl Requests {
         }
         if !others.is_empty() {
             let (key, fence) = (place.key.clone(), view.fence(place.tree));
-            let request = codec::encode(&MemberRequest::Read { key, fence, reading, seen, trace });
-            self.ask(question, others, |_| request.clone());
+            let request = codec::to_vec(&MemberRequest::Read { key, fence, reading, seen, trace });
+            others.into_iter().for_each(|asked| self.ask(question, asked, &request));
         }
     }
 
@@ -276,21 +281,32 @@ impl Requests {
         &self,
         question: &Question,
         state: &Arc<KeyState>,
-        own: Vec<(u64, Target)>,
-        others: Vec<(u64, Target)>,
+        own: Few<(u64, Target)>,
+        others: Few<(u64, Target)>,
     ) {
         let &Question { ref place, trace, .. } = question;
-        if !others.is_empty() {
-            let request = |hint_for: Option<NodeId>| {
-                let (key, fence, state) = (place.key.clone(), question.view.fence(place.tree), state.clone());
-                codec::encode(&MemberRequest::Write { key, fence, state, hint_for, trace })
-            };
-            // All owners are sent the same bytes.
-            let to_owners = request(None);
-            self.ask(question, others, |target| match target.hint_for {
-                None => to_owners.clone(),
-                hint_for @ Some(_) => request(hint_for),
-            });
+        let (key, fence) = (&place.key, question.view.fence(place.tree));
+        let whole = |hint_for| MemberRequest::Write {
+            key: key.clone(),
+            fence,
+            state: state.clone(),
+            hint_for,
+            trace,
+        };
+        // All owners are sent the same bytes.
+        let to_owners = LazyCell::new(|| {
+            let takes_deltas =
+                || others.iter().all(|(_, it)| !question.view.runs(it.replica, &["0.0.0", "0.1.0"]));
+            codec::to_vec(&match question.new.and_then(|dot| state.delta(dot)).filter(|_| takes_deltas()) {
+                Some(delta) => MemberRequest::Add { key: key.clone(), fence, delta: Box::new(delta), trace },
+                None => whole(None),
+            })
+        });
+        for &asked @ (_, Target { hint_for, .. }) in &others {
+            match hint_for {
+                None => self.ask(question, asked, &to_owners),
+                Some(_) => self.ask(question, asked, &codec::to_vec(&whole(hint_for))),
+            }
         }
         for (tag, target) in own {
             let this = self.this.clone();
@@ -302,13 +318,11 @@ impl Requests {
         }
     }
 
-    fn ask(&self, question: &Question, asked: Vec<(u64, Target)>, request: impl Fn(&Target) -> Bytes) {
-        for (tag, target) in asked {
-            self.replica.saw(question.trace, target.replica, Moment::Asked);
-            match question.view.address(target.replica) {
-                Some(address) => self.cluster.ask_at(address, tag, question.deadline, request(&target)),
-                None => self.answered(tag, Err(format!("{} has never been met", target.replica))),
-            }
+    fn ask(&self, question: &Question, (tag, target): (u64, Target), request: &[u8]) {
+        self.replica.saw(question.trace, target.replica, Moment::Asked);
+        match question.view.address(target.replica) {
+            Some(address) => self.cluster.ask_at(address, tag, question.deadline, request),
+            None => self.answered(tag, Err(format!("{} has never been met", target.replica))),
         }
     }
 
@@ -360,10 +374,13 @@ impl Hearer for Requests {
             return self.voting.heard(tag, answer.ok());
         }
         let Some((target, trace)) = self.pending.lock().asked(tag) else { return };
-        if let Ok(MemberResponse::OtherEpoch) = answer {
-            return self.catch_up(tag, target.replica);
-        }
-        let said = answer.and_then(said);
+        let said = match answer {
+            Ok(MemberResponse::OtherEpoch) => return self.catch_up(tag, target.replica),
+            Ok(MemberResponse::NeedsAll) => {
+                return self.happened(|pending, _, steps| pending.ask_again(tag, steps));
+            }
+            answer => answer.and_then(said),
+        };
         match &said {
             Ok(_) => self.replica.saw(trace, target.replica, Moment::Heard),
             Err(AskError::NoSpace(reason)) => self.cluster.note_full(target.replica, reason),

@@ -48,7 +48,11 @@ pub(crate) enum Asker {
 
 impl Asker {
     /// The names of the replicas whose answers were merged, if the client wants evidence.
-    pub(super) fn evidence(&self, view: &View, replicas: Vec<NodeId>) -> Option<Vec<String>> {
+    pub(super) fn evidence(
+        &self,
+        view: &View,
+        replicas: impl IntoIterator<Item = NodeId>,
+    ) -> Option<Vec<String>> {
         let wants_it = matches!(self, Self::Get { evidence: true, .. });
         wants_it.then(|| super::names(view, replicas))
     }

@@ -12,13 +12,14 @@ use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
-use chinwag_storage::{Causal, KeyState, Stamp};
+use chinwag_storage::{Actor, Causal, Dot, KeyState, Stamp};
+use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::session::{Missing, SessionRead};
 use super::staleness::StalenessCounts;
 use super::tally::{Answer, Held, Stored};
-use crate::cluster::view::{Target, View};
+use crate::cluster::view::{Few, Target, View};
 use crate::cluster::wire::Reading;
 use crate::place::Place;
 
@@ -114,7 +115,7 @@ pub(super) enum Step<A> {
         place: Place,
         view: Arc<View>,
         known: Arc<KeyState>,
-        replicas: Vec<NodeId>,
+        replicas: Few<NodeId>,
         /// With what these replicas have seen of the tree.
         session: Option<(Box<SessionRead>, Causal)>,
         /// If the client has waited for it.
@@ -125,7 +126,7 @@ pub(super) enum Step<A> {
         asker: A,
         view: Arc<View>,
         version: Version,
-        replicas: Vec<NodeId>,
+        replicas: Few<NodeId>,
     },
     Refuse {
         asker: A,
@@ -160,14 +161,16 @@ pub(super) struct Question {
     pub(super) reading: Reading,
     /// What they are to store; they are read if there is nothing.
     pub(super) state: Option<Arc<KeyState>>,
+    /// The one version of it that owners are expected to lack.
+    pub(super) new: Option<Dot>,
     /// Who, each with a tag that its answer is to bear.
-    pub(super) asked: Vec<(u64, Target)>,
+    pub(super) asked: Few<(u64, Target)>,
 }
 
 /// What a member knows that the machine does not.
 pub(super) struct Surroundings<'a> {
-    /// The last stamp that can have been given by now.
-    pub(super) last_stamp: Option<Stamp>,
+    /// The last stamp that can have been given to a version of this key by now.
+    pub(super) last_stamp: &'a dyn Fn(&Place) -> Option<Stamp>,
     pub(super) takes_writes: &'a dyn Fn(NodeId) -> bool,
     pub(super) now: &'a dyn Fn() -> Instant,
     /// What time it is for the cluster, in milliseconds.
@@ -187,11 +190,11 @@ pub(super) struct Pending<A> {
 #[derive(Debug)]
 struct Row<A> {
     request: Request<A>,
-    asked: Vec<Target>,
+    asked: Few<Target>,
     /// Which of them have not answered, a bit each.
     waiting: u32,
     /// The answer of a client that waits to hear whether it is stale.
-    held_back: Vec<Step<A>>,
+    held_back: Option<Box<Step<A>>>,
 }
 
 impl<A> Default for Pending<A> {
@@ -220,7 +223,7 @@ impl<A> Pending<A> {
         }
         self.last += 1;
         self.deadlines.insert((request.deadline, self.last));
-        let mut row = Box::new(Row { request, asked: Vec::new(), waiting: 0, held_back: Vec::new() });
+        let mut row = Box::new(Row { request, asked: Few::new(), waiting: 0, held_back: None });
         steps.push(row.ask(self.last, targets));
         self.rows.insert(self.last, row);
         Some(self.last << ASKED_BITS)
@@ -263,15 +266,22 @@ impl<A> Pending<A> {
         steps: &mut Vec<Step<A>>,
     ) {
         let id = split(tag).0;
-        let Some(((target, _), row)) = self.asked(tag).zip(self.rows.get(&id)) else { return };
+        let Some(row) = self.asked(tag).and_then(|_| self.rows.get(&id)) else { return };
         let Request { place, view: began_with, .. } = &row.request;
         let is_outdated = view.fence(place.tree) != began_with.fence(place.tree);
         if is_outdated && row.is_awaited() {
             steps.extend(self.remove(id).map(|row| Step::Again(Box::new(row.request))));
         } else if agree && !is_outdated {
-            steps.push(row.question(vec![(tag, target)]));
+            self.ask_again(tag, steps);
         } else {
             self.answered(tag, Err("it goes by other owners".to_owned()), around, steps);
+        }
+    }
+
+    /// Repeats a question that is still open, with the whole state if it is a write.
+    pub(super) fn ask_again(&self, tag: u64, steps: &mut Vec<Step<A>>) {
+        if let Some(((target, _), row)) = self.asked(tag).zip(self.rows.get(&split(tag).0)) {
+            steps.push(Step::Ask(Question { new: None, ..row.question(smallvec![(tag, target)]) }));
         }
     }
 
@@ -305,9 +315,9 @@ impl<A> Pending<A> {
             return steps.push(Step::TryLater(Box::new(row.request)));
         }
         let verdict = self.judge(&row.request, around);
-        if let [Step::Got { staleness, .. }] = &mut row.held_back[..] {
+        if let Some(Step::Got { staleness, .. }) = row.held_back.as_deref_mut() {
             *staleness = verdict;
-            steps.append(&mut row.held_back);
+            steps.extend(row.held_back.map(|it| *it));
         }
     }
 
@@ -321,7 +331,8 @@ impl<A> Pending<A> {
             let since = (around.now)() + Duration::from_millis(client.options.timeout_ms.into()) - *deadline;
             (around.time)().saturating_sub(since.as_millis().try_into().unwrap_or(u64::MAX))
         };
-        let verdict = held.staleness(view.placement(place.tree).readers().len(), around.last_stamp, began)?;
+        let verdict =
+            held.staleness(view.placement(place.tree).readers().len(), (around.last_stamp)(place), began)?;
         self.staleness.count(place, client.options.consistency, verdict);
         Some(verdict)
     }
@@ -355,15 +366,15 @@ impl<A> Row<A> {
     fn ask(&mut self, id: u64, targets: &[Target]) -> Step<A> {
         let first = self.asked.len();
         let asked = (first..1 << ASKED_BITS).zip(targets);
-        let asked: Vec<_> = asked.map(|(index, &target)| (id << ASKED_BITS | index as u64, target)).collect();
+        let asked: Few<_> = asked.map(|(index, &target)| (id << ASKED_BITS | index as u64, target)).collect();
         self.asked.extend(asked.iter().map(|(_, target)| *target));
         self.waiting |= (1 << self.asked.len()) - (1 << first);
-        self.question(asked)
+        Step::Ask(self.question(asked))
     }
 
-    fn question(&self, mut asked: Vec<(u64, Target)>) -> Step<A> {
+    fn question(&self, mut asked: Few<(u64, Target)>) -> Question {
         let Request { place, view, trace, deadline, work } = &self.request;
-        let mut reading = Reading::default();
+        let (mut reading, mut new) = (Reading::default(), None);
         let state = match work {
             Work::Get { client, session, .. } => {
                 let pulls = session.as_ref().is_some_and(|it| it.attempts > 0 && !it.is_local);
@@ -372,13 +383,14 @@ impl<A> Row<A> {
                 None
             }
             Work::Repair { state } => Some(state.clone()),
-            Work::Put { state, here, .. } => {
+            Work::Put { state, here, written, .. } => {
+                new = Some(Dot::new(Actor(written.dot.0), written.dot.1));
                 asked.retain(|(_, target)| Some(target.replica) != *here);
                 Some(state.clone())
             }
         };
         let (place, view) = (place.clone(), view.clone());
-        Step::Ask(Question { place, view, trace: *trace, deadline: *deadline, reading, state, asked })
+        Question { place, view, trace: *trace, deadline: *deadline, reading, state, new, asked }
     }
 
     fn take(&mut self, target: Target, result: Result<Said, String>, steps: &mut Vec<Step<A>>) {
@@ -452,7 +464,7 @@ impl<A> Row<A> {
                     held.count_incomplete();
                 }
                 if let Some(asker) = client.asker.take_if(|_| held.counted() >= *needed) {
-                    let known = held.known(around.last_stamp);
+                    let known = held.known((around.last_stamp)(place));
                     if known.siblings().is_empty() && held.is_of_stand_ins_alone() {
                         steps.push(Step::Refuse { asker, refusal: Refusal::unavailable(NO_OWNER) });
                         return true;
@@ -461,12 +473,16 @@ impl<A> Row<A> {
                     let (known, replicas) = (held.seen(known), held.replicas().collect());
                     let session = session.take().map(|it| (it, std::mem::take(&mut held.clock)));
                     held.told = Some(known.clone());
-                    let due = if client.options.staleness { &mut self.held_back } else { &mut *steps };
-                    due.push(Step::Got { asker, place, view, known, replicas, session, staleness: None });
+                    let got = Step::Got { asker, place, view, known, replicas, session, staleness: None };
+                    if client.options.staleness {
+                        self.held_back = Some(Box::new(got))
+                    } else {
+                        steps.push(got)
+                    }
                 }
                 if client.asker.is_none() {
                     if is_last {
-                        let state = held.known(around.last_stamp);
+                        let state = held.known((around.last_stamp)(place));
                         let lagging = held.lagging(&state);
                         if *repairs && !lagging.is_empty() {
                             let (place, view, trace) = (place.clone(), view.clone(), *trace);
@@ -527,7 +543,7 @@ impl<A> Row<A> {
         let missing = if held.counted() < *needed {
             Ok(Some(Missing::default()))
         } else {
-            let known = held.seen(held.known(around.last_stamp));
+            let known = held.seen(held.known((around.last_stamp)(place)));
             read.admit(place.tree, &known, &held.clock, view.configuration.version().epoch())
         };
         match missing {
@@ -561,7 +577,7 @@ impl<A> Row<A> {
             }
             Work::Put { client, stored, .. } => {
                 let (have, needed) = stored.shortfall().unwrap_or_default();
-                let replicas: Vec<_> = stored.have().map(|it| view.name(it)).collect();
+                let replicas: Few<_> = stored.have().map(|it| view.name(it)).collect();
                 let reasons: String = stored.reasons.iter().map(|reason| format!("; {reason}")).collect();
                 let replicas = replicas.join(", ");
                 (client, format!("{have} of {needed} replicas stored it in time ({replicas}){reasons}"))

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::{Refusal, RefusalCode, RequestOptions, Written};
 use chinwag_storage::{Causal, KeyState};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
 use super::outcomes::Asker;
@@ -18,13 +18,15 @@ use super::tokens::check_size;
 use super::{Requests, deadline, names, too_few};
 use crate::buckets::Kind;
 use crate::cluster::AskError;
-use crate::cluster::view::{Target, View};
+use crate::cluster::view::{Few, Target, View};
 use crate::cluster::wire::ForwardedPut;
 use crate::place::Place;
 use crate::witness::Moment;
 
 /// How long a put waits for its owner to hear the time, before another is asked.
 const TIME_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a client waits to hear that its key has too many siblings. It is likely to try again at once, and for ever.
+const CROWDED_PAUSE: Duration = Duration::from_millis(200);
 /// The most that one write adds to a token: an actor, a tree, a run and a stamp, to each of its two floors.
 const TOKEN_GROWTH_MAX: usize = 128;
 const NO_TIME: &str = "this member has just started and has not yet heard from the others what time it is, by which the last \
@@ -53,6 +55,7 @@ impl Requests {
             match time {
                 Ok(()) if is_owner => this.coordinate(place, &context, put, asker),
                 time => match this.forward(&place, &mut put, time.err()).await {
+                    Some(Err(refusal)) => this.refuse_checked(asker, refusal, put.options),
                     Some(outcome) => asker.written(&this.outcomes, outcome),
                     None => this.put(put, asker),
                 },
@@ -104,6 +107,21 @@ impl Requests {
             None => Causal::default(),
         };
         Ok((place, context))
+    }
+
+    /// Refuses a put that has passed its [check](Self::check). One that is invalid all the same is held for [`CROWDED_PAUSE`].
+    fn refuse_checked(&self, mut asker: Asker, refusal: Refusal, options: RequestOptions) {
+        let (Asker::Put { reply, .. }, RefusalCode::Invalid, Some(this)) =
+            (&mut asker, refusal.code, self.this.upgrade())
+        else {
+            return asker.refused(&self.outcomes, refusal);
+        };
+        reply.free_memory();
+        let pause = CROWDED_PAUSE.min(Duration::from_millis(options.timeout_ms.into()) / 2);
+        self.ambient.tasks.spawn(async move {
+            this.ambient.unless_stopped(sleep(pause)).await;
+            asker.refused(&this.outcomes, refusal);
+        });
     }
 
     /// Sends the put to the first owner that can be connected to, and then to no other unless that one has done nothing. If
@@ -181,13 +199,13 @@ impl Requests {
         view: &View,
         place: &Place,
         options: RequestOptions,
-    ) -> Result<(Stored, Vec<Target>), Refusal> {
+    ) -> Result<(Stored, Few<Target>), Refusal> {
         let quorums = view.placement(place.tree).write_quorums(place.needed(options.consistency)?);
         let targets = self
             .targets(view, place.tree, self.is_sloppy(options), &quorums, |it| self.cluster.takes_writes(it));
         let mut targets = targets.map_err(|refusal| self.with_refusals(view, place, refusal))?;
         let stored = Stored::new(quorums, &targets);
-        targets.primaries.append(&mut targets.stand_ins);
+        targets.primaries.extend(targets.stand_ins);
         Ok((stored, targets.primaries))
     }
 
@@ -248,7 +266,7 @@ impl Requests {
         });
         let (stored, mut asked, (written, session)) = match begun {
             Ok(begun) => begun,
-            Err(refusal) => return asker.refused(&self.outcomes, refusal),
+            Err(refusal) => return self.refuse_checked(asker, refusal, options),
         };
         self.replica.saw(options.trace, me, Moment::Served);
         let context = self.seal(&place, &written.context);
@@ -274,7 +292,7 @@ impl Requests {
 pub(super) fn written(
     view: &View,
     Version { dot, context, session }: Version,
-    replicas: Vec<NodeId>,
+    replicas: Few<NodeId>,
 ) -> Written {
     Written { context, dot, replicas: names(view, replicas), session }
 }

@@ -9,7 +9,7 @@ use chinwag_merkle::TreeId;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{Causal, KeyState, Stamp};
 
-use crate::cluster::view::{Target, Targets, View, among};
+use crate::cluster::view::{Few, Target, Targets, View, among};
 
 /// One replica's answer to a read or write.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Answer<T> {
 #[derive(Debug, Default)]
 pub(super) struct Stored {
     /// Owners that have it.
-    primaries: Vec<Target>,
+    primaries: Few<Target>,
     /// Fallbacks that keep it as a hint.
     stand_ins: Vec<Target>,
     /// What it needs of the owners, and of the former ones while they change; each with how many stand-ins count.
@@ -91,8 +91,8 @@ impl Stored {
 #[derive(Debug, Default)]
 pub(super) struct Held {
     /// What those have seen the end of that hold nothing: for the client alone.
-    over: KeyState,
-    answered: Vec<(Target, Arc<KeyState>)>,
+    over: Option<Arc<KeyState>>,
+    answered: Few<(Target, Arc<KeyState>)>,
     /// Owners that are being filled: what they lack may be there all the same.
     incomplete: Vec<(NodeId, Arc<KeyState>)>,
     pub(super) failed: Vec<(NodeId, String)>,
@@ -120,8 +120,8 @@ impl Held {
 
     /// What is `known` and what those have seen the end of that hold nothing: what a reader is to know.
     pub(super) fn seen(&self, mut known: Arc<KeyState>) -> Arc<KeyState> {
-        if self.over != KeyState::default() {
-            Arc::make_mut(&mut known).merge(&self.over);
+        if let Some(over) = &self.over {
+            Arc::make_mut(&mut known).merge(over);
         }
         known
     }
@@ -177,8 +177,9 @@ impl Held {
 
     /// The owners that hold less than is `known`. What a fallback lacks is none of its business.
     pub(super) fn lagging(&self, known: &KeyState) -> Vec<Target> {
-        let lags =
-            |(target, state): &&(Target, Arc<KeyState>)| target.hint_for.is_none() && state.lacks_of(known);
+        let lags = |(target, state): &&(Target, Arc<KeyState>)| {
+            target.hint_for.is_none() && !std::ptr::eq(&**state, known) && state.lacks_of(known)
+        };
         self.answered.iter().filter(lags).map(|(target, _)| *target).collect()
     }
 
@@ -186,7 +187,9 @@ impl Held {
     pub(super) fn take(&mut self, Answer { target, result }: Answer<Arc<KeyState>>) {
         match result {
             Ok(state) if state.siblings().is_empty() => {
-                self.over.merge(&state);
+                if !state.context().is_empty() {
+                    Arc::make_mut(self.over.get_or_insert_default()).merge(&state);
+                }
                 self.answered.push((target, Arc::default()));
             }
             Ok(state) => self.answered.push((target, state)),

@@ -190,7 +190,7 @@ impl Voting {
                 let this = self.clone();
                 self.answer(key, fence, ask.clone(), move |response| this.heard(tag, Some(response)));
             } else if let Some(address) = self.cluster.way_to(view, acceptor) {
-                self.cluster.ask_at(address, tag, until, request.clone());
+                self.cluster.ask_at(address, tag, until, &request);
             } else {
                 self.heard(tag, None);
             }

@@ -169,7 +169,11 @@ impl Member {
 
     /// A key as it is stored; empty if none is given.
     pub(super) fn stored_key(&self, key: &Bytes) -> Result<Bytes, Refusal> {
-        let stored = if key.is_empty() { Ok(Vec::new()) } else { self.config.founding.key_space.parse(key) };
+        let stored = if key.is_empty() {
+            Ok(Vec::new())
+        } else {
+            self.config.founding.key_space.parse(key).map(Vec::from)
+        };
         stored.map(Bytes::from).map_err(|error| Refusal::invalid(error.to_string()))
     }
 

@@ -219,6 +219,12 @@ fn transport(member: &Member, metrics: &mut Metrics) {
         "Requests of clients that were refused because as much was under way as the memory allows.",
         member.doors.endpoints.iter().map(|it| it.turned_away.requests.value()).sum(),
     );
+    let drops = |it: &Endpoint| Some(sample(&[("channel", it.channel.label())], it.drops()?));
+    metrics.counters(
+        "chinwag_transport_udp_drops_total",
+        "Datagrams that Linux dropped because the socket's buffer was full: raise net.core.rmem_max.",
+        member.doors.endpoints.iter().filter_map(drops).collect(),
+    );
     let datagrams = &member.doors.datagrams;
     let samples =
         [("sent", &datagrams.sent), ("received", &datagrams.received), ("dropped", &datagrams.dropped)];

@@ -18,12 +18,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
+use chinwag_membership::chain::Fence;
+use chinwag_merkle::Element;
 use chinwag_protocol::Role;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{Ask, Located, Refusal, Request, Response, RingInfo};
-use chinwag_storage::{Refusal as StoreRefusal, Store};
+use chinwag_storage::{Refusal as StoreRefusal, Store, StoreKey};
 use rand::RngExt;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -33,7 +35,7 @@ use crate::ambient::{Ambient, Tasks};
 use crate::buckets::Kind;
 use crate::cluster::Cluster;
 use crate::cluster::gossip::Answer;
-use crate::cluster::wire::{ForwardedPut, MemberRequest, MemberResponse};
+use crate::cluster::wire::{ForwardedPut, MemberRequest, MemberResponse, Reading};
 use crate::config::Config;
 use crate::repair::{Repair, anti_entropy, refill};
 use crate::replica::Replica;
@@ -43,6 +45,7 @@ use crate::requests::{Get, Requests, StalenessCounts};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::Datagrams;
 use crate::transport::serve::Service;
+use crate::witness::Moment;
 
 /// A running member: all its parts, and the doors through which it is asked.
 #[derive(Debug)]
@@ -84,6 +87,15 @@ impl Service for Member {
                 Err(_malformed) => reply.refuse(),
             },
         }
+    }
+
+    fn patience(request: &[u8]) -> Duration {
+        let timeout_ms = match codec::decode(request) {
+            Ok(Request::Get { options, .. } | Request::Put { options, .. }) => options.timeout_ms,
+            Ok(Request::Register(request)) => request.timeout_ms,
+            Ok(_) | Err(_) => u32::MAX,
+        };
+        Duration::from_millis(timeout_ms.into()) / 2
     }
 
     fn refuse_for_memory(&self, reply: Reply) {
@@ -128,20 +140,7 @@ impl Member {
         match request {
             MemberRequest::Read { key, fence, reading, seen, trace } => {
                 self.ambient.demand.asked();
-                let view = self.cluster.view();
-                let as_owner = reading.is_strict || reading.is_of_session;
-                let Some(tree) = view.agrees_on(&key, fence, as_owner.then_some(me)) else {
-                    return answer(reply, &MemberResponse::OtherEpoch);
-                };
-                let response = match self.requests.read_here(&view, tree, &key, reading, trace) {
-                    Ok((MemberResponse::State(_), held @ Some(_))) if held == seen => MemberResponse::Same,
-                    Ok((MemberResponse::Vouched(_, clock), held @ Some(_))) if held == seen => {
-                        MemberResponse::Vouched(None, clock)
-                    }
-                    Ok((response, _)) => response,
-                    Err(reason) => MemberResponse::Failed(reason),
-                };
-                answer(reply, &response);
+                answer(reply, &self.read(&key, fence, reading, seen, trace));
             }
             MemberRequest::Write { key, fence, state, hint_for, trace } => {
                 self.ambient.demand.asked();
@@ -169,6 +168,15 @@ impl Member {
                     answer(reply, &response);
                 });
             }
+            MemberRequest::Add { key, fence, delta, trace } => {
+                match self.replica.read_own(&key).ok().and_then(|held| delta.complete(&held)) {
+                    Some(state) => self.take_members(
+                        MemberRequest::Write { key, fence, state: state.into(), hint_for: None, trace },
+                        reply,
+                    ),
+                    None => answer(reply, &MemberResponse::NeedsAll),
+                }
+            }
             MemberRequest::Coordinate(put, fence) => {
                 self.ambient.demand.asked();
                 let view = self.cluster.view();
@@ -194,6 +202,36 @@ impl Member {
                 };
                 self.ambient.tasks.spawn(answering.in_current_span());
             }
+        }
+    }
+
+    /// The answer to [`MemberRequest::Read`].
+    fn read(
+        &self,
+        key: &StoreKey,
+        fence: Fence,
+        reading: Reading,
+        seen: Option<Element>,
+        trace: Option<u64>,
+    ) -> MemberResponse {
+        let (view, as_owner) = (self.cluster.view(), reading.is_strict || reading.is_of_session);
+        let Some(tree) = view.agrees_on(key, fence, as_owner.then_some(self.cluster.me)) else {
+            return MemberResponse::OtherEpoch;
+        };
+        if !reading.is_of_session
+            && seen.is_some_and(|it| self.store.surely_holds(key, it))
+            && self.cluster.is_complete(&view, tree, reading.is_strict) == Ok(true)
+        {
+            self.replica.saw(trace, self.cluster.me, Moment::Served);
+            return MemberResponse::Same;
+        }
+        match self.requests.read_here(&view, tree, key, reading, trace) {
+            Ok((MemberResponse::State(_), held @ Some(_))) if held == seen => MemberResponse::Same,
+            Ok((MemberResponse::Vouched(_, clock), held @ Some(_))) if held == seen => {
+                MemberResponse::Vouched(None, clock)
+            }
+            Ok((response, _)) => response,
+            Err(reason) => MemberResponse::Failed(reason),
         }
     }
 
@@ -252,6 +290,7 @@ impl Member {
             MemberRequest::Sizes => MemberResponse::Sizes(self.sizes()),
             MemberRequest::Read { .. }
             | MemberRequest::Write { .. }
+            | MemberRequest::Add { .. }
             | MemberRequest::Coordinate(..)
             | MemberRequest::Register { .. } => {
                 return None;

@@ -142,14 +142,14 @@ impl Links {
 
     /// Sends a request to the member at `address`, dialling it if need be. The asker is told what came of it, or nothing if
     /// that takes longer than `until`.
-    pub(crate) fn ask(&self, address: SocketAddr, tag: u64, until: Instant, body: Bytes) {
+    pub(crate) fn ask(&self, address: SocketAddr, tag: u64, until: Instant, body: &[u8]) {
         if let Some((_, caller)) = self.opened(address)
-            && caller.ask(tag, until, &body).is_ok()
+            && caller.ask(tag, until, body).is_ok()
         {
             self.queues.calls.note(caller.queued());
             return;
         }
-        let links = self.clone();
+        let (links, body) = (self.clone(), body.to_vec());
         let asking = async move {
             let asked = match links.open(address).await {
                 Ok((connection, caller)) => {

@@ -14,7 +14,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::count::TurnedAway;
-use crate::parts::{Parts, WallClock};
+use crate::parts::{Parts, SocketFactory, WallClock};
 
 /// Datagrams that wait to be sent on one connection, in bytes.
 pub(crate) const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
@@ -85,6 +85,7 @@ pub enum EndpointError {
 pub(crate) struct Endpoint {
     pub(crate) channel: Channel,
     pub(crate) quic: quinn::Endpoint,
+    sockets: Arc<dyn SocketFactory>,
     handshakes: Arc<Mutex<Handshakes>>,
     pub(crate) turned_away: Arc<TurnedAway>,
 }
@@ -130,7 +131,13 @@ impl Endpoint {
         .map_err(bind)?;
         let handshakes =
             Handshakes { secret: secret.clone(), tls: parts.tls.clone(), server, client, minted };
-        Ok(Self { channel, quic, handshakes: Arc::new(Mutex::new(handshakes)), turned_away: Arc::default() })
+        Ok(Self {
+            channel,
+            quic,
+            sockets: parts.sockets.clone(),
+            handshakes: Arc::new(Mutex::new(handshakes)),
+            turned_away: Arc::default(),
+        })
     }
 
     /// Mints a new certificate, of another secret if one is given. Connections that are open stay so.
@@ -148,6 +155,11 @@ impl Endpoint {
         (it.secret, it.minted) = (secret, now);
         self.quic.set_server_config(Some(it.server.clone()));
         Ok(())
+    }
+
+    /// See [`SocketFactory::drops`].
+    pub(crate) fn drops(&self) -> Option<u64> {
+        self.sockets.drops(self.quic.local_addr().ok()?)
     }
 
     /// When its certificate ends, since 1970.
@@ -207,6 +219,8 @@ fn transport(channel: Channel) -> quinn::TransportConfig {
             // The default of 25 ms is the tail of every lost packet.
             let mut ack = AckFrequencyConfig::default();
             ack.max_ack_delay(Some(Duration::from_millis(1)));
+            // A batch is a few packets, which its answer acknowledges in passing. By default two get a packet of their own.
+            ack.ack_eliciting_threshold(9_u8.into());
             transport.ack_frequency_config(Some(ack));
         }
     }

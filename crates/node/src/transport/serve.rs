@@ -33,6 +33,8 @@ pub(crate) const OPENING_CALL: u64 = 0;
 pub(crate) trait Service: Send + Sync + 'static {
     /// Takes a request in hand; the answer goes to `reply`, now or later.
     fn take(self: &Arc<Self>, role: Role, request: &[u8], reply: Reply);
+    /// How long a client's request may wait for memory, so that a refusal comes well before its deadline.
+    fn patience(request: &[u8]) -> Duration;
     /// Refuses a client's request for which there is no memory; nothing was done.
     fn refuse_for_memory(&self, reply: Reply);
     /// A stream that opened with [`OPENING_CALL`]: runs it to its end; `None` if what came is no exchange, which ends the
@@ -200,7 +202,9 @@ async fn take_requests<S: Service>(
             Role::Member => None,
             Role::Client => {
                 let bytes = body.len().max(line.answer_bytes.load(Ordering::Relaxed));
-                let taken = room.take(bytes, !was_refused).await;
+                // Who was refused last time does not wait again: its requests have waited as long behind that one.
+                let taken =
+                    room.take(bytes, || if was_refused { Duration::ZERO } else { S::patience(&body) }).await;
                 was_refused = taken.is_none();
                 taken
             }

@@ -4,10 +4,11 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
+use tokio::sync::Notify;
 
 /// Resolves when a batch and every earlier one are durable as configured. Dropping it changes nothing but that nobody
 /// learns of it.
@@ -66,6 +67,10 @@ impl Commit {
     /// # Errors
     /// See [`CommitError`].
     pub fn wait(mut self) -> Result<(), CommitError> {
+        // This may be the appender's thread.
+        if let State::Submitted { progress, .. } = &self.0 {
+            progress.rouse_thread();
+        }
         let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
         let mut context = Context::from_waker(&waker);
         loop {
@@ -107,6 +112,9 @@ pub(super) struct Progress {
     /// This batch and all before it are durable.
     finished: AtomicU64,
     writer: OnceLock<Thread>,
+    /// Whether there is an [`Appender`](super::Appender). It is then told in place of the thread.
+    pub(super) has_appender: AtomicBool,
+    pub(super) appender: Notify,
     waiting: Mutex<Waiting>,
 }
 
@@ -129,7 +137,16 @@ impl Progress {
     }
 
     /// Has what was submitted written.
-    pub(super) fn rouse(&self) {
+    fn rouse(&self) {
+        if self.has_appender.load(Ordering::SeqCst) {
+            self.appender.notify_one()
+        } else {
+            self.rouse_thread()
+        }
+    }
+
+    /// Has the writing thread see what is to be done.
+    pub(super) fn rouse_thread(&self) {
         if let Some(writer) = self.writer.get() {
             writer.unpark();
         }
@@ -137,12 +154,11 @@ impl Progress {
 
     /// Resolves the commits of a batch and all before it.
     pub(super) fn finish(&self, number: u64) {
-        self.finished.store(number, Ordering::Release);
+        self.finished.fetch_max(number, Ordering::Release);
         let mut waiting = self.waiting.lock();
-        let later = waiting.wakers.split_off(&(number + 1));
-        let resolved = std::mem::replace(&mut waiting.wakers, later);
-        drop(waiting);
-        resolved.into_values().for_each(Waker::wake);
+        while let Some(resolved) = waiting.wakers.first_entry().filter(|it| *it.key() <= number) {
+            resolved.remove().wake();
+        }
     }
 
     /// Resolves all that is not finished: up to batch `number` with the reason, and beyond because of it.

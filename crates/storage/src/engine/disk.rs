@@ -12,7 +12,7 @@ use super::mirror::mirror;
 use super::recent::Recent;
 use super::salvage;
 use super::tables::{Stored, Tables, in_words, is_damage};
-use super::writer::{Changes, Patience, Reserve, Sink, Start, SyncPolicy, Writer};
+use super::writer::{Appender, Changes, Patience, Reserve, Sink, Start, SyncPolicy, Writer};
 use super::{Batch, CloseError, Commit, Engine, Health, Page, ReadError, Refusal, Table};
 use crate::format;
 use bytes::Bytes;
@@ -96,7 +96,7 @@ impl DiskEngine {
     pub fn open(path: impl AsRef<Path>, options: DiskOptions) -> Result<Self, OpenError> {
         let directory = LockedDirectory::open(path.as_ref())?;
         let is_distrusted = salvage::if_damaged(&directory)?;
-        let tables = open_tables(&directory, &directory.database(), options.memory_bytes / 4)?;
+        let tables = open_tables(&directory, &directory.database(), options.memory_bytes / 8)?;
         let unusable = |source| OpenError::Unusable { path: directory.path().to_owned(), source };
         let path = directory.log();
         fs::create_dir_all(&path).map_err(unusable)?;
@@ -133,7 +133,7 @@ impl DiskEngine {
             mirrored => mirrored.map_err(unusable)?,
         }
         let options = DiskOptions { reserve_bytes: 0, ..DiskOptions::default() };
-        let tables = open_tables(&directory, &copy, options.memory_bytes / 4)?;
+        let tables = open_tables(&directory, &copy, options.memory_bytes / 8)?;
         let mut found = recover(&directory, &tables, &directory.log())?;
         if found.gaps > 0 || salvage::is_flagged(&directory).map_err(unusable)? {
             forget_claims(&tables, &mut found.recent).map_err(|error| damaged(&directory, &error))?;
@@ -170,10 +170,15 @@ impl DiskEngine {
         let background = background.transpose().map_err(unusable)?;
         let reserve = Reserve { directory: path.into(), bytes: options.reserve_bytes };
         let memory = usize::try_from(options.memory_bytes).unwrap_or(usize::MAX);
-        let disk = Disk { log, directory: path.to_owned(), background, recent_bytes_due: memory / 8 };
-        let patience = Patience { stall_bound: options.stall_bound, bytes: memory };
+        let disk = Disk { log, directory: path.to_owned(), background, recent_bytes_due: memory / 4 };
+        let patience = Patience { stall_bound: options.stall_bound, bytes: memory - memory / 8 };
         let writer = Writer::start(disk, policy, patience, reserve, Start { recent, last });
         Ok(Self { writer: writer.map_err(unusable)?, files: Mutex::new(Some(Arc::clone(&files))) })
+    }
+
+    /// Lets the caller append to the log, which saves handing each group of batches to another thread and back.
+    pub fn appender(&self) -> Appender {
+        self.writer.appender()
     }
 
     /// About how many records there are, the removed and overwritten ones that are still on disk included.
@@ -308,9 +313,9 @@ fn recover(directory: &LockedDirectory, tables: &Tables, path: &Path) -> Result<
 /// from the versions that are there, and exchanges teach them the rest. Sums are made anew.
 fn forget_claims(tables: &Tables, recent: &mut Recent) -> Result<(), ReadError> {
     for table in [Table::Clocks, Table::Sums, Table::Marks, Table::Meta, Table::Journal] {
-        let mut claims: Vec<Bytes> = recent.range(table, b"", None).map(|(key, _)| key.clone()).collect();
+        let mut claims: Vec<_> = recent.range(table, b"", None).map(|(key, _)| key.clone()).collect();
         for record in tables.range(table, b"", None) {
-            claims.push(record?.0);
+            claims.push(record?.0[..].into());
         }
         claims.retain(|key| table != Table::Meta || format::is_own_note(table, key));
         claims.into_iter().for_each(|key| recent.set(table, key, None));

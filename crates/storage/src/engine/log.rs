@@ -78,7 +78,7 @@ impl Log {
 
     /// Writes batches as [`append`] makes them. They survive the process, and not yet a loss of power.
     pub(super) fn write(&mut self, batches: &[u8]) -> io::Result<()> {
-        if self.file.metadata()?.nlink() == 0 {
+        if is_deleted(&self.file)? {
             return Err(io::Error::new(
                 ErrorKind::NotFound,
                 "the data directory was deleted under the member",
@@ -115,6 +115,17 @@ impl Log {
     pub(super) fn directory(&self) -> &Path {
         &self.directory
     }
+}
+
+fn is_deleted(file: &File) -> io::Result<bool> {
+    // Once Linux has been asked for a file's times, it takes the trouble to update them at the next write.
+    #[cfg(target_os = "linux")]
+    if let Ok(it) =
+        rustix::fs::statx(file, c"", rustix::fs::AtFlags::EMPTY_PATH, rustix::fs::StatxFlags::NLINK)
+    {
+        return Ok(it.stx_nlink == 0);
+    }
+    Ok(file.metadata()?.nlink() == 0)
 }
 
 fn path_of(directory: &Path, segment: u64) -> PathBuf {
@@ -220,8 +231,8 @@ pub(super) fn append(batches: &mut Vec<u8>, number: u64, batch: &Batch) {
         batches.extend_from_slice(change.record.as_deref().unwrap_or_default());
     }
     let (header, body) = batches[start..].split_at_mut(HEADER_BYTES);
-    let (length, checksum) = (length(body), xxh3_64(body).to_le_bytes());
-    header.copy_from_slice(&[&length[..], &checksum].concat());
+    header[..4].copy_from_slice(&length(body));
+    header[4..].copy_from_slice(&xxh3_64(body).to_le_bytes());
 }
 
 fn length(bytes: &[u8]) -> [u8; 4] {
@@ -254,7 +265,7 @@ fn read_changes(mut changes: &[u8], recent: &mut Recent) {
             tracing::error!("a batch of the log makes no sense: it was written by another version");
             return;
         };
-        recent.set(table, Bytes::copy_from_slice(key), record.map(Bytes::copy_from_slice));
+        recent.set(table, key.into(), record.map(Bytes::copy_from_slice));
     }
 }
 

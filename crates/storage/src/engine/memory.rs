@@ -64,8 +64,8 @@ impl Engine for MemoryEngine {
         for change in batch.changes {
             let records = tables.entry(change.table).or_default();
             match change.record {
-                Some(record) => records.insert(change.key, record),
-                None => records.remove(&change.key),
+                Some(record) => records.insert(Bytes::copy_from_slice(&change.key), record),
+                None => records.remove(&change.key[..]),
             };
         }
         Commit::settled(Ok(()))

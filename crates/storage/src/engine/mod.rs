@@ -24,6 +24,7 @@ pub(crate) use log::ends_of_batches;
 pub use memory::MemoryEngine;
 #[cfg(test)]
 pub(crate) use platter::{Fault, Platter};
+pub use writer::Appender;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -170,6 +171,9 @@ pub trait Engine: Send + Sync + Debug {
 /// Records in key order.
 pub type Page = Vec<(Bytes, Bytes)>;
 
+/// A key of a table. A short one needs no memory of its own, and is compared without following a pointer.
+pub(crate) type Place = SmallVec<[u8; 40]>;
+
 /// Changes that take effect together.
 #[derive(Debug, Clone, Default)]
 pub struct Batch {
@@ -181,19 +185,23 @@ pub struct Batch {
 #[derive(Debug, Clone)]
 struct Change {
     table: Table,
-    key: Bytes,
+    key: Place,
     record: Option<Bytes>,
 }
 
 impl Batch {
     /// Writes `record` at `key`, over what is there.
-    pub fn put(&mut self, table: Table, key: impl Into<Bytes>, record: impl Into<Bytes>) {
-        self.changes.push(Change { table, key: key.into(), record: Some(record.into()) });
+    pub fn put(&mut self, table: Table, key: impl AsRef<[u8]>, record: impl Into<Bytes>) {
+        self.changes.push(Change {
+            table,
+            key: Place::from_slice(key.as_ref()),
+            record: Some(record.into()),
+        });
     }
 
     /// Removes what is at `key`, if anything.
-    pub fn remove(&mut self, table: Table, key: impl Into<Bytes>) {
-        self.changes.push(Change { table, key: key.into(), record: None });
+    pub fn remove(&mut self, table: Table, key: impl AsRef<[u8]>) {
+        self.changes.push(Change { table, key: Place::from_slice(key.as_ref()), record: None });
     }
 
     /// Asks that this batch survive a loss of power, whatever the engine's configured durability.
@@ -210,8 +218,8 @@ impl Batch {
     }
 
     /// What it changes, in order: where, and the record to write there or `None` to remove what is there.
-    pub fn changes(&self) -> impl Iterator<Item = (Table, &Bytes, Option<&Bytes>)> {
-        self.changes.iter().map(|change| (change.table, &change.key, change.record.as_ref()))
+    pub fn changes(&self) -> impl Iterator<Item = (Table, &[u8], Option<&Bytes>)> {
+        self.changes.iter().map(|change| (change.table, &change.key[..], change.record.as_ref()))
     }
 
     /// True if the batch changes nothing.

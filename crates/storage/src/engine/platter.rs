@@ -155,8 +155,8 @@ fn apply(tables: &mut Tables, batch: &Batch) {
     for change in &batch.changes {
         let records = tables.entry(change.table).or_default();
         match &change.record {
-            Some(record) => records.insert(change.key.clone(), record.clone()),
-            None => records.remove(&change.key),
+            Some(record) => records.insert(Bytes::copy_from_slice(&change.key), record.clone()),
+            None => records.remove(&change.key[..]),
         };
     }
 }

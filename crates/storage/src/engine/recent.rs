@@ -1,7 +1,7 @@
 //! Owns the last word on every key that was written since the tables were last added to: in memory, in order. Refuses to
 //! forget any of it; whoever has written it elsewhere drops the whole.
 
-use super::{Batch, Table};
+use super::{Batch, Place, Table};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,7 +12,7 @@ const ENTRY_BYTES: usize = 128;
 /// Records, and removals of records that the tables may have.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
-    tables: [BTreeMap<Bytes, Option<Bytes>>; Table::ALL.len()],
+    tables: [BTreeMap<Place, Option<Bytes>>; Table::ALL.len()],
     bytes: usize,
 }
 
@@ -24,7 +24,7 @@ impl Recent {
     }
 
     /// Notes a record, or its removal.
-    pub(super) fn set(&mut self, table: Table, key: Bytes, record: Option<Bytes>) {
+    pub(super) fn set(&mut self, table: Table, key: Place, record: Option<Bytes>) {
         let (key_bytes, record_bytes) = (key.len(), record.as_ref().map_or(0, Bytes::len));
         let before = self.tables[table.index()].insert(key, record);
         let freed = before.as_ref().map(|before| before.as_ref().map_or(0, Bytes::len));
@@ -43,13 +43,13 @@ impl Recent {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Place, &'a Option<Bytes>)> + use<'a> {
         let upper = to.map_or(Bound::Unbounded, Bound::Excluded);
         self.tables[table.index()].range::<[u8], _>((Bound::Included(from), upper))
     }
 
     /// All of it, by table and in the order of keys.
-    pub(super) fn all(&self) -> impl Iterator<Item = (Table, &Bytes, &Option<Bytes>)> {
+    pub(super) fn all(&self) -> impl Iterator<Item = (Table, &Place, &Option<Bytes>)> {
         Table::ALL.into_iter().flat_map(|table| {
             self.tables[table.index()].iter().map(move |(key, record)| (table, key, record))
         })

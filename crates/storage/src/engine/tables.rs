@@ -77,20 +77,20 @@ impl Tables {
     /// Adds what the log said last on every key, up to the batch with this number, at once or not at all. It survives a loss of
     /// power.
     pub(super) fn add(&self, recent: &Recent, last_batch: u64) -> Result<(), lsm_tree::Error> {
-        self.fill(recent.all().map(|(table, key, record)| (table, key.clone(), record.clone())), last_batch)
+        self.fill(recent.all().map(|(table, key, record)| (table, key, record.clone())), last_batch)
     }
 
     /// Adds records, and removals of some, which come in the order of tables and keys.
     pub(super) fn fill(
         &self,
-        records: impl IntoIterator<Item = (Table, Bytes, Option<Bytes>)>,
+        records: impl IntoIterator<Item = (Table, impl AsRef<[u8]>, Option<Bytes>)>,
         last_batch: u64,
     ) -> Result<(), lsm_tree::Error> {
         let mut added = self.tree.ingestion()?;
         for (table, key, record) in records {
             match record {
-                Some(record) => added.write(place(table, &key), record)?,
-                None => added.write_tombstone(place(table, &key))?,
+                Some(record) => added.write(place(table, key.as_ref()), record)?,
+                None => added.write_tombstone(place(table, key.as_ref()))?,
             }
         }
         added.write(LAST_BATCH, last_batch.to_le_bytes())?;
@@ -239,11 +239,7 @@ mod tests {
         let tables = Tables::open(directory.path(), 1 << 20).unwrap();
         for record in [Some(Bytes::from("record")), None] {
             tables
-                .fill(
-                    (0..1000_u32)
-                        .map(|it| (Table::Registers, it.to_be_bytes().to_vec().into(), record.clone())),
-                    1,
-                )
+                .fill((0..1000_u32).map(|it| (Table::Registers, it.to_be_bytes(), record.clone())), 1)
                 .unwrap();
         }
         tables.rewrite().unwrap();

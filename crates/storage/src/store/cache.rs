@@ -5,64 +5,96 @@ use crate::version::KeyState;
 use chinwag_merkle::Element;
 use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
-use siphasher::sip::SipHasher13;
+use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fmt;
-use std::hash::BuildHasher;
-use std::sync::Arc;
+use std::hash::{BuildHasherDefault, Hasher};
 
+/// What a state takes beside its bytes: its place in the cache, and what the allocator adds.
+const ENTRY_BYTES: u64 = 88;
 /// What a key state of middling size weighs; only a hint for the cache's own bookkeeping.
-const WEIGHT_TYPICAL: u64 = 512;
+const WEIGHT_TYPICAL: u64 = 1024;
 
-/// The states read or written lately, up to a number of bytes.
-pub(super) struct HotStates(Cache<StoreKey, Hot, Weight, Keyed, DefaultLifecycle<StoreKey, Hot>>);
+/// The states read or written lately, up to a number of bytes. They are kept encoded, which is several times smaller, and under a
+/// keyed hash of their key, so that clients cannot choose keys that collide.
+pub(super) struct HotStates {
+    states: Cache<u128, Hot, Weight, BuildHasherDefault<LastBytes>, DefaultLifecycle<u128, Hot>>,
+    hasher: SipHasher13,
+}
 
-/// A state and its element, which costs a hash of the whole record to compute.
-#[derive(Clone)]
+/// The body of a record and its element, which costs a hash of all of it to compute.
 pub(super) struct Hot {
-    pub(super) state: Arc<KeyState>,
+    body: Box<[u8]>,
     pub(super) element: Element,
 }
 
+impl Hot {
+    pub(super) fn state(&self) -> KeyState {
+        postcard::from_bytes(&self.body).expect("it was a state when it was kept")
+    }
+}
+
 impl HotStates {
-    /// `seed` keys the hash, so that clients cannot choose keys that collide.
     pub(super) fn new(bytes: u64, seed: u64) -> Self {
         let items = usize::try_from(bytes / WEIGHT_TYPICAL).unwrap_or(usize::MAX);
-        Self(Cache::with(items, bytes, Weight, Keyed(seed), DefaultLifecycle::default()))
+        Self {
+            states: Cache::with(items, bytes, Weight, BuildHasherDefault::new(), DefaultLifecycle::default()),
+            hasher: SipHasher13::new_with_keys(seed, 0),
+        }
     }
 
-    pub(super) fn insert(&mut self, key: &StoreKey, hot: Hot) {
-        self.0.insert(key.clone(), hot);
+    pub(super) fn insert(&mut self, key: &StoreKey, body: &[u8], element: Element) {
+        let hash = self.hash(key);
+        if let Some(mut hot) = self.states.get_mut(&hash).filter(|it| it.body.len() == body.len()) {
+            hot.element = element;
+            return hot.body.copy_from_slice(body);
+        }
+        self.states.insert(hash, Hot { body: body.into(), element });
     }
 
     pub(super) fn remove(&mut self, key: &StoreKey) {
-        self.0.remove(key);
+        self.states.remove(&self.hash(key));
     }
 
     pub(super) fn get(&self, key: &StoreKey) -> Option<&Hot> {
-        self.0.get(key)
+        self.states.get(&self.hash(key))
+    }
+
+    fn hash(&self, key: &StoreKey) -> u128 {
+        let mut hasher = self.hasher;
+        hasher.write(&key.position.to_le_bytes());
+        hasher.write_u64(key.bucket.0.into());
+        hasher.write(&key.key);
+        hasher.finish128().as_u128()
     }
 }
 
 impl fmt::Debug for HotStates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HotStates").field("states", &self.0.len()).field("bytes", &self.0.weight()).finish()
+        f.debug_struct("HotStates")
+            .field("states", &self.states.len())
+            .field("bytes", &self.states.weight())
+            .finish()
     }
 }
 
 struct Weight;
 
-impl Weighter<StoreKey, Hot> for Weight {
-    fn weight(&self, key: &StoreKey, hot: &Hot) -> u64 {
-        (size_of::<StoreKey>() + key.key.len() + hot.state.weight()) as u64
+impl Weighter<u128, Hot> for Weight {
+    fn weight(&self, _: &u128, hot: &Hot) -> u64 {
+        ENTRY_BYTES + hot.body.len() as u64
     }
 }
 
-struct Keyed(u64);
+/// For what is a hash already.
+#[derive(Default)]
+struct LastBytes([u8; 8]);
 
-impl BuildHasher for Keyed {
-    type Hasher = SipHasher13;
+impl Hasher for LastBytes {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.last_chunk().copied().unwrap_or_default();
+    }
 
-    fn build_hasher(&self) -> SipHasher13 {
-        SipHasher13::new_with_keys(self.0, 0)
+    fn finish(&self) -> u64 {
+        u64::from_le_bytes(self.0)
     }
 }

@@ -1,9 +1,10 @@
 //! Owns what is known in memory of the records as a whole: the trees, and which buckets there are. Refuses to
 //! read records; where it needs some it names the interval.
 
+use super::by_tree::ByTree;
 use crate::key::{BucketId, Layout, StoreKey};
 use chinwag_merkle::{Checkpoint, Cut, Element, Entry, Interval, Refined, Tree, TreeId, TreeKey};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// For how long it is remembered what a key was before it was written, in milliseconds: comparisons at any cut since
 /// then can be answered.
@@ -16,7 +17,7 @@ pub(super) struct Contents {
     layout: Layout,
     tree_key: TreeKey,
     /// Those that are missing hold nothing.
-    trees: BTreeMap<TreeId, Tree>,
+    trees: ByTree<Tree>,
     /// Those with leaves that must be scanned before they are compared with anyone's.
     doubted: BTreeSet<TreeId>,
     /// The buckets that hold, or once held, a key.
@@ -30,7 +31,7 @@ impl Contents {
         Self {
             layout,
             tree_key,
-            trees: BTreeMap::new(),
+            trees: ByTree::new(),
             doubted: BTreeSet::new(),
             buckets: BTreeSet::new(),
             now: None,
@@ -71,7 +72,7 @@ impl Contents {
 
     /// From when on comparisons count what a key holds: see [`Tree::counts_from`].
     pub(super) fn counts_from(&self, key: &StoreKey, held: Option<Element>) -> u64 {
-        let tree = self.trees.get(&self.layout.tree_of(key));
+        let tree = self.trees.get(self.layout.tree_of(key));
         tree.map_or(0, |tree| tree.counts_from(key.position, held))
     }
 
@@ -103,12 +104,14 @@ impl Contents {
     pub(super) fn settle(&mut self, now: u64) {
         self.now = Some(now);
         let floor = Cut::at(now, REMEMBERED_MILLIS);
-        self.trees.values_mut().for_each(|tree| tree.settle(floor));
+        self.trees.iter_mut().for_each(|(_, tree)| tree.settle(floor));
     }
 
     /// See [`Tree::forget_past`].
     pub(super) fn forget_past(&mut self, id: TreeId) {
-        self.trees.entry(id).and_modify(Tree::forget_past);
+        if let Some(tree) = self.trees.get_mut(id) {
+            tree.forget_past();
+        }
     }
 
     /// The time that was told last; `None` if none was.
@@ -124,12 +127,12 @@ impl Contents {
     /// A leaf that must be scanned before its tree is compared with anyone's.
     pub(super) fn doubted(&self) -> Option<(TreeId, Interval)> {
         let id = *self.doubted.first()?;
-        self.trees.get(&id)?.doubted().map(|leaf| (id, leaf))
+        self.trees.get(id)?.doubted().map(|leaf| (id, leaf))
     }
 
     /// What to save of the trees: see [`Tree::checkpoint`].
     pub(super) fn checkpoints(&mut self) -> Vec<(TreeId, Checkpoint)> {
-        let checkpoints = self.trees.iter_mut().map(|(&id, tree)| (id, tree.checkpoint()));
+        let checkpoints = self.trees.iter_mut().map(|(id, tree)| (id, tree.checkpoint()));
         checkpoints.filter(|(_, checkpoint)| !checkpoint.is_empty()).collect()
     }
 
@@ -152,14 +155,14 @@ impl Contents {
 
     /// The leaf that accounts for a key.
     pub(super) fn leaf_at(&self, key: &StoreKey) -> Option<Interval> {
-        let tree = self.trees.get(&self.layout.tree_of(key))?;
+        let tree = self.trees.get(self.layout.tree_of(key))?;
         tree.directory().leaf_at(key.position).map(|leaf| leaf.interval)
     }
 
     /// Shows a tree; `None` if there is no such tree. One that holds nothing is shown empty.
     pub(super) fn tree<T>(&self, id: TreeId, look: impl FnOnce(&Tree) -> T) -> Option<T> {
         let interval = self.layout.interval_of(id)?;
-        Some(match self.trees.get(&id) {
+        Some(match self.trees.get(id) {
             Some(tree) => look(tree),
             None => look(&Tree::new(interval)),
         })
@@ -172,7 +175,7 @@ impl Contents {
 
     /// The leaf at a position of a tree, or the first after it in any tree that was ever written to.
     pub(super) fn leaf_from(&self, (id, position): (TreeId, u128)) -> Option<(TreeId, Interval)> {
-        self.trees.range(id..).find_map(|(&it, tree)| {
+        self.trees.iter_from(id).find_map(|(it, tree)| {
             let whole = tree.directory().interval();
             let position = if it == id { position.max(whole.first()) } else { whole.first() };
             tree.directory().leaf_at(position).map(|leaf| (it, leaf.interval))
@@ -182,11 +185,11 @@ impl Contents {
     /// The trees that hold a key, or may, in order.
     pub(super) fn trees(&self) -> Vec<TreeId> {
         let is_held = |id, tree: &Tree| !tree.directory().total().is_empty() || !self.is_sure(id);
-        self.trees.iter().filter(|&(&id, tree)| is_held(id, tree)).map(|(&id, _)| id).collect()
+        self.trees.iter().filter(|&(id, tree)| is_held(id, tree)).map(|(id, _)| id).collect()
     }
 
     pub(super) fn len(&self) -> u64 {
-        self.trees.values().map(|tree| tree.directory().total().count).sum()
+        self.trees.iter().map(|(_, tree)| tree.directory().total().count).sum()
     }
 
     /// When a version is taken to have been written that says so.
@@ -196,7 +199,7 @@ impl Contents {
     }
 
     fn tree_mut(&mut self, id: TreeId) -> &mut Tree {
-        self.trees.entry(id).or_insert_with(|| {
+        self.trees.or_insert_with(id, || {
             let interval = self.layout.interval_of(id).expect("a key's tree exists");
             let mut tree = Tree::new(interval);
             if let Some(now) = self.now {

@@ -199,7 +199,7 @@ impl Swap {
     /// See [`SwapError`].
     pub fn accept(&mut self, store: &Store, key: StoreKey, state: &KeyState) -> Result<Merged, SwapError> {
         let merged = self.merge(store, &key, state)?;
-        if *merged.state != *state {
+        if merged.state != *state {
             self.unlike.insert(key.clone());
         }
         if self.accepted.len() < ACCEPTED_MAX {

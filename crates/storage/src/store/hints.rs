@@ -246,7 +246,7 @@ impl Backlogs {
         }
     }
 
-    fn all(&self) -> Vec<Backlog> {
+    pub(super) fn all(&self) -> Vec<Backlog> {
         let backlog = |(&target, tally): (&u64, &Tally)| {
             let (&oldest, _) = tally.parked.first_key_value()?;
             Some(Backlog { target, hints: tally.parked.values().sum(), bytes: tally.bytes, oldest })

@@ -41,7 +41,7 @@ impl Replica {
     ) -> Dot {
         let (tree, dot) = (self.tree_of(key), self.next_dot(key));
         state.put_latest(dot, due, Draft { content: version.content, dependencies: version.dependencies });
-        self.clocks.entry(tree).or_default().insert(dot);
+        self.clocks.or_default(tree).insert(dot);
         self.put_clock(batch, tree, [dot.actor]);
         self.counters.written_again += 1;
         dot

@@ -2,6 +2,7 @@
 //! other members; what they sent is handed in, what they need is handed out.
 
 mod bound;
+mod by_tree;
 mod cache;
 mod contents;
 mod exchange;
@@ -77,7 +78,7 @@ pub struct Merged {
     /// What became of the key's state.
     pub change: Change,
     /// The whole state after the merge; without siblings if nothing is left of the key here.
-    pub state: Arc<KeyState>,
+    pub state: KeyState,
     /// Dots under which two different contents were met; see [`MergeReport`](crate::MergeReport).
     pub skewed: Vec<Dot>,
     /// The stamp of a version that was news here and comes from a clock that was too far ahead. It is held until anything
@@ -179,7 +180,7 @@ impl Store {
     /// # Errors
     /// See [`ReadError`].
     pub fn get(&self, key: &StoreKey) -> Result<Option<Arc<KeyState>>, ReadError> {
-        Ok(self.lock().load(key)?.state)
+        Ok(self.lock().load(key)?.state.map(Arc::new))
     }
 
     /// What a reader of a key is to know. As [`get`](Self::get), but where there is no record the state says what this
@@ -213,6 +214,13 @@ impl Store {
         let mut replica = self.lock();
         let (state, element) = replica.for_reader(key)?;
         Ok((state, element, replica.clock(replica.tree_of(key)).clone()))
+    }
+
+    /// Whether a record with this element is all that is held of a key, as far as can be told without reading or decoding anything.
+    #[must_use]
+    pub fn surely_holds(&self, key: &StoreKey, element: Element) -> bool {
+        let replica = self.lock();
+        replica.hot.get(key).is_some_and(|it| it.element == element) && replica.backlogs.all().is_empty()
     }
 
     /// Coordinates a write: gives it a dot of this store's own and adds it to the key's state, dropping the siblings
@@ -300,7 +308,7 @@ impl Store {
     /// What this replica has seen of a tree; empty for one that holds nothing, or that is none.
     #[must_use]
     pub fn clock(&self, tree: TreeId) -> Causal {
-        self.lock().clocks.get(&tree).cloned().unwrap_or_default()
+        self.lock().clocks.get(tree).cloned().unwrap_or_default()
     }
 
     /// What this replica has seen of some actors in some trees, and whether it is sure to hold no more of them: after a
@@ -370,7 +378,7 @@ impl Replica {
         // Loaded first: a record that is found bad takes its versions out of the clock.
         let Loaded { state, element } = self.load(key)?;
         let vacant = || KeyState::vacant(self.clock(self.tree_of(key)).clone());
-        Ok((state.unwrap_or_else(|| Arc::new(vacant())), element))
+        Ok((Arc::new(state.unwrap_or_else(vacant)), element))
     }
 }
 

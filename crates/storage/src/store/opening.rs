@@ -2,6 +2,7 @@
 
 use super::Counters;
 use super::bound::{Bound, buckets_of_keys};
+use super::by_tree::ByTree;
 use super::cache::HotStates;
 use super::contents::Contents;
 use super::graves::Graves;
@@ -126,13 +127,13 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
         journals: Arc::new(Journals::open(engine.clone(), term)?),
         engine: Arc::clone(engine),
         identity: Identity { directory, generation, actor: Actor(0) },
-        clocks: BTreeMap::new(),
+        clocks: ByTree::new(),
         forgotten: BTreeMap::new(),
-        unsaved: BTreeMap::new(),
+        unsaved: ByTree::new(),
         losses: BTreeMap::new(),
-        filled: BTreeMap::new(),
+        filled: ByTree::new(),
         contents: Contents::new(layout, options.tree_key.clone()),
-        young: BTreeMap::new(),
+        young: ByTree::new(),
         walk: Walk::new(),
         graves: Graves::default(),
         backlogs: Backlogs::new(options.hint_bytes_max),
@@ -172,7 +173,7 @@ impl Replica {
         while let Some((place, record)) = records.next(&*self.engine)? {
             let tree = format::parse_clock_key(&place);
             match (tree, format::open::<Causal>(Table::Clocks, &place, &record)) {
-                (Some(tree), Ok(clock)) => drop(self.clocks.entry(tree).or_default().unite(&clock)),
+                (Some(tree), Ok(clock)) => drop(self.clocks.or_default(tree).unite(&clock)),
                 (_, Err(bad)) => {
                     self.report_bad(Table::Clocks, &place, &bad);
                     lost.extend(tree);

@@ -18,7 +18,7 @@ impl Store {
     /// The epoch for which the copy of a tree was last made complete; `None` if it never was, or has lost something since.
     #[must_use]
     pub fn filled(&self, tree: TreeId) -> Option<u64> {
-        self.lock().filled.get(&tree).copied()
+        self.lock().filled.get(tree).copied()
     }
 
     /// How often a tree has lost records since the store was opened. What was compared before a loss proves nothing.
@@ -43,7 +43,13 @@ impl Store {
     pub fn trees_kept(&self) -> BTreeSet<TreeId> {
         let replica = self.lock();
         let clocks = replica.clocks.iter().filter(|(_, clock)| !clock.is_empty()).map(|(tree, _)| tree);
-        replica.contents.trees().into_iter().chain(clocks.chain(replica.filled.keys()).copied()).collect()
+        replica
+            .contents
+            .trees()
+            .into_iter()
+            .chain(clocks)
+            .chain(replica.filled.iter().map(|(tree, _)| tree))
+            .collect()
     }
 
     /// How many keys of a tree have a record.
@@ -120,9 +126,10 @@ pub struct Dropped {
 impl Replica {
     /// Reads which copies are complete.
     pub(super) fn recover_filled(&mut self) -> Result<(), ReadError> {
-        self.filled =
-            self.note(FILLED)?.and_then(|bytes| postcard::from_bytes(&bytes).ok()).unwrap_or_default();
-
+        let noted: Option<Vec<_>> = self.note(FILLED)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
+        for (tree, epoch) in noted.unwrap_or_default() {
+            self.filled.insert(tree, epoch);
+        }
         Ok(())
     }
 
@@ -131,7 +138,7 @@ impl Replica {
         for &(tree, epoch) in trees {
             let before = match epoch {
                 Some(epoch) => self.filled.insert(tree, epoch),
-                None => self.filled.remove(&tree),
+                None => self.filled.remove(tree),
             };
             is_changed |= before != epoch;
         }
@@ -140,7 +147,7 @@ impl Replica {
             put_note(
                 &mut batch,
                 FILLED,
-                &postcard::to_stdvec(&self.filled).expect("numbers always serialize"),
+                &postcard::to_stdvec(&Vec::from_iter(self.filled.iter())).expect("numbers always serialize"),
             );
             // Others act on a claim. One that is taken back need only reach the disk before what follows it.
             let claims = trees.iter().any(|(_, epoch)| epoch.is_some());

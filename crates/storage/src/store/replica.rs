@@ -14,7 +14,8 @@
 //! whoever brings it and however late: a coordinator, a read repair, a hint, an exchange, a restored copy. So the record
 //! of a deleted key can be removed ([`Store::purge`](super::Store::purge)) and the key stays deleted.
 
-use super::cache::{Hot, HotStates};
+use super::by_tree::ByTree;
+use super::cache::HotStates;
 use super::contents::Contents;
 use super::graves::Graves;
 use super::hints::Backlogs;
@@ -41,20 +42,20 @@ pub(super) struct Replica {
     pub(super) journals: Arc<Journals>,
     pub(super) identity: Identity,
     /// What was seen of each tree; one without a clock has seen nothing.
-    pub(super) clocks: BTreeMap<TreeId, Causal>,
+    pub(super) clocks: ByTree<Causal>,
     /// The actors of whom the disk may say more or less than a tree's clock: what was forgotten, or lost, since it was
     /// stored.
     pub(super) forgotten: BTreeMap<TreeId, BTreeSet<Actor>>,
     /// The actors of whose versions held here the disk may say less than a tree's clock, and from which number on.
-    pub(super) unsaved: BTreeMap<TreeId, BTreeMap<Actor, u64>>,
+    pub(super) unsaved: ByTree<BTreeMap<Actor, u64>>,
     /// How often records of a tree were found bad, since the store was opened. An exchange that is under way then ends
     /// ([`Swap`](super::Swap)).
     pub(super) losses: BTreeMap<TreeId, u64>,
     /// The copies that are complete, and for which epoch.
-    pub(super) filled: BTreeMap<TreeId, u64>,
+    pub(super) filled: ByTree<u64>,
     pub(super) contents: Contents,
     /// Dots the clocks learned lately, and from when on they count in comparisons: when what they stand for does.
-    pub(super) young: BTreeMap<TreeId, Vec<Young>>,
+    pub(super) young: ByTree<Vec<Young>>,
     pub(super) walk: Walk,
     pub(super) graves: Graves,
     pub(super) backlogs: Backlogs,
@@ -80,7 +81,7 @@ pub(super) struct Young {
 /// What was read of a key before it is changed.
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
-    pub(super) state: Option<Arc<KeyState>>,
+    pub(super) state: Option<KeyState>,
     /// The element the key's tree accounts for.
     pub(super) element: Option<Element>,
 }
@@ -95,11 +96,11 @@ impl Replica {
         may: impl FnOnce(&KeyState) -> Result<(), E>,
     ) -> Result<Result<Written, E>, WriteError> {
         let old = self.load(key)?;
-        if let Some(Err(why_not)) = old.state.as_deref().map(may) {
+        if let Some(Err(why_not)) = old.state.as_ref().map(may) {
             return Ok(Err(why_not));
         }
         self.renew_actor_if_forgetful(self.tree_of(key), seen);
-        let mut state = old.state.as_deref().cloned().unwrap_or_default();
+        let mut state = old.state.clone().unwrap_or_default();
         let dot = self.next_dot(key);
         state.put(seen, dot, draft, now);
         let mut context = seen.clone();
@@ -109,7 +110,7 @@ impl Replica {
 
     pub(super) fn put_latest(&mut self, key: &StoreKey, draft: Draft) -> Result<Written, WriteError> {
         let old = self.load(key)?;
-        let mut state = old.state.as_deref().cloned().unwrap_or_default();
+        let mut state = old.state.clone().unwrap_or_default();
         let stamp = self.next_stamp(state.stamp());
         let dot = self.next_dot(key);
         state.put_latest(dot, stamp, draft);
@@ -132,7 +133,7 @@ impl Replica {
         state: KeyState,
     ) -> Written {
         let (mut batch, tree, state) = (Batch::default(), self.tree_of(key), Arc::new(state));
-        self.clocks.entry(tree).or_default().insert(dot);
+        self.clocks.or_default(tree).insert(dot);
         self.put_clock(&mut batch, tree, [dot.actor]);
         let (commit, element) = self.write(key, old, Some(&state), batch);
         let counts_from = self.contents.counts_from(key, element);
@@ -149,8 +150,9 @@ impl Replica {
         incoming: &KeyState,
         theirs: &Causal,
     ) -> Result<Merged, WriteError> {
-        let (old, tree, last) = (self.load(key)?, self.tree_of(key), self.last_stamp());
-        let seen = self.clocks.get(&tree);
+        let (old, tree) = (self.load(key)?, self.tree_of(key));
+        let last = incoming.stamp().and_then(|_| self.last_stamp());
+        let seen = self.clocks.get(tree);
         let is_new = incoming.siblings().iter().any(|it| seen.is_none_or(|seen| !seen.covers(it.dot)));
         let is_ahead = incoming.stamp().is_some_and(|stamp| stamp.is_ahead_of(last));
         if is_new && is_ahead && self.stamps.as_ref().is_some_and(|stamps| !stamps.is_confirmed()) {
@@ -158,11 +160,11 @@ impl Replica {
         }
         let mut batch = Batch::default();
         self.renew_actor_if_forgetful(tree, incoming.context());
-        let mut state = old.state.as_deref().cloned().unwrap_or_default();
+        let mut state = old.state.clone().unwrap_or_default();
         let mut changed = state.retain(|ours| incoming.has(ours.dot) || !theirs.covers(ours.dot));
-        let refused = self.refusing(tree, old.state.as_deref(), incoming);
+        let refused = self.refusing(tree, old.state.as_ref(), incoming);
         let admitted = refused.as_ref().unwrap_or(incoming);
-        let wronged = old.state.as_deref().and_then(|ours| ours.wronged(admitted, last));
+        let wronged = old.state.as_ref().and_then(|ours| ours.wronged(admitted, last));
         let report = state.merge(admitted);
         changed |= report.changed;
         if !report.skewed.is_empty() {
@@ -173,7 +175,7 @@ impl Replica {
         if !self.obeys(Rule::SiblingsOnly) {
             seen = incoming.context().clone();
         }
-        let news = self.clocks.entry(tree).or_default().learn(&seen);
+        let news = self.clocks.or_default(tree).learn(&seen);
         let is_news = !news.is_empty();
         let ahead = incoming.stamp().filter(|&stamp| is_news && stamp.is_ahead_of(last));
         // What is written again is later than what arrives, whatever that says of its time.
@@ -186,18 +188,17 @@ impl Replica {
         if self.forgotten.contains_key(&tree) {
             self.put_clock(&mut batch, tree, news.iter().map(|dot| dot.actor));
         } else if is_news {
-            let unsaved = self.unsaved.entry(tree).or_default();
+            let unsaved = self.unsaved.or_default(tree);
             for dot in news {
                 let from = unsaved.entry(dot.actor).or_insert(dot.seq);
                 *from = dot.seq.min(*from);
             }
             self.put_clock_of_gone(&mut batch, tree, incoming, &state);
         }
-        let state = Arc::new(state);
         // A state without siblings says nothing that the clock does not say: it is no record.
         let kept = Some(&state).filter(|state| !state.siblings().is_empty());
         changed &= kept.is_some() || old.state.is_some();
-        let change = if changed { self.change(old.state.as_deref(), &state) } else { Change::None };
+        let change = if changed { self.change(old.state.as_ref(), &state) } else { Change::None };
         // What was here before may itself not be durable yet. An empty batch waits for it.
         let (commit, element) = if changed {
             self.write(key, &old, kept, batch)
@@ -267,7 +268,7 @@ impl Replica {
     pub(super) fn merge_clock(&mut self, tree: TreeId, clock: &Causal) -> Commit {
         let mut batch = Batch::default();
         self.renew_actor_if_forgetful(tree, clock);
-        let ours = self.clocks.entry(tree).or_default();
+        let ours = self.clocks.or_default(tree);
         let mut lacked = clock.clone();
         lacked.subtract(ours);
         let news = ours.learn(clock);
@@ -275,13 +276,8 @@ impl Replica {
         // Nothing says when they were written; it was not after the other side vouched for them.
         let now = self.contents.now().unwrap_or(0);
         // Nor do they count before what overwrote them does.
-        let youngest = self
-            .young
-            .get(&tree)
-            .into_iter()
-            .flatten()
-            .filter(|_| !lacked.is_empty())
-            .map(|it| it.written_at);
+        let youngest =
+            self.young.get(tree).into_iter().flatten().filter(|_| !lacked.is_empty()).map(|it| it.written_at);
         self.note_young(tree, youngest.fold(now, u64::max), lacked.runs());
         self.engine.commit(batch)
     }
@@ -290,7 +286,7 @@ impl Replica {
     fn note_young(&mut self, tree: TreeId, written_at: u64, runs: impl IntoIterator<Item = (Dot, u64)>) {
         let mut runs = runs.into_iter().map(|(first, last)| Young { written_at, first, last }).peekable();
         if runs.peek().is_some() && !self.contents.is_settled(written_at) {
-            self.young.entry(tree).or_default().extend(runs);
+            self.young.or_default(tree).extend(runs);
         }
     }
 
@@ -298,10 +294,10 @@ impl Replica {
     pub(super) fn settle(&mut self, now: u64) {
         self.contents.settle(now);
         let contents = &self.contents;
-        self.young.retain(|_, young| {
+        for (_, young) in self.young.iter_mut() {
             young.retain(|it| !contents.is_settled(it.written_at));
-            !young.is_empty()
-        });
+            young.shrink_to(4 * young.len());
+        }
     }
 
     /// The dots of a tree's clock that do not count at a cut.
@@ -310,7 +306,7 @@ impl Replica {
         if !self.obeys(Rule::ClocksAtTheCut) {
             return young;
         }
-        for it in self.young.get(&tree).into_iter().flatten().filter(|it| !cut.counts(it.written_at)) {
+        for it in self.young.get(tree).into_iter().flatten().filter(|it| !cut.counts(it.written_at)) {
             young.insert_run(it.first.actor, it.first.seq, it.last);
         }
         young
@@ -332,7 +328,7 @@ impl Replica {
         actors.sort_unstable();
         actors.dedup();
         for actor in actors {
-            if let Some(unsaved) = self.unsaved.get_mut(&tree) {
+            if let Some(unsaved) = self.unsaved.get_mut(tree) {
                 unsaved.remove(&actor);
             }
             let (place, dots) = (format::clock_key(tree, actor), self.clock(tree).of(actor));
@@ -346,7 +342,7 @@ impl Replica {
     /// ([`saved`](super::saved)), and not behind what is gone. So a disk that is filled with versions of many writers
     /// does not write all their clocks, full of gaps until the last, with each of them.
     fn put_clock_of_gone(&mut self, batch: &mut Batch, tree: TreeId, before: &KeyState, after: &KeyState) {
-        let Some(unsaved) = self.unsaved.get(&tree) else { return };
+        let Some(unsaved) = self.unsaved.get(tree) else { return };
         let gone = before.siblings().iter().map(|it| it.dot).filter(|&dot| !after.has(dot));
         let is_unsaved = |dot: &Dot| unsaved.get(&dot.actor).is_some_and(|&from| from <= dot.seq);
         let gone: SmallVec<[Actor; 4]> = gone.filter(is_unsaved).map(|dot| dot.actor).collect();
@@ -357,17 +353,16 @@ impl Replica {
 
     /// What is stored of a key, from memory if it is hot.
     pub(super) fn load(&mut self, key: &StoreKey) -> Result<Loaded, ReadError> {
-        if let Some(Hot { state, element }) = self.hot.get(key).cloned() {
-            return Ok(Loaded { state: Some(state), element: Some(element) });
+        if let Some(hot) = self.hot.get(key) {
+            return Ok(Loaded { state: Some(hot.state()), element: Some(hot.element) });
         }
         let place = format::state_key(key);
         match self.read(Table::Keys, &place)? {
             Found::Nothing | Found::Bad => Ok(Loaded::default()),
             Found::Record { body, record } => {
                 let element = element_of(self.contents.tree_key(), &place, &record);
-                let state = Arc::new(body);
-                self.hot.insert(key, Hot { state: Arc::clone(&state), element });
-                Ok(Loaded { state: Some(state), element: Some(element) })
+                self.hot.insert(key, format::body(&record), element);
+                Ok(Loaded { state: Some(body), element: Some(element) })
             }
         }
     }
@@ -429,7 +424,9 @@ impl Replica {
     /// Writes a key's record again from memory, if its state is still there: then nothing is lost. A state that cannot be
     /// written is dropped with its record, so that what is served is what others are compared with.
     fn rewrite(&mut self, key: &StoreKey) -> bool {
-        let Some(Hot { state, element }) = self.hot.get(key).cloned() else { return false };
+        let Some((state, element)) = self.hot.get(key).map(|it| (it.state(), it.element)) else {
+            return false;
+        };
         if self.engine.admit().is_err() {
             self.hot.remove(key);
             return false;
@@ -487,7 +484,7 @@ impl Replica {
         if self.obeys(Rule::PastGoesToo) {
             self.contents.forget_past(tree);
         }
-        if let Some(clock) = self.clocks.remove(&tree) {
+        if let Some(clock) = self.clocks.remove(tree) {
             self.forgotten.entry(tree).or_default().extend(clock.actors());
         }
     }
@@ -536,7 +533,7 @@ impl Replica {
     pub(super) fn draw_actor(&mut self) -> Actor {
         loop {
             let drawn = Actor(self.rng.next_u64());
-            if self.clocks.values().all(|clock| clock.highest(drawn) == 0) {
+            if self.clocks.iter().all(|(_, clock)| clock.highest(drawn) == 0) {
                 return drawn;
             }
         }
@@ -548,38 +545,38 @@ impl Replica {
         &mut self,
         key: &StoreKey,
         old: &Loaded,
-        state: Option<&Arc<KeyState>>,
+        state: Option<&KeyState>,
         mut batch: Batch,
     ) -> (Commit, Option<Element>) {
         if let Some(before) = &old.state {
             static NOTHING: KeyState = KeyState::vacant(Causal::EMPTY);
-            let after = state.map_or(&NOTHING, |state| &**state);
+            let after = state.unwrap_or(&NOTHING);
             self.put_clock_of_gone(&mut batch, self.tree_of(key), before, after);
         }
-        let place = format::state_key(key);
-        let record = state.map(|state| format::seal(Table::Keys, &place, &**state));
+        let place = format::state_place(key);
+        let record = state.map(|state| format::seal(Table::Keys, &place, state));
         let element = record.as_ref().map(|record| element_of(self.contents.tree_key(), &place, record));
-        match record {
-            Some(record) => batch.put(Table::Keys, place.clone(), record),
-            None => batch.remove(Table::Keys, place.clone()),
+        if let Some((record, element)) = record.zip(element) {
+            self.hot.insert(key, format::body(&record), element);
+            batch.put(Table::Keys, &place, record);
+        } else {
+            self.hot.remove(key);
+            batch.remove(Table::Keys, &place);
         }
         if let Some(leaf) = self.contents.mark(key) {
             let mark = format::mark_key(self.tree_of(key), leaf);
             let record = format::seal(Table::Marks, &mark, &());
             batch.put(Table::Marks, mark, record);
         }
-        let commit = self.commit_indexed(batch, key, old.state.as_deref(), state.map(|it| &**it));
+        let commit = self.commit_indexed(batch, key, old.state.as_ref(), state);
 
-        self.bad.remove(&(Table::Keys, place));
-        match state.zip(element) {
-            Some((state, element)) => self.hot.insert(key, Hot { state: Arc::clone(state), element }),
-            None => self.hot.remove(key),
+        if !self.bad.is_empty() {
+            self.bad.remove(&(Table::Keys, format::state_key(key)));
         }
-        let state = state.map(|state| &**state);
-        self.graves.note(self.tree_of(key), key, old.state.as_deref(), state);
+        self.graves.note(self.tree_of(key), key, old.state.as_ref(), state);
         // Nobody waits for the time of a stamp that is from too far ahead.
-        let last = self.last_stamp();
-        let is_ahead = state.and_then(KeyState::stamp).is_some_and(|stamp| stamp.is_ahead_of(last));
+        let is_ahead =
+            state.and_then(KeyState::stamp).is_some_and(|stamp| stamp.is_ahead_of(self.last_stamp()));
         let written_at = state.filter(|_| !is_ahead).map_or(0, KeyState::written_at);
         if let Some(crowded) = self.contents.apply(key, old.element, element, written_at) {
             self.recount(self.tree_of(key), crowded);
@@ -600,7 +597,7 @@ impl Replica {
 
     pub(super) fn clock(&self, tree: TreeId) -> &Causal {
         static NOTHING: Causal = Causal::EMPTY;
-        self.clocks.get(&tree).unwrap_or(&NOTHING)
+        self.clocks.get(tree).unwrap_or(&NOTHING)
     }
 
     pub(super) fn losses(&self, tree: TreeId) -> u64 {

@@ -102,7 +102,7 @@ impl Replica {
     fn save(&mut self, tree: TreeId, checkpoint: &Checkpoint) -> Commit {
         let mut batch = Batch::default();
         // Without the marks nobody would read the records for what the stored clock lacks.
-        let unsaved = self.unsaved.remove(&tree).unwrap_or_default();
+        let unsaved = self.unsaved.remove(tree).unwrap_or_default();
         self.put_clock(&mut batch, tree, unsaved.into_keys());
         for first in &checkpoint.gone {
             batch.remove(Table::Sums, format::sum_key(tree, *first));
@@ -198,7 +198,7 @@ impl Replica {
             found = self.read_leaf(tree, leaf)?;
         }
         let refined = self.contents.refine(tree, leaf, &found.entries);
-        let news = self.clocks.entry(tree).or_default().learn(&found.held);
+        let news = self.clocks.or_default(tree).learn(&found.held);
         if !news.is_empty() {
             let mut batch = Batch::default();
             self.put_clock(&mut batch, tree, news.iter().map(|dot| dot.actor));

@@ -207,7 +207,7 @@ fn a_merge_teaches_the_clock_the_versions_it_stored_and_no_others() {
     let current = put(&other, &key("k"), overwritten.state.context(), "2");
     let merged = store.merge(&key("k"), &current.state).unwrap();
     assert_eq!(merged.change, Change::Versions);
-    assert_eq!(merged.state, current.state);
+    assert_eq!(merged.state, *current.state);
     assert_eq!(
         store.clock(tree(0)),
         [current.dot].into_iter().collect(),
@@ -241,7 +241,7 @@ fn a_merge_that_changes_nothing_still_waits_for_what_is_there() {
     let written = put(&store, &key("k"), &blind(), "1");
     let merged = store.merge(&key("k"), &written.state).unwrap();
     merged.commit.wait().unwrap();
-    assert_eq!(merged.state, written.state);
+    assert_eq!(merged.state, *written.state);
 }
 
 #[test]

@@ -142,8 +142,11 @@ impl Causal {
     fn replace(&mut self, place: Range<usize>, runs: &[(Dot, u64)]) {
         let common = place.len().min(runs.len());
         self.runs[place.start..place.start + common].copy_from_slice(&runs[..common]);
-        self.runs.drain(place.start + common..place.end);
-        self.runs.insert_from_slice(place.start + common, &runs[common..]);
+        if place.len() > common {
+            self.runs.drain(place.start + common..place.end);
+        } else if runs.len() > common {
+            self.runs.insert_from_slice(place.start + common, &runs[common..]);
+        }
     }
 
     /// The dots of one actor.

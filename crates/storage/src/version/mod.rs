@@ -2,6 +2,7 @@
 //! the network: everything here is a value with pure operations.
 
 mod causal;
+mod delta;
 mod floors;
 mod latest;
 mod session;
@@ -11,6 +12,7 @@ mod token;
 mod wire;
 
 pub use causal::Causal;
+pub use delta::Delta;
 pub use floors::{Floors, TreeClocks};
 pub(crate) use latest::Wronged;
 pub use session::SessionPast;

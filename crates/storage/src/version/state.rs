@@ -4,6 +4,7 @@
 use super::{Causal, Dot, Stamp, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::{SmallVec, smallvec};
 
 /// What a version says.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -81,6 +82,9 @@ pub struct Sibling {
     pub dependencies: Bytes,
 }
 
+/// Mostly there is one.
+pub(super) type Siblings = SmallVec<[Sibling; 1]>;
+
 /// When a version was written, by its coordinator's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WrittenAt {
@@ -130,7 +134,8 @@ impl Sibling {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "wire::UncheckedState")]
 pub struct KeyState {
-    pub(super) siblings: Vec<Sibling>,
+    #[serde(serialize_with = "<[Sibling]>::serialize")]
+    pub(super) siblings: Siblings,
     pub(super) context: Causal,
 }
 
@@ -147,7 +152,7 @@ pub struct MergeReport {
 impl KeyState {
     /// The state of a key of which nothing is left: every version in `context` is over.
     pub(crate) const fn vacant(context: Causal) -> Self {
-        Self { siblings: Vec::new(), context }
+        Self { siblings: SmallVec::new_const(), context }
     }
 
     /// Applies a write that this replica coordinates: drops the siblings the writer had seen, adds the new version.
@@ -184,7 +189,7 @@ impl KeyState {
         assert!(!self.context.covers(dot), "dot {dot:?} already names a version");
         let is_later = self.stamp().is_none_or(|held| held < stamp) || stamp.is_last();
         assert!(is_later, "a later version is held than {stamp:?}");
-        self.siblings = vec![Sibling { dot, written: WrittenAt::Stamp(stamp), content, dependencies }];
+        self.siblings = smallvec![Sibling { dot, written: WrittenAt::Stamp(stamp), content, dependencies }];
         self.context.advance(dot);
     }
 
@@ -198,7 +203,7 @@ impl KeyState {
     /// seen it; of two with a stamp the later stays; contexts unite.
     pub fn merge(&mut self, other: &Self) -> MergeReport {
         let count = self.siblings.len();
-        let gained: Vec<_> = other
+        let gained: Siblings = other
             .siblings
             .iter()
             .filter(|theirs| match theirs.stamp() {
@@ -231,9 +236,9 @@ impl KeyState {
     /// Drops the siblings that `keep` does not want, without any word of them in the context; true if any went.
     ///
     /// Only someone who knows that they were overwritten may say so: see `store::replica`.
-    pub(crate) fn retain(&mut self, keep: impl FnMut(&Sibling) -> bool) -> bool {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&Sibling) -> bool) -> bool {
         let count = self.siblings.len();
-        self.siblings.retain(keep);
+        self.siblings.retain(|it| keep(it));
         self.siblings.len() != count
     }
 
@@ -263,14 +268,14 @@ impl KeyState {
         &self.context
     }
 
-    /// Rough size in memory in bytes: what quotas and caches count.
+    /// Rough size in memory in bytes: what quotas count.
     #[must_use]
     pub(crate) fn weight(&self) -> usize {
         const SIBLING: usize = size_of::<Sibling>();
         const RUN: usize = 32;
         let contents: usize =
             self.siblings.iter().map(|it| it.content.value_bytes() + it.dependencies.len() + SIBLING).sum();
-        size_of::<Self>() + contents + self.context.runs().len() * RUN
+        size_of::<Causal>() + contents + self.context.runs().len() * RUN
     }
 
     /// True if one of the siblings has this dot.
@@ -280,7 +285,8 @@ impl KeyState {
     }
 
     /// A state from parts that came from elsewhere; `None` if they break an invariant.
-    pub(super) fn checked(siblings: Vec<Sibling>, context: Causal) -> Option<Self> {
+    pub(super) fn checked(siblings: impl Into<Siblings>, context: Causal) -> Option<Self> {
+        let siblings = siblings.into();
         let ordered = siblings.is_sorted_by(|a, b| a < b);
         let covered = siblings.iter().all(|sibling| sibling.dot.seq > 0 && context.covers(sibling.dot));
         let latest = siblings.iter().filter(|sibling| sibling.stamp().is_some()).count() <= 1;

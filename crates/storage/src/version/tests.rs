@@ -48,7 +48,7 @@ fn states() -> impl Strategy<Value = KeyState> {
     });
     (btree_set(sibling, 0..5), dots()).prop_map(|(siblings, seen)| {
         let context = siblings.iter().map(|sibling| sibling.dot).chain(seen).collect();
-        KeyState::checked(siblings.into_iter().collect(), context).unwrap()
+        KeyState::checked(Vec::from_iter(siblings), context).unwrap()
     })
 }
 

@@ -10,8 +10,9 @@
 //! ```
 
 use super::Causal;
+use crate::format::encode_between;
 use crate::key::StoreKey;
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use siphasher::sip128::{Hasher128, SipHasher24};
@@ -22,8 +23,6 @@ const VERSION: u8 = 1;
 /// Versions are counted up from 1: what begins with a number beyond this is no context of a later one, but something else.
 const VERSION_MAX: u8 = 15;
 const TAG_BYTES: usize = 16;
-/// What most tokens fit into.
-const TOKEN_BYTES_USUAL: usize = 128;
 
 /// The secret that authenticates contexts, the same on every member of a cluster.
 ///
@@ -72,12 +71,12 @@ impl ContextKey {
 
     /// A token that can be opened for the same `subject` alone.
     pub(super) fn seal_for(&self, body: &impl Serialize, subject: &[&[u8]]) -> Bytes {
-        let mut token = Vec::with_capacity(TOKEN_BYTES_USUAL);
-        token.push(VERSION);
-        token = postcard::to_extend(body, token).expect("numbers always serialize into memory");
-        let tag = self.tag(&token[1..], subject);
-        token.put_u128(tag);
-        Bytes::copy_from_slice(&token)
+        let mut token = encode_between(1, body, TAG_BYTES);
+        token[0] = VERSION;
+        let end = token.len() - TAG_BYTES;
+        let tag = self.tag(&token[1..end], subject);
+        token[end..].copy_from_slice(&tag.to_be_bytes());
+        token.into()
     }
 
     pub(super) fn open_for<T: DeserializeOwned>(

@@ -11,10 +11,13 @@
 //! KeyState  siblings: n, then n x Sibling, in strict order | context: Causal
 //! ```
 
+use super::state::Siblings;
 use super::{Actor, Causal, Dot, KeyState, Sibling, Stamp, WrittenAt};
 use bytes::Bytes;
-use serde::de::Error as _;
+use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::{Array, SmallVec};
+use std::fmt;
 
 impl Serialize for Causal {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -24,7 +27,7 @@ impl Serialize for Causal {
 
 impl<'de> Deserialize<'de> for Causal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let runs = Vec::<(Actor, u64, u64)>::deserialize(deserializer)?;
+        let runs: SmallVec<[(Actor, u64, u64); 4]> = few(deserializer)?;
         let mut set = Self::default();
         for (actor, first, extra) in runs {
             first
@@ -34,6 +37,30 @@ impl<'de> Deserialize<'de> for Causal {
         }
         Ok(set)
     }
+}
+
+/// A sequence that is mostly short. It takes memory for the items that come, not for those that are announced.
+fn few<'de, D: Deserializer<'de>, A: Array<Item: Deserialize<'de>>>(
+    deserializer: D,
+) -> Result<SmallVec<A>, D::Error> {
+    struct Items<A: Array>(SmallVec<A>);
+
+    impl<'de, A: Array<Item: Deserialize<'de>>> Visitor<'de> for Items<A> {
+        type Value = SmallVec<A>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a sequence")
+        }
+
+        fn visit_seq<S: SeqAccess<'de>>(mut self, mut items: S) -> Result<Self::Value, S::Error> {
+            while let Some(item) = items.next_element()? {
+                self.0.push(item);
+            }
+            Ok(self.0)
+        }
+    }
+
+    deserializer.deserialize_seq(Items(SmallVec::new()))
 }
 
 /// When a version was written and after what. One that depends on nothing pays no byte to say so.
@@ -76,7 +103,8 @@ impl<'de> Deserialize<'de> for Sibling {
 /// A key state as it arrives, before its invariants are checked.
 #[derive(Deserialize)]
 pub(super) struct UncheckedState {
-    siblings: Vec<Sibling>,
+    #[serde(deserialize_with = "few")]
+    siblings: Siblings,
     context: Causal,
 }
 

@@ -75,7 +75,7 @@ impl Table {
 
     fn happened(&mut self, what: impl FnOnce(&mut Pending<()>, &Surroundings<'_>, &mut Vec<Step<()>>)) {
         let around =
-            Surroundings { last_stamp: None, takes_writes: &|_| true, now: &Instant::now, time: &|| 40 };
+            Surroundings { last_stamp: &|_| None, takes_writes: &|_| true, now: &Instant::now, time: &|| 40 };
         let mut steps = Vec::new();
         what(&mut self.pending, &around, &mut steps);
         self.note(steps);
@@ -243,7 +243,7 @@ fn who_was_behind_is_asked_again_and_a_request_that_was_begins_anew() {
     let (behind, view) = (put.asked[1], put.view.clone());
     put.steps.clear();
     put.happened(|pending, around, steps| pending.caught_up(behind.0, &view, true, around, steps));
-    assert!(matches!(&put.steps[..], [Step::Ask(question)] if question.asked == [behind]));
+    assert!(matches!(&put.steps[..], [Step::Ask(question)] if question.asked[..] == [behind]));
     let newer = view.under(Arc::new(view.configuration.recovered(put.members[0], 1, 1)));
     put.happened(|pending, around, steps| pending.caught_up(behind.0, &newer, true, around, steps));
     assert!(matches!(&put.outcome()[..], [Step::Again(_)]));

@@ -1,10 +1,12 @@
 //! Owns the one writing thread: what waits for it, group commit, and what was written lately, by which reads see it. Refuses to
 //! know where it writes; that is behind `Sink`.
 
+mod appender;
 mod queue;
 mod space;
 mod thread;
 
+pub use appender::Appender;
 pub(super) use space::Reserve;
 
 use super::commit::Progress;
@@ -15,10 +17,10 @@ use parking_lot::Mutex;
 use queue::Shared;
 use space::Space;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use thread::WriterThread;
+use thread::Writing;
 use tokio::time::Instant;
 
 /// A disk that has finished nothing for this long, although something waits, hangs.
@@ -29,7 +31,7 @@ const HANGS_AFTER: Duration = Duration::from_secs(1);
 pub(super) struct Patience {
     /// For how long nothing may finish before that counts as a hang for good.
     pub(super) stall_bound: Duration,
-    /// Bytes that may wait for the log, and as many for the tables, before `admit` says no.
+    /// Bytes that may wait for the log and for the tables together before `admit` says no.
     pub(super) bytes: usize,
 }
 
@@ -82,6 +84,8 @@ pub(super) struct Start {
 #[derive(Debug)]
 pub(super) struct Writer {
     shared: Arc<Shared>,
+    /// Gone once the thread has ended.
+    writing: Weak<Mutex<Writing>>,
     directory: Arc<Path>,
     thread: Mutex<Option<JoinHandle<()>>>,
     patience: Patience,
@@ -119,19 +123,26 @@ impl Writer {
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared::new(start));
         let directory = Arc::clone(&reserve.directory);
-        let mut writing = WriterThread::new(Arc::clone(&shared), sink, policy, Space::new(reserve));
+        let mut writing = Writing::new(Arc::clone(&shared), Box::new(sink), policy, Space::new(reserve));
         // Before anything is admitted.
         writing.look();
-        let thread =
-            std::thread::Builder::new().name("chinwag-writer".to_owned()).spawn(move || writing.run())?;
+        let writing = Arc::new(Mutex::new(writing));
+        let (lent, named) =
+            (Arc::downgrade(&writing), std::thread::Builder::new().name("chinwag-writer".to_owned()));
+        let thread = named.spawn(move || thread::run(&writing))?;
         shared.progress.written_by(thread.thread().clone());
-        Ok(Self { shared, directory, thread: Mutex::new(Some(thread)), patience })
+        Ok(Self { shared, writing: lent, directory, thread: Mutex::new(Some(thread)), patience })
+    }
+
+    pub(super) fn appender(&self) -> Appender {
+        Appender::new(Arc::clone(&self.shared), self.writing.clone())
     }
 
     pub(super) fn admit(&self) -> Result<(), Refusal> {
         let mut state = self.shared.state.lock();
         state.refuse_if_over()?;
-        if state.waiting_bytes().max(state.recent.bytes()) >= self.patience.bytes {
+        let handed_over = state.handed_over.as_ref().map_or(0, |it| it.bytes());
+        if state.waiting_bytes() + state.recent.bytes() + handed_over >= self.patience.bytes {
             return Err(Refusal::Busy);
         }
         let (finished, waits) = (state.finished, state.waits());
@@ -191,7 +202,7 @@ impl Writer {
                 (None, _) => older.next(),
             };
             let Some((key, record)) = next else { return Ok(Changes { changes, more: false }) };
-            changes.push((key.clone(), record.clone()));
+            changes.push((Bytes::copy_from_slice(key), record.clone()));
         }
         Ok(Changes { changes, more: true })
     }
@@ -225,7 +236,7 @@ impl Writer {
     pub(super) fn close(&self) -> Result<(), CloseError> {
         let mut state = self.shared.state.lock();
         state.closing = true;
-        self.shared.progress.rouse();
+        self.shared.progress.rouse_thread();
         while !state.ended {
             let finished = state.finished;
             self.shared.end.wait_for(&mut state, self.patience.stall_bound);
@@ -246,7 +257,7 @@ impl Writer {
     pub(super) fn begin_flush(&self) -> bool {
         let mut state = self.shared.state.lock();
         state.flush_asked |= state.handed_over.is_none();
-        self.shared.progress.rouse();
+        self.shared.progress.rouse_thread();
         state.flush_asked
     }
 
@@ -254,7 +265,7 @@ impl Writer {
     #[cfg(test)]
     pub(super) fn flush(&self) {
         self.shared.state.lock().flush_asked = true;
-        self.shared.progress.rouse();
+        self.shared.progress.rouse_thread();
         while self.shared.state.lock().is_flushing() {
             std::thread::yield_now();
         }

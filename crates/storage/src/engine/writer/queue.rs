@@ -23,7 +23,7 @@ pub(super) struct State {
     /// Bytes of those that are being written.
     writing: usize,
     /// True if one of them is to survive a loss of power.
-    sync_asked: bool,
+    pub(super) sync_asked: bool,
     /// The number of the last batch that changes anything.
     last: u64,
     /// What was written since the tables were last handed anything.

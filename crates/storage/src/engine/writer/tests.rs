@@ -43,8 +43,8 @@ impl Sink for Scripted {
     fn free(&mut self) -> Option<u64> {
         Some(self.free.load(Ordering::Relaxed))
     }
-    fn is_due(&self, _recent_bytes: usize) -> bool {
-        self.is_due.swap(false, Ordering::Relaxed)
+    fn is_due(&self, recent_bytes: usize) -> bool {
+        recent_bytes >= BYTES_MAX || recent_bytes > 0 && self.is_due.load(Ordering::Relaxed)
     }
     fn hand_over(
         &mut self,
@@ -52,6 +52,7 @@ impl Sink for Scripted {
         last: u64,
         done: Box<dyn FnOnce() + Send>,
     ) -> Result<(), Arc<str>> {
+        self.is_due.store(false, Ordering::Relaxed);
         self.handed_over.send((last, done)).unwrap();
         Ok(())
     }
@@ -107,7 +108,7 @@ impl Script {
     /// Submits a batch and has it written; returns once the sink was asked to.
     fn write(&self, batch: Batch) -> (Commit, Call) {
         let commit = self.writer.commit(batch);
-        self.writer.shared.progress.rouse();
+        self.writer.shared.progress.rouse_thread();
         (commit, self.calls.recv().unwrap())
     }
 }
@@ -292,7 +293,73 @@ fn a_full_queue_refuses_before_it_grows() {
     assert_eq!(script.writer.admit(), Err(Refusal::Busy));
     script.verdicts.send(Ok(())).unwrap();
     commit.wait().unwrap();
+    assert_eq!(script.writer.admit(), Err(Refusal::Busy), "it is in memory until the tables have it");
+    script.handed_over.recv().unwrap().1();
     script.writer.admit().unwrap();
+}
+
+#[test]
+fn memory_that_filled_while_the_tables_were_busy_is_freed_without_a_further_write() {
+    let script = script(SyncPolicy::OnRequest, BOUND);
+    for key in ["first", "second"] {
+        let mut batch = Batch::default();
+        batch.put(Table::Keys, key, vec![0; BYTES_MAX]);
+        script.verdicts.send(Ok(())).unwrap();
+        script.write(batch).0.wait().unwrap();
+    }
+    for _ in 0..2 {
+        assert_eq!(script.writer.admit(), Err(Refusal::Busy));
+        script.handed_over.recv_timeout(BOUND).unwrap().1();
+    }
+    script.writer.admit().unwrap();
+}
+
+/// An appender without a thread beside it: what it leaves undone stays so. With the calls that the sink gets.
+fn appender(
+    policy: SyncPolicy,
+    batch: Batch,
+    verdict: Result<(), Arc<str>>,
+) -> (Appender, Commit, Vec<Call>) {
+    let ((calls, seen), (verdicts, given)) = (channel(), channel());
+    let sink = Scripted {
+        calls,
+        verdicts: given,
+        free: Arc::default(),
+        is_due: Arc::default(),
+        handed_over: channel().0,
+    };
+    let shared = Arc::new(Shared::new(Start::default()));
+    let writing =
+        Arc::new(Mutex::new(Writing::new(shared.clone(), Box::new(sink), policy, Space::new(reserve()))));
+    let commit = shared.progress.clone().commit(shared.state.lock().submit(batch));
+    let mut appender = Appender::new(shared, Arc::downgrade(&writing));
+    verdicts.send(verdict).unwrap();
+    appender.append();
+    (appender, commit, seen.try_iter().collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_appender_resolves_commits_as_its_write_came_out() {
+    for verdict in [Ok(()), Err(Arc::from("no"))] {
+        let (appender, mut commit, calls) = appender(SyncPolicy::OnRequest, put("a", "1"), verdict.clone());
+        assert_eq!(calls, [written(1, &[("a", "1")])]);
+        let (outcome, ()) = tokio::join!(biased; &mut commit, appender.due());
+        assert_eq!(outcome, verdict.map_err(|reason| CommitError::Failed { reason }));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_appender_leaves_what_needs_a_sync_to_the_thread() {
+    let plain = put("a", "1");
+    for (policy, batch) in [
+        (SyncPolicy::Always, plain.clone()),
+        (SyncPolicy::Every(BOUND), plain.clone()),
+        (SyncPolicy::OnRequest, plain.synced()),
+    ] {
+        let (appender, commit, calls) = appender(policy, batch, Ok(()));
+        drop(appender);
+        assert_eq!((commit.outcome(), calls), (None, Vec::new()), "{policy:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

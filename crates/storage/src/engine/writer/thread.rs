@@ -1,19 +1,23 @@
 //! Owns the loop of the writing thread: gather, write, sync and look at the disk when due, settle. Refuses to decide what is admitted.
 
-use super::queue::{Group, Shared};
+use super::queue::{Group, Shared, State};
 use super::space::Space;
 use super::{Sink, SyncPolicy};
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A buffer that has grown beyond this is given back.
 const SPARE_BYTES_MAX: usize = 1 << 20;
+/// To write more than this takes longer than to hand it to the thread.
+const APPEND_BYTES_MAX: usize = 128 << 10;
 
-pub(super) struct WriterThread<S> {
+/// Whoever holds it writes.
+pub(super) struct Writing {
     shared: Arc<Shared>,
     /// Gone once the thread ends.
-    sink: Option<S>,
+    sink: Option<Box<dyn Sink>>,
     policy: SyncPolicy,
     /// When the oldest write that is not yet synced was made. This thread belongs to no runtime, so tokio's clock is
     /// the machine's here.
@@ -29,82 +33,115 @@ enum Turn {
     Sync,
     /// Ask how much of the disk is free.
     Look,
+    /// Sleep until it is roused, or for so long.
+    Rest(Option<Duration>),
     End,
 }
 
-impl<S: Sink> WriterThread<S> {
-    pub(super) const fn new(shared: Arc<Shared>, sink: S, policy: SyncPolicy, space: Space) -> Self {
+pub(super) fn run(writing: &Mutex<Writing>) {
+    let mut writing = writing.lock();
+    loop {
+        match writing.next_turn() {
+            Turn::Write(group) => {
+                if let Some(number) = writing.write(group) {
+                    writing.shared.progress.finish(number);
+                }
+            }
+            Turn::Sync => {
+                if let Err(reason) = writing.sync() {
+                    let finished = writing.shared.state.lock().finished;
+                    writing.shared.poison(finished, reason);
+                }
+            }
+            Turn::Look => writing.look(),
+            // Whoever rouses this thread before it sleeps has it not sleep.
+            Turn::Rest(time) => MutexGuard::unlocked(&mut writing, || {
+                time.map_or_else(std::thread::park, std::thread::park_timeout)
+            }),
+            Turn::End => break,
+        }
+    }
+}
+
+impl Writing {
+    pub(super) const fn new(
+        shared: Arc<Shared>,
+        sink: Box<dyn Sink>,
+        policy: SyncPolicy,
+        space: Space,
+    ) -> Self {
         Self { shared, sink: Some(sink), policy, unsynced_since: None, space, spare: Vec::new() }
     }
 
-    pub(super) fn run(mut self) {
-        loop {
-            match self.next_turn() {
-                Turn::Write(group) => self.write(group),
-                Turn::Sync => {
-                    if let Err(reason) = self.sync() {
-                        let finished = self.shared.state.lock().finished;
-                        self.shared.poison(finished, reason);
-                    }
-                }
-                Turn::Look => self.look(),
-                Turn::End => break,
-            }
+    /// Writes what waits if that takes one short append and nothing else; returns the number of its last batch.
+    pub(super) fn append(&mut self) -> Option<u64> {
+        let mut state = self.shared.state.lock();
+        let needs_sync = match self.policy {
+            SyncPolicy::OnRequest => false,
+            // The thread has to begin its wait.
+            SyncPolicy::Every(_) => self.unsynced_since.is_none(),
+            SyncPolicy::Always => true,
+        };
+        let needs_more = needs_sync
+            || state.sync_asked
+            || self.are_tables_due(&state)
+            || state.flush_asked
+            || self.space.due_in().is_zero();
+        if needs_more || state.waiting_bytes() > APPEND_BYTES_MAX || state.refuse_if_over().is_err() {
+            return None;
         }
+        let group = state.take_group(std::mem::take(&mut self.spare), |_| false);
+        drop(state);
+        self.write(group)
     }
 
     /// Finds out whether the disk has room for more. Not under the lock: a system may take its time to answer.
     pub(super) fn look(&mut self) {
-        let free = self.sink.as_mut().and_then(Sink::free);
+        let free = self.sink.as_mut().and_then(|sink| sink.free());
         let refusal = self.space.saw(free);
         self.shared.state.lock().no_space = refusal;
     }
 
-    fn next_turn(&mut self) -> Turn {
-        loop {
-            let mut state = self.shared.state.lock();
-            if state.poisoned.is_some() {
-                return Turn::End;
-            }
-            let due_in = self.sync_due_in();
-            if due_in == Some(Duration::ZERO) {
-                return Turn::Sync;
-            }
-            let has_work = state.waits() || state.flush_asked;
-            // A disk is looked at before it is written to, and for as long as it is full, to see when it no longer is.
-            let look_in = (has_work || state.no_space.is_some()).then(|| self.space.due_in());
-            if look_in == Some(Duration::ZERO) {
-                return Turn::Look;
-            }
-            if has_work && let Some(sink) = &self.sink {
-                let spare = std::mem::take(&mut self.spare);
-                return Turn::Write(state.take_group(spare, |recent_bytes| sink.is_due(recent_bytes)));
-            }
-            if state.closing {
-                return if self.unsynced_since.is_some() { Turn::Sync } else { Turn::End };
-            }
-            drop(state);
-            // Whoever rouses this thread before it sleeps has it not sleep.
-            match due_in.into_iter().chain(look_in).min() {
-                Some(due_in) => std::thread::park_timeout(due_in),
-                None => std::thread::park(),
-            }
-        }
+    fn are_tables_due(&self, state: &State) -> bool {
+        state.handed_over.is_none() && self.sink.as_ref().is_some_and(|it| it.is_due(state.recent.bytes()))
     }
 
-    fn write(&mut self, mut group: Group) {
-        let outcome = self.make_durable(&mut group);
-        match outcome {
-            Ok(()) => {
-                self.shared.state.lock().finish(group.submitted);
-                self.shared.progress.finish(group.submitted);
-            }
-            Err(reason) => self.shared.poison(group.submitted, reason),
+    fn next_turn(&mut self) -> Turn {
+        let mut state = self.shared.state.lock();
+        if state.poisoned.is_some() {
+            return Turn::End;
         }
+        let due_in = self.sync_due_in();
+        if due_in == Some(Duration::ZERO) {
+            return Turn::Sync;
+        }
+        // What was written may fill the memory, and then no further batch comes to have the tables fed.
+        let has_work =
+            state.waits() || state.handed_over.is_none() && state.flush_asked || self.are_tables_due(&state);
+        // A disk is looked at before it is written to, and for as long as it is full, to see when it no longer is.
+        let look_in = (has_work || state.no_space.is_some()).then(|| self.space.due_in());
+        if look_in == Some(Duration::ZERO) {
+            return Turn::Look;
+        }
+        if has_work && let Some(sink) = &self.sink {
+            let spare = std::mem::take(&mut self.spare);
+            return Turn::Write(state.take_group(spare, |recent_bytes| sink.is_due(recent_bytes)));
+        }
+        if state.closing {
+            return if self.unsynced_since.is_some() { Turn::Sync } else { Turn::End };
+        }
+        Turn::Rest(due_in.into_iter().chain(look_in).min())
+    }
+
+    /// Returns the number of the last batch, unless it failed. Its commits are the caller's to resolve.
+    fn write(&mut self, mut group: Group) -> Option<u64> {
+        self.make_durable(&mut group).map_err(|reason| self.shared.poison(group.submitted, reason)).ok()?;
+        self.shared.state.lock().finish(group.submitted);
         if group.batches.capacity() <= SPARE_BYTES_MAX {
             group.batches.clear();
             self.spare = group.batches;
         }
+        Some(group.submitted)
     }
 
     fn make_durable(&mut self, group: &mut Group) -> Result<(), Arc<str>> {
@@ -121,12 +158,15 @@ impl<S: Sink> WriterThread<S> {
         }
         let Some((recent, last)) = for_tables else { return Ok(()) };
         let shared = Arc::clone(&self.shared);
-        let done = move || drop(shared.state.lock().handed_over.take());
+        let done = move || {
+            shared.state.lock().handed_over = None;
+            shared.progress.rouse_thread();
+        };
         self.sink().hand_over(recent, last, Box::new(done))
     }
 
-    fn sink(&mut self) -> &mut S {
-        self.sink.as_mut().expect("it is there until the thread ends")
+    fn sink(&mut self) -> &mut dyn Sink {
+        self.sink.as_deref_mut().expect("it is there until the thread ends")
     }
 
     /// Syncs what was written since the last time, if anything.
@@ -146,7 +186,7 @@ impl<S: Sink> WriterThread<S> {
     }
 }
 
-impl<S> Drop for WriterThread<S> {
+impl Drop for Writing {
     /// Runs when the thread ends, also when what it writes to panicked under it: nobody may wait for a thread that is gone.
     fn drop(&mut self) {
         if std::thread::panicking() {

@@ -63,7 +63,7 @@ proptest! {
             let seen = if *reads { store.get(key).unwrap().unwrap_or_default().context().clone() } else { blind() };
             let at = if *here { &store } else { &other };
             let written = at.put(key, &seen, Content::Tombstone, NOW).unwrap();
-            let state = if *here { written.state } else { store.merge(key, &written.state).unwrap().state };
+            let state = if *here { written.state } else { store.merge(key, &written.state).unwrap().state.into() };
             prop_assert_eq!(store.get(key).unwrap(), Some(state.clone()));
             expected.insert(key.clone(), state);
         }

@@ -225,6 +225,6 @@ fn goes_on(member: &Member, store: &Store, about: &str) {
         assert_eq!(sent.siblings().iter().find(lost), None, "{about}");
         let mut joined = sent.clone();
         Arc::make_mut(&mut joined).merge(&merged);
-        assert_eq!(joined, merged, "{about}: a merge takes all in");
+        assert_eq!(*joined, merged, "{about}: a merge takes all in");
     }
 }

@@ -54,12 +54,14 @@ impl<L: Lie> Engine for Lying<L> {
         for (table, key, record) in batch.changes() {
             match record {
                 Some(record) if table == Table::Keys => {
-                    if let Some(record) = self.lie.rewrite(&*self.honest, key, record) {
-                        told.put(table, key.clone(), record);
+                    if let Some(record) =
+                        self.lie.rewrite(&*self.honest, &Bytes::copy_from_slice(key), record)
+                    {
+                        told.put(table, key, record);
                     }
                 }
-                Some(record) => told.put(table, key.clone(), record.clone()),
-                None => told.remove(table, key.clone()),
+                Some(record) => told.put(table, key, record.clone()),
+                None => told.remove(table, key),
             }
         }
         let writes_keys = batch.changes().any(|(table, ..)| table == Table::Keys);

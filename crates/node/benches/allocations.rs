@@ -1,0 +1,65 @@
+//! How often three members on disks allocate for a get and for a put by quorum, QUIC included: 100 bytes, 64 in flight. The members share
+//! the thread that is counted, and the clients have another.
+#![allow(
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "a benchmark prints, and stops at what goes wrong"
+)]
+
+#[expect(dead_code, reason = "the tests use the rest")]
+#[path = "../tests/it/support.rs"]
+mod support;
+
+use std::sync::Arc;
+
+use chinwag_node::Node;
+use chinwag_node::storage::{DiskEngine, DiskOptions};
+use futures_util::future::join_all;
+use support::{acquainted, client, quiet, start};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
+
+const SESSIONS: usize = 64;
+const OPERATIONS_EACH: usize = 1000;
+
+fn main() {
+    let (members, directory) = (runtime(), tempfile::tempdir().unwrap());
+    let mut nodes = Vec::new();
+    for name in ["a", "b", "c"] {
+        let engine = DiskEngine::open(directory.path().join(name), DiskOptions::default()).unwrap();
+        nodes.push(members.block_on(start(quiet(name, 3, &Vec::from_iter(&nodes)), Arc::new(engine))));
+    }
+    members.block_on(acquainted(&Vec::from_iter(&nodes)));
+    for (request, most) in [("put", 40), ("get", 20)] {
+        let (done, is_done) = oneshot::channel();
+        let counted = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                runtime().block_on(ask(&nodes, request));
+                done.send(())
+            });
+            allocation_counter::measure(|| members.block_on(is_done).unwrap())
+        });
+        let each = counted.count_total as f64 / (SESSIONS * OPERATIONS_EACH) as f64;
+        println!("{request}: {each:.1} allocations (goal: at most {most})");
+    }
+    members.block_on(join_all(nodes.into_iter().map(Node::crash)));
+}
+
+async fn ask(nodes: &[Node], request: &str) {
+    let clients: Vec<_> = nodes.iter().map(client).collect();
+    let session = async |number: usize| {
+        let (client, key) = (&clients[number % clients.len()], format!("key{number:012}"));
+        let mut context = client.get(key.clone()).await.unwrap().context;
+        for _ in 0..OPERATIONS_EACH {
+            context = match request {
+                "put" => client.put(key.clone(), &[0; 100][..]).context(context).await.unwrap().context,
+                _ => client.get(key.clone()).await.unwrap().context,
+            };
+        }
+    };
+    join_all((0..SESSIONS).map(session)).await;
+}
+
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
