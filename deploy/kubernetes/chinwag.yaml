@@ -40,7 +40,7 @@ spec:
           labelSelector: { matchLabels: { app: chinwag } }
       containers:
         - name: chinwag
-          image: chinwag:0.1.0
+          image: chinwag:0.1.1
           args: [node]
           env:
             - { name: CHINWAG_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }

@@ -104,6 +104,11 @@ impl Tasks {
         Self { runtime, tracker: TaskTracker::new() }
     }
 
+    /// Counted with these, and run by another.
+    pub(crate) fn on(&self, runtime: Arc<dyn quinn::Runtime>) -> Self {
+        Self { runtime, tracker: self.tracker.clone() }
+    }
+
     /// Starts `task`, which must end soon after the member is told to stop.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(Box::pin(self.tracker.track_future(task)));

@@ -323,7 +323,7 @@ fn run(
         doors,
     });
     let gossiping = GossipTask::new(member.cluster.clone(), machine, gossip).run(told, received);
-    start_tasks(&member, gossiping, data, parts.engine.clone());
+    start_tasks(&member, gossiping, data, parts);
     member
 }
 
@@ -331,12 +331,12 @@ fn start_tasks(
     member: &Arc<Member>,
     gossiping: impl Future<Output = ()> + Send + 'static,
     data: Endpoint,
-    engine: Arc<dyn Engine>,
+    parts: &Parts,
 ) {
     // Where more than warnings are wanted, there may be several in one process. It costs something each time a task runs.
     let span = tracing::debug_span!("node", name = %member.config.name);
     let tasks = &member.ambient.tasks;
-    tasks.spawn(gossiping.instrument(span.clone()));
+    tasks.on(parts.gossip_runtime.clone()).spawn(gossiping.instrument(span.clone()));
     tasks.spawn(serve(member.clone(), data).instrument(span.clone()));
     let (requests, replica) = (member.requests.clone(), member.replica.clone());
     tasks.spawn(async move { requests.run().await }.instrument(span.clone()));
@@ -351,7 +351,10 @@ fn start_tasks(
     tasks.spawn(member.requests.voting.clone().run().instrument(span.clone()));
     tasks.spawn(sweep::run(member.requests.voting.clone()).instrument(span.clone()));
     tasks.spawn(refill::run(member.repair.clone()).instrument(span.clone()));
-    tasks.spawn(watch_store(member.cluster.clone(), member.ambient.clone(), engine).instrument(span.clone()));
+    tasks.spawn(
+        watch_store(member.cluster.clone(), member.ambient.clone(), parts.engine.clone())
+            .instrument(span.clone()),
+    );
     tasks.spawn(member.clone().tell_of_changes().instrument(span.clone()));
     tasks.spawn(keep_certified(member.clone()).instrument(span));
 }

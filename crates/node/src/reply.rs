@@ -12,6 +12,9 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::count::{Queues, TurnedAway};
 
+/// Of a stream's places for requests, so many are never taken by answers that are held back.
+const PLACES_KEPT_FREE: usize = 128;
+
 /// The stream of a correspondent that asks.
 #[derive(Debug)]
 pub(crate) struct Line {
@@ -121,11 +124,11 @@ impl ClientReply {
         }
     }
 
-    /// Gives its memory to other requests: its answer will be short.
-    pub(crate) fn free_memory(&mut self) {
-        if let Recipient::Stream(Reply { holds: Some((_, memory)), .. }) = &mut self.to {
-            *memory = None;
-        }
+    /// Gives its memory to other requests, and says whether a short answer can be held back without keeping those of its stream waiting.
+    pub(crate) fn make_way(&mut self) -> bool {
+        let Recipient::Stream(Reply { holds: Some((place, memory)), .. }) = &mut self.to else { return true };
+        *memory = None;
+        place.semaphore().available_permits() >= PLACES_KEPT_FREE
     }
 
     /// Whether the client has gone.

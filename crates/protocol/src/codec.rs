@@ -44,8 +44,34 @@ pub fn to_vec<T: Serialize>(message: &T) -> Vec<u8> {
 /// The same after other bytes.
 pub fn encode_after<T: Serialize>(message: &T, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.push(PROTOCOL_VERSION);
-    postcard::to_extend(message, bytes)
+    postcard::serialize_with_flavor(message, Roomy(bytes))
         .expect("messages hold no type that postcard cannot write, and a Vec grows")
+}
+
+/// Keeps room behind a large value, which would otherwise be moved for the few bytes that follow it.
+struct Roomy(Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Roomy {
+    type Output = Vec<u8>;
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        if bytes.len() > MESSAGE_BYTES_USUAL {
+            self.0.reserve(bytes.len() + MESSAGE_BYTES_USUAL);
+        }
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Vec<u8>> {
+        Ok(self.0)
+    }
 }
 
 /// The message that `bytes` hold.

@@ -10,6 +10,7 @@
 
 mod call;
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -34,6 +35,9 @@ const TURN_BYTES: usize = 256 << 10;
 
 /// What a stream keeps to write and read into while nothing comes: large messages are rare on most.
 const SPARE_BYTES_MAX: usize = 64 << 10;
+
+/// The most that one read of a stream usually brings.
+const PACKET_BYTES: usize = 1500;
 
 /// Frames of this call say nothing: they are sent to be acknowledged, and readers pass over them.
 const NUDGE: u64 = u64::MAX;
@@ -116,8 +120,8 @@ fn split_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         return Err(FrameError::TooLong(length));
     }
     if let Some(missing) = (HEADER_BYTES + length).checked_sub(buffer.len()).filter(|&it| it > 0) {
-        // A long one is not moved again and again as it grows.
-        buffer.reserve(missing);
+        // A long one is not moved again and again as it grows, nor for the beginning of the next.
+        buffer.reserve(missing + PACKET_BYTES);
         return Ok(None);
     }
     buffer.advance(HEADER_BYTES);
@@ -148,6 +152,8 @@ struct Outgoing {
 
 #[derive(Debug, Default)]
 struct Queue {
+    /// Whole frames that go first, and are too long to be moved for more to follow them.
+    full: VecDeque<Bytes>,
     /// Whole frames.
     bytes: Vec<u8>,
     frames: usize,
@@ -162,8 +168,13 @@ struct Queue {
 }
 
 impl Queue {
+    /// How many bytes wait.
+    fn len(&self) -> usize {
+        self.full.iter().map(Bytes::len).sum::<usize>() + self.bytes.len()
+    }
+
     fn has_room(&self) -> bool {
-        self.frames < QUEUE_MAX && self.bytes.len() < QUEUE_BYTES_MAX || self.is_closed
+        self.frames < QUEUE_MAX && self.len() < QUEUE_BYTES_MAX || self.is_closed
     }
 
     /// Whether frames come in groups, so that it pays to wait for the rest of this one.
@@ -175,6 +186,9 @@ impl Queue {
     fn add(&mut self, call: u64, write: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<usize, Unsent> {
         if self.is_closed {
             return Err(Unsent::Closed);
+        }
+        if self.bytes.len() > SPARE_BYTES_MAX {
+            self.full.push_back(std::mem::take(&mut self.bytes).into());
         }
         let mut bytes = std::mem::take(&mut self.bytes);
         let start = bytes.len();
@@ -243,7 +257,7 @@ impl FrameSender {
     fn add(&self, call: u64, write: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<usize, Unsent> {
         let outgoing = &self.0.0;
         let mut queue = outgoing.queue.lock();
-        let was_empty = queue.bytes.is_empty();
+        let was_empty = queue.frames == 0;
         let added = queue.add(call, write);
         drop(queue);
         if was_empty {
@@ -282,12 +296,16 @@ pub fn frame_queue() -> (FrameSender, FrameQueue) {
 pub struct FrameQueue(Arc<Outgoing>);
 
 impl FrameQueue {
-    /// All that waits, as it is to be written; `None` once nothing follows.
+    /// What is to be written next; `None` once nothing follows.
     pub async fn next(&mut self) -> Option<Bytes> {
         loop {
             {
                 let mut queue = self.0.queue.lock();
-                queue.is_writing = !queue.bytes.is_empty();
+                queue.is_writing = queue.frames > 0;
+                if let Some(full) = queue.full.pop_front() {
+                    self.0.room.notify_waiters();
+                    return Some(full);
+                }
                 if queue.is_writing {
                     let next = Vec::with_capacity(queue.bytes.len().min(SPARE_BYTES_MAX));
                     let bytes = std::mem::replace(&mut queue.bytes, next);

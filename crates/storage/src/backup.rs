@@ -24,6 +24,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 use std::path::Path;
+use std::time::Duration;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
 const MAGIC: &[u8] = b"chinwag backup 1\n";
@@ -222,6 +224,11 @@ pub fn restore_backup(input: impl Read, path: &Path) -> Result<BackupSummary, Re
     let engine = DiskEngine::open(path, DiskOptions::default())?;
     let mut clocks = Batch::default();
     let summary = BackupReader::new(input)?.for_each_chunk(|records| {
+        // A backup may be read faster than the tables take it.
+        let began = Instant::now();
+        while engine.admit() == Err(Refusal::Busy) && began.elapsed() < DiskOptions::default().stall_bound {
+            std::thread::park_timeout(Duration::from_millis(10));
+        }
         engine.admit()?;
         let mut batch = Batch::default();
         for BackupRecord { table, key, record } in records {

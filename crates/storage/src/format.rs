@@ -49,7 +49,8 @@ use chinwag_merkle::{Interval, KeyId, TreeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use xxhash_rust::xxh3::Xxh3Default;
+use std::io::Write as _;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 /// The record format this code writes and reads.
 const VERSION: u8 = 3;
@@ -351,12 +352,16 @@ fn concat(parts: &[&[u8]]) -> Place {
 }
 
 fn checksum(table: Table, key: &[u8], version: u8, body: &[u8]) -> u64 {
+    let parts = [&[table.number()][..], &(key.len() as u64).to_be_bytes(), key, &[version], body];
+    // To copy a short record costs less than to set a hasher up.
+    let mut short = [0; 256];
+    let mut room = &mut short[..];
+    if parts.iter().all(|part| room.write_all(part).is_ok()) {
+        let unused = room.len();
+        return xxh3_64(&short[..short.len() - unused]);
+    }
     let mut hasher = Xxh3Default::new();
-    hasher.update(&[table.number()]);
-    hasher.update(&(key.len() as u64).to_be_bytes());
-    hasher.update(key);
-    hasher.update(&[version]);
-    hasher.update(body);
+    parts.iter().for_each(|part| hasher.update(part));
     hasher.digest()
 }
 

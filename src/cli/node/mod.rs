@@ -3,6 +3,7 @@
 mod running;
 mod settings;
 mod threads;
+mod urgent;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -163,11 +164,12 @@ impl NodeCommand {
     }
 
     pub(crate) fn run(self, runtime: Runtime) -> Result<Exit, Failure> {
-        let (running, orders, appender) = runtime.block_on(self.start())?;
-        Ok(threads::run(runtime, appender, running.serve(orders)).map_err(NodeError::Thread)??)
+        let (mut executor, urgent) = urgent::Executor::new(runtime);
+        let (running, orders, appender) = executor.block_on(self.start(urgent))?;
+        Ok(threads::run(executor, appender, running.serve(orders)).map_err(NodeError::Thread)??)
     }
 
-    async fn start(self) -> Result<(Running, Orders, Appender), Failure> {
+    async fn start(self, urgent: urgent::Urgent) -> Result<(Running, Orders, Appender), Failure> {
         let given = self.settings()?;
         let mut settings = given.clone();
         let log = Log::start(
@@ -198,6 +200,7 @@ impl NodeCommand {
         let parts = Parts {
             sockets: Arc::new(UdpSockets),
             runtime: Arc::new(quinn::TokioRuntime),
+            gossip_runtime: Arc::new(urgent),
             clock: Arc::new(SystemClock),
             tls: Tls::default(),
             engine: engine.clone(),

@@ -13,7 +13,9 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use chinwag_node::storage::Appender;
-use tokio::runtime::Runtime;
+use parking_lot::Mutex;
+
+use super::urgent::Executor;
 
 /// The stand-in takes over once an append has taken this long, or twice as long at most.
 const PATIENCE: Duration = Duration::from_millis(10);
@@ -36,25 +38,26 @@ impl Chore for Appender {
 
 /// Runs `member` to its end, with the calling thread as the stand-in. The other thread ends with the process: it may hang.
 pub(super) fn run<T: Send + 'static>(
-    runtime: Runtime,
+    executor: Executor,
     mut chore: impl Chore,
     member: impl Future<Output = T> + Send + 'static,
 ) -> io::Result<T> {
+    let (mut member, waker) =
+        (executor.runtime.spawn(member), Waker::from(Arc::new(Unpark(thread::current()))));
     // How often the member's thread has left the runtime or come back: odd while it is away.
-    let shared = Arc::new((runtime, AtomicU64::new(0)));
+    let shared = Arc::new((Mutex::new(executor), AtomicU64::new(0)));
     let (theirs, stand_in) = (shared.clone(), thread::current());
     thread::Builder::new().name("chinwag-member".to_owned()).spawn(move || {
-        let (runtime, crossings) = &*theirs;
+        let (executor, crossings) = &*theirs;
         loop {
-            runtime.block_on(chore.due());
+            executor.lock().block_on(chore.due());
             crossings.fetch_add(1, Relaxed);
             stand_in.unpark();
             chore.run();
             crossings.fetch_add(1, Relaxed);
         }
     })?;
-    let (runtime, crossings) = &*shared;
-    let (mut member, waker) = (runtime.spawn(member), Waker::from(Arc::new(Unpark(thread::current()))));
+    let (executor, crossings) = &*shared;
     loop {
         if let Poll::Ready(ended) = Pin::new(&mut member).poll(&mut Context::from_waker(&waker)) {
             return Ok(ended.unwrap_or_else(|error| resume_unwind(error.into_panic())));
@@ -62,8 +65,12 @@ pub(super) fn run<T: Send + 'static>(
         thread::park();
         let before = crossings.load(Relaxed);
         thread::sleep(PATIENCE);
-        while before % 2 == 1 && crossings.load(Relaxed) == before && !member.is_finished() {
-            runtime.block_on(async { tokio::time::sleep(PATIENCE).await });
+        while before % 2 == 1
+            && crossings.load(Relaxed) == before
+            && !member.is_finished()
+            && let Some(mut executor) = executor.try_lock()
+        {
+            executor.block_on(async { tokio::time::sleep(PATIENCE).await });
         }
     }
 }
@@ -111,6 +118,9 @@ mod tests {
             thread::current().id()
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        assert_eq!(run(runtime, Stuck(began, released), member).unwrap(), thread::current().id());
+        assert_eq!(
+            run(Executor::new(runtime).0, Stuck(began, released), member).unwrap(),
+            thread::current().id()
+        );
     }
 }

@@ -46,11 +46,12 @@ impl Pending {
     /// Notes that a key's element became `new`, by a version written at `stamp`.
     pub(super) fn apply(&mut self, position: u128, old: Option<Element>, new: Option<Element>, stamp: u64) {
         if let Some(line) = self.line_mut(position, old) {
-            if stamp / CUT_MILLIS > line.stamp / CUT_MILLIS {
-                line.note(line.stamp, old);
+            let superseded = line.stamp;
+            (line.held, line.stamp) = (new, stamp.max(superseded));
+            if stamp / CUT_MILLIS > superseded / CUT_MILLIS {
+                line.note(superseded, old);
+                line.forget_same_time();
             }
-            (line.held, line.stamp) = (new, stamp.max(line.stamp));
-            line.forget_same_time();
         } else if !self.is_settled(stamp) && self.lines.len() < LINES_MAX {
             self.named = self.named.wrapping_add(1);
             self.lines

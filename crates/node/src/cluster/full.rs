@@ -58,7 +58,7 @@ impl Cluster {
             ..known.info.clone()
         };
         let mut infos: Vec<_> = view.listed().map(info).collect();
-        infos.sort_by(|a, b| a.name.cmp(&b.name));
+        infos.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         infos
     }
 }

@@ -15,7 +15,7 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::{Element, TreeId};
 use chinwag_protocol::wire::Refusal;
 use chinwag_storage::{
-    Causal, Change, Commit, Draft, KeyState, Merged, ParkError, ReadError, Stamp, StampClock, Store,
+    Causal, Change, Commit, Delta, Draft, KeyState, Merged, ParkError, ReadError, Stamp, StampClock, Store,
     StoreKey, WriteError, Written,
 };
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ use tracing::Instrument;
 use crate::ambient::Ambient;
 use crate::buckets::{Kind, SIBLINGS_MAX, content};
 use crate::config::VALUE_BYTES_LIMIT;
-use crate::count::HighWater;
+use crate::count::{Counter, HighWater};
 use crate::place::Place;
 use crate::witness::{Moment, Source, Witness};
 use durable::Durable;
@@ -53,6 +53,8 @@ pub(crate) struct Replica {
     durable: Durable,
     /// The most siblings that a put has left here.
     pub(crate) siblings: HighWater,
+    /// Writes that came without the siblings that were here already.
+    pub(crate) deltas: Counter,
     pub(crate) settled: Arc<Settled>,
     pub(crate) registers: Registers,
 }
@@ -76,6 +78,7 @@ impl Replica {
             wanted: Default::default(),
             durable: Durable::new(),
             siblings: HighWater::default(),
+            deltas: Counter::default(),
             settled: Arc::default(),
         }
     }
@@ -127,6 +130,11 @@ impl Replica {
         let held = self.store.read_with_clock(key)?;
         self.saw(trace, self.me, Moment::Served);
         Ok(held)
+    }
+
+    /// The state that `delta` stands for, if its other siblings are here.
+    pub(crate) fn complete(&self, key: &StoreKey, delta: Delta) -> Option<KeyState> {
+        delta.complete(&*self.store.get(key).ok()??).inspect(|_| self.deltas.increment())
     }
 
     /// Notes that a session waits for something of a tree.

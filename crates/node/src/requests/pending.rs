@@ -150,6 +150,27 @@ pub(super) enum Step<A> {
     },
 }
 
+impl<A> Step<A> {
+    /// For the owners that answered a get with less than others, if there are any.
+    fn repair(
+        place: &Place,
+        view: &Arc<View>,
+        trace: Option<u64>,
+        held: &Held,
+        around: &Surroundings<'_>,
+    ) -> Option<Self> {
+        let state = held.known((around.last_stamp)(place));
+        let lagging = held.lagging(&state);
+        (!lagging.is_empty()).then(|| Self::Repair {
+            place: place.clone(),
+            view: view.clone(),
+            trace,
+            state,
+            lagging,
+        })
+    }
+}
+
 /// What replicas are asked.
 #[derive(Debug)]
 pub(super) struct Question {
@@ -474,20 +495,14 @@ impl<A> Row<A> {
                     let session = session.take().map(|it| (it, std::mem::take(&mut held.clock)));
                     held.told = Some(known.clone());
                     let got = Step::Got { asker, place, view, known, replicas, session, staleness: None };
-                    if client.options.staleness {
-                        self.held_back = Some(Box::new(got))
-                    } else {
-                        steps.push(got)
+                    match client.options.staleness {
+                        true => self.held_back = Some(Box::new(got)),
+                        false => steps.push(got),
                     }
                 }
                 if client.asker.is_none() {
-                    if is_last {
-                        let state = held.known((around.last_stamp)(place));
-                        let lagging = held.lagging(&state);
-                        if *repairs && !lagging.is_empty() {
-                            let (place, view, trace) = (place.clone(), view.clone(), *trace);
-                            steps.push(Step::Repair { place, view, trace, state, lagging });
-                        }
+                    if is_last && *repairs {
+                        steps.extend(Step::repair(place, view, *trace, held, around));
                     }
                     return is_last;
                 }

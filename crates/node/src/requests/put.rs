@@ -116,8 +116,10 @@ impl Requests {
         else {
             return asker.refused(&self.outcomes, refusal);
         };
-        reply.free_memory();
-        let pause = CROWDED_PAUSE.min(Duration::from_millis(options.timeout_ms.into()) / 2);
+        if !reply.make_way() {
+            return asker.refused(&self.outcomes, refusal);
+        }
+        let pause = CROWDED_PAUSE.min(Duration::from_millis(options.timeout_ms.into()) / 4);
         self.ambient.tasks.spawn(async move {
             this.ambient.unless_stopped(sleep(pause)).await;
             asker.refused(&this.outcomes, refusal);

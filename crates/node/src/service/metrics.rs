@@ -368,6 +368,11 @@ fn storage(member: &Member, metrics: &mut Metrics) {
         member.replica.siblings.value(),
     );
     let counters = member.store.counters();
+    metrics.counter(
+        "chinwag_storage_deltas_total",
+        "Writes that came as one version, without the siblings that were here already.",
+        member.replica.deltas.value(),
+    );
     metrics.gauge("chinwag_storage_keys", "Keys with a record, deleted ones included.", member.store.len());
     metrics.gauge(
         "chinwag_storage_tombstones",

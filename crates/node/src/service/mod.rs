@@ -168,15 +168,13 @@ impl Member {
                     answer(reply, &response);
                 });
             }
-            MemberRequest::Add { key, fence, delta, trace } => {
-                match self.replica.read_own(&key).ok().and_then(|held| delta.complete(&held)) {
-                    Some(state) => self.take_members(
-                        MemberRequest::Write { key, fence, state: state.into(), hint_for: None, trace },
-                        reply,
-                    ),
-                    None => answer(reply, &MemberResponse::NeedsAll),
-                }
-            }
+            MemberRequest::Add { key, fence, delta, trace } => match self.replica.complete(&key, *delta) {
+                Some(state) => self.take_members(
+                    MemberRequest::Write { key, fence, state: state.into(), hint_for: None, trace },
+                    reply,
+                ),
+                None => answer(reply, &MemberResponse::NeedsAll),
+            },
             MemberRequest::Coordinate(put, fence) => {
                 self.ambient.demand.asked();
                 let view = self.cluster.view();

@@ -85,6 +85,8 @@ pub enum EndpointError {
 pub(crate) struct Endpoint {
     pub(crate) channel: Channel,
     pub(crate) quic: quinn::Endpoint,
+    /// What runs its tasks.
+    pub(crate) runtime: Arc<dyn quinn::Runtime>,
     sockets: Arc<dyn SocketFactory>,
     handshakes: Arc<Mutex<Handshakes>>,
     pub(crate) turned_away: Arc<TurnedAway>,
@@ -122,11 +124,15 @@ impl Endpoint {
         server.time_source(Arc::new(TokenTime(parts.clock.clone())));
         server.transport_config(Arc::new(transport(channel)));
         let client = channel.client(&credential, rng)?;
+        let runtime = match channel {
+            Channel::Gossip => parts.gossip_runtime.clone(),
+            Channel::Data => parts.runtime.clone(),
+        };
         let quic = quinn::Endpoint::new_with_abstract_socket(
             endpoint_config(channel, name, secret, rng),
             Some(server.clone()),
             socket,
-            parts.runtime.clone(),
+            runtime.clone(),
         )
         .map_err(bind)?;
         let handshakes =
@@ -134,6 +140,7 @@ impl Endpoint {
         Ok(Self {
             channel,
             quic,
+            runtime,
             sockets: parts.sockets.clone(),
             handshakes: Arc::new(Mutex::new(handshakes)),
             turned_away: Arc::default(),

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
 
-use crate::ambient::Ambient;
+use crate::ambient::{Ambient, Tasks};
 use crate::count::Counter;
 use crate::reply::refuse;
 use crate::transport::endpoint::{DATAGRAM_BUFFER_BYTES, Endpoint};
@@ -83,7 +83,7 @@ impl Gossip {
         let accept = accept_loop(
             gossip.endpoint.clone(),
             gossip.ambient.stop.clone(),
-            gossip.ambient.tasks.clone(),
+            gossip.tasks(),
             move |role, connection| {
                 let gossip = accepting.clone();
                 async move {
@@ -96,7 +96,7 @@ impl Gossip {
                 }
             },
         );
-        gossip.ambient.tasks.spawn(accept.in_current_span());
+        gossip.tasks().spawn(accept.in_current_span());
         gossip
     }
 
@@ -115,7 +115,7 @@ impl Gossip {
                 let dialling = async move {
                     tokio::select! { biased; () = stop.cancelled() => {}, () = gossip.dial(to) => {} }
                 };
-                self.ambient.tasks.spawn(dialling.in_current_span());
+                self.tasks().spawn(dialling.in_current_span());
             }
         }
     }
@@ -147,6 +147,10 @@ impl Gossip {
         if let Some(Slot::Open(open)) = self.slots.lock().remove(&address) {
             refuse(&open.connection, &self.endpoint.turned_away);
         }
+    }
+
+    fn tasks(&self) -> Tasks {
+        self.ambient.tasks.on(self.endpoint.runtime.clone())
     }
 
     async fn dial(&self, to: SocketAddr) {
@@ -193,7 +197,7 @@ impl Gossip {
             tokio::select! { biased; () = stop.cancelled() => {}, () = sleep(RETIREMENT) => {} }
             open.connection.close(0u32.into(), b"replaced");
         };
-        self.ambient.tasks.spawn(retiring.in_current_span());
+        self.tasks().spawn(retiring.in_current_span());
     }
 
     fn hand_over(&self, connection: &quinn::Connection, datagram: Bytes) {

@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 /// How long a request waits for memory at most before it is refused.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Memory, in KiB.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ impl Room {
     }
 
     /// Memory for a request of so many bytes; `None` if there is none in time. One that is larger than all of it waits until
-    /// it is alone. None waits longer than its own `patience`.
+    /// it is alone. None waits longer than its `patience`.
     pub(crate) async fn take(
         &self,
         bytes: usize,
@@ -33,7 +33,7 @@ impl Room {
         match self.free.clone().try_acquire_many_owned(kib) {
             Ok(permit) => Some(permit),
             Err(_taken) => {
-                let patience = Some(patience().min(PATIENCE)).filter(|it| !it.is_zero())?;
+                let patience = Some(patience()).filter(|it| !it.is_zero())?;
                 timeout(patience, self.free.clone().acquire_many_owned(kib)).await.ok()?.ok()
             }
         }
@@ -47,8 +47,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_waits_too_long_is_refused_and_no_request_is_too_large() {
         let room = Room::new(10 << 10);
-        let all = room.take(1 << 20, || Duration::MAX).await.unwrap();
-        assert!(room.take(1, || Duration::MAX).await.is_none());
+        let all = room.take(1 << 20, || PATIENCE).await.unwrap();
+        assert!(room.take(1, || PATIENCE).await.is_none());
         let began = tokio::time::Instant::now();
         assert!(room.take(1, || PATIENCE / 10).await.is_none());
         assert_eq!(began.elapsed(), PATIENCE / 10);
@@ -61,15 +61,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_request_has_its_turn_among_small_ones() {
         let room = Room::new(10 << 10);
-        let first = room.take(1, || Duration::MAX).await;
+        let first = room.take(1, || PATIENCE).await;
         let large = tokio::spawn({
             let room = room.clone();
-            async move { room.take(1 << 20, || Duration::MAX).await.is_some() }
+            async move { room.take(1 << 20, || PATIENCE).await.is_some() }
         });
         tokio::task::yield_now().await;
         let small = tokio::spawn({
             let room = room.clone();
-            async move { room.take(1, || Duration::MAX).await.is_some() }
+            async move { room.take(1, || PATIENCE).await.is_some() }
         });
         tokio::task::yield_now().await;
         assert!(!small.is_finished(), "it came later");

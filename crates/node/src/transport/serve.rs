@@ -9,7 +9,7 @@ use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, frame_writer};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -17,7 +17,7 @@ use crate::ambient::Tasks;
 use crate::count::{Queues, TurnedAway};
 use crate::reply::{Line, Reply};
 use crate::transport::endpoint::Endpoint;
-use crate::transport::room::Room;
+use crate::transport::room::{PATIENCE, Room};
 
 /// A stranger gets this long to complete its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,6 +25,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Most requests of one stream that are worked on at once; more wait unread.
 pub(crate) const REQUESTS_PER_STREAM_MAX: usize = 512;
+
+/// A value is in so many places at least while its request is under way.
+const COPIES: usize = 4;
 
 /// Frames of this call open a stream of their own: an exchange, which then belongs to the service.
 pub(crate) const OPENING_CALL: u64 = 0;
@@ -177,7 +180,8 @@ async fn take_requests<S: Service>(
     places: &Arc<Semaphore>,
     Serving { answering, room, .. }: &Serving,
 ) -> Option<Bytes> {
-    let mut was_refused = false;
+    // Since when the requests of this stream have found no memory.
+    let mut starved_since = None;
     loop {
         // Whoever does not take its answers is asked for no more requests.
         line.frames.room().await;
@@ -201,16 +205,18 @@ async fn take_requests<S: Service>(
         let memory = match role {
             Role::Member => None,
             Role::Client => {
-                let bytes = body.len().max(line.answer_bytes.load(Ordering::Relaxed));
-                // Who was refused last time does not wait again: its requests have waited as long behind that one.
-                let taken =
-                    room.take(bytes, || if was_refused { Duration::ZERO } else { S::patience(&body) }).await;
-                was_refused = taken.is_none();
-                taken
+                let bytes = COPIES * body.len().max(line.answer_bytes.load(Ordering::Relaxed));
+                // Those behind one that waited have waited as long.
+                let patience = || {
+                    S::patience(&body)
+                        .min(PATIENCE)
+                        .saturating_sub(starved_since.get_or_insert_with(Instant::now).elapsed())
+                };
+                room.take(bytes, patience).await.inspect(|_| starved_since = None)
             }
         };
         let reply = Reply::new(line.clone(), call, (place, memory), answering.token());
-        if was_refused {
+        if starved_since.is_some() {
             line.turned_away.requests.increment();
             service.refuse_for_memory(reply);
         } else {

@@ -143,3 +143,21 @@ fn no_task_is_left_after_shutdown() {
         until("no task is alive", || metrics.num_alive_tasks() == 0).await;
     });
 }
+
+#[tokio::test]
+async fn an_owner_is_sent_a_new_sibling_alone_and_all_of_them_if_it_lacks_any() {
+    let many = std::iter::repeat_n(("hot".to_owned(), "a value of some thirty bytes or so"), 50);
+    let a = start(of_two("a", 2, &[]), engine_with(1, many)).await;
+    let b = start(of_two("b", 2, &[&a]), engine_with(2, std::iter::empty())).await;
+    acquainted(&[&a, &b]).await;
+    let (at_a, at_b) = (client(&a).consistency(Consistency::All), client(&b));
+    assert!(b.versions("hot").unwrap().is_empty());
+    for _ in 0..3 {
+        at_a.put("hot", "more").await.unwrap();
+        assert_eq!(holdings(&at_b).await, holdings(&at_a).await);
+    }
+    let metrics = at_b.metrics().await.unwrap();
+    let deltas = metrics.iter().find(|it| it.name == "chinwag_storage_deltas_total").unwrap();
+    assert_eq!(deltas.samples[0].value, 2, "the first had to be sent whole");
+    tokio::try_join!(a.shutdown(), b.shutdown()).unwrap();
+}

@@ -101,6 +101,7 @@ pub(crate) fn parts_on(engine: Arc<dyn Engine>) -> Parts {
     Parts {
         sockets: Arc::new(UdpSockets),
         runtime: Arc::new(quinn::TokioRuntime),
+        gossip_runtime: Arc::new(quinn::TokioRuntime),
         clock: Arc::new(FixedClock),
         tls: tls(),
         engine,

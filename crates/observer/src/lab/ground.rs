@@ -158,7 +158,16 @@ impl Ground {
                     (Arc::new(sockets), runtime.for_node(member), tls, disk)
                 }
             };
-        let parts = Parts { sockets, runtime, clock, tls, engine, seed, witness: Some(self.legs.clone()) };
+        let parts = Parts {
+            sockets,
+            gossip_runtime: runtime.clone(),
+            runtime,
+            clock,
+            tls,
+            engine,
+            seed,
+            witness: Some(self.legs.clone()),
+        };
         #[cfg(test)]
         let parts = (self.tamper.0)(member, parts);
         Ok(parts)

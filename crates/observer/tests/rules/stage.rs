@@ -92,9 +92,11 @@ impl Stage {
             let disk = Disk::new(records);
             self.disks.insert(member, disk.clone());
             let machine = Arc::new(Machine { member, net: self.net.clone(), began: self.began });
+            let runtime = self.runtime.for_node(config.name.as_str());
             let parts = Parts {
                 sockets: machine.clone(),
-                runtime: self.runtime.for_node(config.name.as_str()),
+                gossip_runtime: runtime.clone(),
+                runtime,
                 clock: machine,
                 tls: pinned::tls(self.rng.random(), START),
                 engine: disk,

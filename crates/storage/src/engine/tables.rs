@@ -11,6 +11,7 @@ use super::{ReadError, Table};
 use crate::format;
 use bytes::Bytes;
 use lsm_tree::compaction::Leveled;
+use lsm_tree::config::{CompressionPolicy, PinningPolicy};
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, Guard, IterGuardImpl, SeqNo, SequenceNumberCounter,
 };
@@ -37,10 +38,13 @@ impl Tables {
     /// Opens the tables in `path`, making them if there are none, with so many bytes of memory for what was read last.
     pub(super) fn open(path: &Path, cache_bytes: u64) -> Result<Self, lsm_tree::Error> {
         let (seqno, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-        let compression = lsm_tree::config::CompressionPolicy::all(CompressionType::Lz4);
+        let compression = CompressionPolicy::all(CompressionType::Lz4);
         let tree = Config::new(path, seqno.clone(), visible.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
             .data_block_compression_policy(compression)
+            // Otherwise a get that misses the cache reads a file's whole filter and index.
+            .filter_block_partitioning_policy(PinningPolicy::all(true))
+            .index_block_partitioning_policy(PinningPolicy::all(true))
             .open()?;
         let next = tree.get_highest_seqno().map_or(1, |highest| highest + 1);
         seqno.fetch_max(next);
@@ -77,7 +81,10 @@ impl Tables {
     /// Adds what the log said last on every key, up to the batch with this number, at once or not at all. It survives a loss of
     /// power.
     pub(super) fn add(&self, recent: &Recent, last_batch: u64) -> Result<(), lsm_tree::Error> {
-        self.fill(recent.all().map(|(table, key, record)| (table, key, record.clone())), last_batch)
+        self.fill(
+            recent.all().map(|(table, key, record)| (table, key, record.clone().map(Bytes::from))),
+            last_batch,
+        )
     }
 
     /// Adds records, and removals of some, which come in the order of tables and keys.

@@ -123,3 +123,12 @@ proptest! {
         prop_assert_eq!(parse_clock_key(&bytes).is_some(), bytes.len() == 11);
     }
 }
+
+#[test]
+fn checksums_of_short_and_long_records_are_of_the_same_bytes() {
+    for length in 0..600 {
+        let body = vec![7; length];
+        let all = [&[0][..], &3_u64.to_be_bytes(), b"key", &[VERSION], &body].concat();
+        assert_eq!(checksum(Table::Keys, b"key", VERSION, &body), xxh3_64(&all));
+    }
+}

@@ -1,5 +1,6 @@
 //! Owns the hot key states in memory. Refuses to be the truth: what it says is what the engine would say, sooner.
 
+use crate::engine::fits;
 use crate::key::StoreKey;
 use crate::version::KeyState;
 use chinwag_merkle::Element;
@@ -23,6 +24,7 @@ pub(super) struct HotStates {
 
 /// The body of a record and its element, which costs a hash of all of it to compute.
 pub(super) struct Hot {
+    /// What a longer one has left may follow it.
     body: Box<[u8]>,
     pub(super) element: Element,
 }
@@ -44,9 +46,9 @@ impl HotStates {
 
     pub(super) fn insert(&mut self, key: &StoreKey, body: &[u8], element: Element) {
         let hash = self.hash(key);
-        if let Some(mut hot) = self.states.get_mut(&hash).filter(|it| it.body.len() == body.len()) {
+        if let Some(mut hot) = self.states.get_mut(&hash).filter(|it| fits(body, it.body.len())) {
             hot.element = element;
-            return hot.body.copy_from_slice(body);
+            return hot.body[..body.len()].copy_from_slice(body);
         }
         self.states.insert(hash, Hot { body: body.into(), element });
     }

@@ -20,6 +20,7 @@ mod replica;
 mod rule;
 mod saved;
 mod scan;
+mod young;
 
 pub use bound::Bound;
 pub use exchange::{Answer, Outset, Swap, SwapError};

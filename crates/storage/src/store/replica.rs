@@ -23,6 +23,7 @@ use super::journal::Journals;
 use super::rule::Rule;
 use super::saved::Walk;
 use super::scan::{Records, element_of, read_state};
+use super::young::Young;
 use super::{Change, Counters, Identity, Merged, WriteError, Written};
 use crate::engine::{Batch, Commit, Engine, ReadError, Table};
 use crate::format::{self, BadRecord};
@@ -35,6 +36,8 @@ use rand::rngs::StdRng;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+static NO_STATE: KeyState = KeyState::vacant(Causal::EMPTY);
 
 #[derive(Debug)]
 pub(super) struct Replica {
@@ -55,7 +58,7 @@ pub(super) struct Replica {
     pub(super) filled: ByTree<u64>,
     pub(super) contents: Contents,
     /// Dots the clocks learned lately, and from when on they count in comparisons: when what they stand for does.
-    pub(super) young: ByTree<Vec<Young>>,
+    pub(super) young: ByTree<Young>,
     pub(super) walk: Walk,
     pub(super) graves: Graves,
     pub(super) backlogs: Backlogs,
@@ -68,14 +71,6 @@ pub(super) struct Replica {
     /// The rule that a test takes away, to see that it is needed.
     #[cfg(test)]
     pub(super) without: Option<Rule>,
-}
-
-/// A run of dots that a clock learned lately.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Young {
-    written_at: u64,
-    first: Dot,
-    last: u64,
 }
 
 /// What was read of a key before it is changed.
@@ -100,7 +95,7 @@ impl Replica {
             return Ok(Err(why_not));
         }
         self.renew_actor_if_forgetful(self.tree_of(key), seen);
-        let mut state = old.state.clone().unwrap_or_default();
+        let mut state = old.state.as_ref().unwrap_or(&NO_STATE).retaining(|it| !seen.covers(it.dot));
         let dot = self.next_dot(key);
         state.put(seen, dot, draft, now);
         let mut context = seen.clone();
@@ -160,8 +155,11 @@ impl Replica {
         }
         let mut batch = Batch::default();
         self.renew_actor_if_forgetful(tree, incoming.context());
-        let mut state = old.state.clone().unwrap_or_default();
-        let mut changed = state.retain(|ours| incoming.has(ours.dot) || !theirs.covers(ours.dot));
+        let held = old.state.as_ref().unwrap_or(&NO_STATE);
+        let mut state = held.retaining(|ours| {
+            !incoming.overwrites(ours) && (incoming.has(ours.dot) || !theirs.covers(ours.dot))
+        });
+        let mut changed = state.siblings().len() != held.siblings().len();
         let refused = self.refusing(tree, old.state.as_ref(), incoming);
         let admitted = refused.as_ref().unwrap_or(incoming);
         let wronged = old.state.as_ref().and_then(|ours| ours.wronged(admitted, last));
@@ -276,40 +274,33 @@ impl Replica {
         // Nothing says when they were written; it was not after the other side vouched for them.
         let now = self.contents.now().unwrap_or(0);
         // Nor do they count before what overwrote them does.
-        let youngest =
-            self.young.get(tree).into_iter().flatten().filter(|_| !lacked.is_empty()).map(|it| it.written_at);
-        self.note_young(tree, youngest.fold(now, u64::max), lacked.runs());
+        let youngest = self.young.get(tree).map_or(0, Young::latest);
+        self.note_young(tree, youngest.max(now), lacked.runs());
         self.engine.commit(batch)
     }
 
     /// Notes what the clock has learned, for comparisons at cuts before `written_at`.
     fn note_young(&mut self, tree: TreeId, written_at: u64, runs: impl IntoIterator<Item = (Dot, u64)>) {
-        let mut runs = runs.into_iter().map(|(first, last)| Young { written_at, first, last }).peekable();
-        if runs.peek().is_some() && !self.contents.is_settled(written_at) {
-            self.young.or_default(tree).extend(runs);
+        if !self.contents.is_settled(written_at) {
+            runs.into_iter().for_each(|run| self.young.or_default(tree).note(written_at, run));
         }
     }
 
     /// Tells the time: what was written long ago is no longer told apart.
     pub(super) fn settle(&mut self, now: u64) {
         self.contents.settle(now);
-        let contents = &self.contents;
         for (_, young) in self.young.iter_mut() {
-            young.retain(|it| !contents.is_settled(it.written_at));
-            young.shrink_to(4 * young.len());
+            young.forget(|written_at| self.contents.is_settled(written_at));
         }
     }
 
     /// The dots of a tree's clock that do not count at a cut.
     pub(super) fn young_at(&self, tree: TreeId, cut: Cut) -> Causal {
-        let mut young = Causal::default();
-        if !self.obeys(Rule::ClocksAtTheCut) {
-            return young;
-        }
-        for it in self.young.get(tree).into_iter().flatten().filter(|it| !cut.counts(it.written_at)) {
-            young.insert_run(it.first.actor, it.first.seq, it.last);
-        }
-        young
+        self.young
+            .get(tree)
+            .filter(|_| self.obeys(Rule::ClocksAtTheCut))
+            .map(|it| it.at(cut))
+            .unwrap_or_default()
     }
 
     /// Queues what the clock has learned, of these actors: a write costs the same whatever number of actors there ever
@@ -549,8 +540,7 @@ impl Replica {
         mut batch: Batch,
     ) -> (Commit, Option<Element>) {
         if let Some(before) = &old.state {
-            static NOTHING: KeyState = KeyState::vacant(Causal::EMPTY);
-            let after = state.unwrap_or(&NOTHING);
+            let after = state.unwrap_or(&NO_STATE);
             self.put_clock_of_gone(&mut batch, self.tree_of(key), before, after);
         }
         let place = format::state_place(key);

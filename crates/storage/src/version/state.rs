@@ -222,7 +222,7 @@ impl KeyState {
                 !other.siblings.iter().any(|theirs| theirs.is_later_than(ours))
             }
             Some(_) => !other.context.covers(ours.dot),
-            None => other.has(ours.dot) || !other.context.covers(ours.dot),
+            None => !other.overwrites(ours),
         });
         let mut changed = self.siblings.len() != count || !gained.is_empty();
         if !gained.is_empty() {
@@ -233,6 +233,11 @@ impl KeyState {
         MergeReport { changed, skewed }
     }
 
+    /// Whether this state has seen the end of a version that has no stamp.
+    pub(crate) fn overwrites(&self, version: &Sibling) -> bool {
+        version.stamp().is_none() && !self.has(version.dot) && self.context.covers(version.dot)
+    }
+
     /// Drops the siblings that `keep` does not want, without any word of them in the context; true if any went.
     ///
     /// Only someone who knows that they were overwritten may say so: see `store::replica`.
@@ -240,6 +245,14 @@ impl KeyState {
         let count = self.siblings.len();
         self.siblings.retain(|it| keep(it));
         self.siblings.len() != count
+    }
+
+    /// The same as a copy. What goes is not copied first.
+    pub(crate) fn retaining(&self, keep: impl Fn(&Sibling) -> bool) -> Self {
+        Self {
+            siblings: self.siblings.iter().filter(|it| keep(it)).cloned().collect(),
+            context: self.context.clone(),
+        }
     }
 
     /// From when on the key has no value, in milliseconds of wall time since 1970, if nobody writes it: 0 if all its

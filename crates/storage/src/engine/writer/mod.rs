@@ -141,13 +141,13 @@ impl Writer {
     pub(super) fn admit(&self) -> Result<(), Refusal> {
         let mut state = self.shared.state.lock();
         state.refuse_if_over()?;
-        let handed_over = state.handed_over.as_ref().map_or(0, |it| it.bytes());
-        if state.waiting_bytes() + state.recent.bytes() + handed_over >= self.patience.bytes {
-            return Err(Refusal::Busy);
-        }
         let (finished, waits) = (state.finished, state.waits());
         if state.watch.stuck(finished, waits) >= HANGS_AFTER {
             return Err(Refusal::Hangs { directory: Arc::clone(&self.directory) });
+        }
+        let handed_over = state.handed_over.as_ref().map_or(0, |it| it.bytes());
+        if state.waiting_bytes() + state.recent.bytes() + handed_over >= self.patience.bytes {
+            return Err(Refusal::Busy);
         }
         state.no_space.clone().map_or(Ok(()), Err)
     }
@@ -202,7 +202,7 @@ impl Writer {
                 (None, _) => older.next(),
             };
             let Some((key, record)) = next else { return Ok(Changes { changes, more: false }) };
-            changes.push((Bytes::copy_from_slice(key), record.clone()));
+            changes.push((Bytes::copy_from_slice(key), record.clone().map(Bytes::from)));
         }
         Ok(Changes { changes, more: true })
     }

@@ -298,6 +298,18 @@ fn a_full_queue_refuses_before_it_grows() {
     script.writer.admit().unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_full_queue_does_not_hide_that_the_disk_hangs() {
+    let (script, mut batch) = (script(SyncPolicy::OnRequest, BOUND), Batch::default());
+    batch.put(Table::Keys, "big", vec![0; BYTES_MAX]);
+    let (commit, _) = script.write(batch);
+    assert_eq!(script.writer.admit(), Err(Refusal::Busy));
+    tokio::time::advance(HANGS_AFTER).await;
+    assert!(matches!(script.writer.admit(), Err(Refusal::Hangs { .. })));
+    script.verdicts.send(Ok(())).unwrap();
+    commit.wait().unwrap();
+}
+
 #[test]
 fn memory_that_filled_while_the_tables_were_busy_is_freed_without_a_further_write() {
     let script = script(SyncPolicy::OnRequest, BOUND);

@@ -4,14 +4,16 @@ use super::queue::{Group, Shared, State};
 use super::space::Space;
 use super::{Sink, SyncPolicy};
 use parking_lot::{Mutex, MutexGuard};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A buffer that has grown beyond this is given back.
-const SPARE_BYTES_MAX: usize = 1 << 20;
+const SPARE_BYTES_MAX: usize = 4 << 20;
 /// To write more than this takes longer than to hand it to the thread.
 const APPEND_BYTES_MAX: usize = 128 << 10;
+const PANICKED: &str = "the disk engine panicked";
 
 /// Whoever holds it writes.
 pub(super) struct Writing {
@@ -92,7 +94,10 @@ impl Writing {
         }
         let group = state.take_group(std::mem::take(&mut self.spare), |_| false);
         drop(state);
-        self.write(group)
+        // The group is lost then, and the thread would resolve its commits with the next.
+        catch_unwind(AssertUnwindSafe(|| self.write(group)))
+            .map_err(|_panic| self.shared.poison(0, PANICKED.into()))
+            .ok()?
     }
 
     /// Finds out whether the disk has room for more. Not under the lock: a system may take its time to answer.
@@ -190,7 +195,7 @@ impl Drop for Writing {
     /// Runs when the thread ends, also when what it writes to panicked under it: nobody may wait for a thread that is gone.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.shared.poison(0, "the disk engine panicked".into());
+            self.shared.poison(0, PANICKED.into());
         }
         // What works behind it ends first, and lets go of the directory.
         drop(self.sink.take());

@@ -1,0 +1,86 @@
+//! Tasks that go first. tokio knows no priorities, but it polls the future of `block_on` after every few dozen tasks, however many
+//! others wait: these are run as part of that future.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::UdpSocket;
+use std::panic::AssertUnwindSafe;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Instant;
+
+use futures_util::future::{BoxFuture, CatchUnwind};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+type Task = BoxFuture<'static, ()>;
+
+/// Spawns them.
+#[derive(Debug)]
+pub(super) struct Urgent(UnboundedSender<Task>);
+
+/// A runtime, and the tasks that go before its own. One that panics ends alone, as those do.
+pub(super) struct Executor {
+    pub(super) runtime: Runtime,
+    spawned: UnboundedReceiver<Task>,
+    running: FuturesUnordered<CatchUnwind<AssertUnwindSafe<Task>>>,
+}
+
+impl Executor {
+    pub(super) fn new(runtime: Runtime) -> (Self, Urgent) {
+        let (spawning, spawned) = unbounded_channel();
+        (Self { runtime, spawned, running: FuturesUnordered::new() }, Urgent(spawning))
+    }
+
+    /// Runs all tasks until `future` is ready.
+    pub(super) fn block_on<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        self.runtime.block_on(poll_fn(|context| {
+            while let Poll::Ready(Some(task)) = self.spawned.poll_recv(context) {
+                self.running.push(AssertUnwindSafe(task).catch_unwind());
+            }
+            while let Poll::Ready(Some(_ended)) = self.running.poll_next_unpin(context) {}
+            future.as_mut().poll(context)
+        }))
+    }
+}
+
+impl quinn::Runtime for Urgent {
+    fn spawn(&self, task: Task) {
+        // Without an executor the process is ending.
+        self.0.send(task).ok();
+    }
+
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quinn::Runtime as _;
+
+    use super::*;
+
+    #[test]
+    fn an_urgent_task_overtakes_thousands_that_wait() {
+        let (mut executor, urgent) =
+            Executor::new(tokio::runtime::Builder::new_current_thread().build().unwrap());
+        let (tell, told) = tokio::sync::oneshot::channel();
+        let metrics = executor.runtime.metrics();
+        let look = async move { tell.send(metrics.num_alive_tasks()).unwrap() };
+        executor.runtime.spawn(async move {
+            (0..10_000).for_each(|_| drop(tokio::spawn(async {})));
+            urgent.spawn(Box::pin(look));
+        });
+        assert!(executor.block_on(told).unwrap() > 9_900);
+    }
+}
