@@ -189,7 +189,7 @@ impl FaultTable {
             .filter(|(_, link)| link.stats() != LinkStats::default())
             .map(|(&(from, to), link)| LinkReport { from: name(from), to: name(to), stats: link.stats() })
             .collect();
-        reports.sort_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
+        reports.sort_unstable_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
         reports
     }
 

@@ -137,7 +137,7 @@ impl Clusters {
     /// greatest score of all; two backward zones, which cannot conflict, score nothing above zero.
     pub(crate) fn gamma(&self) -> Option<Conflict> {
         let mut order: Vec<&Cluster> = self.list.iter().collect();
-        order.sort_by_key(|cluster| cluster.f + cluster.m);
+        order.sort_by_cached_key(|cluster| cluster.f + cluster.m);
         let mut longest: Option<&Cluster> = None;
         let mut worst: Option<Conflict> = None;
         for cluster in order {
@@ -167,9 +167,9 @@ impl Clusters {
         }
         worst = self.gamma();
         let mut by_f: Vec<&Cluster> = self.list.iter().collect();
-        by_f.sort_by_key(|cluster| cluster.f);
+        by_f.sort_by_cached_key(|cluster| cluster.f);
         let mut by_start: Vec<&Cluster> = self.list.iter().collect();
-        by_start.sort_by_key(|cluster| cluster.start);
+        by_start.sort_by_cached_key(|cluster| cluster.start);
         let mut by_f = by_f.into_iter().peekable();
         let mut longest: Option<&Cluster> = None;
         for cluster in by_start {

@@ -253,7 +253,7 @@ impl Tally<'_> {
 
     fn metrics(mut self, level: Level, ledger: &Ledger, bucket: u64, time_limit: u64) -> LevelMetrics {
         let entry = |place: u32| &ledger.entries()[place as usize];
-        self.places.sort_by_key(|&place| entry(place).sent);
+        self.places.sort_by_cached_key(|&place| entry(place).sent);
         let places = self.places.as_slice();
         let operations_of = |wanted: fn(&Entry) -> bool| count(places.iter().map(|&at| wanted(entry(at))));
         LevelMetrics {

@@ -165,7 +165,7 @@ impl Trial {
     /// From the four delays of each replica.
     fn new(write: Vec<f64>, acknowledgement: Vec<f64>, read: Vec<f64>, answer: Vec<f64>) -> Self {
         let mut acknowledged: Vec<f64> = write.iter().zip(acknowledgement).map(|(w, a)| w + a).collect();
-        acknowledged.sort_by(f64::total_cmp);
+        acknowledged.sort_unstable_by(f64::total_cmp);
         let mut answers: Vec<(f64, usize)> = read.iter().zip(answer).map(|(r, s)| r + s).zip(0..).collect();
         answers.sort_by(|one, other| one.0.total_cmp(&other.0));
         Self { write, acknowledged, read, answers }
@@ -191,7 +191,7 @@ impl Samples {
 
     fn prediction(mut self, n: usize, r: usize, w: usize) -> Prediction {
         for samples in [&mut self.fresh_from, &mut self.reads, &mut self.writes] {
-            samples.sort_by(f64::total_cmp);
+            samples.sort_unstable_by(f64::total_cmp);
         }
         let p = disjoint(n, r, w);
         let fresh_after =

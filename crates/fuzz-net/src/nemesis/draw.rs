@@ -53,7 +53,7 @@ impl Nemesis {
         drawn.extend(field.pauses(self, &down));
         drawn.extend(field.clocks(self));
         drawn.extend(field.ring(self, &down));
-        drawn.sort_by_key(|&(at, _)| at);
+        drawn.sort_by_cached_key(|&(at, _)| at);
         drawn
     }
 }
@@ -74,7 +74,7 @@ impl<'a> Field<'a> {
     fn cuts(&self, nemesis: &Nemesis) -> Vec<Timed> {
         let mut episodes = self.episodes("partition", nemesis.partition);
         episodes.extend(self.episodes("block", nemesis.block));
-        episodes.sort_by_key(|episode| episode.starts);
+        episodes.sort_by_cached_key(|episode| episode.starts);
         let mut drawn = Vec::new();
         for mut episode in one_at_a_time(episodes) {
             let action = match (episode.kind, self.groups(&mut episode.random)) {

@@ -33,7 +33,7 @@ pub(super) fn read(text: &str) -> Result<Scenario, ScenarioError> {
     }
     let mut steps =
         wire.step.into_iter().map(|step| step.read(&lines, duration)).collect::<Result<Vec<_>, _>>()?;
-    steps.sort_by_key(|step| step.at);
+    steps.sort_by_cached_key(|step| step.at);
     Ok(Scenario {
         name: wire.name,
         description: wire.description,

@@ -17,9 +17,9 @@ impl Clusters {
             return false;
         }
         let mut forward: Vec<&Cluster> = self.list.iter().filter(|cluster| cluster.is_forward()).collect();
-        forward.sort_by_key(|cluster| (cluster.f, cluster.m));
+        forward.sort_by_cached_key(|cluster| (cluster.f, cluster.m));
         let mut backward: Vec<&Cluster> = self.list.iter().filter(|cluster| !cluster.is_forward()).collect();
-        backward.sort_by_key(|cluster| cluster.m);
+        backward.sort_by_cached_key(|cluster| cluster.m);
         let mut backward = backward.as_slice();
 
         let mut rest = forward.as_slice();

@@ -35,7 +35,7 @@ impl Placed {
 pub(crate) fn judge(order: &Order<'_>, judge: &Judge<'_>, is_list: bool) -> Found {
     let reads = judge.reads.iter().map(|&at| order.operations()[at]);
     let mut reads: Vec<(&Operation, Vec<&str>)> = reads.map(|read| (read, elements(read, is_list))).collect();
-    reads.sort_by_key(|(_, elements)| elements.len());
+    reads.sort_by_cached_key(|(_, elements)| elements.len());
     for ((one, fewer), (next, more)) in reads.iter().zip(reads.iter().skip(1)) {
         if !(if is_list { more.starts_with(fewer) } else { is_within(fewer, more) }) {
             return Found::NotLinearizable(vec![next.id, one.id]);
@@ -100,7 +100,7 @@ fn first(writes: impl Iterator<Item = Placed> + Clone) -> Option<Placed> {
 
 /// Whether nobody ended before somebody began who comes earlier in the order.
 fn in_time(mut placed: Vec<Placed>) -> Found {
-    placed.sort_by_key(|it| it.place);
+    placed.sort_by_cached_key(|it| it.place);
     // The one that began last among all that come earlier.
     let mut latest: Option<Placed> = None;
     for same in placed.chunk_by(|one, next| one.place == next.place) {

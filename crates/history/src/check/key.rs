@@ -110,7 +110,7 @@ impl<'a> Key<'a> {
         }
         let mut pairs = Vec::new();
         for reads in by_session.values_mut() {
-            reads.sort_by_key(|&at| sessions.position[self.place(at) as usize]);
+            reads.sort_by_cached_key(|&at| sessions.position[self.place(at) as usize]);
             for pair in reads.windows(2) {
                 let known = self.order.known(pair[1]);
                 let returned = self.returned(pair[0]).into_iter();

@@ -255,7 +255,7 @@ impl<'a> Run<'a> {
     fn check_sessions(&mut self) {
         self.returned.sort_unstable();
         self.returned.dedup();
-        self.suspects.sort_by_key(|suspect| suspect.read);
+        self.suspects.sort_by_cached_key(|suspect| suspect.read);
         let found = breaches(self.ledger, &self.sessions, &self.returned, &self.suspects);
         self.report.causality_checked = found.causal.is_some();
         self.rule(Metric::MonotonicWrites, &found.monotonic_writes);

@@ -95,7 +95,7 @@ fn overwritten_at(order: &Order<'_>) -> Vec<u64> {
     let count = order.writes().count();
     let mut overwritten = vec![u64::MAX; count];
     let mut by_sent: Vec<Slot> = order.writes().map(|(slot, _)| slot).collect();
-    by_sent.sort_by_key(|&slot| order.write(slot).sent);
+    by_sent.sort_by_cached_key(|&slot| order.write(slot).sent);
     if order.is_by_time() {
         for &slot in &by_sent {
             let next = by_sent.partition_point(|&other| order.write(other).sent <= order.settled(slot));

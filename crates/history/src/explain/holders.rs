@@ -69,7 +69,7 @@ impl<'a> Holders<'a> {
             what: What::Versions(repair),
         }));
         arrivals.extend(order.operations().iter().enumerate().filter_map(|(at, read)| shown(at, read)));
-        arrivals.sort_by_key(|it| it.at);
+        arrivals.sort_by_cached_key(|it| it.at);
         Self { order, arrivals }
     }
 

@@ -329,9 +329,9 @@ impl History {
 
     /// Puts all but operations in time order.
     pub fn sort(&mut self) {
-        self.events.sort_by_key(|event| event.at);
-        self.links.sort_by_key(|change| change.at);
-        self.repairs.sort_by_key(|repair| repair.at);
+        self.events.sort_by_cached_key(|event| event.at);
+        self.links.sort_by_cached_key(|change| change.at);
+        self.repairs.sort_by_cached_key(|repair| repair.at);
     }
 
     /// Writes the whole history.

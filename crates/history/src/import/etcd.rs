@@ -214,7 +214,7 @@ impl Reports {
                 self.calls.push(ImportedCall { key, act, end: None, ending: Ending::Unknown, ..revoke });
             }
         }
-        self.calls.sort_by_key(|call| (call.start, call.id));
+        self.calls.sort_by_cached_key(|call| (call.start, call.id));
         // Times may count from any moment.
         let zero = self.calls.first().map_or(0, |call| call.start);
         for call in &mut self.calls {

@@ -43,7 +43,7 @@ pub(super) fn transactions(pairs: &[Pair]) -> Result<Transactions, ImportError> 
         };
         events.push((time, answered?));
     }
-    events.sort_by_key(|(time, _)| *time);
+    events.sort_by_cached_key(|(time, _)| *time);
     let mut ops: Vec<Op> = events.into_iter().map(|(_, op)| op).collect();
     let parts = || ops.iter().flat_map(|op| &op.value);
     let are_lists = parts().any(|part| matches!(part, Mop::Append { .. }));

@@ -100,7 +100,7 @@ impl Trials {
                 hits as f64 / n as f64
             })
             .collect();
-        draws.sort_by(f64::total_cmp);
+        draws.sort_unstable_by(f64::total_cmp);
         let mean = draws.iter().sum::<f64>() / RESAMPLES as f64;
         let variance = draws.iter().map(|it| (it - mean) * (it - mean)).sum::<f64>() / (RESAMPLES - 1) as f64;
         let share = hits as f64 / n as f64;

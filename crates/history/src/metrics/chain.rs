@@ -16,7 +16,7 @@ pub(super) fn longest_chain(order: &Order<'_>, writes: &[Slot]) -> u64 {
 /// The most writes of which each began after the one before was over: always the next to be over.
 fn longest_in_time(order: &Order<'_>, writes: &[Slot]) -> u64 {
     let mut by_end = writes.to_vec();
-    by_end.sort_by_key(|&slot| order.settled(slot));
+    by_end.sort_by_cached_key(|&slot| order.settled(slot));
     let mut over = None;
     let mut length = 0;
     for slot in by_end {

@@ -90,7 +90,7 @@ impl<'a> ByMember<'a> {
             .0
             .into_iter()
             .map(|(member, mut tally)| {
-                tally.places.sort_by_key(|place| entry(place).sent);
+                tally.places.sort_by_cached_key(|place| entry(place).sent);
                 let of = |wanted: fn(&Entry) -> bool| count(tally.places.iter().map(|it| wanted(entry(it))));
                 let (reads, stale) =
                     tally.slices.values().fold((0, 0), |sum, slice| (sum.0 + slice.0, sum.1 + slice.1));
@@ -104,8 +104,9 @@ impl<'a> ByMember<'a> {
                 }
             })
             .collect();
-        members
-            .sort_by(|one, other| (one.member.len(), &one.member).cmp(&(other.member.len(), &other.member)));
+        members.sort_unstable_by(|one, other| {
+            (one.member.len(), &one.member).cmp(&(other.member.len(), &other.member))
+        });
         members
     }
 }

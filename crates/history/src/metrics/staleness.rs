@@ -61,7 +61,7 @@ impl<'a> Judge<'a> {
         let operations = order.operations();
         let mut reads: Vec<usize> =
             (0..operations.len()).filter(|&at| operations[at].is_answered_read()).collect();
-        reads.sort_by_key(|&at| (operations[at].sent, operations[at].id));
+        reads.sort_by_cached_key(|&at| (operations[at].sent, operations[at].id));
         let acknowledged = acknowledged_writes(order);
         let mut observed = [acknowledged.clone(), observed_writes(order)].concat();
         observed.sort_unstable();

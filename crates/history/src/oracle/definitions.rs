@@ -196,7 +196,7 @@ impl<'a> Definitions<'a> {
         let mut d: Vec<(u64, Op<'a>)> =
             self.d(read, false).into_iter().filter_map(|write| Some((write.done?, write))).collect();
         // Which of two that ended together was later is anybody's choice: then there is none to judge.
-        d.sort_by_key(|&(end, write)| (end, write.id));
+        d.sort_by_cached_key(|&(end, write)| (end, write.id));
         let first = d.len().checked_sub(k)?;
         let last = &d[first..];
         Some((read.sent - last[0].0, last.iter().all(|(_, write)| !self.knows(read, write))))
@@ -240,7 +240,7 @@ impl<'a> Definitions<'a> {
         let quiet = writes.iter().map(|write| write.done.unwrap_or(u64::MAX)).max().unwrap_or(0);
         let late: Vec<Op<'a>> = self.reads().filter(|read| read.key == key && read.sent > quiet).collect();
         let mut in_order = late.clone();
-        in_order.sort_by_key(|read| (read.sent, read.id));
+        in_order.sort_by_cached_key(|read| (read.sent, read.id));
         let versions = |read: Op<'a>| read.returned.iter().collect::<BTreeSet<&Version>>();
         let [.., one, other] = in_order.as_slice() else { return None };
         if versions(one) != versions(other) {

@@ -187,8 +187,8 @@ impl Witnessed {
                     predicted.extend((0..each).map(|_| drawn_latency(pool, operation, rng)));
                 }
             }
-            measured.sort_by(f64::total_cmp);
-            predicted.sort_by(f64::total_cmp);
+            measured.sort_unstable_by(f64::total_cmp);
+            predicted.sort_unstable_by(f64::total_cmp);
             let three = |samples: &[f64]| {
                 let [p50, p99, p99_9] = [0.5, 0.99, 0.999].map(|share| quantile(samples, share));
                 Some([p50?, p99?, p99_9?])

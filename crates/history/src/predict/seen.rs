@@ -53,7 +53,7 @@ impl Seen {
     pub fn quantile_ms(&self, share: f64) -> f64 {
         let ways = self.writes.iter().chain(&self.reads);
         let mut ways: Vec<f64> = ways.flat_map(|&(there, back)| [there, back]).collect();
-        ways.sort_by(f64::total_cmp);
+        ways.sort_unstable_by(f64::total_cmp);
         quantile(&ways, share)
     }
 

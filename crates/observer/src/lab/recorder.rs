@@ -209,7 +209,7 @@ impl Recorder {
             writer.finish()?;
         }
         ledger.seal();
-        history.operations.sort_by_key(|it| it.id);
+        history.operations.sort_by_cached_key(|it| it.id);
         history.sort();
         Ok((history, ledger))
     }
@@ -249,7 +249,7 @@ mod tests {
             assert_eq!((ledger.len(), ledger.measured_from(), ledger.end()), (2, 11, 25));
         }
         let mut read = History::read(BufReader::new(File::open(&directory).unwrap())).unwrap();
-        read.operations.sort_by_key(|it| it.id);
+        read.operations.sort_by_cached_key(|it| it.id);
         assert_eq!(read, kept);
         assert_eq!(record(&file).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         std::fs::remove_file(&directory).unwrap();

@@ -184,7 +184,7 @@ impl Seen {
 
 impl Took {
     fn of(mut times: Vec<f64>) -> Self {
-        times.sort_by(f64::total_cmp);
+        times.sort_unstable_by(f64::total_cmp);
         let quantile = |thousandths| nearest_rank(&times, thousandths).copied();
         Self { p50_ms: quantile(500), p99_ms: quantile(990) }
     }
