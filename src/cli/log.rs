@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
@@ -63,7 +63,10 @@ impl Log {
 
     pub(crate) fn filter(&self, text: &str) -> Result<(), LogError> {
         let filter: Targets = text.parse().map_err(|error| LogError::Filter(text.to_owned(), error))?;
-        self.filter.reload(filter).expect("the log lasts as long as the process");
+        // That library would quote headers, tokens among them.
+        self.filter
+            .reload(filter.with_target("h2", LevelFilter::OFF))
+            .expect("the log lasts as long as the process");
         Ok(())
     }
 

@@ -233,6 +233,44 @@ async fn of_http(cluster: &Cluster) -> Vec<Bytes> {
     requests.map(|(line, headers, body)| format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").into()).into()
 }
 
+/// A request of HTTP/1.1, however torn, as the beginning of a connection of HTTP/2 (RFC 9113) whose headers are literals (RFC 7541).
+fn as_http2(request: &[u8]) -> Vec<u8> {
+    let frame = |kind, flags, stream: u32, payload: &[u8]| {
+        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let literal = |text: &str| match u8::try_from(text.len()).unwrap_or(254) {
+        length @ ..127 => [&[length], text.as_bytes()].concat(),
+        length => [&[127, length - 127], text.as_bytes()].concat(),
+    };
+    let request = String::from_utf8_lossy(request);
+    let (head, body) = request.split_once("\r\n\r\n").unwrap_or((&request, ""));
+    let block: Vec<u8> = [(":scheme", "http")]
+        .into_iter()
+        .chain([":method", ":path"].into_iter().zip(head.split(' ')))
+        .chain(head.lines().filter_map(|it| it.split_once(": ")))
+        .flat_map(|(name, value)| [vec![0], literal(&name.to_lowercase()), literal(value)].concat())
+        .collect();
+    let (settings, head, data) =
+        (frame(4, 0, 0, &[]), frame(1, 4, 1, &block), frame(0, 1, 1, body.as_bytes()));
+    [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &head, &data].concat()
+}
+
+/// Which major version of HTTP has answered a request, once one has.
+async fn version_of_answer(mut stream: TcpStream) -> std::io::Result<usize> {
+    let mut head = [0; 9];
+    loop {
+        stream.read_exact(&mut head).await?;
+        match head {
+            [b'H', ..] => return Ok(1),
+            [_, _, _, 1, ..] => return Ok(2),
+            [_, high, low, ..] => {
+                stream.read_exact(&mut vec![0; u16::from_be_bytes([high, low]).into()]).await?
+            }
+        };
+    }
+}
+
 /// In MiB, and its open files; nothing where there is no `/proc`.
 fn resident(pid: u32) -> Option<(u64, usize)> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -258,7 +296,7 @@ async fn nothing_that_is_sent_makes_a_member_panic_grow_or_fail_others() {
     let (honest, before, began) =
         (cluster.client(&["a"]).bucket("lww"), resident(cluster.pid("a")), Instant::now());
     let (rng, mut answered, mut gossiping) =
-        (&mut StdRng::seed_from_u64(1), [0; 3], gossiper.connect().await);
+        (&mut StdRng::seed_from_u64(1), [0; 4], gossiper.connect().await);
     for round in (1..).take_while(|&it| it <= ROUNDS_MIN || began.elapsed() < length) {
         let [request, of_member, http] = seeds.each_ref().map(|it| mutated(it, rng));
         // An operator may do these, and then others do notice.
@@ -269,9 +307,14 @@ async fn nothing_that_is_sent_makes_a_member_panic_grow_or_fail_others() {
             answered[0] += u64::from(clients.knock(request, rng).await);
         }
         answered[1] += u64::from(members.knock(of_member, rng).await);
-        let mut stream = TcpStream::connect(cluster.announced_after("a", "http://")).await.unwrap();
-        stream.write_all(&http).await.ok();
-        answered[2] += u64::from(matches!(timeout(PATIENCE, stream.read_u8()).await, Ok(Ok(_))));
+        let http2 = if rng.random() { as_http2(&http) } else { mutated(&[as_http2(&http).into()], rng) };
+        for request in [http, http2] {
+            let mut stream = TcpStream::connect(cluster.announced_after("a", "http://")).await.unwrap();
+            stream.write_all(&request).await.ok();
+            if let Ok(Ok(version)) = timeout(PATIENCE, version_of_answer(stream)).await {
+                answered[1 + version] += 1;
+            }
+        }
         stranger.send_to(&mutated(&packet, rng), [data, gossip].choose(rng).unwrap()).unwrap();
         if gossiping.send_datagram(mutated(&[datagram[0].slice(..40)], rng).into()).is_err() {
             gossiping = gossiper.connect().await;

@@ -104,7 +104,9 @@ async fn a_gateway_of_its_own_serves_any_bytes_over_tls_to_who_has_a_token() {
     assert_eq!(ask(&["-G", "-d", "timeout=1h2m"]).await.json()["code"], "invalid");
     assert!(ask(&["-i"]).await.text().contains("chinwag-context: "));
     cluster.client(&["a"]).put(&b"\0\xff/a+b/?"[..], &b"\xfe"[..]).await.unwrap();
-    assert_eq!(ask(&[]).await.stdout, b"\xfe");
+    assert_eq!(ask(&["--http1.1", "-w", "%{http_version}"]).await.stdout, b"\xfe1.1");
+    assert_eq!(ask(&["--http2", "-w", "%{http_version}"]).await.stdout, b"\xfe2");
+    assert!(ask(&["--http2", "--head"]).await.text().contains("content-length: 1\r\n"));
     assert_eq!(ask(&["-X", "PUT", "-d", ""]).await.text(), "");
     let siblings =
         ask(&["-H", "Accept: multipart/mixed;q=0.5, application/json"]).await.json()["siblings"].take();

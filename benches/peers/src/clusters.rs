@@ -1,4 +1,4 @@
-//! The clusters: each is three processes in a temporary directory, which end with it.
+//! The clusters: each is a few processes in a temporary directory, which end with it.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -23,10 +23,36 @@ const MEMBERS: usize = 3;
 /// etcd votes before it serves.
 const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
-const CHINWAG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/release/chinwag");
+const CHINWAG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/dist/chinwag");
+
+/// What is asked, and how.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Chinwag,
+    ChinwagHttp,
+    ChinwagHttp2,
+    Registers,
+    Etcd,
+    EtcdHttp,
+    Redis,
+}
+
+impl Kind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Chinwag => "chinwag",
+            Self::ChinwagHttp => "HTTP/1.1",
+            Self::ChinwagHttp2 => "HTTP/2",
+            Self::Registers => "registers",
+            Self::Etcd => "etcd",
+            Self::EtcdHttp => "etcd HTTP",
+            Self::Redis => "Redis",
+        }
+    }
+}
 
 pub struct Cluster {
-    pub name: &'static str,
+    pub kind: Kind,
     pub addresses: Vec<SocketAddr>,
     /// Where it takes HTTP.
     web: Vec<SocketAddr>,
@@ -45,10 +71,15 @@ impl Drop for Cluster {
 
 impl Cluster {
     pub async fn chinwag() -> Result<Self> {
-        ensure!(Path::new(CHINWAG).exists(), "build chinwag first: cargo build --release");
-        let mut cluster = Self::new("chinwag")?;
+        Self::new(Kind::Chinwag, MEMBERS)?.start_chinwag().await
+    }
+
+    pub async fn start_chinwag(self) -> Result<Self> {
+        let program = std::env::var_os("CHINWAG").unwrap_or_else(|| CHINWAG.into());
+        ensure!(Path::new(&program).exists(), "build chinwag first: cargo build --profile dist");
+        let mut cluster = self;
         let secret = cluster.secret();
-        let made = Command::new(CHINWAG)
+        let made = Command::new(&program)
             .args(["secret", "new", "--out"])
             .arg(&secret)
             .stderr(Stdio::null())
@@ -56,13 +87,9 @@ impl Cluster {
         ensure!(made.success(), "no secret could be made");
         let [first, ..] = cluster.addresses[..] else { unreachable!("there are three") };
         for (number, address) in cluster.addresses.clone().into_iter().enumerate() {
-            let mut command = Command::new(CHINWAG);
+            let mut command = Command::new(&program);
             command.args(["node", "--name", &format!("member{number}"), "--listen", &address.to_string()]);
-            command
-                .arg("--secret")
-                .arg(&secret)
-                .arg("--data")
-                .arg(cluster.directory.path().join(number.to_string()));
+            command.arg("--secret").arg(&secret).arg("--data").arg(cluster.data(number));
             command.args(["--http", &cluster.web[number].to_string()]);
             if number > 0 {
                 command.args(["--seed", &first.to_string()]);
@@ -75,7 +102,8 @@ impl Cluster {
                     let client = cluster.client(address)?;
                     let members = client.members().await?;
                     let alive = members.iter().filter(|it| it.state == MemberState::Alive).count();
-                    ensure!(alive == MEMBERS, "{alive} members are alive");
+                    ensure!(alive == cluster.addresses.len(), "{alive} members are alive");
+                    ensure!(client.ring().await?.members.len() == alive, "not all are admitted");
                     ensure!(client.status().await?.under_way.is_empty(), "partitions move");
                     Ok(())
                 })
@@ -84,16 +112,16 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The same, asked over HTTP.
-    pub fn over_http(mut self) -> Self {
-        self.name = if self.name == "etcd" { "etcd HTTP" } else { "chinwag HTTP" };
+    /// The same, asked in another way.
+    pub fn asked_as(mut self, kind: Kind) -> Self {
+        self.kind = kind;
         self
     }
 
     /// chinwag, asked in a bucket of registers.
     pub async fn registers() -> Result<Self> {
         let mut cluster = Self::chinwag().await?;
-        cluster.name = "registers";
+        cluster.kind = Kind::Registers;
         let bucket =
             BucketSettings { name: "r".to_owned(), kind: Some(BucketKind::Register), ..Default::default() };
         cluster.client(cluster.addresses[0])?.create_bucket(bucket).await?;
@@ -101,9 +129,9 @@ impl Cluster {
     }
 
     pub async fn etcd() -> Result<Self> {
-        let mut cluster = Self::new("etcd")?;
+        let mut cluster = Self::new(Kind::Etcd, MEMBERS)?;
         let url = |address: &SocketAddr| format!("http://{address}");
-        let peers = free_ports()?;
+        let peers = free_ports(MEMBERS)?;
         let all: Vec<_> =
             peers.iter().enumerate().map(|(number, peer)| format!("m{number}={}", url(peer))).collect();
         for (number, (address, peer)) in cluster.addresses.clone().iter().zip(&peers).enumerate() {
@@ -111,12 +139,12 @@ impl Cluster {
             command.args(["--name", &format!("m{number}"), "--initial-cluster", &all.join(",")]);
             command.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
             command.args(["--listen-client-urls", &url(address), "--advertise-client-urls", &url(address)]);
-            command.arg("--data-dir").arg(cluster.directory.path().join(number.to_string()));
+            command.arg("--data-dir").arg(cluster.data(number));
             cluster.start(&mut command)?;
         }
         cluster
             .until(async || {
-                let store = cluster.connect(0).await?;
+                let store = cluster.connect(0, None).await?;
                 for member in 0..MEMBERS {
                     store.session(member).await?.put(0, "ready?".into()).await?;
                 }
@@ -127,7 +155,7 @@ impl Cluster {
     }
 
     pub async fn redis() -> Result<Self> {
-        let mut cluster = Self::new("Redis")?;
+        let mut cluster = Self::new(Kind::Redis, MEMBERS)?;
         let [first, ..] = cluster.addresses[..] else { unreachable!("there are three") };
         for (number, address) in cluster.addresses.clone().into_iter().enumerate() {
             let mut server = Command::new("redis-server");
@@ -151,23 +179,39 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// New connections, for loads on so many keys.
-    pub async fn connect(&self, keys: usize) -> Result<Store> {
-        Ok(match self.name {
-            "chinwag" => {
-                let clients =
-                    self.addresses.iter().map(|&address| self.client(address)).collect::<Result<_>>()?;
+    /// New connections, for loads on so many keys. chinwag has so many `clients`, or else one for each member.
+    pub async fn connect(&self, keys: usize, clients: Option<usize>) -> Result<Store> {
+        Ok(match self.kind {
+            Kind::Chinwag => {
+                let clients = self
+                    .addresses
+                    .iter()
+                    .cycle()
+                    .take(clients.unwrap_or(self.addresses.len()))
+                    .map(|&address| self.client(address))
+                    .collect::<Result<_>>()?;
                 let contexts = (0..keys).map(|_| Mutex::default()).collect();
                 Store::Chinwag { clients, contexts: Arc::new(contexts) }
             }
-            "registers" => Store::Registers(
+            Kind::Registers => Store::Registers(
                 self.addresses.iter().map(|&it| Ok(self.client(it)?.bucket("r"))).collect::<Result<_>>()?,
             ),
-            "chinwag HTTP" => {
+            Kind::ChinwagHttp => {
                 Store::Http(self.web.clone(), Some(Arc::new((0..keys).map(|_| Mutex::default()).collect())))
             }
-            "etcd HTTP" => Store::Http(self.addresses.clone(), None),
-            "etcd" => {
+            Kind::ChinwagHttp2 => {
+                let mut connections = Vec::new();
+                for &address in &self.web {
+                    let stream = TcpStream::connect(address).await?;
+                    stream.set_nodelay(true)?;
+                    let (requests, driver) = h2::client::handshake(stream).await?;
+                    tokio::spawn(driver);
+                    connections.push(requests);
+                }
+                Store::Http2(connections, Arc::new((0..keys).map(|_| Mutex::default()).collect()))
+            }
+            Kind::EtcdHttp => Store::Http(self.addresses.clone(), None),
+            Kind::Etcd => {
                 let mut channels = Vec::new();
                 // Two for each, as one HTTP/2 connection is a bottleneck.
                 for address in self.addresses.iter().chain(&self.addresses) {
@@ -176,7 +220,7 @@ impl Cluster {
                 }
                 Store::Etcd(channels)
             }
-            _ => Store::Redis(self.addresses[0].to_string()),
+            Kind::Redis => Store::Redis(self.addresses[0].to_string()),
         })
     }
 
@@ -191,11 +235,26 @@ impl Cluster {
         Ok(Duration::from_millis(ticks * 10))
     }
 
-    fn new(name: &'static str) -> Result<Self> {
+    /// The most memory that any of its processes has in MiB: `VmRSS` now, `VmHWM` ever.
+    pub fn memory(&self, field: &str) -> Result<u64> {
+        self.processes.iter().try_fold(0, |most, process| {
+            let status = std::fs::read_to_string(format!("/proc/{}/status", process.id()))?;
+            let kib = status.lines().find_map(|it| it.strip_prefix(field)?.split_whitespace().nth(1));
+            Ok((kib.context("a member has ended")?.parse::<u64>()? >> 10).max(most))
+        })
+    }
+
+    /// The data directory of a member.
+    pub fn data(&self, member: usize) -> std::path::PathBuf {
+        self.directory.path().join(member.to_string())
+    }
+
+    /// One of which nothing runs yet.
+    pub fn new(kind: Kind, members: usize) -> Result<Self> {
         Ok(Self {
-            name,
-            addresses: free_ports()?,
-            web: free_ports()?,
+            kind,
+            addresses: free_ports(members)?,
+            web: free_ports(members)?,
             processes: Vec::new(),
             directory: tempfile::tempdir()?,
         })
@@ -231,15 +290,15 @@ impl Cluster {
         });
         if tried.await.is_err() {
             let why = last.unwrap_or_else(|| anyhow::anyhow!("it does not answer"));
-            return Err(why.context(format!("{} did not start", self.name)));
+            return Err(why.context(format!("{} did not start", self.kind.name())));
         }
         Ok(())
     }
 }
 
 /// Ports that nobody uses now, for programs that cannot be told to choose their own.
-fn free_ports() -> Result<Vec<SocketAddr>> {
+fn free_ports(count: usize) -> Result<Vec<SocketAddr>> {
     let taken: Vec<_> =
-        (0..MEMBERS).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
+        (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
     Ok(taken.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?)
 }

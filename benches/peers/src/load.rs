@@ -1,6 +1,7 @@
 //! The load: sessions that ask one thing at a time, and what came of it.
 
-use std::sync::Arc;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -9,6 +10,7 @@ use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
 use crate::clusters::Cluster;
+use crate::stores::Store;
 
 /// What is asked.
 #[derive(Debug, Clone, Copy)]
@@ -18,6 +20,20 @@ pub struct Case {
     /// How many of a hundred operations are gets.
     pub reads: u64,
     pub value_bytes: usize,
+    /// How many clients of chinwag the sessions share, if not one for each member.
+    pub clients: Option<usize>,
+}
+
+impl Case {
+    pub const USUAL: Self = Self { sessions: 64, keys: 4_000, reads: 50, value_bytes: 100, clients: None };
+}
+
+/// A cluster that has its keys, with warm connections and the contexts of all.
+#[derive(Clone)]
+pub struct Load<'a> {
+    pub cluster: &'a Cluster,
+    pub case: Case,
+    store: Arc<Store>,
 }
 
 /// What came of a load.
@@ -33,17 +49,17 @@ pub struct Measured {
     pub failed: f64,
 }
 
-/// Puts all keys, at 16 at a time.
-pub async fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) -> Result<()> {
-    const LOADERS: usize = 16;
-    let store = Arc::new(cluster.connect(keys).await?);
+/// Puts all keys, as many at a time as there are sessions; an error if any put fails.
+pub async fn fill(cluster: &Cluster, case: Case) -> Result<Load<'_>> {
+    let Case { sessions, keys, value_bytes, clients, .. } = case;
+    let store = Arc::new(cluster.connect(keys, clients).await?);
     let mut loaders = JoinSet::new();
-    for loader in 0..LOADERS {
+    for loader in 0..sessions {
         let store = store.clone();
         loaders.spawn(async move {
             let (mut session, mut numbers) = (store.session(loader).await?, Numbers(loader as u64));
             let values = numbers.noise(2 * value_bytes);
-            for key in (loader..keys).step_by(LOADERS) {
+            for key in (loader..keys).step_by(sessions) {
                 // It learns what is there, so that its put takes the place of it.
                 session.get(key).await.ok();
                 session.put(key, numbers.part_of(&values)).await.context("a key cannot be put")?;
@@ -51,33 +67,37 @@ pub async fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) -> Result<
             anyhow::Ok(())
         });
     }
-    loaders.join_all().await.into_iter().collect()
+    loaders.join_all().await.into_iter().collect::<Result<()>>()?;
+    Ok(Load { cluster, case, store })
 }
 
 /// Asks for so long.
-pub async fn measure(cluster: &Cluster, case: &Case, time: Duration) -> Result<Measured> {
-    let keys = case.keys;
-    let store = Arc::new(cluster.connect(keys).await?);
+pub async fn measure(Load { cluster, case, store }: &Load<'_>, time: Duration) -> Result<Measured> {
+    static SAID: Once = Once::new();
     let mut ready = Vec::new();
     for session in 0..case.sessions {
-        ready.push((Numbers(session as u64), store.session(session).await?));
+        ready.push((Numbers(RandomState::new().hash_one(session)), store.session(session).await?));
     }
-    // Connections are warm, and contexts known, before it is measured.
-    let mut numbers = Numbers(0);
-    let (_, first) = ready.first_mut().context("there is a session")?;
-    for key in 0..if cluster.name.starts_with("chinwag") { keys } else { keys.min(100) } {
-        first.get(key).await?;
+    // A context grows with each put until its key is read: no round is to pay for those before it.
+    if case.reads == 0 && case.keys <= 10_000 {
+        for key in 0..case.keys {
+            ready[0].1.get(key).await?;
+        }
     }
-    let values = numbers.noise(2 * case.value_bytes);
+    let values = Numbers(0).noise(2 * case.value_bytes);
     let (cpu, started) = (cluster.cpu()?, Instant::now());
     let mut sessions = JoinSet::new();
-    for (mut numbers, mut session) in ready {
+    for (number, (mut numbers, mut session)) in ready.into_iter().enumerate() {
+        // Each has its own keys where a few siblings would be more than a key may hold.
+        let (first, step) = if case.value_bytes >= 1 << 20 { (number, case.sessions) } else { (0, 1) };
+        let keys = (case.keys - first).div_ceil(step);
         let (values, reads) = (values.clone(), case.reads);
         sessions.spawn(async move {
             let mut done = [latencies(), latencies()];
             let mut failed = 0;
             while started.elapsed() < time {
-                let (key, is_put) = (numbers.below(keys as u64) as usize, numbers.below(100) >= reads);
+                let (key, is_put) =
+                    (first + step * numbers.below(keys as u64) as usize, numbers.below(100) >= reads);
                 let asked = Instant::now();
                 let result = match is_put {
                     true => session.put(key, numbers.part_of(&values)).await,
@@ -85,7 +105,10 @@ pub async fn measure(cluster: &Cluster, case: &Case, time: Duration) -> Result<M
                 };
                 match result {
                     Ok(()) => done[usize::from(is_put)].saturating_record(asked.elapsed().as_micros() as u64),
-                    Err(_) => failed += 1,
+                    Err(error) => {
+                        SAID.call_once(|| eprintln!("the first failure: {error}"));
+                        failed += 1;
+                    }
                 }
             }
             (done, failed)
@@ -106,7 +129,7 @@ pub async fn measure(cluster: &Cluster, case: &Case, time: Duration) -> Result<M
 
 /// In microseconds, up to a minute.
 fn latencies() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 60_000_000, 3).expect("three digits up to a minute")
+    Histogram::new_with_bounds(1, 60_000_000, 2).expect("two digits up to a minute")
 }
 
 /// `SplitMix64`: cheap, and good enough to choose keys and fill values.

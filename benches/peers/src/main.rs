@@ -3,27 +3,34 @@
 //! `redis-server`:
 //!
 //! ```sh
-//! cargo build --release && cargo run --release --manifest-path benches/peers/Cargo.toml
+//! cargo build --profile dist && cargo run --release --manifest-path benches/peers/Cargo.toml
 //! ```
 //!
 //! chinwag reads and writes by quorum, `buffered`, each put with the context last seen of its key. etcd reads linearizably, and
 //! syncs. Redis reads from its primary; a put is `SET` and `WAIT 1`. Loops are closed, keys uniform.
 //!
 //! With `-- --registers` linearizable registers stand beside etcd: both sync every write on a majority. With `-- --http` the gateway stands
-//! beside QUIC and beside etcd's gateway, with a connection for each session.
+//! beside QUIC with as many connections, and beside etcd's gateway. `CHINWAG` names another binary to measure.
 
 mod clusters;
 mod listing;
 mod load;
 mod stores;
+mod strain;
+mod table;
 
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Parser;
 
-use clusters::Cluster;
-use load::{Case, Measured, fill, measure};
+use clusters::{Cluster, Kind};
+use load::{Case, fill};
+use table::Table;
+
+/// The load shares its cores with what it measures.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -45,15 +52,29 @@ struct Arguments {
     /// Compare pages of a listing among 10,000 keys and among a million
     #[arg(long, conflicts_with_all = ["registers", "http"])]
     listing: bool,
+    /// Compare chinwag under strain with chinwag at ease
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["registers", "http", "listing"])]
+    strain: Vec<strain::Strain>,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys, registers, http, listing } = Arguments::parse();
+    let Arguments { rounds, seconds, keys, registers, http, listing, strain } = Arguments::parse();
     if listing {
         return listing::run(keys.unwrap_or(1_000_000), rounds, Duration::from_secs(seconds)).await;
     }
-    let case = |sessions, keys, reads, value_bytes| Case { sessions, keys, reads, value_bytes };
+    let table = Table::begin(rounds, Duration::from_secs(seconds));
+    if !strain.is_empty() {
+        for strain in strain {
+            strain.run(table, keys.unwrap_or(1_000_000)).await?;
+        }
+        return Ok(());
+    }
+    if http {
+        return over_http(table, keys.unwrap_or(4_000)).await;
+    }
+    let case =
+        |sessions, keys, reads, value_bytes| Case { sessions, keys, reads, value_bytes, clients: None };
     let (clusters, cases) = if registers {
         let keys = keys.unwrap_or(10_000);
         let mixed =
@@ -62,15 +83,6 @@ async fn main() -> Result<()> {
             vec![Cluster::registers().await?, Cluster::etcd().await?],
             mixed.chain([0, 100].map(|reads| case(64, keys, reads, 100))).collect(),
         )
-    } else if http {
-        (
-            vec![
-                Cluster::chinwag().await?.over_http(),
-                Cluster::chinwag().await?,
-                Cluster::etcd().await?.over_http(),
-            ],
-            Vec::from([50, 100, 0].map(|reads| case(64, keys.unwrap_or(4_000), reads, 100))),
-        )
     } else {
         let keys = keys.unwrap_or(4_000);
         let mut cases = Vec::from([1, 64, 256].map(|sessions| case(sessions, keys, 50, 100)));
@@ -78,56 +90,32 @@ async fn main() -> Result<()> {
         cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
         (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::redis().await?], cases)
     };
-    println!("medians of {rounds} rounds of {seconds} s");
-    println!("                 ops/s  get p50 / p99 ms  put p50 / p99 ms  server CPU us/op  failed");
     for case in cases {
-        let Case { sessions, keys, reads, value_bytes } = case;
+        let Case { sessions, keys, reads, value_bytes, .. } = case;
         println!("{sessions} in flight, {reads} % gets, {keys} keys of {value_bytes} bytes");
+        let mut loads = Vec::new();
         for cluster in &clusters {
-            fill(cluster, keys, case.value_bytes).await?;
+            loads.push((cluster.kind.name(), fill(cluster, case).await?));
         }
-        let mut all = vec![Vec::new(); clusters.len()];
-        for _ in 0..rounds {
-            for (cluster, measured) in clusters.iter().zip(&mut all) {
-                measured.push(measure(cluster, &case, Duration::from_secs(seconds)).await?);
-            }
-        }
-        let medians: Vec<_> = all.iter().map(|measured| median(measured)).collect();
-        for (cluster, it) in clusters.iter().zip(&medians) {
-            let Measured { rate, gets, puts, cpu, failed } = it;
-            let puts =
-                if case.reads < 100 { format!("{:.2} / {:.2}", puts[0], puts[1]) } else { "-".to_owned() };
-            let gets = format!("{:.2} / {:.2}", gets[0], gets[1]);
-            println!(
-                "  {:<12} {rate:>7.0}  {gets:>16}  {puts:>16}  {cpu:>16.1}  {failed:>6.0}",
-                cluster.name
-            );
-        }
-        let ratios = clusters.iter().zip(&medians).skip(1).map(|(other, it)| {
-            format!(
-                "{:.2} x {} at {:.2} x its CPU",
-                medians[0].rate / it.rate,
-                other.name,
-                medians[0].cpu / it.cpu
-            )
-        });
-        println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
+        table.compare(&loads).await?;
     }
     Ok(())
 }
 
-/// Of each number for itself.
-fn median(all: &[Measured]) -> Measured {
-    let of = |number: &dyn Fn(&Measured) -> f64| {
-        let mut numbers: Vec<f64> = all.iter().map(number).collect();
-        numbers.sort_by(f64::total_cmp);
-        numbers.get(numbers.len() / 2).copied().unwrap_or(0.0)
-    };
-    Measured {
-        rate: of(&|it| it.rate),
-        gets: [0, 1].map(|index| of(&|it| it.gets[index])),
-        puts: [0, 1].map(|index| of(&|it| it.puts[index])),
-        cpu: of(&|it| it.cpu),
-        failed: of(&|it| it.failed),
+/// Each version of HTTP beside QUIC with as many connections: one for each member, or one for each session.
+async fn over_http(table: Table, keys: usize) -> Result<()> {
+    let etcd = Cluster::etcd().await?.asked_as(Kind::EtcdHttp);
+    for (kind, clients) in [(Kind::ChinwagHttp2, 3), (Kind::ChinwagHttp, 64)] {
+        let (http, quic) = (Cluster::chinwag().await?.asked_as(kind), Cluster::chinwag().await?);
+        for reads in [100, 0] {
+            println!("64 in flight on {clients} connections, {reads} % gets");
+            let case = Case { keys, reads, clients: Some(clients), ..Case::USUAL };
+            let mut loads = Vec::new();
+            for (name, cluster) in [(kind.name(), &http), ("QUIC", &quic), (etcd.kind.name(), &etcd)] {
+                loads.push((name, fill(cluster, case).await?));
+            }
+            table.compare(&loads).await?;
+        }
     }
+    Ok(())
 }

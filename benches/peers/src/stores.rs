@@ -8,7 +8,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes, BytesMut};
 use chinwag_client::{Client, Consistency, Context};
+use h2::client::SendRequest;
 use http::uri::PathAndQuery;
+use http::{HeaderName, HeaderValue, Method};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::client::Grpc;
@@ -27,6 +29,8 @@ pub enum Store {
     Etcd(Vec<Channel>),
     /// The addresses; with the context last seen of each key if it is chinwag, and not etcd.
     Http(Vec<std::net::SocketAddr>, Option<Arc<Vec<Mutex<String>>>>),
+    /// One to each member, and the context last seen of each key.
+    Http2(Vec<SendRequest<Bytes>>, Arc<Vec<Mutex<Option<HeaderValue>>>>),
     /// The primary's address.
     Redis(String),
 }
@@ -37,6 +41,7 @@ pub enum Session {
     Registers(Client),
     Etcd(Grpc<Channel>),
     Http(Http, Option<Arc<Vec<Mutex<String>>>>),
+    Http2(SendRequest<Bytes>, Arc<Vec<Mutex<Option<HeaderValue>>>>),
     Redis { stream: TcpStream, received: BytesMut },
 }
 
@@ -52,6 +57,9 @@ impl Store {
                 let stream = TcpStream::connect(addresses[number % addresses.len()]).await?;
                 stream.set_nodelay(true)?;
                 Session::Http(Http(stream, BytesMut::with_capacity(8192)), contexts.clone())
+            }
+            Self::Http2(connections, contexts) => {
+                Session::Http2(connections[number % connections.len()].clone(), contexts.clone())
             }
             Self::Etcd(channels) => Session::Etcd(Grpc::new(channels[number % channels.len()].clone())),
             Self::Redis(address) => {
@@ -74,6 +82,7 @@ impl Session {
             }
             Self::Registers(client) => ensure!(client.read(name(key)).await?.is_some(), "there is no value"),
             Self::Http(http, Some(contexts)) => http.chinwag("GET", key, &contexts[key], b"").await?,
+            Self::Http2(http, contexts) => ask_http2(http, key, &contexts[key], None).await?,
             Self::Http(http, None) => http.etcd("range", key, String::new()).await?,
             Self::Etcd(grpc) => {
                 let request = RangeRequest { key: name(key).into() };
@@ -100,6 +109,7 @@ impl Session {
             }
             Self::Registers(client) => drop(client.write(name(key), value).await?),
             Self::Http(http, Some(contexts)) => http.chinwag("PUT", key, &contexts[key], &value).await?,
+            Self::Http2(http, contexts) => ask_http2(http, key, &contexts[key], Some(value)).await?,
             Self::Http(http, None) => {
                 http.etcd("put", key, format!(r#","value":"{}""#, STANDARD.encode(value))).await?
             }
@@ -175,6 +185,35 @@ impl Http {
             }
         }
     }
+}
+
+/// A put of the value, or a get.
+async fn ask_http2(
+    http: &mut SendRequest<Bytes>,
+    key: usize,
+    context: &Mutex<Option<HeaderValue>>,
+    value: Option<Bytes>,
+) -> Result<()> {
+    const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
+    let mut request =
+        http::Request::get(format!("http://localhost/v1/buckets/default/keys/{}", name(key))).body(())?;
+    if let Some(value) = &value {
+        *request.method_mut() = Method::PUT;
+        request.headers_mut().insert(http::header::CONTENT_LENGTH, value.len().into());
+        request
+            .headers_mut()
+            .extend(context.lock().expect("nobody panics with it").clone().map(|it| (CONTEXT, it)));
+    }
+    std::future::poll_fn(|it| http.poll_ready(it)).await?;
+    let (answer, mut body) = http.send_request(request, value.is_none())?;
+    value.map(|it| body.send_data(it, true)).transpose()?;
+    let (mut head, mut body) = answer.await?.into_parts();
+    ensure!(matches!(head.status.as_u16(), 200 | 204 | 300), "{head:?}");
+    while let Some(bytes) = body.data().await {
+        body.flow_control().release_capacity(bytes?.len())?;
+    }
+    *context.lock().expect("nobody panics with it") = head.headers.remove(CONTEXT);
+    Ok(())
 }
 
 fn name(key: usize) -> String {

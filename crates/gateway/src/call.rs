@@ -7,7 +7,6 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::Request;
 use axum::http::HeaderName;
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use axum::http::request::Parts;
@@ -15,7 +14,7 @@ use axum::http::uri::Authority;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{percent_decode, percent_decode_str};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -38,16 +37,12 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Lets a request in, and only then reads its body.
-    pub(crate) async fn admit(shared: Arc<Shared>, route: &Route, request: Request) -> Result<Self, Problem> {
-        let (head, body) = request.into_parts();
-        let mut call = Self { shared, head, body: Bytes::new(), _memory: None };
+    /// Lets a request in by its head. Only then is its body [read](Self::read).
+    pub(crate) fn admit(shared: Arc<Shared>, route: &Route, head: Parts) -> Result<Self, Problem> {
+        let call = Self { shared, head, body: Bytes::new(), _memory: None };
         if route.access != Access::Anybody {
             call.authorize(route.access)?;
             call.check_query(route)?;
-        }
-        if route.body.is_some() {
-            call.read(body).await?;
         }
         Ok(call)
     }
@@ -57,7 +52,12 @@ impl Call {
         let Some(header) = self.head.headers.get(AUTHORIZATION) else {
             // A page from elsewhere can have its own name lead to this machine (DNS rebinding), but not send another name.
             let is_local = !self.shared.needs_token
-                && self.head.headers.get(HOST).is_none_or(|it| is_loopback(it.as_bytes()));
+                && self.head.uri.authority().is_none_or(is_loopback)
+                && self
+                    .head
+                    .headers
+                    .get(HOST)
+                    .is_none_or(|it| it.as_bytes().try_into().is_ok_and(|it| is_loopback(&it)));
             return if is_local { Ok(()) } else { refused(Code::Unauthorized, "there is no token") };
         };
         let token = header
@@ -99,12 +99,11 @@ impl Call {
         Ok(())
     }
 
-    async fn read(&mut self, body: Body) -> Result<(), Problem> {
+    pub(crate) async fn read(&mut self, peer: Peer, body: Body) -> Result<(), Problem> {
         let too_large = || Problem::new(Code::TooLarge, format!("a body has {BODY_BYTES_MAX} bytes at most"));
         let announced = body.size_hint().exact().map_or(Some(BODY_BYTES_MAX), |it| it.try_into().ok());
         let bytes = announced.filter(|it| *it <= BODY_BYTES_MAX).ok_or_else(too_large)?;
-        let memory =
-            self.head.extensions.get::<Peer>().and_then(|&peer| self.shared.memory.take(peer, bytes));
+        let memory = self.shared.memory.take(peer, bytes);
         self._memory =
             Some(memory.ok_or_else(|| Problem::new(Code::TooMuch, "too many large bodies are under way"))?);
         // Each chunk is copied as it comes: it would keep the connection's whole buffer alive.
@@ -131,16 +130,21 @@ impl Call {
 
     /// Of `/v1/buckets/BUCKET/…`.
     pub(crate) fn bucket(&self) -> Cow<'_, str> {
-        percent_decode_str(self.head.uri.path().split('/').nth(3).unwrap_or_default()).decode_utf8_lossy()
+        percent_decode(self.segments().nth(3).unwrap_or_default()).decode_utf8_lossy()
     }
 
-    /// Of `/v1/buckets/BUCKET/keys/KEY`: any bytes, which the router's own parameters cannot be.
+    /// Of `/v1/buckets/BUCKET/keys/KEY`: any bytes.
     pub(crate) fn key(&self) -> Bytes {
-        percent_decode_str(self.head.uri.path().splitn(6, '/').nth(5).unwrap_or_default()).collect()
+        Bytes::copy_from_slice(&Cow::from(percent_decode(self.segments().nth(5).unwrap_or_default())))
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &[u8]> {
+        self.head.uri.path().as_bytes().splitn(6, |&it| it == b'/')
     }
 
     fn pairs(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
-        let pairs = self.head.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty());
+        let pairs =
+            self.head.uri.query().into_iter().flat_map(|it| it.split('&')).filter(|it| !it.is_empty());
         pairs.map(|it| it.split_once('=').map_or((it, None), |(name, value)| (name, Some(value))))
     }
 
@@ -198,11 +202,9 @@ fn parse<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, Problem>
     text.parse().map_err(|error| Problem::new(Code::Invalid, format!("{name}: {error}")))
 }
 
-fn is_loopback(host: &[u8]) -> bool {
-    Authority::try_from(host).is_ok_and(|it| {
-        let host = it.host().trim_matches(['[', ']']);
-        host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
-    })
+fn is_loopback(authority: &Authority) -> bool {
+    let host = authority.host().trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
 }
 
 /// One line of JSON.

@@ -1,13 +1,16 @@
 //! `GET`, `PUT` and `DELETE` of a key, as the kind of its bucket has them.
 
+use std::fmt::{self, Display};
+use std::io::Write as _;
 use std::str::FromStr;
 use std::time::Duration;
 
 use axum::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
-use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::wire::WireDot;
 use chinwag_client::{Client, Context, Expect, RegisterError, Session, TIMEOUT_DEFAULT, Value, Version};
@@ -50,8 +53,7 @@ struct Sibling {
 /// How a request is to be made.
 struct Asking {
     client: Client,
-    session: Option<Session>,
-
+    session: Option<Box<Session>>,
     is_register: bool,
 }
 
@@ -83,8 +85,14 @@ impl FromStr for Timeout {
 /// A client of the request's bucket, with the options of its query.
 pub(crate) fn client_for(call: &Call) -> Result<Client, Problem> {
     let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |Timeout(it)| it);
-    let client = call.shared.settings.client.consistency(call.query("consistency")?.unwrap_or_default());
-    Ok(client.primaries(call.flag("primaries")?).bucket(call.bucket()).with_timeout(timeout))
+    let mut client = call.shared.settings.client.bucket(call.bucket()).with_timeout(timeout);
+    if let Some(consistency) = call.query("consistency")? {
+        client = client.consistency(consistency);
+    }
+    if let Some(primaries) = call.query("primaries")? {
+        client = client.primaries(primaries);
+    }
+    Ok(client)
 }
 
 impl Asking {
@@ -93,7 +101,7 @@ impl Asking {
         let session = call.header::<String>(&SESSION)?.map(|text| {
             let begun = text.parse().map(|guarantees| client.session(guarantees));
             let session = begun.or_else(|_no_guarantee| text.parse().map(|token| client.resume(token)));
-            session.map_err(|_no_token| {
+            session.map(Box::new).map_err(|_no_token| {
                 Problem::new(
                     Code::Refused,
                     "Chinwag-Session is neither a guarantee, such as `causal`, nor that of an answer",
@@ -107,8 +115,11 @@ impl Asking {
         Ok(Self { client, session, is_register })
     }
 
-    fn with_session(&self, response: Response) -> Response {
-        with(response, SESSION, self.session.as_ref().map(|it| it.token().to_string()))
+    fn with_session(&self, mut response: Response) -> Response {
+        if let Some(session) = &self.session {
+            set(&mut response, SESSION, session.token());
+        }
+        response
     }
 }
 
@@ -116,20 +127,26 @@ pub(crate) async fn get(call: Call) -> Answer {
     let (local, staleness) = (call.flag("local")?, call.flag("staleness")?);
     let mut asking = Asking::of(&call).await?;
     if asking.is_register {
-        return read_register(&call, asking).await;
+        return Box::pin(read_register(&call, asking)).await;
     }
     let get = match &mut asking.session {
         Some(session) => session.get(call.key()),
         None => asking.client.get(call.key()),
     };
-    let value = get.local(local).staleness(staleness).await.map_err(Problem::of_read)?;
-    let response = match &value.siblings[..] {
+    let mut value = get.local(local).staleness(staleness).await.map_err(Problem::of_read)?;
+    let mut response = match &mut value.siblings[..] {
         [] => no_value(),
-        [only] => with(only.value.clone().into_response(), DOT, Some(dot(only.dot))),
+        [only] => {
+            let mut response = raw(std::mem::take(&mut only.value));
+            set(&mut response, DOT, dot(only.dot));
+            response
+        }
         _ if prefers_multipart(&call) => (StatusCode::MULTIPLE_CHOICES, multipart(&value)).into_response(),
         _ => (StatusCode::MULTIPLE_CHOICES, json(&Siblings::of(&value))).into_response(),
     };
-    let response = with(response, STALENESS, value.staleness.map(|it| it.to_string()));
+    if let Some(staleness) = value.staleness {
+        set(&mut response, STALENESS, staleness);
+    }
     Ok(asking.with_session(with_context(response, &value.context)))
 }
 
@@ -145,7 +162,7 @@ async fn read_register(call: &Call, mut asking: Asking) -> Answer {
     let response = if call.list(IF_NONE_MATCH).any(is_it) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        held.value.into_response()
+        raw(held.value)
     };
     Ok(asking.with_session(with_tag(response, Some(held.version))))
 }
@@ -221,7 +238,7 @@ impl Siblings {
         let sibling = |it: &chinwag_client::Sibling| {
             let value = str::from_utf8(&it.value).ok().map(str::to_owned);
             Sibling {
-                dot: dot(it.dot),
+                dot: dot(it.dot).to_string(),
                 value_base64: value.is_none().then(|| STANDARD.encode(&it.value)),
                 value,
             }
@@ -258,28 +275,47 @@ fn multipart(value: &Value) -> Response {
     ([(CONTENT_TYPE, format!("multipart/mixed; boundary={boundary}"))], body).into_response()
 }
 
+/// One value, with room for the headers that are to come.
+fn raw(value: Bytes) -> Response {
+    let mut response = Response::new(value.into());
+    *response.headers_mut() = HeaderMap::with_capacity(8);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, const { HeaderValue::from_static("application/octet-stream") });
+    response
+}
+
 fn no_value() -> Response {
     Problem::new(Code::NoValue, "the key has no value").into_response()
 }
 
-fn dot((actor, seq): WireDot) -> String {
-    format!("{actor:016x}:{seq}")
+fn dot((actor, seq): WireDot) -> impl Display {
+    fmt::from_fn(move |f| write!(f, "{actor:016x}:{seq}"))
 }
 
-fn with(mut response: Response, name: HeaderName, value: Option<String>) -> Response {
-    if let Some(value) = value {
-        response.headers_mut().insert(
-            name,
-            HeaderValue::try_from(value).expect("base64, digits and plain words may be in a header"),
-        );
+fn set(response: &mut Response, name: HeaderName, value: impl Display) {
+    let mut short = [0; 128];
+    let mut room = &mut short[..];
+    let value = match write!(room, "{value}").map(|()| room.len()) {
+        Ok(unused) => HeaderValue::from_bytes(&short[..short.len() - unused]),
+        Err(_longer) => value.to_string().try_into(),
+    };
+    let mut value = value.expect("base64, digits and plain words may be in a header");
+    // Few answers share it: HTTP/2 is not to keep it in its table.
+    value.set_sensitive(true);
+    response.headers_mut().insert(name, value);
+}
+
+fn with_context(mut response: Response, context: &Context) -> Response {
+    if !context.is_empty() {
+        set(&mut response, CONTEXT, context);
     }
     response
 }
 
-fn with_context(response: Response, context: &Context) -> Response {
-    with(response, CONTEXT, (!context.is_empty()).then(|| context.to_string()))
-}
-
-fn with_tag(response: Response, version: Option<Version>) -> Response {
-    with(response, ETAG, version.map(|it| format!("\"{it}\"")))
+fn with_tag(mut response: Response, version: Option<Version>) -> Response {
+    if let Some(version) = version {
+        set(&mut response, ETAG, format_args!("\"{version}\""));
+    }
+    response
 }

@@ -1,16 +1,11 @@
 //! How much a client may take, and for how long.
 
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv6Addr};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
 
 /// Of a request's line and headers: room for the longest key and session.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -22,8 +17,17 @@ pub(crate) const BODIES_BYTES_MAX: usize = 64 << 20;
 pub(crate) const CONNECTIONS_MAX: usize = 512;
 /// For a handshake, and for the headers of the next request.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
-/// For sending a body, and for taking an answer.
+/// For sending a body, and for taking an answer and asking again.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+/// For so long after the stop a connection may bring one more request, and is told to close with the answer. Its client could not tell
+/// whether a request that crossed the closing was carried out.
+pub(crate) const LAST_CALL: Duration = Duration::from_secs(1);
+/// Requests at once on one connection of HTTP/2.
+pub(crate) const STREAMS_MAX: u32 = 100;
+/// Requests that such a connection may give up within [`TRANSFER_TIMEOUT`].
+pub(crate) const ABANDONED_MAX: usize = 1000;
+/// Answers up to this size do not count among the bodies under way.
+pub(crate) const ANSWER_BYTES_FREE: usize = 4 << 10;
 
 /// One client, as far as can be told: an address, or a network of IPv6, where a host has many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,71 +81,5 @@ impl Drop for Share {
         *all -= *amount;
         let left = by_peer.remove(peer).unwrap_or_default() - *amount;
         by_peer.extend((left > 0).then_some((*peer, left)));
-    }
-}
-
-/// A stream whose writes fail once an answer has waited too long for the other end to take it.
-pub(crate) struct Impatient<S> {
-    stream: S,
-    /// From the first write that had to wait until all is flushed.
-    deadline: Option<Pin<Box<Sleep>>>,
-}
-
-impl<S> Impatient<S> {
-    pub(crate) const fn new(stream: S) -> Self {
-        Self { stream, deadline: None }
-    }
-
-    fn in_time<T>(&mut self, context: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if poll.is_ready() {
-            return poll;
-        }
-        ready!(self.deadline.get_or_insert_with(|| Box::pin(sleep(TRANSFER_TIMEOUT))).as_mut().poll(context));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Impatient<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Impatient<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let poll = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.in_time(context, poll)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let poll = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
-        self.in_time(context, poll)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let poll = Pin::new(&mut self.stream).poll_flush(context);
-        self.deadline.take_if(|_| poll.is_ready());
-        self.in_time(context, poll)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let poll = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.in_time(context, poll)
     }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use chinwag_client::metrics::{Histogram, Metric, MetricKind, sample};
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use crate::routes::ROUTES;
 
@@ -27,15 +27,11 @@ impl Meters {
         }
     }
 
-    /// Measures the answer of the route with this number.
-    pub(crate) async fn time<T>(&self, route: usize, answering: impl Future<Output = T>) -> T {
-        let began = Instant::now();
-        let answer = answering.await;
-        self.durations[route].observe(began.elapsed());
-        answer
-    }
-
-    pub(crate) fn answered(&self, status: StatusCode) {
+    /// Notes an answer, and how long it took if it is of the route with this number.
+    pub(crate) fn answered(&self, route: Option<usize>, took: Duration, status: StatusCode) {
+        if let Some(route) = route {
+            self.durations[route].observe(took);
+        }
         *self.statuses.lock().entry(status).or_default() += 1;
     }
 

@@ -18,7 +18,7 @@ pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
         .with(|it| it.definitions_path = "/components/schemas".into());
     let (mut schemas, mut paths) = (settings.into_generator(), json!({}));
     for route in ROUTES {
-        paths[route.path.replace('*', "")][route.method] = operation(route, &mut schemas);
+        paths[route.path.replace('*', "")][route.method.to_lowercase()] = operation(route, &mut schemas);
     }
     json!({
         "openapi": "3.1.0",
@@ -42,6 +42,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
     let mut operation =
         json!({ "operationId": route.id, "summary": route.summary, "parameters": parameters });
     let mut problems = route.problems.to_vec();
+    problems.push(Code::TooMuch);
     if route.access != Access::Anybody {
         operation["security"] = json!([{ "token": [] }, {}]);
         problems.extend([Code::Invalid, Code::Unauthorized, Code::Forbidden]);
@@ -49,7 +50,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
     if let Some(body) = &route.body {
         operation["requestBody"] =
             json!({ "required": body.1.is_some(), "content": content(std::slice::from_ref(body), schemas) });
-        problems.extend([Code::TooSlow, Code::TooLarge, Code::TooMuch]);
+        problems.extend([Code::TooSlow, Code::TooLarge]);
     }
     let mut respond = |status: u16, description: &str, bodies: &[Media], headers: &[Parameter]| {
         let headers: Json = headers.iter().map(|it| (it.name, header(it))).collect();

@@ -1,19 +1,20 @@
-//! All that can be asked: where, by whom, with what, and what comes back. The router is made of this table, and so is the OpenAPI
-//! document.
+//! All that can be asked: where, by whom, with what, and what comes back. Requests are routed by this table, and the OpenAPI
+//! document is made of it.
 
 use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::Request;
+use axum::http::Method;
+use axum::http::header::ALLOW;
 use axum::response::IntoResponse;
-use axum::routing::{MethodFilter, get, on};
 use chinwag_client::admin::Status;
 use chinwag_client::wire::RingInfo;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::call::{Answer, Call, json};
+use crate::limits::Peer;
 use crate::problem::{Code, Problem};
 use crate::server::Shared;
 use crate::{cluster, keys, many, openapi};
@@ -33,7 +34,8 @@ pub(crate) struct Route {
     handler: Handler,
 }
 
-type Handler = fn(Call) -> Pin<Box<dyn Future<Output = Answer> + Send>>;
+type Handler = fn(Call) -> Answering;
+pub(crate) type Answering = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
 /// Who may ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,7 +145,7 @@ const DOT: Parameter = parameter(Place::Header, "Chinwag-Dot", TEXT, "The value'
 const PUT: Route = Route {
     id: "put",
     summary: "Write a value. Without a context it becomes a sibling of what is there",
-    method: "put",
+    method: "PUT",
     path: "/v1/buckets/{bucket}/keys/{*key}",
     access: Access::Write,
     parameters: &[
@@ -185,7 +187,7 @@ const PUT: Route = Route {
 const GET: Route = Route {
     id: "get",
     summary: "Read a key",
-    method: "get",
+    method: "GET",
     path: PUT.path,
     access: Access::Read,
     parameters: &[
@@ -238,7 +240,7 @@ const PREFIX: Parameter =
 const LIST: Route = Route {
     id: "list",
     summary: "List keys, in order",
-    method: "get",
+    method: "GET",
     path: "/v1/buckets/{bucket}/keys",
     access: Access::Read,
     parameters: &[
@@ -297,7 +299,7 @@ const WATCH: Route = Route {
 const BATCH_GET: Route = Route {
     id: "batch_get",
     summary: "Get many keys, each for itself",
-    method: "post",
+    method: "POST",
     path: "/v1/buckets/{bucket}/batch/get",
     parameters: &[BUCKET, CONSISTENCY, TIMEOUT, PRIMARIES],
     body: Some(json_of::<many::Batch<many::Data>>()),
@@ -334,7 +336,7 @@ const fn about(
     Route {
         id,
         summary: answers[0].1,
-        method: "get",
+        method: "GET",
         path,
         access,
         parameters: &[],
@@ -351,7 +353,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         id: "delete",
         summary: "Delete what was seen of a key",
-        method: "delete",
+        method: "DELETE",
         body: None,
         handler: |call| Box::pin(keys::write(call, true)),
         ..PUT
@@ -421,30 +423,51 @@ pub(crate) static ROUTES: &[Route] = &[
     ),
 ];
 
-pub(crate) fn router(shared: &Arc<Shared>) -> Router {
-    let mut router = Router::new();
-    for (number, route) in ROUTES.iter().enumerate() {
-        let shared = shared.clone();
-        let handler = move |request: Request| async move {
-            let answering =
-                async { (route.handler)(Call::admit(shared.clone(), route, request).await?).await };
-            shared.meters.time(number, answering).await
-        };
-        let method = route
-            .method
-            .to_uppercase()
-            .parse::<axum::http::Method>()
-            .ok()
-            .and_then(|it| MethodFilter::try_from(it).ok());
-        router = router.route(route.path, on(method.expect("the table has the standard's methods"), handler));
+/// Hands a request to its route, whose number is returned too. axum's router costs a get more than its handler does.
+pub(crate) fn answer(shared: &Arc<Shared>, peer: Peer, request: Request) -> (Option<usize>, Answering) {
+    let (path, method) = (request.uri().path(), request.method());
+    let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+    let Some(number) = ROUTES.iter().position(|it| it.method == method && fits(it.path, path)) else {
+        return (None, Box::pin(ready(without_route(method, path))));
+    };
+    let (route, (head, body)) = (&ROUTES[number], request.into_parts());
+    let answering: Answering = match Call::admit(shared.clone(), route, head) {
+        Err(problem) => Box::pin(ready(Err(problem))),
+        Ok(call) if route.body.is_none() => (route.handler)(call),
+        Ok(mut call) => Box::pin(async move {
+            call.read(peer, body).await?;
+            (route.handler)(call).await
+        }),
+    };
+    (Some(number), answering)
+}
+
+/// A file of the dashboard, or why there is no answer.
+fn without_route(method: &str, path: &str) -> Answer {
+    let allowed: Vec<_> = match cluster::DASHBOARD.iter().find(|it| it.0 == path) {
+        Some(&(_, media_type, text)) if method == "GET" => return Ok(cluster::file(media_type, text)),
+        Some(_) => vec!["GET"],
+        None => ROUTES.iter().filter(|it| fits(it.path, path)).map(|it| it.method).collect(),
+    };
+    if allowed.is_empty() {
+        return Err(Problem::new(Code::NoRoute, "there is nothing at this path"));
     }
-    for (path, media_type, text) in cluster::DASHBOARD {
-        router = router.route(path, get(move || ready(cluster::file(media_type, text))));
-    }
-    let refuse = |code, why: &'static str| move || ready(Problem::new(code, why));
-    router
-        .fallback(refuse(Code::NoRoute, "there is nothing at this path"))
-        .method_not_allowed_fallback(refuse(Code::NoMethod, "this path does not take this method"))
-        // Otherwise each request would make its route anew.
-        .with_state(())
+    let problem = Problem::new(Code::NoMethod, "this path does not take this method");
+    Ok(([(ALLOW, allowed.join(",").replace("GET", "GET,HEAD"))], problem).into_response())
+}
+
+/// Whether a path is of this form, in which `{bucket}` stands for one segment and `{*key}` for all the rest. Neither may be empty.
+fn fits(form: &str, path: &str) -> bool {
+    const BUCKETS: &str = "/v1/buckets/";
+    let Some(form) = form.strip_prefix(BUCKETS).and_then(|it| it.strip_prefix("{bucket}/")) else {
+        return form == path;
+    };
+    let Some((bucket, rest)) = path.strip_prefix(BUCKETS).and_then(|it| it.split_once('/')) else {
+        return false;
+    };
+    !bucket.is_empty()
+        && match form.strip_suffix("{*key}") {
+            Some(before) => rest.len() > before.len() && rest.starts_with(before),
+            None => rest == form,
+        }
 }

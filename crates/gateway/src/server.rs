@@ -1,48 +1,32 @@
 //! Listens, and serves connections until it is stopped. Refuses to speak without TLS and tokens anywhere but on loopback.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use axum::Router;
-use axum::http::header::{CACHE_CONTROL, CONNECTION, X_CONTENT_TYPE_OPTIONS};
-use axum::http::{HeaderValue, Request};
 use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
-
 use rustls::pki_types::pem;
-
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, Impatient, Peer, Pool};
+use crate::connection::{self, Stream};
+use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_TIMEOUT, Pool};
 use crate::meters::Meters;
 use crate::problem::{Code, Problem};
-use crate::routes::router;
 use crate::tls::Certificate;
 use crate::token::TokenKey;
 
 /// Requests under way get this long for their answers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// For so long after the stop a connection may bring one more request, and is told to close with the answer. Its client could not tell
-/// whether a request that crossed the closing was carried out.
-const LAST_CALL: Duration = Duration::from_secs(1);
 /// After the system has refused a connection, as for want of files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -107,11 +91,6 @@ pub(crate) struct Shared {
     tasks: TaskTracker,
 }
 
-/// With or without TLS.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
-
 impl Listener {
     /// Takes a port. `tls` names the PEM files of a certificate chain and its key; with them every request needs a token.
     ///
@@ -140,7 +119,6 @@ impl Listener {
     }
 
     async fn accept(self, shared: Arc<Shared>) {
-        let router = router(&shared);
         loop {
             let Ok((stream, from)) = self
                 .socket
@@ -156,11 +134,8 @@ impl Listener {
                 continue;
             };
             stream.set_nodelay(true).ok();
-            let (this, router, tls) = (
-                shared.clone(),
-                router.clone(),
-                shared.certificate.lock().as_ref().map(|it| it.config.clone()),
-            );
+            let (this, tls) =
+                (shared.clone(), shared.certificate.lock().as_ref().map(|it| it.config.clone()));
             shared.tasks.spawn(async move {
                 let stream: Box<dyn Stream> = match tls.map(TlsAcceptor::from) {
                     None => Box::new(stream),
@@ -169,7 +144,7 @@ impl Listener {
                         Ok(Err(_)) | Err(_) => return,
                     },
                 };
-                this.serve(router, from.ip().into(), stream).await;
+                connection::serve(this, from.ip().into(), stream).await;
                 drop(share);
             });
         }
@@ -212,35 +187,6 @@ impl Shared {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         })
-    }
-
-    /// Answers one request after the other. How a connection ends is not logged: its errors may quote what was sent.
-    pub(crate) async fn serve(&self, router: Router, peer: Peer, stream: Box<dyn Stream>) {
-        let router = TowerToHyperService::new(router);
-        let service = service_fn(|mut request: Request<Incoming>| {
-            request.extensions_mut().insert(peer);
-            let answering = router.call(request);
-            async {
-                let Ok(mut response) = answering.await;
-                self.meters.answered(response.status());
-                // A cache would add staleness that nobody counts, and a value that a browser takes for a page could steal a token.
-                response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-                response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-                if self.stop.is_cancelled() {
-                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-                }
-                Ok::<_, Infallible>(response)
-            }
-        });
-        let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
-        let mut connection = pin!(http.serve_connection(TokioIo::new(Impatient::new(stream)), service));
-        if self.stop.run_until_cancelled(connection.as_mut()).await.is_none()
-            && timeout(LAST_CALL, connection.as_mut()).await.is_err()
-        {
-            connection.as_mut().graceful_shutdown();
-            connection.await.ok();
-        }
     }
 
     pub(crate) async fn kind_of(&self, bucket: &str, client: &Client) -> Result<BucketKind, Problem> {

@@ -4,20 +4,28 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http;
+use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::wire::{Ask, Refusal, Request, Response};
+use chinwag_client::wire::{Ask, Got, GotSibling, Refusal, Request, Response};
 use chinwag_client::{Client, ClusterSecret, OperationId};
+use h2::client::{ResponseFuture, SendRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::limits::{BODIES_BYTES_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, TRANSFER_TIMEOUT};
-use crate::routes::{ROUTES, router};
+use crate::connection::serve;
+use crate::limits::{
+    ABANDONED_MAX, BODIES_BYTES_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, STREAMS_MAX,
+    TRANSFER_TIMEOUT,
+};
+use crate::routes::ROUTES;
 use crate::server::Shared;
 use crate::{Grant, Settings, TokenKey};
 
-/// A member with the buckets `b` and `r` whose replicas never answer in time.
+/// A member with the buckets `b` and `r` whose replicas never answer in time, but for the key `large`. For `never` it does not
+/// answer itself.
 #[derive(Debug)]
 struct Silent;
 
@@ -28,12 +36,24 @@ impl Ask for Silent {
             kind: Some(kind),
             ..BucketSettings::default()
         };
-        let (answer, answered) = oneshot::channel();
+        let (mut answer, answered) = oneshot::channel();
         let response = match request {
             Request::Buckets => {
                 Response::Buckets(vec![bucket("b", BucketKind::Siblings), bucket("r", BucketKind::Register)])
             }
             Request::FirstId => Response::FirstId(OperationId { born: 1, client: 1 }),
+            Request::Get { key, .. } if key == "large" => Response::Got(Got {
+                siblings: vec![GotSibling { dot: (1, 1), value: vec![0; 1 << 20].into() }],
+                context: Bytes::new(),
+                evidence: None,
+                session: Bytes::new(),
+                waited: None,
+                staleness: None,
+            }),
+            Request::Get { key, .. } if key == "never" => {
+                tokio::spawn(async move { answer.closed().await });
+                return answered;
+            }
             _ => Response::Refused(Refusal::unknown("the member's reason")),
         };
         answer.send(response).unwrap();
@@ -56,9 +76,7 @@ fn gateway(needs_token: bool) -> Arc<Shared> {
 /// A connection from a host over which `sent` has gone, and the task that serves it.
 async fn connect(gateway: &Arc<Shared>, host: u8, sent: &str) -> (DuplexStream, JoinHandle<()>) {
     let ((mut near, far), gateway) = (duplex(1024), gateway.clone());
-    let serving = tokio::spawn(async move {
-        gateway.serve(router(&gateway), IpAddr::from([10, 0, 0, host]).into(), Box::new(far)).await
-    });
+    let serving = tokio::spawn(serve(gateway, IpAddr::from([10, 0, 0, host]).into(), Box::new(far)));
     near.write_all(sent.as_bytes()).await.ok();
     (near, serving)
 }
@@ -106,12 +124,9 @@ async fn who_may_do_what() {
                 "put" | "delete" | "batch_put" => write,
                 _ => cluster,
             };
-            for method in [route.method, &route.method.replace("get", "head")] {
-                let line = format!(
-                    "{} {}",
-                    method.to_uppercase(),
-                    route.path.replace("{bucket}", "b").replace("{*key}", "k")
-                );
+            for method in [route.method, &route.method.replace("GET", "HEAD")] {
+                let line =
+                    format!("{} {}", method, route.path.replace("{bucket}", "b").replace("{*key}", "k"));
                 let (status, _) = ask(&gateway(needs_token), &line, &header).await;
                 assert_eq!(
                     if matches!(status, 401 | 403 | 405) { status } else { IN },
@@ -139,7 +154,14 @@ async fn errors_say_whether_anything_may_have_changed() {
         ("PUT /v1/buckets/r/keys/k", &format!("Chinwag-Operation: {repeated}"), 504, &repeated),
         ("GET /v1/buckets/c/keys/k", "A: a", 404, "no-bucket"),
         ("POST /v1/buckets/b/keys/k", "A: a", 405, "allow: GET"),
+        ("POST /", "A: a", 405, "allow: GET,HEAD\r\n"),
+        ("get /health/live", "A: a", 405, "no-method"),
         ("GET /v1/b/k", "A: a", 404, "application/problem+json"),
+        ("GET /v1/buckets//keys/k", "A: a", 404, "no-route"),
+        ("GET /v1/buckets/b/keys/", "A: a", 404, "no-route"),
+        ("GET /v1/buckets/b/watch/k", "A: a", 404, "no-route"),
+        ("GET http://elsewhere.example/v1/members", "A: a", 401, "no token"),
+        ("HEAD /health/live", "A: a", 200, "content-length: 5\r\n"),
         ("GET /health/ready", "A: a", 503, "\r\n\r\nnot ready\n"),
         ("GET /health/live", &format!("A: {}", "a".repeat(2 * HEAD_BYTES_MAX)), 431, ""),
     ] {
@@ -182,4 +204,48 @@ async fn a_client_that_takes_all_it_gets_leaves_half_to_the_others() {
     assert_eq!(gateway.memory.taken(), BODIES_BYTES_MAX / 2);
     sleep(2 * TRANSFER_TIMEOUT).await;
     assert_eq!(gateway.memory.taken(), 0);
+}
+
+/// A connection of HTTP/2 from a host, and the task that serves it.
+async fn multiplex(gateway: &Arc<Shared>, host: u8) -> (SendRequest<Bytes>, JoinHandle<()>) {
+    let (stream, serving) = connect(gateway, host, "").await;
+    let (requests, driver) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(driver);
+    (requests, serving)
+}
+
+fn get(requests: &mut SendRequest<Bytes>, key: &str) -> ResponseFuture {
+    let request = http::Request::get(format!("http://localhost/v1/buckets/b/keys/{key}"));
+    requests.send_request(request.body(()).unwrap(), true).unwrap().0
+}
+
+#[tokio::test(start_paused = true)]
+async fn answers_that_a_client_of_http2_does_not_take_count_as_its_own_until_it_is_dropped() {
+    let (gateway, began, mut untaken) = (gateway(false), Instant::now(), Vec::new());
+    let (mut requests, serving) = multiplex(&gateway, 1).await;
+    for _ in 0..STREAMS_MAX / 2 {
+        untaken.push(get(&mut requests, "large").await.unwrap());
+    }
+    assert_eq!([&untaken[0], untaken.last().unwrap()].map(http::Response::status), [200, 429]);
+    assert_eq!(gateway.memory.taken(), BODIES_BYTES_MAX / 2);
+    assert_eq!(get(&mut multiplex(&gateway, 2).await.0, "large").await.unwrap().status(), 200);
+    serving.await.unwrap();
+    assert_eq!(began.elapsed().as_secs(), TRANSFER_TIMEOUT.as_secs());
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(gateway.memory.taken(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_of_http2_is_kept_while_it_waits_and_held_back_when_it_gives_up_much() {
+    let (mut requests, serving) = multiplex(&gateway(false), 1).await;
+    let _waiting = get(&mut requests, "never");
+    for _ in 0..ABANDONED_MAX {
+        let _given_up = get(&mut requests, "never");
+        assert_eq!(get(&mut requests, "k").await.unwrap().status(), 503);
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(get(&mut requests, "k").await.unwrap().status(), 429);
+    sleep(3 * TRANSFER_TIMEOUT).await;
+    assert_eq!(get(&mut requests, "k").await.unwrap().status(), 503);
+    assert!(!serving.is_finished());
 }

@@ -29,11 +29,9 @@ impl Certificate {
         let config = ServerConfig::builder_with_provider(Tls::default().provider)
             .with_safe_default_protocol_versions()?;
         let expires = certificates.first().and_then(|it| not_after(it));
-        Ok(Self {
-            files,
-            expires,
-            config: Arc::new(config.with_no_client_auth().with_single_cert(certificates, key)?),
-        })
+        let mut config = config.with_no_client_auth().with_single_cert(certificates, key)?;
+        config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
+        Ok(Self { files, expires, config: Arc::new(config) })
     }
 
     /// Takes what the files hold now; stays as it is if that cannot be used.

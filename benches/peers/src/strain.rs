@@ -1,0 +1,180 @@
+//! chinwag beside itself: what is left of its speed when something is too much.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::clusters::{Cluster, Kind};
+use crate::load::{Case, fill, measure};
+use crate::table::Table;
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Strain {
+    /// 256 in flight
+    InFlight,
+    /// A million keys, loaded 256 at a time
+    Keys,
+    /// Six members
+    Members,
+    /// 50 values of 1 MiB in flight
+    Values,
+    /// 100 writers without a context on one key
+    HotKey,
+    /// 1,000 connections, while other threads keep all cores busy
+    Connections,
+    /// One member's file system is frozen; needs root
+    Disk,
+}
+
+impl Strain {
+    pub async fn run(self, table: Table, keys: usize) -> Result<()> {
+        match self {
+            Self::InFlight => more_in_flight(table, Case::USUAL, 256).await.map(drop),
+            Self::Keys => many_keys(table, keys).await,
+            Self::Members => six_members(table).await,
+            Self::Values => {
+                let case = Case { sessions: 4, keys: 50, value_bytes: 1 << 20, ..Case::USUAL };
+                print_memory(&more_in_flight(table, case, 50).await?).await
+            }
+            Self::HotKey => hot_key(table).await,
+            Self::Connections => connections(table).await,
+            Self::Disk => frozen_disk(table).await,
+        }
+    }
+}
+
+async fn many_keys(table: Table, keys: usize) -> Result<()> {
+    let (full, small) = (Cluster::chinwag().await?, Cluster::chinwag().await?);
+    eprintln!("loading {keys} keys");
+    let mut loads = [
+        ("many keys", fill(&full, Case { keys, sessions: 256, ..Case::USUAL }).await?),
+        ("4000 keys", fill(&small, Case::USUAL).await?),
+    ];
+    for reads in [100, 0] {
+        println!("64 in flight, {reads} % gets, {keys} keys");
+        loads.iter_mut().for_each(|(_, it)| it.case = Case { reads, sessions: 64, ..it.case });
+        table.compare(&loads).await?;
+    }
+    print_memory(&full).await
+}
+
+async fn six_members(table: Table) -> Result<()> {
+    let (six, three) = (Cluster::new(Kind::Chinwag, 6)?.start_chinwag().await?, Cluster::chinwag().await?);
+    for sessions in [1, 64, 1024] {
+        println!("{sessions} in flight, gets");
+        let case = Case { sessions, reads: 100, clients: Some(3), ..Case::USUAL };
+        table
+            .compare(&[("six members", fill(&six, case).await?), ("three", fill(&three, case).await?)])
+            .await?;
+    }
+    Ok(())
+}
+
+async fn more_in_flight(table: Table, case: Case, sessions: usize) -> Result<Cluster> {
+    println!("{} keys of {} bytes", case.keys, case.value_bytes);
+    let cluster = Cluster::chinwag().await?;
+    let few = fill(&cluster, case).await?;
+    let mut many = few.clone();
+    many.case.sessions = sessions;
+    table
+        .compare(&[(&format!("{sessions} in flight"), many), (&format!("{} in flight", case.sessions), few)])
+        .await?;
+    Ok(cluster)
+}
+
+async fn hot_key(table: Table) -> Result<()> {
+    println!("64 in flight, beside 100 blind writers on a key that is reconciled every second");
+    let cluster = Cluster::chinwag().await?;
+    let load = fill(&cluster, Case::USUAL).await?;
+    let clients: Vec<_> = cluster.addresses.iter().map(|&it| cluster.client(it)).collect::<Result<_>>()?;
+    let row = async |row| {
+        let mut writers = JoinSet::new();
+        if row == 0 {
+            for client in clients.iter().cycle().take(100).cloned() {
+                writers.spawn(async move {
+                    loop {
+                        client.put("hot", &[0; 100][..]).await.ok();
+                    }
+                });
+            }
+            let client = clients[0].clone();
+            writers.spawn(async move {
+                loop {
+                    if let Ok(got) = client.get("hot").await {
+                        client.put("hot", "one").context(got.context).await.ok();
+                    }
+                    sleep(Duration::from_secs(1)).await;
+                }
+            });
+        }
+        measure(&load, table.time).await
+    };
+    table.rows(&["beside them", "alone"], row).await
+}
+
+async fn connections(table: Table) -> Result<()> {
+    println!("1000 in flight, gets, beside four busy threads for each core");
+    let cluster = Cluster::chinwag().await?;
+    let measuring = Arc::new(());
+    for _ in 0..4 * std::thread::available_parallelism()?.get() {
+        let measuring = Arc::downgrade(&measuring);
+        std::thread::spawn(move || while measuring.strong_count() > 0 {});
+    }
+    let case = Case { sessions: 1000, reads: 100, ..Case::USUAL };
+    let many = fill(&cluster, Case { clients: Some(1000), ..case }).await?;
+    table.compare(&[("1000 clients", many), ("3 clients", fill(&cluster, case).await?)]).await
+}
+
+async fn frozen_disk(table: Table) -> Result<()> {
+    println!("64 in flight, from two seconds after one disk has stopped");
+    let (cluster, disk) = (Cluster::new(Kind::Chinwag, 3)?, Disk(tempfile::tempdir()?));
+    disk.run("truncate -s 2G image && mkfs.ext4 -q image && mkdir top && mount -o loop image top && mkdir top/data")?;
+    std::os::unix::fs::symlink(disk.0.path().join("top/data"), cluster.data(2))?;
+    let cluster = cluster.start_chinwag().await?;
+    let load = fill(&cluster, Case::USUAL).await?;
+    let row = async |row| {
+        disk.run(["fsfreeze --freeze top", "fsfreeze --unfreeze top"][row])?;
+        measure(&load, Duration::from_secs([2, 6][row])).await?;
+        measure(&load, table.time).await
+    };
+    let printed = table.rows(&["frozen", "thawed"], row).await;
+    // A member that waits for it cannot be killed.
+    drop(disk);
+    printed
+}
+
+/// Where a file system of its own is mounted at `top`.
+struct Disk(TempDir);
+
+impl Disk {
+    fn run(&self, script: &str) -> Result<()> {
+        ensure!(
+            Command::new("sh").args(["-c", script]).current_dir(&self.0).status()?.success(),
+            "`{script}` failed"
+        );
+        Ok(())
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        self.run("fsfreeze --unfreeze top 2>/dev/null; umount --lazy top").ok();
+    }
+}
+
+async fn print_memory(cluster: &Cluster) -> Result<()> {
+    eprintln!("leaving it idle for 30 s");
+    sleep(Duration::from_secs(30)).await;
+    println!(
+        "  a member had {} MiB at most, and {} when idle",
+        cluster.memory("VmHWM")?,
+        cluster.memory("VmRSS")?
+    );
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! Measures several things in turns, and prints their medians with the ratios of the first to the others.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::load::{Load, Measured, measure};
+
+#[derive(Debug, Clone, Copy)]
+pub struct Table {
+    rounds: usize,
+    /// Of one measurement.
+    pub time: Duration,
+}
+
+impl Table {
+    pub fn begin(rounds: usize, time: Duration) -> Self {
+        println!("medians of {rounds} rounds of {time:?}; failures of all");
+        println!("                   ops/s  get p50 / p99 ms  put p50 / p99 ms  server CPU us/op  failed");
+        Self { rounds, time }
+    }
+
+    pub async fn compare(self, loads: &[(&str, Load<'_>)]) -> Result<()> {
+        let names: Vec<_> = loads.iter().map(|it| it.0).collect();
+        self.rows(&names, async |row| measure(&loads[row].1, self.time).await).await
+    }
+
+    /// `measure` is told the number of a name.
+    pub async fn rows(self, names: &[&str], measure: impl AsyncFn(usize) -> Result<Measured>) -> Result<()> {
+        let mut all = vec![Vec::new(); names.len()];
+        for _ in 0..self.rounds {
+            for (row, measured) in all.iter_mut().enumerate() {
+                measured.push(measure(row).await?);
+            }
+        }
+        let medians: Vec<_> = all.iter().map(|measured| median(measured)).collect();
+        for (name, Measured { rate, gets, puts, cpu, failed }) in names.iter().zip(&medians) {
+            let [gets, puts] = [gets, puts]
+                .map(|&[p50, p99]| if p99 > 0.0 { format!("{p50:.2} / {p99:.2}") } else { "-".to_owned() });
+            println!("  {name:<14} {rate:>7.0}  {gets:>16}  {puts:>16}  {cpu:>16.1}  {failed:>6.0}");
+        }
+        let ratios = names.iter().zip(&medians).skip(1).map(|(name, it)| {
+            format!("{:.2} x {name} at {:.2} x its CPU", medians[0].rate / it.rate, medians[0].cpu / it.cpu)
+        });
+        println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
+        Ok(())
+    }
+}
+
+/// Of each number for itself. Failures are added up.
+fn median(all: &[Measured]) -> Measured {
+    let of = |number: &dyn Fn(&Measured) -> f64| {
+        let mut numbers: Vec<f64> = all.iter().map(number).collect();
+        numbers.sort_by(f64::total_cmp);
+        numbers.get(numbers.len() / 2).copied().unwrap_or(0.0)
+    };
+    Measured {
+        rate: of(&|it| it.rate),
+        gets: [0, 1].map(|index| of(&|it| it.gets[index])),
+        puts: [0, 1].map(|index| of(&|it| it.puts[index])),
+        cpu: of(&|it| it.cpu),
+        failed: all.iter().map(|it| it.failed).sum(),
+    }
+}
