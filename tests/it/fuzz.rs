@@ -308,12 +308,11 @@ async fn nothing_that_is_sent_makes_a_member_panic_grow_or_fail_others() {
         }
         answered[1] += u64::from(members.knock(of_member, rng).await);
         let http2 = if rng.random() { as_http2(&http) } else { mutated(&[as_http2(&http).into()], rng) };
-        for request in [http, http2] {
+        for (version, request) in [(1, http), (2, http2)] {
             let mut stream = TcpStream::connect(cluster.announced_after("a", "http://")).await.unwrap();
             stream.write_all(&request).await.ok();
-            if let Ok(Ok(version)) = timeout(PATIENCE, version_of_answer(stream)).await {
-                answered[1 + version] += 1;
-            }
+            let answer = timeout(PATIENCE, version_of_answer(stream)).await;
+            answered[1 + version] += u64::from(matches!(answer, Ok(Ok(it)) if it == version));
         }
         stranger.send_to(&mutated(&packet, rng), [data, gossip].choose(rng).unwrap()).unwrap();
         if gossiping.send_datagram(mutated(&[datagram[0].slice(..40)], rng).into()).is_err() {
