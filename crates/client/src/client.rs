@@ -406,10 +406,21 @@ impl Client {
         request: Request,
         patience: Duration,
     ) -> Result<Response, RequestError> {
-        let connections = match &self.way {
-            Way::Quic(connections) => connections,
-            Way::InProcess(member) => return ask_in_process(member, request).await,
-        };
+        match &self.way {
+            // Its future is large, and a gateway in a member would move it with each request.
+            Way::Quic(connections) => {
+                Box::pin(Self::ask_over_quic(connections, owners, request, patience)).await
+            }
+            Way::InProcess(member) => ask_in_process(member, request).await,
+        }
+    }
+
+    async fn ask_over_quic(
+        connections: &Arc<Connections>,
+        owners: Vec<Contact>,
+        request: Request,
+        patience: Duration,
+    ) -> Result<Response, RequestError> {
         let is_write = matches!(request, Request::Put { .. });
         let body = codec::encode(&request);
         let mut owners = owners.into_iter();

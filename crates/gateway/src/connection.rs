@@ -51,7 +51,8 @@ struct Activity {
 /// An answer that is being made.
 struct Awaited {
     connection: Arc<Connection>,
-    is_ready: bool,
+    /// When it was ready.
+    ready: Option<Instant>,
 }
 
 /// Bytes of an answer, which count as the client's until they are sent.
@@ -104,9 +105,9 @@ impl Awaited {
         };
         async move {
             let response = answering.await.unwrap_or_else(Problem::into_response);
-            self.is_ready = true;
+            let took = *self.ready.insert(Instant::now()) - began;
             let response = self.connection.finish(response, version, is_head);
-            self.connection.shared.meters.answered(route, began.elapsed(), response.status());
+            self.connection.shared.meters.answered(route, took, response.status());
             Ok(response)
         }
     }
@@ -149,7 +150,7 @@ impl Connection {
         Body::from_stream(stream::unfold((self, events.into_data_stream()), async |(this, mut events)| {
             let mut awaited = this.awaited();
             let event = events.next().await;
-            awaited.is_ready = true;
+            awaited.ready = Some(Instant::now());
             Some((Ok::<_, Infallible>(this.unsent(event?.ok()?)?), (this, events)))
         }))
     }
@@ -161,7 +162,7 @@ impl Connection {
 
     fn awaited(self: &Arc<Self>) -> Awaited {
         self.activity.lock().awaited += 1;
-        Awaited { connection: self.clone(), is_ready: false }
+        Awaited { connection: self.clone(), ready: None }
     }
 
     /// Returns once the client has waited for nothing for too long: it asks no more, or does not take what it was answered.
@@ -184,8 +185,8 @@ impl Drop for Awaited {
     fn drop(&mut self) {
         let mut activity = self.connection.activity.lock();
         activity.awaited -= 1;
-        activity.abandoned += usize::from(!self.is_ready);
-        activity.last = Instant::now();
+        activity.abandoned += usize::from(self.ready.is_none());
+        activity.last = self.ready.unwrap_or_else(Instant::now);
     }
 }
 

@@ -108,10 +108,8 @@ impl Asking {
                 )
             })
         });
-        let (session, is_register) = (
-            session.transpose()?,
-            call.shared.kind_of(&call.bucket(), &client).await? == BucketKind::Register,
-        );
+        let session = session.transpose()?;
+        let is_register = call.shared.kind_of(&call.bucket(), &client).await? == BucketKind::Register;
         Ok(Self { client, session, is_register })
     }
 
@@ -123,11 +121,11 @@ impl Asking {
     }
 }
 
-pub(crate) async fn get(call: Call) -> Answer {
+pub(crate) async fn get(call: &Call) -> Answer {
     let (local, staleness) = (call.flag("local")?, call.flag("staleness")?);
-    let mut asking = Asking::of(&call).await?;
+    let mut asking = Asking::of(call).await?;
     if asking.is_register {
-        return Box::pin(read_register(&call, asking)).await;
+        return Box::pin(read_register(call, asking)).await;
     }
     let get = match &mut asking.session {
         Some(session) => session.get(call.key()),
@@ -141,7 +139,7 @@ pub(crate) async fn get(call: Call) -> Answer {
             set(&mut response, DOT, dot(only.dot));
             response
         }
-        _ if prefers_multipart(&call) => (StatusCode::MULTIPLE_CHOICES, multipart(&value)).into_response(),
+        _ if prefers_multipart(call) => (StatusCode::MULTIPLE_CHOICES, multipart(&value)).into_response(),
         _ => (StatusCode::MULTIPLE_CHOICES, json(&Siblings::of(&value))).into_response(),
     };
     if let Some(staleness) = value.staleness {

@@ -231,7 +231,7 @@ const GET: Route = Route {
         Code::Unavailable,
         Code::DependencyNotMet,
     ],
-    handler: |call| Box::pin(keys::get(call)),
+    handler: |call| Box::pin(async move { keys::get(&call).await }),
 };
 
 const PREFIX: Parameter =
