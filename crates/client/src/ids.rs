@@ -1,8 +1,7 @@
 //! The ids of a client's changes of registers. A member gives the first, with its time and a random number; the client counts on.
 
-use std::collections::BTreeSet;
-
 use chinwag_protocol::register::OperationId;
+use chinwag_sorted::SortedSet;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -17,7 +16,7 @@ struct Counting {
     /// What time it was for the cluster at a moment.
     clock: (u64, Instant),
     /// When the changes were born that are under way.
-    open: BTreeSet<u64>,
+    open: SortedSet<u64>,
 }
 
 /// The id of a change that is under way. Once this is dropped, registers may forget what came of the change.
@@ -35,7 +34,7 @@ impl Ids {
         self.0.lock().get_or_insert_with(|| Counting {
             last: first,
             clock: (first.born, Instant::now()),
-            open: BTreeSet::new(),
+            open: SortedSet::new(),
         });
     }
 

@@ -3,18 +3,18 @@
 
 use crate::faults::LinkFaults;
 use crate::selector::Selector;
-use std::collections::{BTreeMap, BTreeSet};
+use chinwag_sorted::{SortedMap, SortedSet};
 
 /// The faults in force. Nodes need not exist yet: whoever joins is treated as its name asks.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// The last rule that matches a link wins.
     rules: Vec<Rule>,
-    partition: Vec<BTreeSet<String>>,
+    partition: Vec<SortedSet<String>>,
     blocks: Vec<(Selector, Selector)>,
-    unplugged: BTreeSet<String>,
+    unplugged: SortedSet<String>,
     /// Until when each node is held, in nanoseconds; past times too.
-    paused: BTreeMap<String, u64>,
+    paused: SortedMap<String, u64>,
 }
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Plan {
         self.rules.clear();
     }
 
-    pub(crate) fn partition(&mut self, groups: Vec<BTreeSet<String>>) {
+    pub(crate) fn partition(&mut self, groups: Vec<SortedSet<String>>) {
         self.partition = groups;
     }
 
@@ -103,7 +103,7 @@ mod tests {
         LinkFaults { drop, ..LinkFaults::default() }
     }
 
-    fn groups(groups: &[&[&str]]) -> Vec<BTreeSet<String>> {
+    fn groups(groups: &[&[&str]]) -> Vec<SortedSet<String>> {
         groups.iter().map(|group| group.iter().map(ToString::to_string).collect()).collect()
     }
 

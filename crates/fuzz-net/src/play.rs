@@ -5,7 +5,7 @@ use crate::clock::ClockOffset;
 use crate::scenario::{Action, RingChange, Scenario, Step};
 use crate::selector::Selector;
 use crate::table::FaultTable;
-use std::collections::BTreeMap;
+use chinwag_sorted::SortedMap;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::time::{Instant, sleep_until};
@@ -121,7 +121,7 @@ pub async fn play<H: Host>(
         return Err(PlayError::NotDrawn);
     }
     let start = Instant::now();
-    let mut clocks = BTreeMap::new();
+    let mut clocks = SortedMap::new();
     table.set_links(&Selector::All, &Selector::All, scenario.links().clone());
     for step in scenario.steps() {
         sleep_until(start + step.at()).await;
@@ -138,7 +138,7 @@ async fn take<H: Host>(
     step: &Step,
     table: &FaultTable,
     host: &mut H,
-    clocks: &mut BTreeMap<String, ClockOffset>,
+    clocks: &mut SortedMap<String, ClockOffset>,
 ) -> Result<(), PlayError<H::Error>> {
     let at = step.at();
     match step.action() {

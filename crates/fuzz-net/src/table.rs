@@ -6,9 +6,9 @@ use crate::link::{Link, LinkStats, Verdict, nanos};
 use crate::plan::Plan;
 use crate::selector::Selector;
 use crate::watch::{Condition, Fate, LinkChange, Passage, Watch};
+use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -80,10 +80,10 @@ struct State {
     seed: u64,
     plan: Plan,
     nodes: Vec<Node>,
-    ids: BTreeMap<Arc<str>, NodeId>,
-    addresses: BTreeMap<SocketAddr, NodeId>,
+    ids: SortedMap<Arc<str>, NodeId>,
+    addresses: SortedMap<SocketAddr, NodeId>,
     /// One for each ordered pair of different nodes.
-    links: BTreeMap<(NodeId, NodeId), Link>,
+    links: SortedMap<(NodeId, NodeId), Link>,
     /// Boxed, as hardly any table has one.
     watch: Option<Box<Watch>>,
 }
@@ -107,9 +107,9 @@ impl FaultTable {
             seed,
             plan: Plan::default(),
             nodes: Vec::new(),
-            ids: BTreeMap::new(),
-            addresses: BTreeMap::new(),
-            links: BTreeMap::new(),
+            ids: SortedMap::new(),
+            addresses: SortedMap::new(),
+            links: SortedMap::new(),
             watch: None,
         };
         Self(Arc::new(Shared { start: Instant::now(), state: Mutex::new(state) }))

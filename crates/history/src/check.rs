@@ -8,8 +8,8 @@
 use crate::history::{Level, Model};
 use crate::ledger::Ledger;
 use crate::metrics::millis;
+use chinwag_sorted::SortedSet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 
 mod anomaly;
 mod collection;
@@ -48,7 +48,7 @@ pub struct Settings {
     /// How values come about.
     pub model: Model,
     /// The metrics wanted; none for all that the model has.
-    pub only: Option<BTreeSet<Metric>>,
+    pub only: Option<SortedSet<Metric>>,
     /// The most steps to look for a key's linear order.
     pub budget: u64,
     /// The seed of what is drawn for intervals.
@@ -162,7 +162,7 @@ impl Report {
         let count = |of: fn(&crate::ledger::Entry) -> bool| {
             ledger.entries().iter().filter(|entry| of(entry)).count() as u64
         };
-        let sessions: BTreeSet<u32> = ledger.entries().iter().map(|entry| entry.session).collect();
+        let sessions: SortedSet<u32> = ledger.entries().iter().map(|entry| entry.session).collect();
         Self {
             model: settings.model,
             operations: ledger.len() as u64,

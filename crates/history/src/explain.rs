@@ -4,9 +4,9 @@
 
 use crate::history::{History, Kind, Leg, Level, Operation};
 use crate::metrics::{Evidence, Judge, Order, Slot, sweep};
+use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 mod cause;
 mod holders;
@@ -136,7 +136,7 @@ pub fn worst(history: &History, count: usize) -> Vec<Explanation> {
 /// One of the worst stale reads for each kind of cause that there is among them, the worst first.
 #[must_use]
 pub fn worst_by_cause(history: &History) -> Vec<Explanation> {
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     let mut reads = worst(history, CANDIDATES);
     reads.retain(|read| seen.insert(read.cause.why));
     reads
@@ -147,7 +147,7 @@ type Badness = Reverse<(usize, u64)>;
 
 /// The stale reads of each key that has any, with their ids.
 fn stale_reads(history: &History) -> impl Iterator<Item = Vec<(Badness, u64)>> {
-    let mut by_key: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
+    let mut by_key: SortedMap<&str, Vec<&Operation>> = SortedMap::new();
     for operation in &history.operations {
         by_key.entry(&operation.key).or_default().push(operation);
     }
@@ -194,7 +194,7 @@ impl Explanation {
             |slot: &Slot| !missed.iter().any(|it| it != slot && order.known_by(*it).contains(*slot));
         let last: Vec<_> = missed.iter().copied().filter(is_last).map(|slot| holders.of(slot)).collect();
 
-        let mut replicas: BTreeMap<&str, Replica> = BTreeMap::new();
+        let mut replicas: SortedMap<&str, Replica> = SortedMap::new();
         for leg in &write.legs {
             replicas.entry(&leg.replica).or_default().write = Some(leg.clone());
         }
@@ -204,7 +204,7 @@ impl Explanation {
         for name in &read.replicas {
             replicas.entry(name).or_default();
         }
-        for (name, replica) in &mut replicas {
+        for (name, replica) in replicas.iter_mut() {
             (*name).clone_into(&mut replica.name);
             replica.had = had.get(name).copied();
             let all = last.iter().map(|had| Some(had.get(name)?.at)).collect::<Option<Vec<u64>>>();

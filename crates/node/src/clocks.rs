@@ -6,12 +6,12 @@
 //! steady clock, whatever its wall clock does. Members that are the first to meet take the time that most of their
 //! clocks show. Those that come later take it from them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
+use chinwag_sorted::SortedMap;
 use chinwag_storage::{Merged, SwapError, WriteError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -78,10 +78,10 @@ pub(crate) struct Clocks {
 struct Known {
     agreed: Option<i64>,
     /// What each member said last.
-    heard: BTreeMap<NodeId, Heard>,
+    heard: SortedMap<NodeId, Heard>,
     doubt: Doubt,
     /// Whose clocks were reported as wrong.
-    wrong: BTreeMap<NodeId, i64>,
+    wrong: SortedMap<NodeId, i64>,
 }
 
 /// Whether this member may be the one whose clock is wrong, as after its machine stood still.
@@ -171,7 +171,7 @@ impl Clocks {
 
     /// How far each member's wall clock is ahead of the cluster's time, in milliseconds, this one's included; while that
     /// is not known, of this one's.
-    pub(crate) fn offsets(&self, me: NodeId) -> BTreeMap<NodeId, i64> {
+    pub(crate) fn offsets(&self, me: NodeId) -> SortedMap<NodeId, i64> {
         let own = self.own();
         let known = self.known.lock();
         let right = known.agreed.unwrap_or(own);
@@ -200,7 +200,7 @@ impl Clocks {
 
     /// Draws the conclusion from what the others said since `began`, in a cluster of `members`, this one included, or of as
     /// many more as one of the others knows of.
-    pub(crate) fn conclude(&self, began: Instant, answers: &BTreeMap<NodeId, Heard>, members: usize) {
+    pub(crate) fn conclude(&self, began: Instant, answers: &SortedMap<NodeId, Heard>, members: usize) {
         let members = answers.values().map(|it| it.members).fold(members, usize::max).min(ASKED_MAX + 1);
         let own = self.own();
         let mut known = self.known.lock();
@@ -213,7 +213,7 @@ impl Clocks {
             }
             None => majority(told.iter().copied(), 0),
         };
-        known.heard.extend(answers);
+        known.heard.extend(answers.clone());
         if matches!(known.doubt, Doubt::Since(since) if began >= since) && !answers.is_empty() {
             known.doubt = Doubt::Settled(Instant::now());
             self.settled.notify_waiters();
@@ -239,7 +239,7 @@ impl Clocks {
             return Vec::new();
         }
         let is_wrong = |offset: i64| u128::from(offset.unsigned_abs()) > APART_MAX.as_millis();
-        let wrong: BTreeMap<NodeId, i64> =
+        let wrong: SortedMap<NodeId, i64> =
             self.offsets(me).into_iter().filter(|(_, offset)| is_wrong(*offset)).collect();
         let before = std::mem::replace(&mut self.known.lock().wrong, wrong.clone());
         let is_news = |who: &NodeId, offset: i64| {
@@ -374,7 +374,7 @@ mod tests {
             let (_, clocks) = clocks(HOUR);
             let told = Told { by: who("b"), wall: HOUR, agreed: None, members };
             let now = Instant::now();
-            clocks.conclude(now, &BTreeMap::from([(told.by, clocks.heard(now, told))]), 2);
+            clocks.conclude(now, &SortedMap::from([(told.by, clocks.heard(now, told))]), 2);
             assert_eq!(clocks.agreed(), agreed, "of {members}");
         }
     }
@@ -383,13 +383,13 @@ mod tests {
     async fn a_doubt_is_settled_by_a_comparison_that_began_after_it() {
         let (_, clocks) = clocks(HOUR);
         let told = Told { by: who("b"), wall: 0, agreed: Some(HOUR), members: 3 };
-        let answers = || BTreeMap::from([(told.by, clocks.heard(Instant::now(), told))]);
+        let answers = || SortedMap::from([(told.by, clocks.heard(Instant::now(), told))]);
         let before = Instant::now();
         tokio::time::advance(Duration::from_millis(1)).await;
         assert!(!clocks.is_confirmed());
         clocks.conclude(before, &answers(), 3);
         assert!(!clocks.is_confirmed());
-        clocks.conclude(Instant::now(), &BTreeMap::new(), 3);
+        clocks.conclude(Instant::now(), &SortedMap::new(), 3);
         assert!(!clocks.is_confirmed(), "nobody answered");
         clocks.conclude(Instant::now(), &answers(), 3);
         assert!(clocks.is_confirmed());

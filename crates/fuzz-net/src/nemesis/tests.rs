@@ -3,8 +3,8 @@
 use crate::clock::ClockOffset;
 use crate::faults::LinkFaults;
 use crate::scenario::{Action, Scenario, Step};
+use chinwag_sorted::{SortedMap, SortedSet};
 use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const EVERYTHING: &str = "
@@ -76,7 +76,7 @@ fn a_scenario_without_a_nemesis_takes_the_seed_alone() {
 
 #[test]
 fn every_kind_strikes_about_as_often_as_asked() {
-    let mut counts = BTreeMap::<_, usize>::new();
+    let mut counts = SortedMap::<_, usize>::new();
     for seed in 0..100 {
         let scenario = drawn(seed, 8);
         for place in scenario.fault_steps() {
@@ -155,7 +155,7 @@ fn downs_and_disks(scenario: &Scenario) -> (usize, usize) {
 
 /// The links and clocks that are not as they were at the start, and whether anything is cut, down or paused.
 fn left_over(scenario: &Scenario) -> (usize, usize, bool) {
-    let (mut links, mut clocks) = (BTreeMap::new(), BTreeMap::new());
+    let (mut links, mut clocks) = (SortedMap::new(), SortedMap::new());
     for step in scenario.steps() {
         match step.action() {
             Action::Links { from, to, faults } => {
@@ -202,7 +202,7 @@ proptest! {
     fn any_faults_can_be_taken_out(seed: u64, keep in prop::collection::vec(any::<bool>(), 1..20)) {
         let scenario = drawn(seed, 5);
         let faults = scenario.fault_steps();
-        let out: BTreeSet<usize> =
+        let out: SortedSet<usize> =
             faults.iter().zip(keep.iter().cycle()).filter(|(_, keep)| !**keep).map(|(&place, _)| place).collect();
         let shrunk = scenario.without_faults(&out);
         prop_assert_eq!(shrunk.fault_steps().len(), faults.len() - out.len());
@@ -217,5 +217,5 @@ fn without_any_fault_nothing_is_left_to_end() {
     let scenario = drawn(1, 5);
     let none = scenario.without_faults(&scenario.fault_steps().into_iter().collect());
     assert_eq!(actions(&none), [(QUIET_BEGINS, Action::Heal)]);
-    assert_eq!(actions(&scenario.without_faults(&BTreeSet::new())), actions(&scenario));
+    assert_eq!(actions(&scenario.without_faults(&SortedSet::new())), actions(&scenario));
 }

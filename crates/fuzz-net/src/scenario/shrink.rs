@@ -4,7 +4,7 @@
 use super::{Action, Scenario, Step};
 use crate::clock::ClockOffset;
 use crate::faults::LinkFaults;
-use std::collections::BTreeSet;
+use chinwag_sorted::SortedSet;
 use std::time::Duration;
 
 /// What is left of a scenario after its last step is never shorter.
@@ -15,8 +15,8 @@ const REST_MIN: Duration = Duration::from_secs(1);
 struct Standing<'a> {
     bad_links: bool,
     cut: bool,
-    down: BTreeSet<&'a str>,
-    wrong_clocks: BTreeSet<&'a str>,
+    down: SortedSet<&'a str>,
+    wrong_clocks: SortedSet<&'a str>,
 }
 
 impl Scenario {
@@ -30,7 +30,7 @@ impl Scenario {
     /// The same scenario without the steps at these places, and without those that then have nothing to do: restarts of
     /// nodes that run, crashes and pauses of nodes that are down, heals where nothing is cut, and the like.
     #[must_use]
-    pub fn without_faults(&self, places: &BTreeSet<usize>) -> Self {
+    pub fn without_faults(&self, places: &SortedSet<usize>) -> Self {
         let mut standing = Standing::default();
         let kept = self.steps.iter().enumerate().filter(|(place, step)| {
             let has_effect = !places.contains(place)

@@ -6,10 +6,10 @@ use crate::clock::ClockOffset;
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
 use crate::selector::{ALL, Selector};
+use chinwag_sorted::SortedSet;
 use serde::de::{MapAccess, Visitor, value::MapAccessDeserializer};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -256,7 +256,7 @@ fn partition(groups: Vec<Vec<String>>) -> Result<Action, Problem> {
     if groups.iter().any(Vec::is_empty) {
         return Err(Problem::EmptyGroup);
     }
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     match groups.iter().flatten().find(|&node| !seen.insert(node)) {
         Some(node) => Err(Problem::NamedTwice { node: node.clone() }),
         None => Ok(Action::Partition(groups)),

@@ -1,8 +1,8 @@
 //! What should not have come out as it did, each by name, with the operations that show it.
 
 use super::metric::Metric;
+use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The most anomalies of one name that are listed unless more are asked for; all are counted.
 pub const ANOMALIES_LISTED_MAX: usize = 100;
@@ -25,7 +25,7 @@ pub struct Anomaly {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anomalies {
     /// How many of each name.
-    pub counts: BTreeMap<Metric, u64>,
+    pub counts: SortedMap<Metric, u64>,
     /// The first of each name, as many as were asked for; the most telling names first.
     pub listed: Vec<Anomaly>,
     /// How many of each name are listed.
@@ -36,7 +36,7 @@ pub struct Anomalies {
 impl Anomalies {
     /// None yet, and up to so many of each name to be listed.
     pub(crate) fn new(listed_max: usize) -> Self {
-        Self { counts: BTreeMap::new(), listed: Vec::new(), listed_max }
+        Self { counts: SortedMap::new(), listed: Vec::new(), listed_max }
     }
 
     /// Whether there are none.

@@ -1,8 +1,8 @@
 //! What became of each element of a set or list, as Jepsen's `set-full` has it: from when on every read has it, or none.
 
 use crate::metrics::{Judge, Order, Slot};
+use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// How many elements came to what.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ impl std::ops::AddAssign for Elements {
 pub(crate) struct Course {
     pub(crate) elements: Elements,
     /// The writes of lost elements; one for each.
-    pub(crate) lost: BTreeSet<Slot>,
+    pub(crate) lost: SortedSet<Slot>,
 }
 
 /// What reads tell of one element. Reads go by their place in order of time.
@@ -58,7 +58,7 @@ impl Course {
     pub(crate) fn of(order: &Order<'_>, judge: &Judge<'_>) -> Self {
         let operations = order.operations();
         let tried = operations.iter().filter_map(|op| Some((op.value.as_deref()?, Seen::default())));
-        let mut seen: BTreeMap<&str, Seen> = tried.collect();
+        let mut seen: SortedMap<&str, Seen> = tried.collect();
         for (slot, write) in order.writes() {
             let Some(element) = write.value.as_deref().and_then(|value| seen.get_mut(value)) else {
                 continue;

@@ -7,7 +7,7 @@ use crate::atomicity::{ABSENT, AFTER, Action, Call, Value};
 use crate::history::Model;
 use crate::import::{Act, Ending, Imported, ImportedCall};
 use crate::ledger::Ledger;
-use std::collections::BTreeMap;
+use chinwag_sorted::SortedMap;
 use std::rc::Rc;
 
 impl Imported {
@@ -39,11 +39,11 @@ pub fn check_imported(log: &Imported, ledger: &Ledger, settings: &Settings) -> R
 
 /// The operations of each key.
 #[derive(Debug)]
-pub(crate) struct Registers<'a>(BTreeMap<&'a str, Vec<&'a ImportedCall>>);
+pub(crate) struct Registers<'a>(SortedMap<&'a str, Vec<&'a ImportedCall>>);
 
 impl<'a> Registers<'a> {
     fn of(log: &'a Imported) -> Self {
-        let mut keys: BTreeMap<&str, Vec<&ImportedCall>> = BTreeMap::new();
+        let mut keys: SortedMap<&str, Vec<&ImportedCall>> = SortedMap::new();
         for call in log.calls.iter().filter(|call| call.ending != Ending::Failed) {
             keys.entry(&call.key).or_default().push(call);
         }
@@ -76,7 +76,7 @@ const TEXT_BYTES: usize = 96;
 /// The values of one key by number.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers {
-    of: BTreeMap<Rc<str>, Value>,
+    of: SortedMap<Rc<str>, Value>,
     texts: Vec<Rc<str>>,
     /// What those take that were put together.
     together: usize,

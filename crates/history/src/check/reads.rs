@@ -4,9 +4,9 @@ use super::Settings;
 use super::metric::Metric;
 use crate::history::Level;
 use crate::metrics::{Bins, Estimate, Judgement, KStaleness, Place, Trials, Verdict, Visibility, millis};
+use chinwag_sorted::SortedMap;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The most writes that ⟨k,t⟩ looks back over.
 pub(crate) const K_MAX: usize = 5;
@@ -53,7 +53,7 @@ pub struct LevelReport {
     /// Reads at least so long after the end of the k-th latest write that miss the last k.
     pub kt: Option<Sides<Vec<KtCell>>>,
     /// Rules that sessions rely on, with the share of reads (or pairs of reads) that broke each.
-    pub guarantees: BTreeMap<Metric, Estimate>,
+    pub guarantees: SortedMap<Metric, Estimate>,
     /// Values per read.
     pub siblings: Option<SiblingReport>,
 }
@@ -99,7 +99,7 @@ pub(crate) struct ReadTally {
     reads: u64,
     seed: Trials,
     sides: Sides<SideTally>,
-    guarantees: BTreeMap<Metric, Trials>,
+    guarantees: SortedMap<Metric, Trials>,
     siblings: SiblingTally,
 }
 
@@ -108,8 +108,8 @@ struct SideTally {
     stale: Trials,
     lenient: Trials,
     /// Reads by how many writes, and by how long a chain, they missed.
-    missed: BTreeMap<u64, u64>,
-    chain: BTreeMap<u64, u64>,
+    missed: SortedMap<u64, u64>,
+    chain: SortedMap<u64, u64>,
     ages: Histogram<u64>,
     bins: [Bins; 2],
     kt: Vec<Trials>,
@@ -117,7 +117,7 @@ struct SideTally {
 
 #[derive(Debug, Default)]
 struct SiblingTally {
-    by_count: BTreeMap<u64, u64>,
+    by_count: SortedMap<u64, u64>,
     tenths: [(u64, u64); TENTHS],
 }
 
@@ -126,8 +126,8 @@ impl Default for SideTally {
         Self {
             stale: Trials::default(),
             lenient: Trials::default(),
-            missed: BTreeMap::new(),
-            chain: BTreeMap::new(),
+            missed: SortedMap::new(),
+            chain: SortedMap::new(),
             ages: Histogram::new_with_max(AGE_MAX, 3)
                 .expect("a day at 3 digits is within the histogram's range"),
             bins: [Bins::default(), Bins::default()],
@@ -181,7 +181,7 @@ impl ReadTally {
             acknowledged: of(&self.sides.acknowledged),
             observed: of(&self.sides.observed),
         };
-        let counts = |of: &dyn Fn(&SideTally) -> &BTreeMap<u64, u64>| Sides {
+        let counts = |of: &dyn Fn(&SideTally) -> &SortedMap<u64, u64>| Sides {
             acknowledged: KStaleness::of(of(&self.sides.acknowledged)),
             observed: KStaleness::of(of(&self.sides.observed)),
         };

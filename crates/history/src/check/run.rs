@@ -16,7 +16,7 @@ use crate::history::{Kind, Level, Operation};
 use crate::invariants::{Violation, false_concurrency_on, false_dominance_on};
 use crate::ledger::{Entry, Ledger};
 use crate::metrics::{Evidence, Judge, Order, Place, Rate, Slot};
-use std::collections::{BTreeMap, BTreeSet};
+use chinwag_sorted::{SortedMap, SortedSet};
 
 /// Checks a history. An imported one comes with its operations as they were.
 pub(super) fn run(ledger: &Ledger, settings: &Settings, imported: Option<&Registers<'_>>) -> Report {
@@ -35,11 +35,11 @@ struct Run<'a> {
     sessions: Sessions<'a>,
     end: u64,
     report: Report,
-    levels: BTreeMap<Level, ReadTally>,
+    levels: SortedMap<Level, ReadTally>,
     windows: Vec<Window>,
     lost: (u64, u64),
     /// Where the lost writes are in the ledger: a read that misses one is named for nothing else.
-    lost_places: BTreeSet<u32>,
+    lost_places: SortedSet<u32>,
     registers: RegisterTally,
     elements: Elements,
     /// Each read with each write it returned.
@@ -57,10 +57,10 @@ impl<'a> Run<'a> {
             sessions: Sessions::new(ledger),
             end: ledger.end(),
             report: Report::new(ledger, settings),
-            levels: BTreeMap::new(),
+            levels: SortedMap::new(),
             windows: Vec::new(),
             lost: (0, 0),
-            lost_places: BTreeSet::new(),
+            lost_places: SortedSet::new(),
             registers: RegisterTally::default(),
             elements: Elements::default(),
             returned: Vec::new(),

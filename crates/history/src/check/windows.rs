@@ -3,8 +3,8 @@
 //! window had closed is censored, and Kaplan and Meier's estimate takes it as lasting at least so long.
 
 use crate::metrics::{Judge, Order, Slot, millis, sweep};
+use chinwag_sorted::SortedSet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 
 /// The shares of writes whose windows are reported.
 const SHARES: [f64; 4] = [0.5, 0.9, 0.99, 0.999];
@@ -103,7 +103,7 @@ fn overwritten_at(order: &Order<'_>) -> Vec<u64> {
         }
         return overwritten;
     }
-    let mut left: BTreeSet<Slot> = by_sent.iter().copied().collect();
+    let mut left: SortedSet<Slot> = by_sent.iter().copied().collect();
     for &slot in &by_sent {
         for &(from, to) in order.known_by(slot).ranges() {
             let known: Vec<Slot> = left.range(from..to).copied().filter(|&other| other != slot).collect();

@@ -3,8 +3,8 @@
 
 use crate::history::{Clock, History, Operation, Repair, RepairedBy};
 use crate::metrics::{Order, Slot};
+use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// Since when a replica had a write, and what had brought it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,8 +74,8 @@ impl<'a> Holders<'a> {
     }
 
     /// Since when each replica had the write in a slot.
-    pub fn of(&self, slot: Slot) -> BTreeMap<&'a str, Had> {
-        let mut holders: BTreeMap<&str, Had> = BTreeMap::new();
+    pub fn of(&self, slot: Slot) -> SortedMap<&'a str, Had> {
+        let mut holders: SortedMap<&str, Had> = SortedMap::new();
         for Arrival { at, replica, by, what } in &self.arrivals {
             let knows = |other: Slot| self.order.known_by(other).contains(slot);
             let brings = match what {

@@ -5,8 +5,8 @@
 use super::edn::Edn;
 use super::{Act, Ending, ImportError, Imported, ImportedCall, Value};
 use crate::history::Model;
+use chinwag_sorted::SortedMap;
 use serde::Deserialize;
-use std::collections::BTreeMap;
 
 /// One line of `operations.json`. Fields that are not needed are left out.
 #[derive(Debug, Deserialize)]
@@ -143,9 +143,9 @@ struct KeyValue {
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     calls: Vec<ImportedCall>,
-    processes: BTreeMap<i64, u32>,
+    processes: SortedMap<i64, u32>,
     /// What was put with each lease: key and value.
-    leased: BTreeMap<i64, Vec<(String, Value)>>,
+    leased: SortedMap<i64, Vec<(String, Value)>>,
     /// The leases revoked, each with a call that says when.
     revoked: Vec<(i64, ImportedCall)>,
     last_id: u64,

@@ -3,7 +3,7 @@
 
 use super::edn::Edn;
 use super::{Ending, ImportError};
-use std::collections::BTreeMap;
+use chinwag_sorted::SortedMap;
 
 /// The latest time that is believed: 36 years after the first.
 const TIME_MAX: u64 = 1 << 60;
@@ -59,8 +59,8 @@ pub(super) struct Told {
 pub(super) struct Events {
     pairs: Vec<Pair>,
     /// The places of invocations without an answer yet.
-    open: BTreeMap<Edn, usize>,
-    processes: BTreeMap<Edn, u32>,
+    open: SortedMap<Edn, usize>,
+    processes: SortedMap<Edn, u32>,
     /// Events of any process, those of the nemesis included.
     seen: u64,
     /// Client events that tell their time.

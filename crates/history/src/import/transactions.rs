@@ -6,7 +6,7 @@ use super::events::Pair;
 use super::{Ending, ImportError};
 use adya::History;
 use adya::history::{Id, Interner, Mop, Op, OpType, ReadValue, Scalar};
-use std::collections::BTreeSet;
+use chinwag_sorted::SortedSet;
 
 /// A history of transactions. Each goes by the line of its answer, or where events share lines by that event's number.
 #[derive(Debug, Clone)]
@@ -70,8 +70,8 @@ pub(super) fn transactions(pairs: &[Pair]) -> Result<Transactions, ImportError> 
 
 /// The keys to which a value was written more than once, or of which a read returned a list where others hold none, or the other
 /// way round. For a single one of them the crate would say of all keys that nothing is wrong.
-fn unclear(ops: &[Op], are_lists: bool) -> BTreeSet<Id> {
-    let mut written = BTreeSet::new();
+fn unclear(ops: &[Op], are_lists: bool) -> SortedSet<Id> {
+    let mut written = SortedSet::new();
     let mut is_clear = |op: &Op, part: &Mop| match part {
         Mop::Append { key, value } | Mop::Write { key, value } => {
             op.kind != OpType::Invoke || written.insert((*key, *value))

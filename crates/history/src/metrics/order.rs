@@ -4,7 +4,7 @@
 use super::slots::{Slot, Slots};
 use super::writers::Writers;
 use crate::history::{Clock, Dot, Kind, Model, Operation, Outcome, Version};
-use std::collections::BTreeMap;
+use chinwag_sorted::SortedMap;
 
 /// What proves that a version was known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Order<'a> {
     /// The dots of the first slots.
     dots: Vec<Dot>,
     by_value: Writers<'a>,
-    by_id: BTreeMap<u64, usize>,
+    by_id: SortedMap<u64, usize>,
     /// By slot: when the write was certainly over, as it had ended or a read had returned it.
     settled: Vec<u64>,
     /// Per operation. A write knows itself.
@@ -204,7 +204,7 @@ impl<'a> Order<'a> {
     /// operation that closes it counts as knowing nothing there.
     fn close(&mut self) {
         let mut opened = vec![false; self.operations.len()];
-        let slot_at: BTreeMap<usize, Slot> = self.writes.iter().copied().zip(0..).collect();
+        let slot_at: SortedMap<usize, Slot> = self.writes.iter().copied().zip(0..).collect();
         for start in 0..self.operations.len() {
             let mut path = vec![start];
             while let Some(&at) = path.last() {
@@ -270,8 +270,8 @@ impl<'a> Order<'a> {
 }
 
 /// The dots of written values, as reads told them.
-fn dots_of_values<'a>(operations: &[&'a Operation]) -> BTreeMap<&'a str, Dot> {
-    let mut learned = BTreeMap::new();
+fn dots_of_values<'a>(operations: &[&'a Operation]) -> SortedMap<&'a str, Dot> {
+    let mut learned = SortedMap::new();
     for operation in operations.iter().filter(|op| op.is_answered_read()) {
         for version in &operation.returned {
             if let Some(value) = &version.value {

@@ -3,8 +3,8 @@
 use super::latency::{latency_of, nearest_rank};
 use super::{Rate, count, millis};
 use crate::ledger::Ledger;
+use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The most slices [`bucket_width`] cuts a run into.
 const BUCKETS_MAX: u64 = 120;
@@ -47,7 +47,7 @@ pub(super) fn bucket_width(end: u64) -> u64 {
 pub(super) fn timeline(
     ledger: &Ledger,
     mut places: &[u32],
-    reads: &BTreeMap<u64, (u64, u64)>,
+    reads: &SortedMap<u64, (u64, u64)>,
     width: u64,
     time_limit: u64,
 ) -> Vec<Bucket> {

@@ -1,14 +1,14 @@
 //! Who wrote a value. It is one write wherever values are unique, as in our own histories; other tools' write some again.
 
 use super::slots::Slot;
-use std::collections::BTreeMap;
+use chinwag_sorted::SortedMap;
 
 /// The writes of one key by what they wrote.
 #[derive(Debug, Default)]
 pub(crate) struct Writers<'a> {
-    once: BTreeMap<&'a str, Slot>,
+    once: SortedMap<&'a str, Slot>,
     /// All writes of each value that was written more than once.
-    repeated: BTreeMap<&'a str, Vec<Slot>>,
+    repeated: SortedMap<&'a str, Vec<Slot>>,
 }
 
 impl<'a> Writers<'a> {

@@ -3,9 +3,9 @@
 
 use crate::check::Metric;
 use crate::history::{Clock, Dot, History, Kind, Level, Operation, Outcome, Version};
+use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use std::collections::{BTreeMap, BTreeSet};
 
 const REPLICAS: usize = 3;
 const SESSIONS: u32 = 5;
@@ -14,12 +14,12 @@ const KEYS: [&str; 2] = ["a", "b"];
 /// What one replica holds of one key.
 #[derive(Debug, Clone, Default)]
 struct State {
-    siblings: BTreeSet<Version>,
-    context: BTreeSet<Dot>,
+    siblings: SortedSet<Version>,
+    context: SortedSet<Dot>,
 }
 
 impl State {
-    fn put(&mut self, context: &BTreeSet<Dot>, version: Version) {
+    fn put(&mut self, context: &SortedSet<Dot>, version: Version) {
         self.siblings.retain(|sibling| !context.contains(&sibling.dot));
         self.context.extend(context);
         self.context.insert(version.dot);
@@ -42,13 +42,13 @@ impl State {
 pub(crate) struct Run {
     pub(crate) history: History,
     /// By operation, the dots that the answer rested on: returned or overwritten, as its replica had seen it.
-    pub(crate) seen: BTreeMap<u64, BTreeSet<Dot>>,
+    pub(crate) seen: SortedMap<u64, SortedSet<Dot>>,
     /// By write, the dot it was given.
-    pub(crate) dots: BTreeMap<u64, Dot>,
+    pub(crate) dots: SortedMap<u64, Dot>,
     /// By write that was applied, whether its client learned that or not, what its writer knew.
-    pub(crate) writers: BTreeMap<u64, BTreeSet<Dot>>,
+    pub(crate) writers: SortedMap<u64, SortedSet<Dot>>,
     /// The operations that were broken on purpose, lost writes or reads, each with the write it is about.
-    pub(crate) planted: BTreeMap<u64, u64>,
+    pub(crate) planted: SortedMap<u64, u64>,
 }
 
 /// How a run goes.
@@ -68,16 +68,16 @@ struct Store {
     rng: StdRng,
     course: Course,
     now: u64,
-    replicas: Vec<BTreeMap<&'static str, State>>,
+    replicas: Vec<SortedMap<&'static str, State>>,
     seqs: [u64; REPLICAS],
     operations: Vec<Operation>,
     /// Sent and not yet ended; with the context the answer will carry, once the store did it.
-    open: Vec<(usize, Option<BTreeSet<Dot>>)>,
+    open: Vec<(usize, Option<SortedSet<Dot>>)>,
     /// The contexts that answers carried, by operation.
-    contexts: BTreeMap<u64, BTreeSet<Dot>>,
-    dots: BTreeMap<u64, Dot>,
-    writers: BTreeMap<u64, BTreeSet<Dot>>,
-    planted: BTreeMap<u64, u64>,
+    contexts: SortedMap<u64, SortedSet<Dot>>,
+    dots: SortedMap<u64, Dot>,
+    writers: SortedMap<u64, SortedSet<Dot>>,
+    planted: SortedMap<u64, u64>,
 }
 
 /// Runs the store.
@@ -86,14 +86,14 @@ pub(crate) fn run(course: Course) -> Run {
         rng: StdRng::seed_from_u64(course.seed),
         course,
         now: 0,
-        replicas: vec![BTreeMap::new(); REPLICAS],
+        replicas: vec![SortedMap::new(); REPLICAS],
         seqs: [0; REPLICAS],
         operations: Vec::new(),
         open: Vec::new(),
-        contexts: BTreeMap::new(),
-        dots: BTreeMap::new(),
-        writers: BTreeMap::new(),
-        planted: BTreeMap::new(),
+        contexts: SortedMap::new(),
+        dots: SortedMap::new(),
+        writers: SortedMap::new(),
+        planted: SortedMap::new(),
     };
     for _ in 0..course.steps {
         store.now += store.rng.random_range(0..3);
@@ -163,7 +163,7 @@ impl Store {
         self.end(at, context);
     }
 
-    fn end(&mut self, at: usize, context: Option<BTreeSet<Dot>>) {
+    fn end(&mut self, at: usize, context: Option<SortedSet<Dot>>) {
         self.now += 1;
         let gives_up = self.rng.random_bool(0.2);
         let operation = &mut self.operations[at];
@@ -248,7 +248,7 @@ impl Store {
     }
 
     /// Lets one replica do an operation, and gives the context its answer carries.
-    fn apply(&mut self, at: usize) -> BTreeSet<Dot> {
+    fn apply(&mut self, at: usize) -> SortedSet<Dot> {
         let replica = self.rng.random_range(0..REPLICAS);
         let operation = &mut self.operations[at];
         let key = KEYS.into_iter().find(|&key| key == operation.key).expect("it was sent for one of them");

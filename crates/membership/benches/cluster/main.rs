@@ -74,7 +74,7 @@ fn measure<S: Subject>(plan: &Plan, who: Who, cell: Cell, steps: &mut Steps) -> 
             plan::name(scenario)
         ));
         let ground = ground.get_or_insert_with(|| S::ground(cell.members));
-        findings.append(&mut play::<S>(ground, cell, scenario, amount));
+        findings.extend(play::<S>(ground, cell, scenario, amount));
     }
     findings
 }

@@ -1,13 +1,13 @@
 //! What is done to a cluster, and what is measured. Each trial has a cluster of its own.
 
-use std::collections::BTreeMap;
+use chinwag_sorted::SortedMap;
 
 use crate::estimate::Estimate;
 use crate::rows::Row;
 use crate::sim::{Bursts, Cluster, Network, Trouble};
 use crate::subject::{Host, Micros, SECOND, Subject};
 
-pub(crate) type Findings = BTreeMap<Row, Estimate>;
+pub(crate) type Findings = SortedMap<Row, Estimate>;
 
 /// The pause between two rounds of gossip, with both subjects' defaults.
 const GOSSIP_ROUND: Micros = SECOND / 5;
@@ -92,7 +92,7 @@ pub(crate) fn several<S: Subject>(ground: &S::Ground, cell: Cell, trials: u32) -
             });
             taken.push(if known { seconds(cluster.now - begin) } else { f64::INFINITY });
         }
-        all.append(&mut findings([
+        all.extend(findings([
             (Row::SeveralMedian(crashed), Estimate::percentile(&taken, 50)),
             (Row::SeveralTail(crashed), Estimate::percentile(&taken, 99)),
         ]));

@@ -1,8 +1,9 @@
 //! Virtual time, the network and everybody's view. Knows nothing of any particular protocol.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 
+use chinwag_sorted::SortedSet;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -56,7 +57,7 @@ pub(crate) struct Wrongs {
     /// How often some observer gave somebody up.
     pub(crate) removals: u64,
     /// Members and lives that were given up by anybody.
-    pub(crate) deaths: BTreeSet<(Host, u64)>,
+    pub(crate) deaths: SortedSet<(Host, u64)>,
 }
 
 /// Follows one member into or out of all views.

@@ -4,8 +4,7 @@
 //! change when reads turn. From then on no former acceptor votes that has heard of it, and no new one before it has copied
 //! such former ones: two majorities never vote side by side.
 
-use std::collections::BTreeMap;
-
+use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Configuration, Epoch, Identity, Kind, Phase, Placement, Report, Reports, Rule, Slot};
@@ -13,7 +12,7 @@ use crate::NodeId;
 
 /// What one data directory is to the registers of each slot. Durable before it votes or reports by it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seats(BTreeMap<Slot, Claim>);
+pub struct Seats(SortedMap<Slot, Claim>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Claim {

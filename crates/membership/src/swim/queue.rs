@@ -1,7 +1,8 @@
 //! Updates waiting to be gossiped: one per subject, the least sent first.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+
+use chinwag_sorted::{SortedMap, SortedSet};
 
 use super::update::Update;
 use crate::identity::NodeId;
@@ -9,9 +10,9 @@ use crate::identity::NodeId;
 /// Bounded by the number of members: what is said of a subject replaces what was said of it before.
 #[derive(Debug, Default)]
 pub(super) struct GossipQueue {
-    entries: BTreeMap<NodeId, Entry>,
+    entries: SortedMap<NodeId, Entry>,
     /// Fewest sends first, the newest first among equals.
-    order: BTreeSet<(u32, Reverse<u64>, NodeId)>,
+    order: SortedSet<(u32, Reverse<u64>, NodeId)>,
     pushed: u64,
 }
 

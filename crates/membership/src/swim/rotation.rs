@@ -80,8 +80,7 @@ impl Rotation {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
+    use chinwag_sorted::SortedSet;
     use rand::SeedableRng;
 
     use super::*;
@@ -94,7 +93,7 @@ mod tests {
         (0..10).for_each(|id| rotation.insert(&mut rng, NodeId(id)));
         rotation.insert(&mut rng, NodeId(3));
         for _ in 0..5 {
-            let met: BTreeSet<_> =
+            let met: SortedSet<_> =
                 (0..9).filter_map(|_| rotation.next(&mut rng, |id| id.0 != 7, |_| true)).collect();
             assert_eq!(met.len(), 9);
         }
@@ -107,7 +106,7 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         let mut rotation = Rotation::default();
         (0..4).for_each(|id| rotation.insert(&mut rng, NodeId(id)));
-        let picked: BTreeSet<_> = rotation.pick(&mut rng, 3, |id| id.0 != 2).into_iter().collect();
-        assert_eq!(picked, BTreeSet::from([NodeId(0), NodeId(1), NodeId(3)]));
+        let picked: SortedSet<_> = rotation.pick(&mut rng, 3, |id| id.0 != 2).into_iter().collect();
+        assert_eq!(picked, SortedSet::from([NodeId(0), NodeId(1), NodeId(3)]));
     }
 }

@@ -1,6 +1,6 @@
 //! The machine's timers: at most one deadline each, fired in order of time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use chinwag_sorted::{SortedMap, SortedSet};
 
 use super::event::ExchangeId;
 use super::time::Time;
@@ -34,8 +34,8 @@ pub(super) enum Timer {
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    deadlines: BTreeMap<Timer, Time>,
-    queue: BTreeSet<(Time, Timer)>,
+    deadlines: SortedMap<Timer, Time>,
+    queue: SortedSet<(Time, Timer)>,
 }
 
 impl Timers {

@@ -1,7 +1,6 @@
 //! A directory against the plain set it stands for.
 
-use std::collections::BTreeMap;
-
+use chinwag_sorted::SortedMap;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
@@ -11,7 +10,7 @@ use crate::entries::{EntriesError, Entry, LEAF_KEYS_MAX};
 use crate::interval::Interval;
 
 /// The store: keys by position and a number of their own.
-pub(crate) type Store = BTreeMap<(u128, u16), Element>;
+pub(crate) type Store = SortedMap<(u128, u16), Element>;
 
 /// A run of writes.
 #[derive(Clone, Debug)]

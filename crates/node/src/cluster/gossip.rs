@@ -1,7 +1,6 @@
 //! The shell around the membership machine: gives it datagrams, exchanges and deadlines, carries out what it asks for,
 //! publishes what it believes as the member's view and what happens to it as changes.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -11,6 +10,7 @@ use chinwag_membership::{
     Partitions, Remembered, Time, WireError,
 };
 use chinwag_protocol::wire::{ChangeKind, MemberChange, MemberState};
+use chinwag_sorted::SortedSet;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::Instrument;
@@ -157,7 +157,7 @@ pub(crate) struct GossipTask {
     /// The members as they were last noted.
     noted: Vec<u8>,
     /// Where strangers were met, so that each is spoken of once.
-    strangers: BTreeSet<SocketAddr>,
+    strangers: SortedSet<SocketAddr>,
     /// How many requests clients had sent when that was last looked at, and when it was.
     client_requests: (u64, Time),
 }
@@ -173,7 +173,7 @@ impl GossipTask {
             last_asked: 0,
             most_members: 0,
             noted: Vec::new(),
-            strangers: BTreeSet::new(),
+            strangers: SortedSet::new(),
             client_requests: (0, Time::ORIGIN),
         }
     }

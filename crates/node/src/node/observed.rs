@@ -1,6 +1,5 @@
 //! What an experiment sees of a member that its clients do not. A member is observed so, never steered.
 
-use std::collections::BTreeSet;
 use std::ops::AddAssign;
 use std::sync::Arc;
 
@@ -8,6 +7,7 @@ use bytes::Bytes;
 use chinwag_membership::chain::{Configuration, Phase};
 use chinwag_protocol::staleness::Verdicts;
 use chinwag_protocol::wire::{MemberChange, WireDot};
+use chinwag_sorted::SortedSet;
 use chinwag_storage::{Content, ReadError};
 use tokio::time::Instant;
 
@@ -94,10 +94,10 @@ impl Node {
     ///
     /// # Errors
     /// The store's, if the record cannot be read.
-    pub fn versions(&self, key: &str) -> Result<BTreeSet<WireDot>, ReadError> {
+    pub fn versions(&self, key: &str) -> Result<SortedSet<WireDot>, ReadError> {
         let Ok(place) = self.member.cluster.view().place(None, &Bytes::copy_from_slice(key.as_bytes()))
         else {
-            return Ok(BTreeSet::new());
+            return Ok(SortedSet::new());
         };
         let state = self.member.store.get(&place.key)?.unwrap_or_default();
         let is_deleted = state.siblings().iter().all(|it| it.content == Content::Tombstone);

@@ -1,7 +1,6 @@
 //! Registers that change hands, or were lost here: an acceptor copies others before it votes, and a former one drops its copy.
 //! Whom it copies is `Configuration::sources`' to say.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use chinwag_consensus::register::Floor;
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Fence, Role, Rule, Seat};
 use chinwag_merkle::TreeId;
+use chinwag_sorted::SortedSet;
 use chinwag_storage::WriteError;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::timeout;
@@ -40,7 +40,7 @@ enum CopyError {
 pub(crate) async fn run(repair: Arc<Repair>) {
     let cluster = &repair.cluster;
     let working = async {
-        let (mut pause, mut tidied, mut failed) = (PAUSE_FIRST, None, BTreeSet::new());
+        let (mut pause, mut tidied, mut failed) = (PAUSE_FIRST, None, SortedSet::new());
         loop {
             let (unseated, version) = (cluster.unseated(), cluster.view().configuration.version().clone());
             if unseated.is_empty() {
@@ -70,7 +70,7 @@ pub(crate) async fn run(repair: Arc<Repair>) {
 
 /// Takes the seats that can be taken with those that are there, first the ones that proposers wait for. Sources that `failed` in the
 /// last pass are avoided.
-async fn refill(repair: &Repair, mut unseated: Vec<Unseated>, failed: &mut BTreeSet<NodeId>) {
+async fn refill(repair: &Repair, mut unseated: Vec<Unseated>, failed: &mut SortedSet<NodeId>) {
     let (cluster, view) = (&repair.cluster, repair.cluster.view());
     let needs_epoch = unseated.extract_if(.., |it| it.needs_epoch).count() > 0;
     let reports = cluster.poll(unseated.iter().flat_map(|it| view.owners(it.tree)).collect()).await;

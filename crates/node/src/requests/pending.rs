@@ -4,7 +4,6 @@
 //! A request stays after its client has the answer, until all that were asked have answered or its time is over: late
 //! answers show which replicas lag behind or missed a write, and whether the answer was stale.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
+use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{Actor, Causal, Dot, KeyState, Stamp};
 use smallvec::smallvec;
 use tokio::time::Instant;
@@ -201,8 +201,8 @@ pub(super) struct Surroundings<'a> {
 /// All requests under way.
 #[derive(Debug)]
 pub(super) struct Pending<A> {
-    rows: BTreeMap<u64, Box<Row<A>>>,
-    deadlines: BTreeSet<(Instant, u64)>,
+    rows: SortedMap<u64, Box<Row<A>>>,
+    deadlines: SortedSet<(Instant, u64)>,
     last: u64,
     is_over: bool,
     pub(super) staleness: StalenessCounts,
@@ -221,8 +221,8 @@ struct Row<A> {
 impl<A> Default for Pending<A> {
     fn default() -> Self {
         Self {
-            rows: BTreeMap::new(),
-            deadlines: BTreeSet::new(),
+            rows: SortedMap::new(),
+            deadlines: SortedSet::new(),
             last: 0,
             is_over: false,
             staleness: StalenessCounts::default(),

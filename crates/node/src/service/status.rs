@@ -1,6 +1,5 @@
 //! How the cluster stands, from what all members report. One that does not answer counts as holding nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use chinwag_membership::chain::{Change, Configuration, Phase, Placement, Reports
 use chinwag_protocol::admin::{Holdings, MemberStatus, Standing, Status};
 use chinwag_protocol::staleness::{StaleReads, Verdicts};
 use chinwag_protocol::wire::Response;
+use chinwag_sorted::{SortedMap, SortedSet};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -36,7 +36,7 @@ impl Member {
     async fn staleness(&self, reports: &Reports) -> Vec<StaleReads> {
         let others = reports.keys().filter(|&&it| it != self.cluster.me);
         let answers = join_all(others.map(|&it| timeout(PATIENCE, self.cluster.staleness(it)))).await;
-        let mut sums = BTreeMap::<_, Verdicts>::new();
+        let mut sums = SortedMap::<_, Verdicts>::new();
         for reads in answers
             .into_iter()
             .flatten()
@@ -61,7 +61,7 @@ struct Survey<'a> {
 impl Survey<'_> {
     fn status(&self, me: NodeId, staleness: Vec<StaleReads>) -> Status {
         let answering = self.reports.keys().chain(self.foreign.keys()).copied();
-        let all: BTreeSet<NodeId> = self.newest.present().chain(self.strangers()).chain(answering).collect();
+        let all: SortedSet<NodeId> = self.newest.present().chain(self.strangers()).chain(answering).collect();
         let joining = self.newest.joining();
         let mut members: Vec<MemberStatus> =
             all.into_iter().map(|it| self.member(it, joining.contains(&it))).collect();
@@ -126,7 +126,7 @@ impl Survey<'_> {
     /// How many partitions have such a slot.
     fn partitions(&self, is_such: impl Fn(Slot, &Placement) -> bool) -> u64 {
         let such = self.newest.placements().filter(|&(slot, it)| is_such(slot, it));
-        such.map(|(slot, _)| slot.partition).collect::<BTreeSet<_>>().len() as u64
+        such.map(|(slot, _)| slot.partition).collect::<SortedSet<_>>().len() as u64
     }
 
     /// Those that would answer a read of a slot now.

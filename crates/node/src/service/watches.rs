@@ -1,7 +1,6 @@
 //! Tells clients which keys have changed. The coordinator reads the journals of all owners, and each of them calls back once when its
 //! journal grows: no request waits between members. Refuses to keep anything of a client: its offsets travel with it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Wake;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{Changed, ChangesRequest, Excerpt, Keys, Offset};
 use chinwag_protocol::wire::Refusal;
+use chinwag_sorted::SortedMap;
 use chinwag_storage::{BucketId, Journals, ReadError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -37,9 +37,9 @@ pub(crate) struct Watches {
     journals: Arc<Journals>,
     grown: Arc<Grown>,
     /// The members to call back, each once the journal is beyond this entry.
-    readers: Mutex<BTreeMap<(BucketId, NodeId), u64>>,
+    readers: Mutex<SortedMap<(BucketId, NodeId), u64>>,
     /// Where the requests of clients wait for such a call.
-    waiting: Mutex<BTreeMap<BucketId, Arc<Notify>>>,
+    waiting: Mutex<SortedMap<BucketId, Arc<Notify>>>,
     seats: Semaphore,
 }
 
@@ -107,9 +107,7 @@ impl Member {
     pub(crate) async fn tell_of_changes(self: Arc<Self>) {
         let Watches { journals, grown, readers, .. } = &self.watches;
         while self.ambient.unless_stopped(grown.0.notified()).await.is_some() {
-            let due = Vec::from_iter(
-                readers.lock().extract_if(.., |(bucket, _), read| journals.head(*bucket) > Some(*read)),
-            );
+            let due = readers.lock().take_if(|(bucket, _), read| journals.head(*bucket) > Some(*read));
             for ((bucket, reader), _) in due {
                 if reader == self.cluster.me {
                     self.watches.wake(bucket);

@@ -11,7 +11,6 @@ mod outages;
 mod owners;
 mod support;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,6 +20,7 @@ use chinwag_merkle::TreeKey;
 use chinwag_node::Node;
 use chinwag_node::membership::Partitioner;
 use chinwag_node::storage::{BucketId, Causal, Content, MemoryEngine, Store, StoreKey, StoreOptions};
+use chinwag_sorted::SortedMap;
 use support::{acquainted, application, client, of_two, quiet, start, until};
 
 /// An engine that holds `keys`, each with the value given, as a member that has never met another would.
@@ -38,8 +38,8 @@ fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) ->
 }
 
 /// Everything a member itself holds, by key.
-pub(crate) async fn holdings(client: &Client) -> BTreeMap<Bytes, DumpEntry> {
-    let mut all = BTreeMap::new();
+pub(crate) async fn holdings(client: &Client) -> SortedMap<Bytes, DumpEntry> {
+    let mut all = SortedMap::new();
     let mut after = None;
     loop {
         let page = client.dump(after).await.unwrap();

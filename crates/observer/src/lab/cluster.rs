@@ -1,7 +1,6 @@
 //! The members of an experiment: starts them, waits until they know each other, crashes and restarts them as the scenario
 //! says.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,6 +14,7 @@ use chinwag_node::membership::{Copies, KeySpace, Name, NodeId, Preset, Tokens};
 use chinwag_node::{
     Activity, Bucket, Buckets, Config, Kind, Node, QueueLoad, Remains, Repaired, Repairs, StartError, buckets,
 };
+use chinwag_sorted::{SortedMap, SortedSet};
 use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -119,7 +119,7 @@ impl Shape {
             return Vec::new();
         };
         let ring = Configuration::listed(founding.clone(), Vec::new(), listed);
-        let mut lists: BTreeMap<&[NodeId], Vec<String>> = BTreeMap::new();
+        let mut lists: SortedMap<&[NodeId], Vec<String>> = SortedMap::new();
         for key in keys {
             if let Ok(bytes) = founding.key_space.parse(key.as_bytes()) {
                 let partition = founding.partitions.of(founding.partitioner.position(&bytes));
@@ -208,19 +208,19 @@ pub(super) struct Cluster {
     ground: Ground,
     secret: ClusterSecret,
     rng: StdRng,
-    members: BTreeMap<String, Member>,
-    clients: BTreeMap<String, Client>,
+    members: SortedMap<String, Member>,
+    clients: SortedMap<String, Client>,
     /// What members did before they crashed.
-    past: BTreeMap<String, Activity>,
+    past: SortedMap<String, Activity>,
     /// What members learned of each other before they crashed.
     ended: Vec<EndedLife>,
     /// The fullest that queues of members were that crashed, by what they hold.
-    queues: BTreeMap<&'static str, Queue>,
+    queues: SortedMap<&'static str, Queue>,
     /// Tasks that outlived a crash, by the member that crashed.
-    survivors: BTreeMap<String, usize>,
+    survivors: SortedMap<String, usize>,
     replicas: Replicas,
     /// Those that have left and were started anew: they found nothing.
-    newcomers: BTreeSet<String>,
+    newcomers: SortedSet<String>,
     /// Changes of the ring that are being asked for.
     operators: JoinSet<()>,
 }
@@ -272,14 +272,14 @@ impl Cluster {
             ground,
             secret,
             rng,
-            members: BTreeMap::new(),
-            clients: BTreeMap::new(),
-            past: BTreeMap::new(),
+            members: SortedMap::new(),
+            clients: SortedMap::new(),
+            past: SortedMap::new(),
             ended: Vec::new(),
-            queues: BTreeMap::new(),
-            survivors: BTreeMap::new(),
+            queues: SortedMap::new(),
+            survivors: SortedMap::new(),
             replicas: Replicas::default(),
-            newcomers: BTreeSet::new(),
+            newcomers: SortedSet::new(),
             operators: JoinSet::new(),
         };
         for (number, name) in (0..).zip(cluster.plan.shape.names()) {
@@ -295,7 +295,7 @@ impl Cluster {
     }
 
     /// A client of each member, by its name.
-    pub(super) fn clients(&self) -> &BTreeMap<String, Client> {
+    pub(super) fn clients(&self) -> &SortedMap<String, Client> {
         &self.clients
     }
 
@@ -312,7 +312,7 @@ impl Cluster {
     }
 
     /// What the members have done in all their lives, by name.
-    pub(super) fn activity(&self) -> BTreeMap<String, Activity> {
+    pub(super) fn activity(&self) -> SortedMap<String, Activity> {
         let mut activity = self.past.clone();
         for (name, node) in self.running() {
             *activity.entry(name.clone()).or_default() += node.activity();
@@ -330,7 +330,7 @@ impl Cluster {
     }
 
     /// How many tasks outlived a crash, by the member that crashed: none, unless something is broken.
-    pub(super) fn survivors(&self) -> &BTreeMap<String, usize> {
+    pub(super) fn survivors(&self) -> &SortedMap<String, usize> {
         &self.survivors
     }
 
@@ -384,7 +384,7 @@ impl Cluster {
     }
 
     /// Hints that members keep though they believe the one they are for alive, by who keeps them.
-    pub(super) fn hints_due(&self) -> BTreeMap<String, u64> {
+    pub(super) fn hints_due(&self) -> SortedMap<String, u64> {
         let due = self.running().map(|(name, node)| (name.clone(), node.hints_due()));
         due.filter(|(_, hints)| *hints > 0).collect()
     }
@@ -397,12 +397,12 @@ impl Cluster {
     }
 
     /// Deleted keys that members still have a record of, by who has them.
-    pub(super) fn tombstones(&self) -> BTreeMap<String, u64> {
+    pub(super) fn tombstones(&self) -> SortedMap<String, u64> {
         self.running().map(|(name, node)| (name.clone(), node.tombstones())).collect()
     }
 
     /// What is wrong with members' trees, by member, in words.
-    pub(super) fn wrong_trees(&self) -> BTreeMap<String, String> {
+    pub(super) fn wrong_trees(&self) -> SortedMap<String, String> {
         let wrong = |(name, node): (&String, &Node)| {
             let what = match node.wrong_trees() {
                 Ok(partitions) if partitions.is_empty() => return None,
@@ -421,7 +421,7 @@ impl Cluster {
 
     /// Stops all members gracefully. Returns how many tasks of a simulation run on all the same, by whose they are: none,
     /// unless something is broken.
-    pub(super) async fn shutdown(mut self) -> BTreeMap<String, usize> {
+    pub(super) async fn shutdown(mut self) -> SortedMap<String, usize> {
         self.operators.shutdown().await;
         for client in self.clients.values() {
             client.close().await;
@@ -497,7 +497,7 @@ fn sole(node: Arc<Node>) -> Node {
 }
 
 /// Keeps the fullest of each kind.
-fn note_queues(queues: &mut BTreeMap<&'static str, Queue>, member: &str, loads: Vec<QueueLoad>) {
+fn note_queues(queues: &mut SortedMap<&'static str, Queue>, member: &str, loads: Vec<QueueLoad>) {
     for load in loads {
         let queue = queues.entry(load.name).or_insert_with(|| Queue::new(load, member));
         if queue.high_water < load.high_water {

@@ -1,8 +1,8 @@
 //! Looks at what each replica holds, asking each for itself so that nothing is repaired by looking.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use chinwag_sorted::{SortedMap, SortedSet};
 use tokio::time::{Instant, sleep};
 
 use super::target::Target;
@@ -12,8 +12,8 @@ use crate::invariants::{FinalState, not_converged};
 const POLL: Duration = Duration::from_millis(50);
 
 /// What every replica holds at about this moment. A member that does not answer is left out.
-pub(super) async fn peek<T: Target>(clients: &BTreeMap<String, T>, keys: &[String]) -> FinalState {
-    let mut replicas = BTreeMap::new();
+pub(super) async fn peek<T: Target>(clients: &SortedMap<String, T>, keys: &[String]) -> FinalState {
+    let mut replicas = SortedMap::new();
     for (name, client) in clients {
         match client.holdings(keys).await {
             Some(holdings) => drop(replicas.insert(name.clone(), holdings)),
@@ -34,20 +34,20 @@ pub(super) struct Agreement {
 
 /// Waits until all owners of each key hold the same versions of it and go on doing so until `is_over`, or `deadline` comes.
 pub(super) async fn wait_for_agreement<T: Target>(
-    clients: &BTreeMap<String, T>,
-    owners: impl Fn() -> BTreeMap<String, Vec<String>>,
+    clients: &SortedMap<String, T>,
+    owners: impl Fn() -> SortedMap<String, Vec<String>>,
     is_over: impl Fn() -> bool,
     deadline: Instant,
 ) -> Agreement {
     let all: Vec<String> = owners().into_keys().collect();
     let mut since = None;
-    let mut keys: BTreeMap<String, Instant> = BTreeMap::new();
+    let mut keys: SortedMap<String, Instant> = SortedMap::new();
     loop {
         let (was_over, owners) = (is_over(), owners());
         let state = peek(clients, &all).await;
         // Seen after the last answer, so the agreement is at least as old as this.
         let now = Instant::now();
-        let apart: BTreeSet<String> = not_converged(&state, &owners).into_iter().map(|it| it.key).collect();
+        let apart: SortedSet<String> = not_converged(&state, &owners).into_iter().map(|it| it.key).collect();
         for (key, owners) in &owners {
             let answered = owners.iter().all(|owner| state.replicas.contains_key(owner));
             if answered && !apart.contains(key) {

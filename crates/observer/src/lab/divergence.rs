@@ -1,13 +1,13 @@
 //! Divergence over time: looks at regular moments at what members hold, past the network and past their requests, and
 //! counts the keys whose owners do not hold the same. Refuses to send anything, so a run is the same with it as without.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
 use chinwag_node::Node;
 use chinwag_node::membership::chain::{Configuration, Epoch, Role, Slot};
+use chinwag_sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -23,12 +23,12 @@ pub(super) struct Replicas(Arc<Mutex<Looked>>);
 
 #[derive(Debug, Default)]
 struct Looked {
-    homes: BTreeMap<String, Home>,
-    members: BTreeMap<String, Replica>,
+    homes: SortedMap<String, Home>,
+    members: SortedMap<String, Replica>,
     /// All that any member was seen to go by.
-    configurations: BTreeMap<Epoch, Arc<Configuration>>,
+    configurations: SortedMap<Epoch, Arc<Configuration>>,
     /// Epochs of which two were seen.
-    forks: BTreeSet<Epoch>,
+    forks: SortedSet<Epoch>,
 }
 
 impl Looked {
@@ -63,12 +63,12 @@ impl Looked {
 enum Replica {
     Running(Weak<Node>),
     /// The disk of one that crashed, as it was then.
-    Down(BTreeMap<String, BTreeSet<WireDot>>),
+    Down(SortedMap<String, SortedSet<WireDot>>),
 }
 
 impl Replica {
     /// The versions of a key, none if it is deleted. A record that cannot be read is as good as none.
-    fn versions(&self, key: &str) -> BTreeSet<WireDot> {
+    fn versions(&self, key: &str) -> SortedSet<WireDot> {
         let versions = match self {
             Self::Running(node) => node.upgrade().and_then(|node| node.versions(key).ok()),
             Self::Down(disk) => disk.get(key).cloned(),
@@ -79,21 +79,21 @@ impl Replica {
 
 impl Replicas {
     /// Says which keys are looked at, and who owns them.
-    pub(super) fn watch(&self, homes: &BTreeMap<String, Home>) {
+    pub(super) fn watch(&self, homes: &SortedMap<String, Home>) {
         let mut looked = self.0.lock();
         looked.homes.clone_from(homes);
         looked.follow_ring();
     }
 
     /// Where the keys live by now.
-    pub(super) fn homes(&self) -> BTreeMap<String, Home> {
+    pub(super) fn homes(&self) -> SortedMap<String, Home> {
         let mut looked = self.0.lock();
         looked.follow_ring();
         looked.homes.clone()
     }
 
     /// The epochs under which members went by different configurations: none, unless something is broken.
-    pub(super) fn forks(&self) -> BTreeSet<Epoch> {
+    pub(super) fn forks(&self) -> SortedSet<Epoch> {
         self.0.lock().forks.clone()
     }
 
@@ -125,7 +125,7 @@ impl Replicas {
 
     /// A member that is down has lost its disk.
     pub(super) fn wiped(&self, member: &str) {
-        self.0.lock().members.insert(member.to_owned(), Replica::Down(BTreeMap::new()));
+        self.0.lock().members.insert(member.to_owned(), Replica::Down(SortedMap::new()));
     }
 
     /// All members, and whether each runs.

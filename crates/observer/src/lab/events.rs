@@ -1,9 +1,9 @@
 //! A scenario's steps as they stand on a history's timeline: in words, and with whether any fault is in force after them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_fuzz_net::{Action, ClockOffset, Scenario, Step};
+use chinwag_sorted::{SortedMap, SortedSet};
 
 use super::course::nanos;
 use crate::history::Event;
@@ -15,15 +15,15 @@ pub(super) struct Timeline<'a> {
     /// Who is cut from whom, in words: by the last partition, and by single links.
     partition: Option<String>,
     blocks: Vec<String>,
-    down: BTreeSet<String>,
+    down: SortedSet<String>,
     paused_until: Duration,
     /// How far the clocks that are wrong are off.
-    clocks: BTreeMap<String, ClockOffset>,
+    clocks: SortedMap<String, ClockOffset>,
     /// What links suffer, in words, if it is other than what the scenario began with.
     links: Option<String>,
     disks_lost: usize,
     /// Those that were to be removed.
-    removed: BTreeSet<String>,
+    removed: SortedSet<String>,
     pub(super) phase: String,
 }
 
@@ -34,12 +34,12 @@ impl<'a> Timeline<'a> {
             scenario,
             partition: None,
             blocks: Vec::new(),
-            down: BTreeSet::new(),
+            down: SortedSet::new(),
             paused_until: Duration::ZERO,
-            clocks: BTreeMap::new(),
+            clocks: SortedMap::new(),
             links: None,
             disks_lost: 0,
-            removed: BTreeSet::new(),
+            removed: SortedSet::new(),
             phase,
         }
     }

@@ -1,7 +1,6 @@
 //! Where an experiment's members live: on this machine's sockets and disks behind injected faults, or on a simulated
 //! network with disks in memory. The members' code is the same; what they are handed differs, and only here.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -15,6 +14,7 @@ use chinwag_node::storage::{DiskEngine, DiskOptions, Engine, MemoryEngine};
 use chinwag_node::{Parts, SocketFactory, UdpSockets, WallClock};
 use chinwag_protocol::ids::{SeededIds, first_ids};
 use chinwag_protocol::pinned;
+use chinwag_sorted::SortedMap;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
@@ -46,7 +46,7 @@ pub(super) struct Ground {
     table: FaultTable,
     true_time: Arc<dyn WallClock>,
     /// The members' own clocks, by name: right unless the scenario sets them wrong.
-    clocks: BTreeMap<String, Arc<SkewedClock>>,
+    clocks: SortedMap<String, Arc<SkewedClock>>,
     /// What passes between members, as they tell it.
     legs: Arc<Legs>,
     /// Has the last word on what members are handed: tests break a mechanism with it.
@@ -83,7 +83,7 @@ enum Kind {
     Simulated {
         net: SimNet,
         runtime: SimRuntime,
-        disks: BTreeMap<String, Arc<MemoryEngine>>,
+        disks: SortedMap<String, Arc<MemoryEngine>>,
         /// Tasks of the ambient runtime that are not the simulation's.
         tasks_before: usize,
     },
@@ -99,7 +99,7 @@ impl Ground {
     pub(super) fn simulated(table: FaultTable) -> Self {
         let tasks_before = Handle::current().metrics().num_alive_tasks();
         let net = SimNet::new(table.clone());
-        let kind = Kind::Simulated { net, runtime: SimRuntime::new(), disks: BTreeMap::new(), tasks_before };
+        let kind = Kind::Simulated { net, runtime: SimRuntime::new(), disks: SortedMap::new(), tasks_before };
         let true_time = Arc::new(SimulatedTime(Instant::now()));
         Self::new(kind, table, true_time)
     }
@@ -109,7 +109,7 @@ impl Ground {
             kind,
             table,
             true_time,
-            clocks: BTreeMap::new(),
+            clocks: SortedMap::new(),
             legs: Arc::default(),
             #[cfg(test)]
             tamper: Tamper::default(),
@@ -179,7 +179,7 @@ impl Ground {
         secret: &ClusterSecret,
         addresses: impl Iterator<Item = (&'a String, SocketAddr)>,
         rng: &mut StdRng,
-    ) -> Result<BTreeMap<String, Client>, ClusterError> {
+    ) -> Result<SortedMap<String, Client>, ClusterError> {
         let credential = Credential::mint(secret, Role::Client, rng.random(), self.true_time.now())?;
         let (endpoint, credential) = match &self.kind {
             Kind::Live { .. } => {
@@ -238,8 +238,8 @@ impl Ground {
 
     /// Waits until all tasks of a simulation have ended, members and clients having been stopped; after a while gives those
     /// that go on, by whose they are: the empty name is of those that nobody answers for.
-    pub(super) async fn tasks_left(self) -> BTreeMap<String, usize> {
-        let Kind::Simulated { net, runtime, tasks_before, .. } = self.kind else { return BTreeMap::new() };
+    pub(super) async fn tasks_left(self) -> SortedMap<String, usize> {
+        let Kind::Simulated { net, runtime, tasks_before, .. } = self.kind else { return SortedMap::new() };
         drop(net);
         let deadline = Instant::now() + END_TIMEOUT;
         let alive = || Handle::current().metrics().num_alive_tasks().saturating_sub(tasks_before);

@@ -2,9 +2,9 @@
 //! plan leaves the choice until then.
 
 use super::keys::Keys;
+use chinwag_sorted::SortedSet;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 
@@ -31,14 +31,14 @@ struct Growth {
     /// The number of the next new one.
     next: usize,
     /// Ended inserts that follow one which has not.
-    ended: BTreeSet<usize>,
+    ended: SortedSet<usize>,
 }
 
 impl Records {
     /// The records `keys`, to which about `inserts` will come.
     pub(super) fn new(mut keys: Keys, inserts: u64) -> Self {
         keys.leave_room(inserts);
-        Self(Mutex::new(Growth { next: keys.count(), keys, ended: BTreeSet::new() }))
+        Self(Mutex::new(Growth { next: keys.count(), keys, ended: SortedSet::new() }))
     }
 
     /// The name of the key to ask for now, and of a new record its number, for [`end`](Self::end).
@@ -78,7 +78,7 @@ mod tests {
     }
 
     /// What is chosen in a thousand draws, by number.
-    fn chosen(records: &Records) -> BTreeSet<usize> {
+    fn chosen(records: &Records) -> SortedSet<usize> {
         let number = |key: String| key.trim_start_matches("key").parse().unwrap();
         (0..1000).map(|draw| number(records.choose(PlannedKey::Existing(draw)).0)).collect()
     }

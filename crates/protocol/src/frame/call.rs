@@ -1,12 +1,12 @@
 //! The caller's half of a stream: any number of calls at once, and who is told their answers. Gives a connection up on which
 //! nothing comes any more.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -81,7 +81,7 @@ struct Calls {
 struct Pending {
     closed: bool,
     last_call: u64,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: SortedMap<u64, Waiting>,
 }
 
 /// Who is told the answer of a call.

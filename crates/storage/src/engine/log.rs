@@ -22,7 +22,7 @@
 use super::recent::Recent;
 use super::{Batch, Table};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use chinwag_sorted::SortedMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -133,8 +133,8 @@ fn path_of(directory: &Path, segment: u64) -> PathBuf {
 }
 
 /// The files of a log by their numbers.
-fn files_of(directory: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
-    let mut files = BTreeMap::new();
+fn files_of(directory: &Path) -> io::Result<SortedMap<u64, PathBuf>> {
+    let mut files = SortedMap::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let number = path.file_stem().and_then(OsStr::to_str).and_then(|stem| stem.parse().ok());
@@ -166,7 +166,7 @@ pub(super) fn set_aside(directory: &Path, segment: u64, aside: &Path) -> io::Res
 pub(super) fn recover(directory: &Path, flushed: u64) -> io::Result<Recovered> {
     let mut found = Recovered { last: flushed, ..Recovered::default() };
     let files = match files_of(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => BTreeMap::new(),
+        Err(error) if error.kind() == ErrorKind::NotFound => SortedMap::new(),
         files => files?,
     };
     for (segment, path) in files {

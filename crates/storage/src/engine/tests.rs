@@ -1,8 +1,8 @@
 //! The contract of `Engine`, held against every engine, and what only a directory on disk can get wrong.
 
 use super::*;
+use chinwag_sorted::SortedSet;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -293,7 +293,7 @@ fn what_stops_a_merge_is_left_behind_at_the_next_start() {
     let keys = engine.scan(Table::Keys, b"", None, 99).unwrap().into_iter().map(|(key, _)| key);
     // The library reads one record ahead, so the one before a block that cannot be read goes with it.
     let kept = (3..rounds.start).map(|round| format!("a{round}"));
-    assert_eq!(keys.collect::<BTreeSet<_>>(), kept.map(Bytes::from).collect());
+    assert_eq!(keys.collect::<SortedSet<_>>(), kept.map(Bytes::from).collect());
     assert!(!directory.path().join("damaged").exists());
 }
 

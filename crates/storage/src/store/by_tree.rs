@@ -70,13 +70,13 @@ impl<V> ByTree<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use chinwag_sorted::SortedMap;
     use proptest::prelude::*;
-    use std::collections::BTreeMap;
 
     proptest! {
         #[test]
         fn it_is_an_ordered_map(steps in prop::collection::vec((0..6_u16, 1..4_u8, any::<Option<u8>>()), 0..40)) {
-            let (mut ours, mut model) = (ByTree::new(), BTreeMap::new());
+            let (mut ours, mut model) = (ByTree::new(), SortedMap::new());
             for (partition, n, value) in steps {
                 let tree = TreeId { partition, n };
                 match value {

@@ -4,7 +4,7 @@
 use super::by_tree::ByTree;
 use crate::key::{BucketId, Layout, StoreKey};
 use chinwag_merkle::{Checkpoint, Cut, Element, Entry, Interval, Refined, Tree, TreeId, TreeKey};
-use std::collections::BTreeSet;
+use chinwag_sorted::SortedSet;
 
 /// For how long it is remembered what a key was before it was written, in milliseconds: comparisons at any cut since
 /// then can be answered.
@@ -19,9 +19,9 @@ pub(super) struct Contents {
     /// Those that are missing hold nothing.
     trees: ByTree<Tree>,
     /// Those with leaves that must be scanned before they are compared with anyone's.
-    doubted: BTreeSet<TreeId>,
+    doubted: SortedSet<TreeId>,
     /// The buckets that hold, or once held, a key.
-    buckets: BTreeSet<BucketId>,
+    buckets: SortedSet<BucketId>,
     /// The time that was told last, in milliseconds of wall time since 1970.
     now: Option<u64>,
 }
@@ -32,8 +32,8 @@ impl Contents {
             layout,
             tree_key,
             trees: ByTree::new(),
-            doubted: BTreeSet::new(),
-            buckets: BTreeSet::new(),
+            doubted: SortedSet::new(),
+            buckets: SortedSet::new(),
             now: None,
         }
     }

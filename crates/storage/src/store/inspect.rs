@@ -9,7 +9,7 @@ use crate::key::{Layout, StoreKey};
 use crate::version::{Causal, Content, KeyState};
 use bytes::Bytes;
 use chinwag_merkle::TreeId;
-use std::collections::BTreeMap;
+use chinwag_sorted::SortedMap;
 
 /// Of the records with a fault this many are described; all are counted.
 const FAULTS_MAX: usize = 100;
@@ -25,15 +25,15 @@ pub struct Inspection {
     /// Records and their bytes by table, as they were written and before compression, in the order of [`Table::ALL`].
     pub tables: [Size; Table::ALL.len()],
     /// Keys by the number of their siblings, tombstones included.
-    pub siblings: BTreeMap<usize, u64>,
+    pub siblings: SortedMap<usize, u64>,
     /// Versions that are tombstones.
     pub tombstones: u64,
     /// Hints by target.
     pub hints: Vec<Backlog>,
     /// The trees that have a clock, and how many actors each knows.
-    pub clocks: BTreeMap<TreeId, usize>,
+    pub clocks: SortedMap<TreeId, usize>,
     /// What the member noted, by name.
-    pub notes: BTreeMap<String, Bytes>,
+    pub notes: SortedMap<String, Bytes>,
     /// How keys belong to trees, if the directory knows.
     layout: Option<Layout>,
     /// What is wrong, the first of it.

@@ -19,10 +19,10 @@ use crate::key::Layout;
 use crate::version::{Actor, Causal, StampClock};
 use bytes::Bytes;
 use chinwag_merkle::{TreeId, TreeKey};
+use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use siphasher::sip::SipHasher24;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How a store is to work.
@@ -107,7 +107,7 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
     // Records stay in the trees that they were written for.
     let (n, own_n) = match stored.as_ref().filter(|_| bound.to_founding) {
         Some(stored) => (stored.n, stored.own_n.clone()),
-        None => (options.n, BTreeMap::new()),
+        None => (options.n, SortedMap::new()),
     };
     let layout = Layout::new(options.partitions, n, own_n)
         .ok_or(StoreOpenError::BadPartitions { asked: options.partitions })?;
@@ -128,16 +128,16 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
         engine: Arc::clone(engine),
         identity: Identity { directory, generation, actor: Actor(0) },
         clocks: ByTree::new(),
-        forgotten: BTreeMap::new(),
+        forgotten: SortedMap::new(),
         unsaved: ByTree::new(),
-        losses: BTreeMap::new(),
+        losses: SortedMap::new(),
         filled: ByTree::new(),
         contents: Contents::new(layout, options.tree_key.clone()),
         young: ByTree::new(),
         walk: Walk::new(),
         graves: Graves::default(),
         backlogs: Backlogs::new(options.hint_bytes_max),
-        bad: BTreeSet::new(),
+        bad: SortedSet::new(),
         counters: Counters { bad_records: engine.left_behind(), ..Counters::default() },
         hot: HotStates::new(options.cache_bytes, rng.next_u64()),
         rng,
@@ -167,8 +167,8 @@ fn read_identity(engine: &dyn Engine) -> Result<Option<IdentityBody>, StoreOpenE
 impl Replica {
     /// Reads all clocks. What is lost of one is learned again when its keys are scanned.
     /// Returns the trees of such clocks.
-    fn recover_clocks(&mut self) -> Result<BTreeSet<TreeId>, ReadError> {
-        let mut lost = BTreeSet::new();
+    fn recover_clocks(&mut self) -> Result<SortedSet<TreeId>, ReadError> {
+        let mut lost = SortedSet::new();
         let mut records = Records::new(Table::Clocks, Bytes::new(), None);
         while let Some((place, record)) = records.next(&*self.engine)? {
             let tree = format::parse_clock_key(&place);

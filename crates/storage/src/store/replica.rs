@@ -31,10 +31,10 @@ use crate::key::StoreKey;
 use crate::version::{Actor, Causal, Dot, Draft, KeyState, Sibling, StampClock};
 use bytes::Bytes;
 use chinwag_merkle::{Cut, Element, TreeId};
+use chinwag_sorted::{SortedMap, SortedSet};
 use rand::Rng;
 use rand::rngs::StdRng;
 use smallvec::SmallVec;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 static NO_STATE: KeyState = KeyState::vacant(Causal::EMPTY);
@@ -48,12 +48,12 @@ pub(super) struct Replica {
     pub(super) clocks: ByTree<Causal>,
     /// The actors of whom the disk may say more or less than a tree's clock: what was forgotten, or lost, since it was
     /// stored.
-    pub(super) forgotten: BTreeMap<TreeId, BTreeSet<Actor>>,
+    pub(super) forgotten: SortedMap<TreeId, SortedSet<Actor>>,
     /// The actors of whose versions held here the disk may say less than a tree's clock, and from which number on.
-    pub(super) unsaved: ByTree<BTreeMap<Actor, u64>>,
+    pub(super) unsaved: ByTree<SortedMap<Actor, u64>>,
     /// How often records of a tree were found bad, since the store was opened. An exchange that is under way then ends
     /// ([`Swap`](super::Swap)).
-    pub(super) losses: BTreeMap<TreeId, u64>,
+    pub(super) losses: SortedMap<TreeId, u64>,
     /// The copies that are complete, and for which epoch.
     pub(super) filled: ByTree<u64>,
     pub(super) contents: Contents,
@@ -63,7 +63,7 @@ pub(super) struct Replica {
     pub(super) graves: Graves,
     pub(super) backlogs: Backlogs,
     /// Records known to be bad, so that each is counted and reported once.
-    pub(super) bad: BTreeSet<(Table, Bytes)>,
+    pub(super) bad: SortedSet<(Table, Bytes)>,
     pub(super) counters: Counters,
     pub(super) hot: HotStates,
     pub(super) rng: StdRng,

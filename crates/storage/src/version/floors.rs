@@ -8,12 +8,12 @@
 use super::{Actor, Causal, Content, Dot, Sibling, Stamp};
 use bytes::Bytes;
 use chinwag_merkle::TreeId;
+use chinwag_sorted::SortedMap;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeMap;
 
 /// What has been seen of each of several trees.
-pub type TreeClocks = BTreeMap<TreeId, Causal>;
+pub type TreeClocks = SortedMap<TreeId, Causal>;
 
 /// Versions that something depends on, in any number of trees.
 ///

@@ -1,7 +1,6 @@
 //! The laws of placement, and the ring against a walk written the obvious way.
 
-use std::collections::BTreeMap;
-
+use chinwag_sorted::SortedMap;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::{Just, Strategy, any, proptest};
 use proptest::{prop_assert_eq, prop_oneof};
@@ -10,7 +9,7 @@ use super::*;
 use crate::identity::Name;
 use crate::ring::tokens::Tokens;
 
-type Tokened = BTreeMap<NodeId, Vec<Position>>;
+type Tokened = SortedMap<NodeId, Vec<Position>>;
 
 /// Positions that often coincide and often are the ends of partitions.
 fn position() -> impl Strategy<Value = Position> {
@@ -22,7 +21,7 @@ fn position() -> impl Strategy<Value = Position> {
 }
 
 fn members() -> impl Strategy<Value = Tokened> {
-    btree_map((0_u64..40).prop_map(NodeId), vec(position(), 1..6), 0..12)
+    btree_map((0_u64..40).prop_map(NodeId), vec(position(), 1..6), 0..12).prop_map(SortedMap::from_iter)
 }
 
 fn partitions() -> impl Strategy<Value = Partitions> {
@@ -64,7 +63,7 @@ proptest! {
     #[test]
     fn the_order_of_members_makes_no_difference(members in members(), q in partitions(), n in copies()) {
         let ring = Ring::build(q, n, members.clone());
-        prop_assert_eq!(&ring, &Ring::build(q, n, members.clone().into_iter().rev()));
+        prop_assert_eq!(&ring, &Ring::build(q, n, members.clone().into_iter().collect::<Vec<_>>().into_iter().rev()));
         let backwards = members.into_iter().map(|(id, at)| (id, at.into_iter().rev().collect()));
         prop_assert_eq!(&ring, &Ring::build(q, n, backwards));
     }

@@ -1,8 +1,9 @@
 //! Seeds and down members: tried for ever, with jittered pauses, so that a healed partition merges and a restarted
 //! seed is found again.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
+
+use chinwag_sorted::SortedMap;
 
 use super::Membership;
 use super::exchanging::Purpose;
@@ -22,9 +23,9 @@ const CONTACTS_OPEN_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     /// The seeds, and who was met there last.
-    seeds: BTreeMap<SocketAddr, Option<NodeId>>,
+    seeds: SortedMap<SocketAddr, Option<NodeId>>,
     /// The addresses where nobody alive is known to be.
-    wanted: BTreeMap<SocketAddr, Contact>,
+    wanted: SortedMap<SocketAddr, Contact>,
 }
 
 #[derive(Debug)]

@@ -6,10 +6,11 @@
 //! the same data directory is its successor; one with another directory has to wait until the old one counts as down.
 //! Members that were accepted on two sides of a partition are told apart by their generation: the lower one gives way.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+
+use chinwag_sorted::SortedMap;
 
 use super::Membership;
 use super::exchanging::Purpose;
@@ -27,7 +28,7 @@ const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Members whose names were claimed. Bounded by their number and by [`EVIDENCE_AGE_MAX`].
 #[derive(Debug, Default)]
-pub(super) struct Claims(BTreeMap<NodeId, Evidence>);
+pub(super) struct Claims(SortedMap<NodeId, Evidence>);
 
 /// Whether an edition of a member was there when it was asked.
 #[derive(Debug)]

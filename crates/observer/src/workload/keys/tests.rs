@@ -2,9 +2,9 @@
 //! own code drew, in four million draws (seen at d9faaac).
 
 use super::{Keys, Spread};
+use chinwag_sorted::SortedMap;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use std::collections::BTreeMap;
 
 const KEYS: usize = 100;
 const DRAWS: usize = 200_000;
@@ -12,7 +12,7 @@ const DRAWS: usize = 200_000;
 /// How often each key was drawn, by the number in its name.
 fn drawn(mut keys: Keys) -> Vec<f64> {
     let mut rng = StdRng::seed_from_u64(11);
-    let mut counts: BTreeMap<usize, u32> = BTreeMap::new();
+    let mut counts: SortedMap<usize, u32> = SortedMap::new();
     for _ in 0..DRAWS {
         let key = keys.choose(&mut rng).trim_start_matches("key").parse().unwrap();
         *counts.entry(key).or_default() += 1;

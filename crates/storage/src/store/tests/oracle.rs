@@ -6,9 +6,9 @@
 //! one too many is a false sibling.
 
 use super::*;
+use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use std::collections::{BTreeMap, BTreeSet};
 
 const RUNS: u64 = 1500;
 const STEPS: usize = 60;
@@ -19,7 +19,7 @@ const CLIENTS: usize = 4;
 type Version = u32;
 
 /// What a replica or a client truly knows of a key.
-type Past = BTreeSet<Version>;
+type Past = SortedSet<Version>;
 
 struct World {
     stores: Vec<Store>,
@@ -27,7 +27,7 @@ struct World {
     /// By replica and key: the versions that went into its state.
     known: Vec<Vec<Past>>,
     /// By version: what its writer had seen.
-    pasts: BTreeMap<Version, Past>,
+    pasts: SortedMap<Version, Past>,
     /// By client and key: the context it holds and what that truly covers.
     clients: Vec<Vec<(Causal, Past)>>,
 }
@@ -39,7 +39,7 @@ impl World {
             stores: (0..3).map(|replica| other_store(seed * 3 + replica)).collect(),
             keys: spellings.map(key).to_vec(),
             known: vec![vec![Past::new(); KEYS]; 3],
-            pasts: BTreeMap::new(),
+            pasts: SortedMap::new(),
             clients: vec![vec![(blind(), Past::new()); KEYS]; CLIENTS],
         }
     }
@@ -123,7 +123,7 @@ impl World {
 
 thread_local! {
     /// Which version each dot of this run names.
-    static DOTS: RefCell<BTreeMap<Dot, Version>> = RefCell::default();
+    static DOTS: RefCell<SortedMap<Dot, Version>> = RefCell::default();
 }
 
 #[test]

@@ -3,10 +3,10 @@
 
 use super::*;
 use crate::version::Floors;
+use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mistake {
@@ -21,7 +21,7 @@ enum Mistake {
 }
 
 /// Writes, by their numbers.
-type Writes = BTreeSet<usize>;
+type Writes = SortedSet<usize>;
 
 struct Write {
     key: StoreKey,
@@ -37,7 +37,7 @@ struct Write {
 struct Session {
     floors: Floors,
     past: Writes,
-    contexts: BTreeMap<StoreKey, (Causal, Writes)>,
+    contexts: SortedMap<StoreKey, (Causal, Writes)>,
 }
 
 impl Session {
