@@ -11,10 +11,6 @@ use crate::cli::failure::{Exit, Failure};
 use crate::cli::log::{Log, LogFormat};
 use crate::cli::{Cli, Command, output};
 
-/// A member allocates for every message, and with this a tenth of its CPU time is saved.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     match run(Cli::read().command) {
         Ok(exit) => exit.into(),

@@ -63,7 +63,7 @@ impl Log {
 
     pub(crate) fn filter(&self, text: &str) -> Result<(), LogError> {
         let filter: Targets = text.parse().map_err(|error| LogError::Filter(text.to_owned(), error))?;
-        // That library would quote headers, tokens among them.
+        // That library may quote headers, tokens among them.
         self.filter
             .reload(filter.with_target("h2", LevelFilter::OFF))
             .expect("the log lasts as long as the process");

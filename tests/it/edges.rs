@@ -8,7 +8,7 @@ use crate::pages::files;
 
 /// The drawing, as (crate, crates it may name).
 const DRAWING: &[(&str, &[&str])] = &[
-    ("chinwag", &["gateway", "observer", "node", "client", "protocol", "fuzz-net"]),
+    ("chinwag", &["gateway", "observer", "node", "client", "protocol", "fuzz-net", "allocator"]),
     ("observer", &["history", "node", "client", "protocol", "fuzz-net"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
@@ -20,6 +20,7 @@ const DRAWING: &[(&str, &[&str])] = &[
     ("fuzz-net", &[]),
     ("client", &["membership", "protocol"]),
     ("protocol", &["consensus"]),
+    ("allocator", &[]),
     (FOR_ALL, &[]),
 ];
 

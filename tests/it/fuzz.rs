@@ -68,7 +68,7 @@ impl Door {
     /// Sends a request in a sound frame, and now and then in one that is changed too or opens an exchange; whether it was answered.
     async fn knock(&mut self, request: Vec<u8>, rng: &mut StdRng) -> bool {
         if rng.random_ratio(9, 10) {
-            return matches!(timeout(PATIENCE, self.caller().await.call(request.into())).await, Ok(Ok(_)));
+            return matches!(timeout(PATIENCE, self.caller().await.call(&request)).await, Ok(Ok(_)));
         }
         let head = [&u32::try_from(request.len()).unwrap().to_le_bytes()[..], &[0; 8]].concat();
         let head = if rng.random() { head } else { mutated(&[head.into()], rng) };
@@ -114,7 +114,7 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
         options,
         session: session(sealed),
     };
-    let answer = door.caller().await.call(encode(&put(None, Bytes::new()))).await.unwrap();
+    let answer = door.caller().await.call(&encode(&put(None, Bytes::new()))).await.unwrap();
     let Response::Written(written) = codec::decode(&answer).unwrap() else { panic!("a put is taken") };
     let change = Change {
         id: OperationId { born: 9, client: 9 },
@@ -165,7 +165,7 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
 /// Their type is private: each is written as the number of its variant and its fields.
 async fn of_members(door: &mut Door) -> Vec<Bytes> {
     let (caller, none) = (door.caller().await, None::<u8>);
-    let greeted = caller.call(encode(&(7_u8, Version::default(), none))).await.unwrap();
+    let greeted = caller.call(&encode(&(7_u8, Version::default(), none))).await.unwrap();
     let (_, member, report, configuration): (u8, NodeId, Report, Option<Configuration>) =
         codec::decode(&greeted).unwrap();
     let (tree, fence) =
@@ -194,7 +194,7 @@ async fn of_members(door: &mut Door) -> Vec<Bytes> {
         )),
     ];
     for seed in &seeds {
-        caller.call(seed.clone()).await.expect("a seed is a request");
+        caller.call(seed).await.expect("a seed is a request");
     }
     seeds.push(encode(&(0_u8, member, tree, fence, 1_u8, state.context(), state.context())));
     seeds.push(vec![PROTOCOL_VERSION, 3, 8, 4, 1, 1, 0, 1, 0, 0, 0].into());

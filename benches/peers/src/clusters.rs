@@ -235,6 +235,18 @@ impl Cluster {
         Ok(Duration::from_millis(ticks * 10))
     }
 
+    /// Waits until nothing is left to do in the background, and returns the CPU time that this took.
+    pub async fn come_to_rest(&self) -> Result<Duration> {
+        let began = self.cpu()?;
+        loop {
+            let before = self.cpu()?;
+            sleep(POLL).await;
+            if self.cpu()? == before {
+                return Ok(before - began);
+            }
+        }
+    }
+
     /// The most memory that any of its processes has in MiB: `VmRSS` now, `VmHWM` ever.
     pub fn memory(&self, field: &str) -> Result<u64> {
         self.processes.iter().try_fold(0, |most, process| {

@@ -39,7 +39,9 @@ pub struct Load<'a> {
 /// What came of a load.
 #[derive(Debug, Clone, Copy)]
 pub struct Measured {
-    /// Operations that were answered, per second.
+    /// Operations that were answered.
+    pub count: f64,
+    /// The same per second.
     pub rate: f64,
     /// The median latency and the 99th percentile, in milliseconds.
     pub gets: [f64; 2],
@@ -93,38 +95,42 @@ pub async fn measure(Load { cluster, case, store }: &Load<'_>, time: Duration) -
         let keys = (case.keys - first).div_ceil(step);
         let (values, reads) = (values.clone(), case.reads);
         sessions.spawn(async move {
-            let mut done = [latencies(), latencies()];
+            // Histograms of their own would not fit into the cache, which the load shares with what it measures.
+            let mut done = [Vec::new(), Vec::new()];
             let mut failed = 0;
-            while started.elapsed() < time {
+            let mut asked = Instant::now();
+            while asked - started < time {
                 let (key, is_put) =
                     (first + step * numbers.below(keys as u64) as usize, numbers.below(100) >= reads);
-                let asked = Instant::now();
                 let result = match is_put {
                     true => session.put(key, numbers.part_of(&values)).await,
                     false => session.get(key).await,
                 };
+                let answered = Instant::now();
                 match result {
-                    Ok(()) => done[usize::from(is_put)].saturating_record(asked.elapsed().as_micros() as u64),
+                    Ok(()) => done[usize::from(is_put)].push((answered - asked).as_micros() as u32),
                     Err(error) => {
                         SAID.call_once(|| eprintln!("the first failure: {error}"));
                         failed += 1;
                     }
                 }
+                asked = answered;
             }
             (done, failed)
         });
     }
     let (mut all, mut failed) = ([latencies(), latencies()], 0);
-    for (done, failures) in sessions.join_all().await {
+    let (ended, took) = (sessions.join_all().await, started.elapsed().as_secs_f64());
+    for (done, failures) in ended {
         for (all, done) in all.iter_mut().zip(done) {
-            all.add(done)?;
+            done.into_iter().for_each(|micros| all.saturating_record(micros.into()));
         }
         failed += failures;
     }
-    let (took, count) = (started.elapsed().as_secs_f64(), (all[0].len() + all[1].len()) as f64);
+    let count = (all[0].len() + all[1].len()) as f64;
     let [gets, puts] = all.map(|it| [0.5, 0.99].map(|share| it.value_at_quantile(share) as f64 / 1000.0));
     let cpu = (cluster.cpu()? - cpu).as_secs_f64() * 1e6 / count;
-    Ok(Measured { rate: count / took, gets, puts, cpu, failed: f64::from(failed) })
+    Ok(Measured { count, rate: count / took, gets, puts, cpu, failed: f64::from(failed) })
 }
 
 /// In microseconds, up to a minute.

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::clusters::{Cluster, Kind};
 use crate::load::{Case, fill, measure};
-use crate::table::Table;
+use crate::table::{Table, mean, print};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum Strain {
@@ -56,11 +56,24 @@ async fn many_keys(table: Table, keys: usize) -> Result<()> {
         ("many keys", fill(&full, Case { keys, sessions: 256, ..Case::USUAL }).await?),
         ("4000 keys", fill(&small, Case::USUAL).await?),
     ];
-    for reads in [100, 0] {
-        println!("64 in flight, {reads} % gets, {keys} keys");
-        loads.iter_mut().for_each(|(_, it)| it.case = Case { reads, sessions: 64, ..it.case });
-        table.compare(&loads).await?;
+    println!("64 in flight, gets, {keys} keys");
+    loads.iter_mut().for_each(|(_, it)| it.case = Case { reads: 100, sessions: 64, ..it.case });
+    table.compare(&loads).await?;
+
+    // Tables are merged rarely, and a median would leave that out.
+    println!("64 in flight, puts, {keys} keys: means of as many rounds as put every key twice");
+    loads.iter_mut().for_each(|(_, it)| it.case.reads = 0);
+    let (mut rounds, mut puts) = ([Vec::new(), Vec::new()], 0.0);
+    while puts < 2.0 * keys as f64 {
+        for ((_, load), rounds) in loads.iter().zip(&mut rounds) {
+            load.cluster.come_to_rest().await?;
+            let mut measured = measure(load, table.time).await?;
+            measured.cpu += load.cluster.come_to_rest().await?.as_secs_f64() * 1e6 / measured.count;
+            rounds.push(measured);
+        }
+        puts = rounds[0].iter().map(|it| it.count).sum();
     }
+    print(&loads.each_ref().map(|it| it.0), &rounds.map(|it| mean(&it)));
     print_memory(&full).await
 }
 
@@ -169,8 +182,8 @@ impl Drop for Disk {
 }
 
 async fn print_memory(cluster: &Cluster) -> Result<()> {
-    eprintln!("leaving it idle for 30 s");
-    sleep(Duration::from_secs(30)).await;
+    eprintln!("leaving it idle for 90 s");
+    sleep(Duration::from_secs(90)).await;
     println!(
         "  a member had {} MiB at most, and {} when idle",
         cluster.memory("VmHWM")?,

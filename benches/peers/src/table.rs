@@ -33,18 +33,21 @@ impl Table {
                 measured.push(measure(row).await?);
             }
         }
-        let medians: Vec<_> = all.iter().map(|measured| median(measured)).collect();
-        for (name, Measured { rate, gets, puts, cpu, failed }) in names.iter().zip(&medians) {
-            let [gets, puts] = [gets, puts]
-                .map(|&[p50, p99]| if p99 > 0.0 { format!("{p50:.2} / {p99:.2}") } else { "-".to_owned() });
-            println!("  {name:<14} {rate:>7.0}  {gets:>16}  {puts:>16}  {cpu:>16.1}  {failed:>6.0}");
-        }
-        let ratios = names.iter().zip(&medians).skip(1).map(|(name, it)| {
-            format!("{:.2} x {name} at {:.2} x its CPU", medians[0].rate / it.rate, medians[0].cpu / it.cpu)
-        });
-        println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
+        print(names, &Vec::from_iter(all.iter().map(|measured| median(measured))));
         Ok(())
     }
+}
+
+pub fn print(names: &[&str], rows: &[Measured]) {
+    for (name, Measured { rate, gets, puts, cpu, failed, .. }) in names.iter().zip(rows) {
+        let [gets, puts] = [gets, puts]
+            .map(|&[p50, p99]| if p99 > 0.0 { format!("{p50:.2} / {p99:.2}") } else { "-".to_owned() });
+        println!("  {name:<14} {rate:>7.0}  {gets:>16}  {puts:>16}  {cpu:>16.1}  {failed:>6.0}");
+    }
+    let ratios = names.iter().zip(rows).skip(1).map(|(name, it)| {
+        format!("{:.2} x {name} at {:.2} x its CPU", rows[0].rate / it.rate, rows[0].cpu / it.cpu)
+    });
+    println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
 }
 
 /// Of each number for itself. Failures are added up.
@@ -59,6 +62,18 @@ fn median(all: &[Measured]) -> Measured {
         gets: [0, 1].map(|index| of(&|it| it.gets[index])),
         puts: [0, 1].map(|index| of(&|it| it.puts[index])),
         cpu: of(&|it| it.cpu),
+        count: of(&|it| it.count),
         failed: all.iter().map(|it| it.failed).sum(),
+    }
+}
+
+/// Rate and CPU time over all operations; the latencies are medians still.
+pub fn mean(all: &[Measured]) -> Measured {
+    let sum = |number: fn(&Measured) -> f64| all.iter().map(number).sum::<f64>();
+    let count = sum(|it| it.count);
+    Measured {
+        rate: count / sum(|it| it.count / it.rate),
+        cpu: sum(|it| it.cpu * it.count) / count,
+        ..median(all)
     }
 }

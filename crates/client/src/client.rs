@@ -422,7 +422,7 @@ impl Client {
         patience: Duration,
     ) -> Result<Response, RequestError> {
         let is_write = matches!(request, Request::Put { .. });
-        let body = codec::encode(&request);
+        let body = codec::to_vec(&request);
         let mut owners = owners.into_iter();
         let mut refused = None;
         let mut attempts_left = connections.choices();
@@ -440,7 +440,7 @@ impl Client {
                     })?
                 }
             };
-            let error = match timeout_at(deadline, caller.call(body.clone())).await {
+            let error = match timeout_at(deadline, caller.call(&body)).await {
                 Ok(Ok(answer)) => match understand(&answer) {
                     Err(error @ RequestError::Unavailable(_)) if is_owner => {
                         connections.doubt();
@@ -506,7 +506,9 @@ fn over_udp(addresses: &[SocketAddr], credential: &Credential) -> Result<Connect
     let socket =
         if addresses.iter().any(SocketAddr::is_ipv6) { both().or_else(|_no_ipv6| v4())? } else { v4()? };
     let runtime = Arc::new(quinn::TokioRuntime);
-    let endpoint = quinn::Endpoint::new(quinn::EndpointConfig::default(), None, socket, runtime)?;
+    let mut config = quinn::EndpointConfig::default();
+    let socket = socket::take_jumbos(&mut config, quinn::Runtime::wrap_udp_socket(&*runtime, socket)?);
+    let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
     Connections::new(endpoint, quic_config(credential)?, addresses, true)
 }
 
@@ -527,6 +529,8 @@ fn transport() -> quinn::TransportConfig {
     let mut ack = quinn::AckFrequencyConfig::default();
     ack.ack_eliciting_threshold(3_u8.into());
     transport.ack_frequency_config(Some(ack));
+    // Its requests are never larger than the other end takes.
+    socket::try_jumbos(&mut transport);
     transport.keep_alive_interval(Some(Duration::from_secs(3)));
     transport.max_idle_timeout(Some(quinn::IdleTimeout::from(quinn::VarInt::from_u32(10_000))));
     transport

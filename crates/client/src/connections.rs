@@ -213,7 +213,8 @@ impl Connections {
             owner => owner,
         };
         let ask = async |request| {
-            let answer = member.as_ref()?.caller.call(codec::encode(&request));
+            let request = codec::to_vec(&request);
+            let answer = member.as_ref()?.caller.call(&request);
             codec::decode(&timeout(patience, answer).await.ok()?.ok()?).ok()
         };
         let ring = ask(Request::Ring { bucket: bucket.clone() }).await;
@@ -237,7 +238,7 @@ impl Connections {
                 Ok((owner, driver)) => {
                     tokio::spawn(driver);
                     // A member learns of a stream with its first request, and only then says goodbye on it.
-                    timeout(CONNECT_TIMEOUT, owner.caller.call(codec::encode(&Request::Ready))).await.ok();
+                    timeout(CONNECT_TIMEOUT, owner.caller.call(&codec::to_vec(&Request::Ready))).await.ok();
                     owner
                 }
                 Err(_unreachable) => return,

@@ -10,6 +10,8 @@ use crate::count::Counter;
 
 /// For so long after a request others are expected.
 pub(crate) const BUSY: Duration = Duration::from_millis(100);
+/// After so long without one a member is idle.
+const IDLE: Duration = Duration::from_secs(60);
 
 /// What was asked of this member, and when last.
 #[derive(Debug, Default)]
@@ -27,7 +29,16 @@ impl Demand {
 
     /// Whether there are requests for data, which go before all that can wait.
     pub(crate) fn is_busy(&self) -> bool {
+        self.came_within(BUSY)
+    }
+
+    /// Whether there has been none for so long that memory is better given back.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.came_within(IDLE)
+    }
+
+    fn came_within(&self, time: Duration) -> bool {
         let last = *self.last.lock();
-        last.is_some_and(|last| last.elapsed() < BUSY)
+        last.is_some_and(|last| last.elapsed() < time)
     }
 }

@@ -156,6 +156,11 @@ impl Node {
         self.member.cluster.member_infos()
     }
 
+    /// Whether nobody has asked it for data in the last minute. It then frees what it had cached.
+    pub fn is_idle(&self) -> bool {
+        self.member.ambient.demand.is_idle()
+    }
+
     /// Its bounded queues, each with the most that ever waited in it.
     pub fn queues(&self) -> Vec<QueueLoad> {
         self.member.queue_loads()

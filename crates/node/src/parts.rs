@@ -24,6 +24,11 @@ pub trait SocketFactory: fmt::Debug + Send + Sync {
     fn drops(&self, _address: SocketAddr) -> Option<u64> {
         None
     }
+
+    /// Whether datagrams larger than Ethernet's are worth trying. A network that stands for Ethernet says no.
+    fn may_carry_jumbos(&self) -> bool {
+        false
+    }
 }
 
 /// Tells the wall time. Nothing in a member asks the machine for it.
@@ -48,6 +53,10 @@ impl SocketFactory for UdpSockets {
 
     fn drops(&self, address: SocketAddr) -> Option<u64> {
         chinwag_protocol::socket::drops(address)
+    }
+
+    fn may_carry_jumbos(&self) -> bool {
+        true
     }
 }
 

@@ -1,13 +1,78 @@
 //! UDP sockets with room for whole bursts, as QUIC sends them. Refuses to know what travels over them.
 
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
 use socket2::{Domain, Socket, Type};
 
 /// What a socket asks for to hold datagrams that nobody has taken yet, either way: a few large values. The system gives what
 /// it allows (on Linux `net.core.rmem_max` and `net.core.wmem_max`), and drops what comes when that is full.
 const BUFFER_BYTES: usize = 8 << 20;
+
+/// The largest datagram that is tried where a path carries more than Ethernet's 1,500 bytes, as those within a machine and many within a
+/// data centre do: a batch of requests is then one packet. QUIC hands the system ten at once, which must be less than 64 KiB.
+const JUMBO_BYTES: u16 = 6500;
+
+/// Has an endpoint take jumbo datagrams from a socket. It is to be given the socket that is returned.
+pub fn take_jumbos(
+    endpoint: &mut quinn::EndpointConfig,
+    socket: Arc<dyn AsyncUdpSocket>,
+) -> Arc<dyn AsyncUdpSocket> {
+    endpoint.max_udp_payload_size(JUMBO_BYTES).expect("it is less than UDP allows");
+    Arc::new(Jumbos(socket))
+}
+
+/// The system hands over 64 KiB at once at most, however many datagrams that is. Told nothing else, QUIC would keep room for 64 jumbos each
+/// time, which makes 13 MB.
+#[derive(Debug)]
+struct Jumbos(Arc<dyn AsyncUdpSocket>);
+
+impl AsyncUdpSocket for Jumbos {
+    fn max_receive_segments(&self) -> usize {
+        self.0.max_receive_segments().min(u16::MAX.div_ceil(JUMBO_BYTES).into())
+    }
+
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        self.0.clone().create_io_poller()
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.0.try_send(transmit)
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        self.0.poll_recv(context, buffers, meta)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.0.max_transmit_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.0.may_fragment()
+    }
+}
+
+/// Has connections find out whether their path carries jumbo datagrams, and send them then.
+pub fn try_jumbos(transport: &mut quinn::TransportConfig) {
+    let mut discovery = quinn::MtuDiscoveryConfig::default();
+    discovery.upper_bound(JUMBO_BYTES);
+    transport.mtu_discovery_config(Some(discovery));
+}
 
 /// A socket at `address`, with buffers as large as the system allows. One of IPv6 reaches both families.
 ///
@@ -43,6 +108,21 @@ pub fn drops(address: SocketAddr) -> Option<u64> {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn jumbos_need_no_more_room_than_other_datagrams() {
+        let plain = bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let plain = quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, plain).unwrap();
+        let mut config = quinn::EndpointConfig::default();
+        let room = |config: &quinn::EndpointConfig, socket: &dyn AsyncUdpSocket| {
+            config.get_max_udp_payload_size() * socket.max_receive_segments() as u64
+        };
+        let (before, joins_datagrams) = (room(&config, &*plain), plain.max_receive_segments() > 1);
+        let socket = take_jumbos(&mut config, plain);
+        let fitting =
+            if joins_datagrams { u16::MAX.into()..=before } else { JUMBO_BYTES.into()..=JUMBO_BYTES.into() };
+        assert!(fitting.contains(&room(&config, &*socket)));
+    }
 
     #[test]
     fn what_overflows_a_buffer_is_counted() {

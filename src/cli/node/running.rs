@@ -69,6 +69,9 @@ impl Running {
                 Order::Reload => self.reload(),
                 Order::Refresh => self.refresh(),
             }
+            if self.node.is_idle() {
+                chinwag_allocator::give_back();
+            }
         }
     }
 

@@ -326,7 +326,7 @@ impl<'a> Attempts<'a> {
 
 async fn call(member: &Contact, request: &Request, patience: Duration) -> Result<Response, RequestError> {
     let address = member.address;
-    let error = match timeout(patience + ANSWER_GRACE, member.caller.call(codec::encode(request))).await {
+    let error = match timeout(patience + ANSWER_GRACE, member.caller.call(&codec::to_vec(request))).await {
         Ok(Ok(answer)) => return understand(&answer),
         Ok(Err(error)) => error,
         Err(_elapsed) => return Err(RequestError::Unknown(format!("{address} did not answer in time"))),

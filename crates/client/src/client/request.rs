@@ -187,8 +187,12 @@ impl<'a> IntoFuture for Get<'a> {
         Box::pin(async move {
             let patience = self.patience();
             let is_about_contact = self.local || self.evidence;
-            let owners =
+            let mut owners =
                 if is_about_contact { Vec::new() } else { self.client.owners(&self.key, &self.options) };
+            // Any owner reads as well as the first, and requests that travel together cost less.
+            if let Some(busy) = owners.iter().position(|it| it.caller.queued() > 0) {
+                owners[..=busy].rotate_right(1);
+            }
             let request = Request::Get {
                 bucket: self.client.bucket.clone(),
                 key: self.key,

@@ -1,7 +1,6 @@
 //! What this member asks of another, one function for each request. Owns what an answer means and why there was none;
 //! refuses to choose whom to ask.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -105,7 +104,7 @@ pub(crate) enum Compared {
 }
 
 /// Is told the answers to requests that no task waits for.
-pub(crate) trait Hearer: fmt::Debug + Send + Sync {
+pub(crate) trait Hearer: Send + Sync {
     /// What came of the request with this tag.
     fn heard(&self, tag: u64, answer: Result<MemberResponse, AskError>);
 }

@@ -104,6 +104,11 @@ impl Node {
         Ok(state.siblings().iter().filter(|_| !is_deleted).map(|it| (it.dot.actor.0, it.dot.seq)).collect())
     }
 
+    /// A hash of all its records: it is another once any of them is.
+    pub fn fingerprint(&self) -> u128 {
+        self.member.store.fingerprint()
+    }
+
     /// Hints it keeps for members it believes alive, and so owes to them.
     pub fn hints_due(&self) -> u64 {
         self.member.repair.hints_owed()

@@ -1,5 +1,5 @@
 //! Keeps the trees true beside the traffic: scans what is in doubt after a crash, saves sums, and walks over all records
-//! for ever, looking for rot. Refuses to take more than a small share of the member's time.
+//! for ever, looking for rot. Has an idle store give memory back. Refuses to take more than a small share of the member's time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +46,9 @@ async fn tend(repair: &Repair) {
         repair.store.settle(repair.ambient.clocks.now());
         unless_failed(repair.store.scrub(SCRUB_LEAVES));
         unless_failed(repair.store.mend(MEND_LEAVES));
+        if repair.ambient.demand.is_idle() {
+            repair.store.give_back();
+        }
         if saved.elapsed() >= CHECKPOINT {
             unless_failed(repair.store.checkpoint());
             saved = Instant::now();

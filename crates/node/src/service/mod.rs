@@ -13,6 +13,7 @@ mod watches;
 
 pub(crate) use watches::Watches;
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +49,6 @@ use crate::transport::serve::Service;
 use crate::witness::Moment;
 
 /// A running member: all its parts, and the doors through which it is asked.
-#[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) config: Arc<Config>,
     pub(crate) ambient: Arc<Ambient>,
@@ -59,6 +59,13 @@ pub(crate) struct Member {
     pub(crate) repair: Arc<Repair>,
     pub(crate) watches: Watches,
     pub(crate) doors: Doors,
+}
+
+impl fmt::Debug for Member {
+    /// All that is behind it would fill pages, and take seconds to compile.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member").field("name", &self.config.name).finish_non_exhaustive()
+    }
 }
 
 /// Where others come in.

@@ -207,7 +207,7 @@ impl Links {
     pub(crate) async fn call(&self, address: SocketAddr, body: Bytes) -> Result<Bytes, LinkError> {
         let (connection, caller) = self.open(address).await?;
         self.queues.calls.note(caller.queued() + 1);
-        caller.call(body).await.map_err(|error| not_answered(address, &connection, &error))
+        caller.call(&body).await.map_err(|error| not_answered(address, &connection, &error))
     }
 
     /// Opens a stream of its own to the member at `address`, for an exchange.

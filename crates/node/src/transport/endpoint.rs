@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chinwag_protocol::credential::{DialError, VALIDITY};
 use chinwag_protocol::ids::{SeededIds, first_ids};
+use chinwag_protocol::socket::{take_jumbos, try_jumbos};
 use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, Tls};
 use parking_lot::Mutex;
 use quinn::{AckFrequencyConfig, IdleTimeout, TimeSource, VarInt};
@@ -41,16 +42,6 @@ impl Channel {
             Self::Gossip => credential.for_gossip(),
             Self::Data => credential,
         })
-    }
-
-    fn client(
-        self,
-        credential: &Credential,
-        rng: &mut StdRng,
-    ) -> Result<quinn::ClientConfig, CredentialError> {
-        let mut client = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
-        client.initial_dst_cid_provider(first_ids(rng)).transport_config(Arc::new(transport(self)));
-        Ok(client)
     }
 
     pub(crate) fn label(self) -> &'static str {
@@ -122,19 +113,18 @@ impl Endpoint {
             ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&rng.random::<[u8; 32]>());
         let mut server = quinn::ServerConfig::new(Arc::new(credential.quic_server()?), Arc::new(token_key));
         server.time_source(Arc::new(TokenTime(parts.clock.clone())));
-        server.transport_config(Arc::new(transport(channel)));
-        let client = channel.client(&credential, rng)?;
+        let has_jumbos = matches!(channel, Channel::Data) && parts.sockets.may_carry_jumbos();
+        server.transport_config(Arc::new(transport(channel, has_jumbos)));
+        let client = client_config(&credential, &server, rng)?;
+        let mut config = endpoint_config(channel, name, secret, rng);
+        let socket = if has_jumbos { take_jumbos(&mut config, socket) } else { socket };
         let runtime = match channel {
             Channel::Gossip => parts.gossip_runtime.clone(),
             Channel::Data => parts.runtime.clone(),
         };
-        let quic = quinn::Endpoint::new_with_abstract_socket(
-            endpoint_config(channel, name, secret, rng),
-            Some(server.clone()),
-            socket,
-            runtime.clone(),
-        )
-        .map_err(bind)?;
+        let quic =
+            quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), socket, runtime.clone())
+                .map_err(bind)?;
         let handshakes =
             Handshakes { secret: secret.clone(), tls: parts.tls.clone(), server, client, minted };
         Ok(Self {
@@ -158,7 +148,7 @@ impl Endpoint {
         let secret = secret.unwrap_or(&it.secret).clone();
         let credential = self.channel.credential(&secret, &it.tls, now, rng)?;
         (it.server.crypto, it.client) =
-            (Arc::new(credential.quic_server()?), self.channel.client(&credential, rng)?);
+            (Arc::new(credential.quic_server()?), client_config(&credential, &it.server, rng)?);
         (it.secret, it.minted) = (secret, now);
         self.quic.set_server_config(Some(it.server.clone()));
         Ok(())
@@ -182,6 +172,17 @@ impl Endpoint {
             .map_err(|error| DialError::Failed(error.to_string()))?;
         connecting.await.map_err(DialError::from)
     }
+}
+
+/// Connections that it dials are set as those that `server` takes.
+fn client_config(
+    credential: &Credential,
+    server: &quinn::ServerConfig,
+    rng: &mut StdRng,
+) -> Result<quinn::ClientConfig, CredentialError> {
+    let mut client = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
+    client.initial_dst_cid_provider(first_ids(rng)).transport_config(server.transport.clone());
+    Ok(client)
 }
 
 /// The reset key is fixed per member, so that a restarted one can end its predecessor's connections.
@@ -208,8 +209,11 @@ impl TimeSource for TokenTime {
     }
 }
 
-fn transport(channel: Channel) -> quinn::TransportConfig {
+fn transport(channel: Channel, has_jumbos: bool) -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
+    if has_jumbos {
+        try_jumbos(&mut transport);
+    }
     // The first packets are repeated after three times this, if they are lost: the default of 333 ms would make a dial
     // across a lossy or just healed link take seconds.
     transport.initial_rtt(Duration::from_millis(100));

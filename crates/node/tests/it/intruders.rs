@@ -220,7 +220,7 @@ async fn nonsense_on_a_stream_is_counted_once_and_ends_the_connection() {
         let (send, recv) = connection.open_bi().await.unwrap();
         let (caller, driver) = Caller::new(connection.clone(), send, recv, None);
         let driving = tokio::spawn(driver);
-        assert!(caller.call(body).await.is_err());
+        assert!(caller.call(&body).await.is_err());
         connection.closed().await;
         counted(&at_a, REFUSED_DATA, so_far).await;
         driving.await.unwrap();
@@ -297,7 +297,7 @@ async fn what_a_member_said_in_an_earlier_life_harms_nobody_when_it_is_said_agai
     let before = Counted::of(&at_a).await.get(STALE);
     for round in 1..=10 {
         gossip.send_datagram(goodbye.clone().into()).unwrap();
-        caller.call(codec::encode(&(MEMBERSHIP, Bytes::from(request.clone())))).await.unwrap();
+        caller.call(&codec::to_vec(&(MEMBERSHIP, Bytes::from(request.clone())))).await.unwrap();
         counted(&at_a, STALE, before + 2 * round).await;
     }
     assert!(gossip.close_reason().is_none() && data.close_reason().is_none(), "it was genuine once");

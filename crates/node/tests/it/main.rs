@@ -7,6 +7,8 @@ mod clients;
 mod deletes;
 mod disks;
 mod intruders;
+#[cfg(target_os = "linux")]
+mod jumbos;
 mod outages;
 mod owners;
 mod support;

@@ -7,6 +7,7 @@ use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, Consistency, RequestError};
 use chinwag_node::Node;
 use chinwag_node::storage::MemoryEngine;
+use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::support::{acquainted, application, client, quiet, start, until};
@@ -21,13 +22,18 @@ fn keys() -> impl Iterator<Item = String> {
 
 /// How many requests came to a member that does not own their key.
 async fn hops(members: &[Client]) -> u64 {
-    let mut hops = 0;
+    counts(members, "chinwag_requests_hops_total").await.into_iter().sum()
+}
+
+/// Of each member, the sum of a metric's samples.
+async fn counts(members: &[Client], name: &str) -> Vec<u64> {
+    let mut counts = Vec::new();
     for member in members {
         let metrics = member.metrics().await.unwrap();
-        let metric = metrics.iter().find(|it| it.name == "chinwag_requests_hops_total").unwrap();
-        hops += metric.samples[0].value;
+        let metric = metrics.iter().find(|it| it.name == name).unwrap();
+        counts.push(metric.samples.iter().map(|it| it.value).sum());
     }
-    hops
+    counts
 }
 
 /// A key that this member is asked for first.
@@ -75,6 +81,17 @@ async fn a_client_asks_the_owners_of_its_keys_and_goes_on_without_one_that_has_s
         assert_eq!(second.dot.0, first.dot.0, "the same owner takes all writes of a key");
         assert_eq!(application.get(key).await.unwrap().siblings[0].value, "second");
     }
+    // Gets that are made together keep together, and to owners.
+    let asked = counts(&members, "chinwag_requests_total").await;
+    assert!(
+        join_all(keys().take(30).map(|key| application.get(key).into_future()))
+            .await
+            .iter()
+            .all(Result::is_ok)
+    );
+    let coordinated = counts(&members, "chinwag_requests_total").await.into_iter().zip(asked);
+    let idle = coordinated.filter(|(now, before)| now == before).count();
+    assert!(idle >= 2, "any four of the six own all keys, and only {idle} were not asked");
     assert_eq!(hops(&members).await, before);
 
     let last = nodes.pop().unwrap();

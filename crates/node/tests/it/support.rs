@@ -110,7 +110,7 @@ pub(crate) fn parts_on(engine: Arc<dyn Engine>) -> Parts {
     }
 }
 
-fn credential() -> Credential {
+pub(crate) fn credential() -> Credential {
     Credential::mint(&secret(), Role::Client, [9; 32], FixedClock.now()).unwrap().with_tls(tls())
 }
 

@@ -133,12 +133,12 @@ impl Caller {
     ///
     /// # Errors
     /// [`CallError`] says whether the request may have been carried out.
-    pub async fn call(&self, body: Bytes) -> Result<Bytes, CallError> {
+    pub async fn call(&self, body: &[u8]) -> Result<Bytes, CallError> {
         self.frames.room().await;
         let (sender, answer) = oneshot::channel();
         let call = self.calls.add(Waiting::Task(sender))?;
         let _forget = Forget { caller: self, call };
-        self.frames.push_bytes(call, &body)?;
+        self.frames.push_bytes(call, body)?;
         answer.await.unwrap_or(Err(CallError::Lost))
     }
 

@@ -27,6 +27,8 @@ use std::time::Duration;
 
 /// Bytes of a file of the log beyond which the tables are given what is in it.
 const LOG_BYTES_MAX: u64 = 64 << 20;
+/// So much of what was written lately stays in memory while nothing is asked.
+const IDLE_BYTES_MAX: usize = 4 << 20;
 /// The tables are written anew for the sake of removed records only if these are one in so many at least.
 const RECLAIMED_ONE_IN: u64 = 16;
 
@@ -195,6 +197,11 @@ impl DiskEngine {
         self.writer.flush();
     }
 
+    #[cfg(test)]
+    pub(crate) fn recent_bytes(&self) -> usize {
+        self.writer.recent_bytes()
+    }
+
     fn files(&self) -> Result<Arc<Files>, Refusal> {
         self.files.lock().clone().ok_or(Refusal::Closed)
     }
@@ -248,12 +255,18 @@ impl Engine for DiskEngine {
     fn reclaim(&self, removed: u64) -> bool {
         let Ok(files) = self.files() else { return false };
         if removed < files.tables.len_about() as u64 / RECLAIMED_ONE_IN
-            || free_bytes(files.directory.path()).is_none_or(|it| it / 2 < files.tables.bytes())
+            || files.free().is_none_or(|it| it / 2 < files.tables.bytes())
         {
             return false;
         }
         files.is_rewrite_due.store(true, Ordering::Relaxed);
         self.writer.begin_flush()
+    }
+
+    fn give_back(&self) {
+        if self.writer.recent_bytes() >= IDLE_BYTES_MAX {
+            self.writer.begin_flush();
+        }
     }
 
     fn health(&self) -> Health {
@@ -286,6 +299,11 @@ impl fmt::Debug for DiskEngine {
 }
 
 impl Files {
+    /// Bytes that are free on their disk; `None` if it does not say.
+    pub(super) fn free(&self) -> Option<u64> {
+        free_bytes(self.directory.path())
+    }
+
     /// Has the next opening leave behind what cannot be read.
     pub(super) fn note_damage(&self, error: &ReadError) {
         if matches!(error, ReadError::Damaged { .. }) && !self.damaged.swap(true, Ordering::Relaxed) {

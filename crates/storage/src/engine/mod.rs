@@ -158,6 +158,9 @@ pub trait Engine: Send + Sync + Debug {
         true
     }
 
+    /// Begins to give back memory that it keeps for the sake of speed.
+    fn give_back(&self) {}
+
     /// Whether commits get through. To be asked every few seconds.
     fn health(&self) -> Health;
 

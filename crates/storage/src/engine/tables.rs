@@ -24,6 +24,13 @@ use std::sync::Arc;
 /// Bytes of each file that a compaction writes. Small files keep what it writes before it may delete, and so the reserve,
 /// small.
 const FILE_BYTES: u64 = 16 << 20;
+/// So many additions are merged at once into what is there. A merge writes all that it touches, which with keys that are hashed is a whole
+/// level: the rarer, the less a write costs, and the more files a read has to ask.
+const ADDITIONS_MERGED: u8 = 16;
+/// The same on a disk that has less than [`ROOMY_BYTES`] free: such a merge fits into the reserve.
+const ADDITIONS_MERGED_TIGHT: u8 = 4;
+/// Several times what the larger merge writes before it may delete.
+const ROOMY_BYTES: u64 = 4 << 30;
 /// Nobody reads an earlier state. With the next number in its place, the files that a merge replaces stay until the next merge.
 const NO_SNAPSHOT: SeqNo = SeqNo::MAX;
 /// Where the number of the last batch stands, beyond all tables.
@@ -104,9 +111,11 @@ impl Tables {
         added.finish()
     }
 
-    /// Merges files until there is nothing to merge, or `go_on` says no.
-    pub(super) fn compact(&self, go_on: impl Fn() -> bool) -> Result<(), lsm_tree::Error> {
-        let strategy = Arc::new(Leveled::default().with_table_target_size(FILE_BYTES));
+    /// Merges files until there is nothing to merge, or `go_on` says no. So many bytes of the disk are `free`.
+    pub(super) fn compact(&self, free: u64, go_on: impl Fn() -> bool) -> Result<(), lsm_tree::Error> {
+        let additions = if free < ROOMY_BYTES { ADDITIONS_MERGED_TIGHT } else { ADDITIONS_MERGED };
+        let strategy =
+            Arc::new(Leveled::default().with_table_target_size(FILE_BYTES).with_l0_threshold(additions));
         let files = || (0..7).map(|level| self.tree.level_table_count(level)).collect::<Vec<_>>();
         loop {
             let before = (files(), self.tree.disk_space());

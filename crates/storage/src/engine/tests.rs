@@ -273,7 +273,7 @@ fn what_stops_a_merge_is_left_behind_at_the_next_start() {
     let engine = open();
     let flush = |engine: &DiskEngine, round: u32| {
         let mut batch = Batch::default();
-        batch.put(Table::Keys, format!("a{round}"), noise(round));
+        batch.put(Table::Keys, format!("a{round:05}"), noise(round));
         engine.commit(batch).wait().unwrap();
         engine.flush();
     };
@@ -290,9 +290,9 @@ fn what_stops_a_merge_is_left_behind_at_the_next_start() {
     drop(engine);
 
     let engine = open();
-    let keys = engine.scan(Table::Keys, b"", None, 99).unwrap().into_iter().map(|(key, _)| key);
+    let keys = engine.scan(Table::Keys, b"", None, usize::MAX).unwrap().into_iter().map(|(key, _)| key);
     // The library reads one record ahead, so the one before a block that cannot be read goes with it.
-    let kept = (3..rounds.start).map(|round| format!("a{round}"));
+    let kept = (3..rounds.start).map(|round| format!("a{round:05}"));
     assert_eq!(keys.collect::<SortedSet<_>>(), kept.map(Bytes::from).collect());
     assert!(!directory.path().join("damaged").exists());
 }

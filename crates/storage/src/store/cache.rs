@@ -18,8 +18,15 @@ const WEIGHT_TYPICAL: u64 = 1024;
 /// The states read or written lately, up to a number of bytes. They are kept encoded, which is several times smaller, and under a
 /// keyed hash of their key, so that clients cannot choose keys that collide.
 pub(super) struct HotStates {
-    states: Cache<u128, Hot, Weight, BuildHasherDefault<LastBytes>, DefaultLifecycle<u128, Hot>>,
+    states: States,
     hasher: SipHasher13,
+}
+
+type States = Cache<u128, Hot, Weight, BuildHasherDefault<LastBytes>, DefaultLifecycle<u128, Hot>>;
+
+fn states(bytes: u64) -> States {
+    let items = usize::try_from(bytes / WEIGHT_TYPICAL).unwrap_or(usize::MAX);
+    Cache::with(items, bytes, Weight, BuildHasherDefault::new(), DefaultLifecycle::default())
 }
 
 /// The body of a record and its element, which costs a hash of all of it to compute.
@@ -37,11 +44,23 @@ impl Hot {
 
 impl HotStates {
     pub(super) fn new(bytes: u64, seed: u64) -> Self {
-        let items = usize::try_from(bytes / WEIGHT_TYPICAL).unwrap_or(usize::MAX);
-        Self {
-            states: Cache::with(items, bytes, Weight, BuildHasherDefault::new(), DefaultLifecycle::default()),
-            hasher: SipHasher13::new_with_keys(seed, 0),
+        Self { states: states(bytes), hasher: SipHasher13::new_with_keys(seed, 0) }
+    }
+
+    /// Forgets so many bytes of the coldest states; with the last ones their table goes too.
+    pub(super) fn shrink_by(&mut self, bytes: u64) {
+        let capacity = self.states.capacity();
+        if self.states.weight() > bytes {
+            self.states.set_capacity(self.states.weight() - bytes);
+            self.states.set_capacity(capacity);
+        } else {
+            self.states = states(capacity);
         }
+    }
+
+    /// How much memory the states take, about.
+    pub(super) fn bytes(&self) -> u64 {
+        self.states.weight()
     }
 
     pub(super) fn insert(&mut self, key: &StoreKey, body: &[u8], element: Element) {

@@ -3,7 +3,7 @@
 
 use super::by_tree::ByTree;
 use crate::key::{BucketId, Layout, StoreKey};
-use chinwag_merkle::{Checkpoint, Cut, Element, Entry, Interval, Refined, Tree, TreeId, TreeKey};
+use chinwag_merkle::{Checkpoint, Cut, Element, Entry, Interval, Refined, Sum, Tree, TreeId, TreeKey};
 use chinwag_sorted::SortedSet;
 
 /// For how long it is remembered what a key was before it was written, in milliseconds: comparisons at any cut since
@@ -188,8 +188,11 @@ impl Contents {
         self.trees.iter().filter(|&(id, tree)| is_held(id, tree)).map(|(id, _)| id).collect()
     }
 
-    pub(super) fn len(&self) -> u64 {
-        self.trees.iter().map(|(_, tree)| tree.directory().total().count).sum()
+    /// Of all trees together.
+    pub(super) fn total(&self) -> Sum {
+        let mut total = Sum::EMPTY;
+        self.trees.iter().for_each(|(_, tree)| total += tree.directory().total());
+        total
     }
 
     /// When a version is taken to have been written that says so.

@@ -46,6 +46,11 @@ use replica::{Loaded, Replica};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+/// So many bytes of hot states are not worth giving back.
+const IDLE_BYTES_MAX: u64 = 1 << 20;
+/// So many are given back at a time.
+const GIVEN_BACK_BYTES: u64 = 16 << 20;
+
 /// A member's replica on an engine.
 ///
 /// All methods are synchronous and short. What changes something returns a [`Commit`]: the change is visible to every
@@ -167,7 +172,13 @@ impl Store {
     /// How many keys have a state, tombstones included.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.lock().contents.len()
+        self.lock().contents.total().count
+    }
+
+    /// A hash of the records of all keys: the sum of its trees.
+    #[must_use]
+    pub fn fingerprint(&self) -> u128 {
+        self.lock().contents.total().sum
     }
 
     /// True if no key has a state.
@@ -356,6 +367,16 @@ impl Store {
     /// See [`ReadError`].
     pub fn note(&self, name: &str) -> Result<Option<Bytes>, ReadError> {
         self.lock().note(name)
+    }
+
+    /// Gives back some of the memory that is kept for the sake of speed: for who is idle, again and again. A call takes
+    /// milliseconds.
+    pub fn give_back(&self) {
+        let hot = &mut self.lock().hot;
+        if hot.bytes() > IDLE_BYTES_MAX {
+            hot.shrink_by(GIVEN_BACK_BYTES);
+        }
+        self.engine.give_back();
     }
 
     /// Stops: everything submitted is written and durable, and the next start has nothing to scan. Closes the engine, whatever the outcome. Blocks.

@@ -317,3 +317,41 @@ fn foreign_state(actor: u64, seq: u64, text: &'static str) -> KeyState {
     assert!(matches!(state.siblings(), [Sibling { .. }]));
     state
 }
+
+#[test]
+fn an_idle_store_gives_its_memory_back_step_by_step_and_loses_nothing() {
+    let directory = TempDir::new().unwrap();
+    let engine = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
+    let store = Store::open(engine.clone(), &StoreOptions { cache_bytes: 256 << 20, ..options() }).unwrap();
+    let keys = || (0..200).map(|position| StoreKey::new(BucketId::DEFAULT, position, "key"));
+    let large = Content::Value(vec![7; 100_000].into());
+    for key in keys() {
+        store.put(&key, &blind(), large.clone(), NOW).unwrap().commit.wait().unwrap();
+    }
+    let cached = || store.lock().hot.bytes();
+    let (full, fingerprint) = (cached(), store.fingerprint());
+    store.give_back();
+    assert!((1..=full - GIVEN_BACK_BYTES).contains(&cached()));
+    store.give_back();
+    assert_eq!(cached(), 0);
+    // Resolves after the writer has seen that it is asked to hand over.
+    store.put_note("after", b"").unwrap().wait().unwrap();
+    assert!(engine.recent_bytes() < 1 << 20, "what was written lately goes too");
+
+    assert!(keys().all(|key| store.get(&key).unwrap().unwrap().siblings()[0].content == large));
+    assert_eq!((cached(), store.fingerprint()), (full, fingerprint), "there is as much room as before");
+}
+
+#[test]
+fn the_fingerprint_is_of_what_is_held_however_it_came() {
+    let (ours, theirs) = (memory_store(), other_store(1));
+    let mut seen = vec![ours.fingerprint()];
+    for (position, text) in [(7, "a"), (u128::MAX, "b"), (7, "c")] {
+        let key = StoreKey::new(BucketId::DEFAULT, position, "key");
+        let written = ours.put(&key, &blind(), value(text), NOW).unwrap();
+        assert!(!seen.contains(&ours.fingerprint()));
+        seen.push(ours.fingerprint());
+        drop(theirs.merge(&key, &written.state).unwrap());
+        assert_eq!(theirs.fingerprint(), ours.fingerprint());
+    }
+}

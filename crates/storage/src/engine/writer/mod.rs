@@ -212,6 +212,11 @@ impl Writer {
         self.shared.state.lock().recent.len()
     }
 
+    /// How much memory they take.
+    pub(super) fn recent_bytes(&self) -> usize {
+        self.shared.state.lock().recent.bytes()
+    }
+
     /// Compares progress with what was seen last, here or by [`admit`](Self::admit). The only clock is the caller's, so this follows
     /// whatever time the caller lives in; it needs two looks, a bound apart, to find a hang.
     pub(super) fn health(&self) -> Health {

@@ -1,0 +1,21 @@
+//! On a path that carries them, as the loopback interface does, datagrams grow beyond Ethernet's.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use chinwag_client::Role;
+use chinwag_client::client::quic_config;
+use chinwag_node::storage::MemoryEngine;
+
+use super::support::{credential, quiet, start, until};
+
+#[tokio::test]
+async fn a_client_finds_that_a_member_takes_jumbo_datagrams() {
+    let node = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let endpoint = quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
+    let config = quic_config(&credential()).unwrap();
+    let connection =
+        endpoint.connect_with(config, node.address(), Role::Member.server_name()).unwrap().await.unwrap();
+    until("datagrams have grown", || connection.stats().path.current_mtu > 6000).await;
+    node.shutdown().await.unwrap();
+}
