@@ -1,6 +1,5 @@
 //! `chinwag soak`: simulates one seed after the other on all cores, until the time is over or a seed breaks an invariant.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -190,7 +189,14 @@ impl Search {
     fn work(&self, ended: &mpsc::Sender<(u64, Outcome)>) {
         while !self.is_stopped() {
             let seed = self.first_seed.wrapping_add(self.begun.fetch_add(1, Ordering::Relaxed));
-            let run = catch_unwind(AssertUnwindSafe(|| self.simulate(seed)));
+            // The message of a panic names its thread, also where the process ends with it.
+            let thread = std::thread::Builder::new().name(format!("seed {seed}"));
+            let run = std::thread::scope(|scope| {
+                thread
+                    .spawn_scoped(scope, || self.simulate(seed))
+                    .expect("the system has a thread to give")
+                    .join()
+            });
             let outcome = match run {
                 Ok(Ok(findings)) if findings.broken().is_empty() => Outcome::Held {
                     operations: findings.ledger.len(),

@@ -6,14 +6,15 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use axum::body::{Body, HttpBody};
-use axum::http::HeaderName;
-use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use axum::http::request::Parts;
-use axum::http::uri::Authority;
-use axum::response::{IntoResponse, Response};
+use axum_core::body::Body;
+use axum_core::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::body::Body as HttpBody;
+use hyper::http::HeaderName;
+use hyper::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
 use percent_encoding::{percent_decode, percent_decode_str};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -112,7 +113,7 @@ impl Call {
             while let Some(frame) = body.frame().await {
                 all.extend_from_slice(&frame?.into_data().unwrap_or_default());
             }
-            Ok::<_, axum::BoxError>(all.into_boxed_slice())
+            Ok::<_, axum_core::BoxError>(all.into_boxed_slice())
         };
         self.body = match timeout(TRANSFER_TIMEOUT, reading).await {
             Ok(Ok(body)) => body.into(),

@@ -1,11 +1,11 @@
 //! What is about no key: how the cluster stands, for programs, Prometheus and browsers.
 
-use axum::http::StatusCode;
-use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
-use axum::response::{IntoResponse, Response};
+use axum_core::response::{IntoResponse, Response};
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::metrics::prometheus_text;
 use chinwag_client::wire::MemberInfo;
+use hyper::http::StatusCode;
+use hyper::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -5,13 +5,15 @@ use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
-use axum::body::{Body, HttpBody};
-use axum::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, X_CONTENT_TYPE_OPTIONS};
-use axum::http::{HeaderValue, Method, Request, StatusCode, Version};
-use axum::response::{IntoResponse, Response};
+use axum_core::body::Body;
+use axum_core::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
+use http_body_util::BodyExt;
+use hyper::body::Body as HttpBody;
 use hyper::body::Incoming;
+use hyper::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, X_CONTENT_TYPE_OPTIONS};
+use hyper::http::{HeaderValue, Method, Request, StatusCode, Version};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -138,7 +140,7 @@ impl Connection {
     /// Has a large answer count as the client's memory: over HTTP/2 it could leave a hundred untaken.
     fn count_in(&self, response: Response) -> Result<Response, Problem> {
         let (head, body) = response.into_parts();
-        let bytes = axum::body::to_bytes(body, usize::MAX).now_or_never().and_then(Result::ok);
+        let bytes = body.collect().now_or_never().and_then(Result::ok).map(|it| it.to_bytes());
         let bytes = self.unsent(bytes.expect("a body whose length is known is in memory"));
         let bytes =
             bytes.ok_or_else(|| Problem::new(Code::TooMuch, "too many large answers are not taken yet"))?;

@@ -5,15 +5,15 @@ use std::io::Write as _;
 use std::str::FromStr;
 use std::time::Duration;
 
-use axum::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum_core::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::wire::WireDot;
 use chinwag_client::{Client, Context, Expect, RegisterError, Session, TIMEOUT_DEFAULT, Value, Version};
+use hyper::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ring::digest;
 use schemars::JsonSchema;
 use serde::Serialize;

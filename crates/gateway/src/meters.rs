@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use chinwag_client::metrics::{Histogram, Metric, MetricKind, sample};
 use chinwag_sorted::SortedMap;
+use hyper::http::StatusCode;
 use parking_lot::Mutex;
 
 use crate::routes::ROUTES;

@@ -1,9 +1,9 @@
 //! Errors as RFC 9457 has them: a code for programs, and for people what happened and what to do.
 
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
-use axum::http::{HeaderValue, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum_core::response::{IntoResponse, Response};
 use chinwag_client::{OperationId, RequestError};
+use hyper::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 

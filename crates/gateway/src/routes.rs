@@ -5,12 +5,12 @@ use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use axum::extract::Request;
-use axum::http::Method;
-use axum::http::header::ALLOW;
-use axum::response::IntoResponse;
+use axum_core::extract::Request;
+use axum_core::response::IntoResponse;
 use chinwag_client::admin::Status;
 use chinwag_client::wire::RingInfo;
+use hyper::http::Method;
+use hyper::http::header::ALLOW;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::call::{Answer, Call, json};

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http;
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::wire::{Ask, Got, GotSibling, Refusal, Request, Response};
 use chinwag_client::{Client, ClusterSecret, OperationId};
 use h2::client::{ResponseFuture, SendRequest};
+use hyper::http;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;

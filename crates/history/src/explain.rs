@@ -147,11 +147,7 @@ type Badness = Reverse<(usize, u64)>;
 
 /// The stale reads of each key that has any, with their ids.
 fn stale_reads(history: &History) -> impl Iterator<Item = Vec<(Badness, u64)>> {
-    let mut by_key: SortedMap<&str, Vec<&Operation>> = SortedMap::new();
-    for operation in &history.operations {
-        by_key.entry(&operation.key).or_default().push(operation);
-    }
-    by_key.into_values().map(move |operations| {
+    history.by_key().into_values().map(move |operations| {
         let order = Order::new(operations, Evidence::of(history.header.model));
         let reads = (0..order.operations().len()).filter(|&at| {
             let operation = order.operations()[at];

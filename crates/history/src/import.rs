@@ -149,6 +149,11 @@ pub enum Act {
 pub fn read(source: impl BufRead) -> Result<Log, ImportError> {
     let mut bytes = Vec::new();
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    parse(bytes)
+}
+
+/// Not generic, so that it is compiled once, here.
+fn parse(bytes: Vec<u8>) -> Result<Log, ImportError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(ImportError::Form(
             "this is longer than 1 GiB, which other tools' histories may have".to_owned(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 mod causality;
 mod latest;
 
-pub use causality::{false_concurrency, false_dominance, overwritten_yet_held};
+use causality::overwritten_yet_held_on;
 pub(crate) use causality::{false_concurrency_on, false_dominance_on};
 pub use latest::undone_by_older;
 
@@ -127,6 +127,26 @@ pub fn lost_acknowledged_writes(ledger: &Ledger, state: &FinalState, disks_lost:
         lost_on_key(key, &Order::new(operations.iter().collect(), evidence), state, disks_lost)
     };
     ledger.by_key().flat_map(lost).collect()
+}
+
+/// What is wrong with a history of keys that have siblings: [lost writes](lost_acknowledged_writes), siblings of which one knew the other,
+/// contexts that cover what a read should have returned, and overwritten values that `owners`, a part of `state`, hold at the end.
+#[must_use]
+pub fn of_siblings(
+    ledger: &Ledger,
+    state: &FinalState,
+    owners: &FinalState,
+    disks_lost: usize,
+) -> Vec<Violation> {
+    let mut found: [Vec<Violation>; 4] = Default::default();
+    for (key, operations) in ledger.by_key() {
+        let order = Order::new(operations.iter().collect(), Evidence::Returned);
+        found[0].extend(lost_on_key(key, &order, state, disks_lost));
+        found[1].extend(false_concurrency_on(key, &order));
+        found[2].extend(false_dominance_on(key, &order));
+        found[3].extend(overwritten_yet_held_on(key, &order, owners, disks_lost));
+    }
+    found.concat()
 }
 
 fn lost_on_key(key: &str, order: &Order<'_>, state: &FinalState, disks_lost: usize) -> Vec<Violation> {

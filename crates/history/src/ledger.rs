@@ -63,7 +63,12 @@ impl Ledger {
     ///
     /// # Errors
     /// The first [`ReadError`] met; where an id repeats, once the whole file is read.
-    pub fn read(source: impl BufRead) -> Result<Self, ReadError> {
+    pub fn read(mut source: impl BufRead) -> Result<Self, ReadError> {
+        Self::read_from(&mut source)
+    }
+
+    /// Not generic, so that it is compiled once, here.
+    fn read_from(source: &mut dyn BufRead) -> Result<Self, ReadError> {
         let mut reader = HistoryReader::new(source)?;
         let mut ledger = Self::under(reader.header());
         let mut lines: Vec<u32> = Vec::new();

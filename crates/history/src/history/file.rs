@@ -62,6 +62,7 @@ struct Versioned<T> {
 #[derive(Debug)]
 pub struct HistoryWriter<W: Write> {
     out: BufWriter<W>,
+    line: Vec<u8>,
 }
 
 impl<W: Write> HistoryWriter<W> {
@@ -70,7 +71,7 @@ impl<W: Write> HistoryWriter<W> {
     /// # Errors
     /// The sink's own; the history is unusable then.
     pub fn new(sink: W, header: &Header) -> io::Result<Self> {
-        let mut writer = Self { out: BufWriter::new(sink) };
+        let mut writer = Self { out: BufWriter::new(sink), line: Vec::new() };
         writer.line(&LineOut::ChinwagHistory(Versioned { version: VERSION, run: header }))?;
         Ok(writer)
     }
@@ -124,8 +125,18 @@ impl<W: Write> HistoryWriter<W> {
     }
 
     fn line(&mut self, line: &LineOut<'_>) -> io::Result<()> {
-        serde_json::to_writer(&mut self.out, line)?;
-        self.out.write_all(b"\n")
+        line.encode(&mut self.line)?;
+        self.out.write_all(&self.line)
+    }
+}
+
+impl LineOut<'_> {
+    /// Not generic, so that it is compiled once, here, whoever writes and to what.
+    fn encode(&self, bytes: &mut Vec<u8>) -> serde_json::Result<()> {
+        bytes.clear();
+        serde_json::to_writer(&mut *bytes, self)?;
+        bytes.push(b'\n');
+        Ok(())
     }
 }
 
@@ -296,7 +307,12 @@ impl History {
     ///
     /// # Errors
     /// The first [`ReadError`] met.
-    pub fn read(source: impl BufRead) -> Result<Self, ReadError> {
+    pub fn read(mut source: impl BufRead) -> Result<Self, ReadError> {
+        Self::read_from(&mut source)
+    }
+
+    /// Not generic, so that it is compiled once, here.
+    fn read_from(source: &mut dyn BufRead) -> Result<Self, ReadError> {
         let mut reader = HistoryReader::new(source)?;
         let mut history = Self::default();
         let mut ids: SortedMap<u64, usize> = SortedMap::new();
@@ -325,6 +341,15 @@ impl History {
         history.header = reader.header;
         history.sort();
         Ok(history)
+    }
+
+    /// The operations on each key, in recorded order.
+    pub(crate) fn by_key(&self) -> SortedMap<&str, Vec<&Operation>> {
+        let mut by_key: SortedMap<&str, Vec<&Operation>> = SortedMap::new();
+        for operation in &self.operations {
+            by_key.entry(&operation.key).or_default().push(operation);
+        }
+        by_key
     }
 
     /// Puts all but operations in time order.

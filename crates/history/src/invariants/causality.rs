@@ -3,8 +3,7 @@
 
 use super::{FinalState, Invariant, Violation};
 use crate::history::{Dot, Kind, Operation, Version};
-use crate::ledger::Ledger;
-use crate::metrics::{Evidence, Order, Slot};
+use crate::metrics::{Order, Slot};
 use chinwag_sorted::{SortedMap, SortedSet};
 
 /// Reads that returned two versions though the writer of one knew the other: it was given it, or a version whose writer
@@ -12,15 +11,6 @@ use chinwag_sorted::{SortedMap, SortedSet};
 ///
 /// A value met under two dots was written twice by some retry, and whoever knew one of them did not overwrite the other:
 /// it is left out.
-#[must_use]
-pub fn false_concurrency(ledger: &Ledger) -> Vec<Violation> {
-    let on_key = |(key, operations): (&str, Vec<Operation>)| {
-        false_concurrency_on(key, &Order::new(operations.iter().collect(), Evidence::Returned))
-    };
-    ledger.by_key().flat_map(on_key).collect()
-}
-
-/// [`false_concurrency`] on one key.
 pub(crate) fn false_concurrency_on(key: &str, order: &Order<'_>) -> Vec<Violation> {
     let once = named_once(order.operations());
     let reads = order.operations().iter().filter(|read| read.is_answered_read());
@@ -67,16 +57,14 @@ fn ordered_siblings(
 /// Values that an owner holds at the end although the writer of an acknowledged write or delete knew them: they came back.
 ///
 /// `state` is what owners hold. Who holds a key and does not own it is compared with them too, but nobody waits for that.
-/// Retried values are left out as in [`false_concurrency`], and so are writers that no more than `disks_lost` members
+/// Retried values are left out as in [`false_concurrency_on`], and so are writers that no more than `disks_lost` members
 /// acknowledged: what they wrote may have gone with exactly those disks.
-#[must_use]
-pub fn overwritten_yet_held(ledger: &Ledger, state: &FinalState, disks_lost: usize) -> Vec<Violation> {
-    let keys = ledger.by_key();
-    keys.flat_map(|(key, operations)| back_on_key(key, &operations, state, disks_lost)).collect()
-}
-
-fn back_on_key(key: &str, operations: &[Operation], state: &FinalState, disks_lost: usize) -> Vec<Violation> {
-    let order = Order::new(operations.iter().collect(), Evidence::Returned);
+pub(super) fn overwritten_yet_held_on(
+    key: &str,
+    order: &Order<'_>,
+    state: &FinalState,
+    disks_lost: usize,
+) -> Vec<Violation> {
     let once = named_once(order.operations());
     let is_clear = |version: &&&Version| version.value.as_deref().is_some_and(|value| once.contains(value));
     let held = state.held(key);
@@ -101,15 +89,6 @@ fn back_on_key(key: &str, operations: &[Operation], state: &FinalState, disks_lo
 ///
 /// A delete that knew the put explains its absence, whatever the delete's outcome and whether or not its tombstone was
 /// returned.
-#[must_use]
-pub fn false_dominance(ledger: &Ledger) -> Vec<Violation> {
-    let on_key = |(key, operations): (&str, Vec<Operation>)| {
-        false_dominance_on(key, &Order::new(operations.iter().collect(), Evidence::Returned))
-    };
-    ledger.by_key().flat_map(on_key).collect()
-}
-
-/// [`false_dominance`] on one key.
 pub(crate) fn false_dominance_on(key: &str, order: &Order<'_>) -> Vec<Violation> {
     let places = (0..order.operations().len()).filter(|&at| order.operations()[at].is_answered_read());
     places.flat_map(|at| silently_dropped(order, at, key)).collect()

@@ -3,7 +3,6 @@
 //! nothing.
 
 use crate::history::{Event, History, Kind, Level, Operation};
-use crate::ledger::Ledger;
 use crate::metrics::{Evidence, Judge, Order, Verdict};
 use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
@@ -118,8 +117,8 @@ impl Witnessed {
             }
         }
         let writes = acknowledged_writes(history);
-        for (key, operations) in Ledger::of(history).by_key() {
-            let order = Order::new(operations.iter().collect(), Evidence::ReturnedOrCovered);
+        for (key, operations) in history.by_key() {
+            let order = Order::new(operations, Evidence::ReturnedOrCovered);
             let before = writes.get(key).map_or(&[][..], Vec::as_slice);
             for verdict in Judge::new(&order).verdicts().into_iter().filter(|verdict| verdict.sent >= from) {
                 self.measure(&verdict, before, &places);

@@ -5,11 +5,14 @@ use std::time::Duration;
 use chinwag_sorted::{SortedMap, SortedSet};
 use tokio::time::{Instant, sleep};
 
+use super::divergence::Fingerprint;
 use super::target::Target;
 use crate::invariants::{FinalState, not_converged};
 
 /// How often the replicas are looked at.
 const POLL: Duration = Duration::from_millis(50);
+/// How often they are while they differ and seem not to change: one may have changed back since it was seen.
+const POLL_UNCHANGED: Duration = Duration::from_secs(1);
 
 /// What every replica holds at about this moment. A member that does not answer is left out.
 pub(super) async fn peek<T: Target>(clients: &SortedMap<String, T>, keys: &[String]) -> FinalState {
@@ -33,33 +36,40 @@ pub(super) struct Agreement {
 }
 
 /// Waits until all owners of each key hold the same versions of it and go on doing so until `is_over`, or `deadline` comes.
+/// Members that agree are not asked again as long as their `fingerprint`, if they have one, stays the same.
 pub(super) async fn wait_for_agreement<T: Target>(
     clients: &SortedMap<String, T>,
     owners: impl Fn() -> SortedMap<String, Vec<String>>,
+    fingerprint: impl Fn() -> Option<Fingerprint>,
     is_over: impl Fn() -> bool,
     deadline: Instant,
 ) -> Agreement {
     let all: Vec<String> = owners().into_keys().collect();
-    let mut since = None;
+    let (mut since, mut seen, mut seen_at) = (None, None, Instant::now());
     let mut keys: SortedMap<String, Instant> = SortedMap::new();
     loop {
-        let (was_over, owners) = (is_over(), owners());
-        let state = peek(clients, &all).await;
-        // Seen after the last answer, so the agreement is at least as old as this.
-        let now = Instant::now();
-        let apart: SortedSet<String> = not_converged(&state, &owners).into_iter().map(|it| it.key).collect();
-        for (key, owners) in &owners {
-            let answered = owners.iter().all(|owner| state.replicas.contains_key(owner));
-            if answered && !apart.contains(key) {
-                keys.entry(key.clone()).or_insert(now);
-            } else {
-                keys.remove(key);
+        let (was_over, held) = (is_over(), fingerprint());
+        if held.is_none() || held != seen || since.is_none() && seen_at.elapsed() >= POLL_UNCHANGED {
+            let owners = owners();
+            let state = peek(clients, &all).await;
+            // Seen after the last answer, so the agreement is at least as old as this.
+            let now = Instant::now();
+            let apart: SortedSet<String> =
+                not_converged(&state, &owners).into_iter().map(|it| it.key).collect();
+            for (key, owners) in &owners {
+                let answered = owners.iter().all(|owner| state.replicas.contains_key(owner));
+                if answered && !apart.contains(key) {
+                    keys.entry(key.clone()).or_insert(now);
+                } else {
+                    keys.remove(key);
+                }
             }
+            let agree = keys.len() == owners.len() && apart.is_empty();
+            since = if agree { since.or(Some(now)) } else { None };
+            (seen, seen_at) = (held.filter(|_| state.replicas.len() == clients.len()), now);
         }
-        let agree = keys.len() == owners.len() && apart.is_empty();
-        since = if agree { since.or(Some(now)) } else { None };
         let is_done = since.is_some() && was_over;
-        if is_done || now >= deadline {
+        if is_done || Instant::now() >= deadline {
             return Agreement { all: since.filter(|_| is_done), keys: keys.into_values().collect() };
         }
         sleep(POLL).await;

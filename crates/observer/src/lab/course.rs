@@ -88,7 +88,8 @@ impl<T: Target> Course<'_, T> {
             sleep_until(start + last_heal).await;
             let owners = || replicas.as_ref().map_or_else(|| owners(homes), |it| owners(&it.homes()));
             let is_over = || is_driven.get() && replicas.as_ref().is_none_or(|it| it.unsettled().is_empty());
-            wait_for_agreement(members, owners, is_over, deadline).await
+            let fingerprint = || replicas.as_ref().map(Replicas::fingerprint);
+            wait_for_agreement(members, owners, fingerprint, is_over, deadline).await
         };
         let telling = every(PROGRESS, || tell(&told, &timeline.borrow()));
         let running = async { tokio::join!(playing, driving, watching) };

@@ -17,6 +17,9 @@ use crate::summary::{Divergence, DivergenceSample};
 /// How often the replicas are looked at.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The members that run, each with the epoch it goes by and a hash of all its records.
+pub(super) type Fingerprint = Vec<(String, Epoch, u128)>;
+
 /// The replicas of a cluster, shared by who starts and stops them and who looks at them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Replicas(Arc<Mutex<Looked>>);
@@ -90,6 +93,11 @@ impl Replicas {
         let mut looked = self.0.lock();
         looked.follow_ring();
         looked.homes.clone()
+    }
+
+    pub(super) fn fingerprint(&self) -> Fingerprint {
+        let running = self.0.lock().running().into_iter();
+        running.map(|(name, it)| (name, it.configuration().version().epoch(), it.fingerprint())).collect()
     }
 
     /// The epochs under which members went by different configurations: none, unless something is broken.

@@ -31,9 +31,8 @@ use super::target::Seat;
 use crate::beliefs::Beliefs;
 use crate::history::{Header, History, Model};
 use crate::invariants::{
-    FinalState, Invariant, Violation, dots_naming_two_values, false_concurrency, false_dominance,
-    lost_acknowledged_writes, missed_by_quorums, not_converged, overwritten_yet_held, undone_by_older,
-    values_nobody_wrote,
+    FinalState, Invariant, Violation, dots_naming_two_values, missed_by_quorums, not_converged, of_siblings,
+    undone_by_older, values_nobody_wrote,
 };
 use crate::ledger::Ledger;
 use crate::pacing::Load;
@@ -447,13 +446,7 @@ pub(super) fn violations(
     }
     let owners = owners(homes);
     let mut violations = match ledger.model() {
-        Model::Siblings => {
-            let mut violations = lost_acknowledged_writes(ledger, state, disks_lost);
-            violations.extend(false_concurrency(ledger));
-            violations.extend(false_dominance(ledger));
-            violations.extend(overwritten_yet_held(ledger, &state.of_owners(&owners), disks_lost));
-            violations
-        }
+        Model::Siblings => of_siblings(ledger, state, &state.of_owners(&owners), disks_lost),
         Model::Register => undone_by_older(&history.operations, state, disks_lost),
         // No store that is run here keeps them.
         Model::Set | Model::List => Vec::new(),

@@ -53,7 +53,8 @@ impl<T: Target> Session<T> {
     /// Sends what is planned, now, and waits for what comes of it. It was `due` earlier, or now.
     pub(super) async fn perform(&mut self, id: u64, planned: PlannedOperation, due: Instant) -> Operation {
         let known = || self.last.get(&planned.key).or_else(|| self.loaded.get(&planned.key));
-        let basis = known().filter(|_| planned.basis != Basis::Blind).cloned();
+        let has_basis = planned.kind != Kind::Get && planned.basis != Basis::Blind;
+        let basis = has_basis.then(known).flatten().cloned();
         // Without a context there is nothing that a delete could name.
         let kind = if planned.kind == Kind::Delete && basis.is_none() { Kind::Get } else { planned.kind };
         let level = if kind == Kind::Get { planned.level } else { planned.write_level };

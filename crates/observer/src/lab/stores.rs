@@ -192,7 +192,8 @@ trait Member: Target {
             })?;
         }
         let gone =
-            wait_for_agreement(members, || owners(homes), || true, Instant::now() + CLEAR_TIMEOUT).await;
+            wait_for_agreement(members, || owners(homes), || None, || true, Instant::now() + CLEAR_TIMEOUT)
+                .await;
         let what = "and the others do not come to agree: are they replicas of one primary, named first?";
         gone.all.map(drop).ok_or_else(|| member_fails(name, what.to_owned()))
     }

@@ -19,8 +19,8 @@ use super::experiment::{Experiment, Findings};
 use crate::check::{Settings, check};
 use crate::history::{History, Kind, Level, Model, Operation, Version};
 use crate::invariants::{
-    FinalState, Invariant, dots_naming_two_values, false_concurrency, false_dominance, missed_by_quorums,
-    overwritten_yet_held, values_nobody_wrote,
+    FinalState, Invariant, Violation, dots_naming_two_values, missed_by_quorums, of_siblings,
+    values_nobody_wrote,
 };
 use crate::ledger::Ledger;
 use crate::workload::{Arrivals, Keys, SessionsAt, Spread, ValueBytes, Workload, Ycsb};
@@ -450,9 +450,15 @@ fn bring_a_deleted_value_back(history: &History) {
         .expect("some delete knew a value");
     let keys = SortedMap::from([(key.clone(), SortedSet::from([back]))]);
     let state = FinalState { replicas: SortedMap::from([("node0".to_owned(), keys)]) };
-    let found = overwritten_yet_held(&Ledger::of(history), &state, 0);
+    let found = breaches(history, &state, Invariant::OverwrittenStaysGone);
     assert!(found.iter().any(|it| it.key == key), "{found:?}");
-    assert_eq!(overwritten_yet_held(&Ledger::of(history), &FinalState::default(), 0), []);
+    assert_eq!(breaches(history, &FinalState::default(), Invariant::OverwrittenStaysGone), []);
+}
+
+/// Those of one invariant, if owners hold `state` at the end.
+fn breaches(history: &History, state: &FinalState, invariant: Invariant) -> Vec<Violation> {
+    let all = of_siblings(&Ledger::of(history), state, state, 0);
+    all.into_iter().filter(|it| it.invariant == invariant).collect()
 }
 
 /// A coordinator that counts from the start again.
@@ -497,7 +503,7 @@ fn return_what_was_overwritten(mut history: History) {
         .expect("some get returned what overwrote another");
     read.returned.push(old.clone());
     let id = read.id;
-    let found = false_concurrency(&Ledger::of(&history));
+    let found = breaches(&history, &FinalState::default(), Invariant::FalseConcurrency);
     assert!(found.iter().any(|it| it.operations[0] == id), "{found:?}");
 }
 
@@ -508,7 +514,9 @@ fn drop_a_sibling(history: &History) {
         let mut history = history.clone();
         history.operations[at].returned.pop();
         let read = history.operations[at].id;
-        false_dominance(&Ledger::of(&history)).iter().any(|it| it.operations[0] == read)
+        breaches(&history, &FinalState::default(), Invariant::FalseDominance)
+            .iter()
+            .any(|it| it.operations[0] == read)
     });
     assert!(found.count() > 0, "some sibling was an acknowledged put that nobody deleted");
 }

@@ -1,15 +1,21 @@
 //! Reads that tell the order clients know of, and reads that do not.
 
-use super::{false_concurrency, false_dominance};
 use crate::history::{Clock, Operation, Version};
 use crate::invariants::tests::{delete, dot, get, history, put, tombstone, unknown, value};
+use crate::invariants::{FinalState, Invariant, of_siblings};
 
 fn siblings(operations: &[Operation]) -> Vec<Vec<u64>> {
-    false_concurrency(&history(operations)).into_iter().map(|it| it.operations).collect()
+    breaches(operations, Invariant::FalseConcurrency)
 }
 
 fn dropped(operations: &[Operation]) -> Vec<Vec<u64>> {
-    false_dominance(&history(operations)).into_iter().map(|it| it.operations).collect()
+    breaches(operations, Invariant::FalseDominance)
+}
+
+fn breaches(operations: &[Operation], invariant: Invariant) -> Vec<Vec<u64>> {
+    let nothing = FinalState::default();
+    let all = of_siblings(&history(operations), &nothing, &nothing, 0).into_iter();
+    all.filter(|it| it.invariant == invariant).map(|it| it.operations).collect()
 }
 
 /// A get whose context covers the dots of the operations up to `covered`.
