@@ -1,7 +1,6 @@
 //! How each is asked: chinwag by its client, etcd over gRPC, Redis in plain RESP with a connection for each session, as `WAIT`
 //! holds up a connection.
 
-use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Result, ensure};
@@ -218,10 +217,7 @@ async fn ask_http2(
 }
 
 fn name(key: usize) -> String {
-    // Of the right size at once.
-    let mut name = String::with_capacity(15);
-    write!(name, "key{key:012}").expect("a string takes anything");
-    name
+    format!("key{key:012}")
 }
 
 /// What a get and a put need of etcd's v3 API.
