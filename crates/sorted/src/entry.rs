@@ -27,9 +27,17 @@ impl<'a, K, V> Entry<'a, K, V> {
 
     /// Its value, which is made if it had none.
     pub fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
+        self.or_insert_with_key(|_| make())
+    }
+
+    /// The same for who makes it of the key.
+    pub fn or_insert_with_key(self, make: impl FnOnce(&K) -> V) -> &'a mut V {
         match self.found {
             Ok(place) => self.map.value_at(place),
-            Err(place) => self.map.insert_at(place, self.key, make()),
+            Err(place) => {
+                let value = make(&self.key);
+                self.map.insert_at(place, self.key, value)
+            }
         }
     }
 

@@ -222,23 +222,6 @@ impl<K: Ord, V> SortedMap<K, V> {
         Some(self.remove_at(place).1)
     }
 
-    /// Takes away the entries from `key` on.
-    #[must_use = "to drop them, say so"]
-    pub fn split_off<Q: Ord + ?Sized>(&mut self, key: &Q) -> Self
-    where
-        K: Borrow<Q>,
-    {
-        let (Ok(Place { chunk, index }) | Err(Place { chunk, index })) = self.find(key);
-        let mut upper = Self { chunks: self.chunks.split_off(chunk), len: 0 };
-        if let Some(shared) = upper.chunks.first_mut() {
-            let moved = shared.split_off(index);
-            self.chunks.push(std::mem::replace(shared, moved));
-        }
-        self.tidy();
-        upper.tidy();
-        upper
-    }
-
     /// The entries with these keys, rising; none if the range ends before it starts.
     pub fn range<Q: Ord + ?Sized, R: RangeBounds<Q>>(&self, keys: R) -> Range<'_, K, V>
     where

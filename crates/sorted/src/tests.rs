@@ -17,7 +17,6 @@ enum Step {
     Remove(u8),
     PopFirst,
     KeepMultiplesOf(u8),
-    SplitOff(u8, bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -29,7 +28,6 @@ fn step() -> impl Strategy<Value = Step> {
         15 => key().prop_map(Step::Remove),
         5 => Just(Step::PopFirst),
         1 => (1..9_u8).prop_map(Step::KeepMultiplesOf),
-        1 => (key(), any::<bool>()).prop_map(|(key, keeps_upper)| Step::SplitOff(key, keeps_upper)),
     ]
 }
 
@@ -49,13 +47,6 @@ macro_rules! take {
             Step::KeepMultiplesOf(divisor) => {
                 $map.retain(|key, _| key % divisor == 0);
                 $map.values_mut().for_each(|it| *it ^= divisor);
-                None
-            }
-            Step::SplitOff(key, keeps_upper) => {
-                let upper = $map.split_off(&key);
-                if keeps_upper {
-                    $map = upper;
-                }
                 None
             }
         }

@@ -156,8 +156,8 @@ impl Witnessed {
             self.add_delays(operation, coordinator);
         }
         let pools = &mut self.pools;
-        let pool = *self.groups.entry(group.clone()).or_insert_with(|| {
-            pools.push(Pool { group, operations: Vec::new() });
+        let pool = *self.groups.entry(group).or_insert_with_key(|group| {
+            pools.push(Pool { group: group.clone(), operations: Vec::new() });
             pools.len() - 1
         });
         let operations = &mut pools[pool].operations;

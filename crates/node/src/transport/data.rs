@@ -204,10 +204,10 @@ impl Links {
     }
 
     /// Sends a request to the member at `address` and waits for its answer, as long as the connection lives.
-    pub(crate) async fn call(&self, address: SocketAddr, body: Bytes) -> Result<Bytes, LinkError> {
+    pub(crate) async fn call(&self, address: SocketAddr, body: &[u8]) -> Result<Bytes, LinkError> {
         let (connection, caller) = self.open(address).await?;
         self.queues.calls.note(caller.queued() + 1);
-        caller.call(&body).await.map_err(|error| not_answered(address, &connection, &error))
+        caller.call(body).await.map_err(|error| not_answered(address, &connection, &error))
     }
 
     /// Opens a stream of its own to the member at `address`, for an exchange.

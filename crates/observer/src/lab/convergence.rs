@@ -49,7 +49,9 @@ pub(super) async fn wait_for_agreement<T: Target>(
     let mut keys: SortedMap<String, Instant> = SortedMap::new();
     loop {
         let (was_over, held) = (is_over(), fingerprint());
-        if held.is_none() || held != seen || since.is_none() && seen_at.elapsed() >= POLL_UNCHANGED {
+        let may_have_changed = held.is_none() || held != seen;
+        let is_overdue = since.is_none() && seen_at.elapsed() >= POLL_UNCHANGED;
+        if may_have_changed || is_overdue {
             let owners = owners();
             let state = peek(clients, &all).await;
             // Seen after the last answer, so the agreement is at least as old as this.

@@ -104,11 +104,12 @@ fn merge(files: &Files, stopping: &AtomicBool, added: &Receiver<()>) {
     while added.recv().is_ok() {
         let go_on = || !stopping.load(Ordering::Relaxed);
         let is_all_due = files.is_rewrite_due.swap(false, Ordering::Relaxed);
-        if let Err(error) = if is_all_due {
+        let merged = if is_all_due {
             files.tables.rewrite()
         } else {
             files.tables.compact(files.free().unwrap_or(0), go_on)
-        } {
+        };
+        if let Err(error) = merged {
             files.note_damage(&super::tables::read_error(super::Table::Keys, &error));
         }
     }

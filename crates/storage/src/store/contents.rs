@@ -190,9 +190,7 @@ impl Contents {
 
     /// Of all trees together.
     pub(super) fn total(&self) -> Sum {
-        let mut total = Sum::EMPTY;
-        self.trees.iter().for_each(|(_, tree)| total += tree.directory().total());
-        total
+        self.trees.iter().map(|(_, tree)| tree.directory().total()).sum()
     }
 
     /// When a version is taken to have been written that says so.
