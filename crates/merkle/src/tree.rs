@@ -13,7 +13,7 @@ use crate::directory::{Directory, Flags, RefineError, Refined};
 use crate::element::{Element, Sum};
 use crate::entries::{EntriesError, Entry, Leaf};
 use crate::interval::Interval;
-use pending::Pending;
+use pending::{Change, Pending};
 
 pub use saved::Checkpoint;
 
@@ -226,11 +226,11 @@ impl Tree {
         entries
     }
 
-    /// From when on comparisons count what the key at `position` holds, in milliseconds since 1970; 0 if all do. That is later
-    /// than it was written if it took the place of what a clock ahead of its own had stamped.
+    /// From when on comparisons count what the key at `position` holds, in milliseconds since 1970 and rounded down to a
+    /// cut; 0 if all do. That is later than it was written if it took the place of what a clock ahead of its own had stamped.
     #[must_use]
     pub fn counts_from(&self, position: u128, held: Option<Element>) -> u64 {
-        self.pending.stamp(position, held)
+        self.pending.counts_from(position, held)
     }
 
     /// Whether a key at `position` was written since a cut. A difference there may be no more than a write under way:
@@ -249,18 +249,14 @@ impl Tree {
     const fn of(directory: Directory) -> Self {
         Self {
             directory,
-            pending: Pending::EMPTY,
+            pending: Pending::new(),
             marks: SortedSet::new(),
             gone: SortedSet::new(),
             doubted: None,
         }
     }
 
-    fn changes(
-        &self,
-        cut: Cut,
-        interval: Interval,
-    ) -> Option<impl Iterator<Item = (u128, Option<Element>, Option<Element>)> + '_> {
+    fn changes(&self, cut: Cut, interval: Interval) -> Option<Vec<Change>> {
         self.pending.remembers(cut).then(|| self.pending.changes(cut, interval))
     }
 

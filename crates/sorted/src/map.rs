@@ -247,6 +247,12 @@ impl<K: Ord, V> SortedMap<K, V> {
         Range::between(&self.chunks, start, end)
     }
 
+    /// The entries from a key on, rising, with values that can be changed.
+    pub fn iter_mut_from(&mut self, key: &K) -> impl Iterator<Item = (&K, &mut V)> + use<'_, K, V> {
+        let (Ok(Place { chunk, index }) | Err(Place { chunk, index })) = self.find(key);
+        self.chunks[chunk..].iter_mut().flatten().skip(index).map(|(key, value)| (&*key, value))
+    }
+
     /// Where a key is, or else where it would be.
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Place, Place>
     where

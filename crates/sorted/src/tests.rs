@@ -71,6 +71,7 @@ proptest! {
             prop_assert_eq!(from_both_ends(ours.iter(), *bits), from_both_ends(model.iter(), *bits));
             prop_assert_eq!((ours.len(), ours.get(key)), (model.len(), model.get(key)));
             prop_assert_eq!(ours.first_key_value(), model.first_key_value());
+            prop_assert!(ours.iter_mut_from(key).eq(model.range_mut(*key..)));
             for end in [Bound::Included(*key), Bound::Excluded(*key), Bound::Unbounded] {
                 let keys = (start.map(|it| it / 2), end);
                 let within = model.iter().filter(|(key, _)| std::ops::RangeBounds::contains(&keys, *key));

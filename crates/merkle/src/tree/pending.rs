@@ -4,28 +4,54 @@
 //! A key with young versions has a *line*: the element it had before them, and one version for each cut that passed
 //! since, the latest of its time. The last of them is what the directory counts. Comparing at a cut, a line takes that
 //! out of the directory's sums and puts in the last version before the cut.
+//!
+//! Writes are entered into their lines many at a time, in the order of positions, or when somebody asks. One by one each would
+//! wait for memory several times, as keys are written all over.
 
-use std::collections::BTreeMap;
+use std::cell::{RefCell, RefMut};
 use std::ops::RangeInclusive;
+
+use chinwag_sorted::SortedMap;
 
 use crate::cut::{CUT_MILLIS, Cut};
 use crate::element::Element;
-use crate::interval::{Interval, POSITION_BITS};
+use crate::interval::Interval;
 
 /// Versions kept of one key, at most; beyond them the oldest is forgotten. Only stamps far in the future lead there.
 pub(super) const VERSIONS_MAX: usize = 16;
 /// Keys with young versions, at most; beyond them a young version counts at once, and may show as a difference.
 const LINES_MAX: usize = 1 << 18;
+/// Writes that wait to be entered, at most: the more lines there are, the more of them.
+const WRITES_MAX: RangeInclusive<usize> = 16..=512;
 
 /// A position, and a number that tells the lines of keys with colliding positions apart.
 type Name = (u128, u32);
+/// A position, what a key there holds, and what it held at a cut.
+pub(super) type Change = (u128, Option<Element>, Option<Element>);
 
 #[derive(Debug)]
 pub(super) struct Pending {
-    lines: BTreeMap<Name, Line>,
+    lines: RefCell<Lines>,
     /// Versions below are no longer told apart; without a floor, none are.
     floor: Option<Cut>,
+    /// No version has a later stamp.
+    latest: u64,
+}
+
+#[derive(Debug)]
+struct Lines {
+    entered: SortedMap<Name, Line>,
+    /// What is not entered yet, in the order in which it happened.
+    writes: Vec<Write>,
     named: u32,
+}
+
+#[derive(Debug)]
+struct Write {
+    position: u128,
+    old: Option<Element>,
+    new: Option<Element>,
+    stamp: u64,
 }
 
 #[derive(Debug)]
@@ -41,30 +67,27 @@ struct Line {
 }
 
 impl Pending {
-    pub(super) const EMPTY: Self = Self { lines: BTreeMap::new(), floor: None, named: 0 };
+    pub(super) const fn new() -> Self {
+        let lines = Lines { entered: SortedMap::new(), writes: Vec::new(), named: 0 };
+        Self { lines: RefCell::new(lines), floor: None, latest: 0 }
+    }
 
     /// Notes that a key's element became `new`, by a version written at `stamp`.
     pub(super) fn apply(&mut self, position: u128, old: Option<Element>, new: Option<Element>, stamp: u64) {
-        if let Some(line) = self.line_mut(position, old) {
-            let superseded = line.stamp;
-            (line.held, line.stamp) = (new, stamp.max(superseded));
-            if stamp / CUT_MILLIS > superseded / CUT_MILLIS {
-                line.note(superseded, old);
-                line.forget_same_time();
-            }
-        } else if !self.is_settled(stamp) && self.lines.len() < LINES_MAX {
-            self.named = self.named.wrapping_add(1);
-            self.lines
-                .insert((position, self.named), Line { before: old, earlier: Vec::new(), held: new, stamp });
+        let lines = self.lines.get_mut();
+        if lines.writes.len() >= lines.entered.len().clamp(*WRITES_MAX.start(), *WRITES_MAX.end()) {
+            lines.enter(self.floor);
         }
+        lines.writes.push(Write { position, old, new, stamp });
+        self.latest = self.latest.max(stamp);
     }
 
     /// Notes a version that arrived late: the key holds, and keeps, `held`, which has a later one.
     pub(super) fn file(&mut self, position: u128, held: Option<Element>, arrived: Element, stamp: u64) {
-        if self.is_settled(stamp) {
+        if is_settled(self.floor, stamp) {
             return;
         }
-        if let Some(line) = self.line_mut(position, held)
+        if let Some(line) = line_of(&mut self.entered(), position, held)
             && stamp < line.stamp
         {
             line.note(stamp, Some(arrived));
@@ -74,39 +97,46 @@ impl Pending {
 
     /// Forgets what no comparison at `floor` or a later cut asks for. What was forgotten at a higher floor counts at once.
     pub(super) fn settle(&mut self, floor: Cut) {
-        if self.floor.replace(floor) != Some(floor) {
-            self.lines.retain(|_, line| !line.settle(floor));
+        if self.floor != Some(floor) {
+            self.entered().retain(|_, line| !line.settle(floor));
+            self.lines.get_mut().writes.shrink_to_fit();
+            self.floor = Some(floor);
         }
     }
 
     /// By how much the sums at a cut differ from what they are now, line by line, in the order of positions: what to take
     /// out, and what to put in.
-    pub(super) fn changes(
-        &self,
-        cut: Cut,
-        interval: Interval,
-    ) -> impl Iterator<Item = (u128, Option<Element>, Option<Element>)> + '_ {
+    pub(super) fn changes(&self, cut: Cut, interval: Interval) -> Vec<Change> {
         let within = (interval.first(), 0)..=(interval.last(), u32::MAX);
-        let at_cut = move |((position, _), line): (&Name, &Line)| {
+        let at_cut = |((position, _), line): (&Name, &Line)| {
             (!cut.counts(line.stamp)).then(|| (*position, line.held, line.at(cut)))
         };
-        self.lines.range(within).filter_map(at_cut)
+        self.entered().range(within).filter_map(at_cut).collect()
     }
 
     /// Whether a key at a position has versions that do not count at a cut.
     pub(super) fn is_young(&self, position: u128, cut: Cut) -> bool {
-        Interval::new(position, POSITION_BITS).is_some_and(|point| self.changes(cut, point).next().is_some())
+        self.entered().range(at(position)).any(|(_, line)| !cut.counts(line.stamp))
     }
 
-    /// When what a key holds was written, or anything younger that it had held before; 0 if it counts at every cut.
-    pub(super) fn stamp(&self, position: u128, held: Option<Element>) -> u64 {
-        // Keys that hold nothing any more are not told apart.
-        self.lines
-            .range(at(position))
-            .filter(|(_, line)| line.held == held)
-            .map(|(_, line)| line.stamp)
-            .max()
-            .unwrap_or(0)
+    /// The last cut before what a key holds was written, or anything younger that it had held before, in milliseconds; 0 if it
+    /// counts at every cut.
+    pub(super) fn counts_from(&self, position: u128, held: Option<Element>) -> u64 {
+        let stamp = self.just_written(position, held).unwrap_or_else(|| {
+            let lines = self.entered();
+            // Keys that hold nothing any more are not told apart.
+            let own = lines.range(at(position)).filter(|(_, line)| line.held == held);
+            own.map(|(_, line)| line.stamp).max().unwrap_or(0)
+        });
+        stamp - stamp % CUT_MILLIS
+    }
+
+    /// The stamp of the last write if it is this key's, and no line need be looked at: it has one, and none is of a later time.
+    fn just_written(&self, position: u128, held: Option<Element>) -> Option<u64> {
+        let Lines { entered, writes, .. } = &*self.lines.borrow();
+        let last = writes.last().filter(|it| (it.position, it.new) == (position, held))?;
+        let has_line = !is_settled(self.floor, last.stamp) && entered.len() + writes.len() <= LINES_MAX;
+        (has_line && last.stamp / CUT_MILLIS == self.latest / CUT_MILLIS).then_some(last.stamp)
     }
 
     /// Whether comparisons at a cut can still be told from others.
@@ -115,29 +145,62 @@ impl Pending {
     }
 
     pub(super) fn clear(&mut self) {
-        self.lines.clear();
+        self.entered().clear();
     }
 
     pub(super) fn len(&self) -> usize {
-        self.lines.len()
+        self.entered().len()
     }
 
-    /// Each line's position, and how many superseded versions it has.
+    /// How many superseded versions there are.
     #[cfg(test)]
-    pub(super) fn lines(&self) -> impl Iterator<Item = (u128, usize)> + '_ {
-        self.lines.iter().map(|((position, ..), line)| (*position, line.earlier.len()))
+    pub(super) fn versions(&self) -> usize {
+        self.entered().values().map(|line| line.earlier.len()).sum()
     }
 
-    fn is_settled(&self, stamp: u64) -> bool {
-        self.floor.is_none_or(|floor| floor.counts(stamp))
-    }
-
-    fn line_mut(&mut self, position: u128, held: Option<Element>) -> Option<&mut Line> {
-        self.lines.range_mut(at(position)).map(|(_, line)| line).find(|line| line.held == held)
+    /// The lines, with all writes in them.
+    fn entered(&self) -> RefMut<'_, SortedMap<Name, Line>> {
+        let mut lines = self.lines.borrow_mut();
+        lines.enter(self.floor);
+        RefMut::map(lines, |it| &mut it.entered)
     }
 }
 
+impl Lines {
+    fn enter(&mut self, floor: Option<Cut>) {
+        self.writes.sort_by_key(|it| it.position);
+        for Write { position, old, new, stamp } in self.writes.drain(..) {
+            if let Some(line) = line_of(&mut self.entered, position, old) {
+                line.go_on(new, stamp);
+            } else if !is_settled(floor, stamp) && self.entered.len() < LINES_MAX {
+                self.named = self.named.wrapping_add(1);
+                let line = Line { before: old, earlier: Vec::new(), held: new, stamp };
+                self.entered.insert((position, self.named), line);
+            }
+        }
+    }
+}
+
+fn is_settled(floor: Option<Cut>, stamp: u64) -> bool {
+    floor.is_none_or(|floor| floor.counts(stamp))
+}
+
+fn line_of(lines: &mut SortedMap<Name, Line>, position: u128, held: Option<Element>) -> Option<&mut Line> {
+    let there = lines.iter_mut_from(&(position, 0)).take_while(|(name, _)| name.0 == position);
+    there.map(|(_, line)| line).find(|line| line.held == held)
+}
+
 impl Line {
+    /// Notes that the key holds another version.
+    fn go_on(&mut self, new: Option<Element>, stamp: u64) {
+        let (old, superseded) = (self.held, self.stamp);
+        (self.held, self.stamp) = (new, stamp.max(superseded));
+        if stamp / CUT_MILLIS > superseded / CUT_MILLIS {
+            self.note(superseded, old);
+            self.forget_same_time();
+        }
+    }
+
     /// Notes a superseded version.
     fn note(&mut self, stamp: u64, element: Option<Element>) {
         let place = self.earlier.partition_point(|(earlier, _)| *earlier <= stamp);

@@ -348,6 +348,28 @@ proptest! {
     }
 }
 
+proptest! {
+    /// Whether or not the writes before were entered into their lines.
+    #[test]
+    fn what_was_just_written_counts_from_the_latest_time_that_its_key_had(
+        writes in proptest::collection::vec((0u16..60, 0..3 * CUT_MILLIS), 0..200),
+    ) {
+        let floor = 50 * CUT_MILLIS;
+        let (mut tree, mut keys) = (Tree::new(Interval::WHOLE), SortedMap::new());
+        tree.settle(Cut::at(floor, 0));
+        for (number, (key, after)) in (0..).zip(writes) {
+            // Time goes on, and clocks differ by up to three cuts: at first some versions count at once.
+            let stamp = floor - CUT_MILLIS + 100 * number + after;
+            let ((position, _), new) = (at(key), Some(Element(number.into())));
+            let (held, latest) = keys.entry(key).or_insert((None, 0));
+            assert_eq!(tree.apply(position, std::mem::replace(held, new), new, stamp), None);
+            *latest = stamp.max(*latest);
+            let expected = if *latest < floor { 0 } else { *latest - *latest % CUT_MILLIS };
+            prop_assert_eq!(tree.counts_from(position, new), expected);
+        }
+    }
+}
+
 #[test]
 fn a_record_that_goes_and_one_that_comes_are_seen_as_they_were() {
     let start = 50 * CUT_MILLIS;
@@ -402,7 +424,7 @@ fn a_hot_key_is_remembered_once_for_each_time_between_cuts() {
         assert_eq!(tree.apply(1, held, new, start + write * 1_000), None);
         held = new;
     }
-    let kept: usize = tree.pending.lines().map(|(_, versions)| versions).sum();
+    let kept = tree.pending.versions();
     assert!(tree.young() == 1 && kept <= super::pending::VERSIONS_MAX, "{kept}");
     let last = Cut::at(start + 10_000 * 1_000, 0);
     assert_eq!(tree.total_at(last.before()), Some([Element(9_995)].into_iter().collect()));
