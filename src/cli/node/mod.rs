@@ -164,6 +164,7 @@ impl NodeCommand {
     }
 
     pub(crate) fn run(self, runtime: Runtime) -> Result<Exit, Failure> {
+        chinwag_allocator::keep_freed_memory();
         let (mut executor, urgent) = urgent::Executor::new(runtime);
         let (running, orders, appender) = executor.block_on(self.start(urgent))?;
         Ok(threads::run(executor, appender, running.serve(orders)).map_err(NodeError::Thread)??)

@@ -278,7 +278,7 @@ impl Configuration {
             let holders: Vec<&[NodeId]> = placements.iter().map(|it| &it.readers()[..]).collect();
             let goals = balance(self, &ring, n, &holders);
             placements.iter_mut().zip(goals).for_each(|(it, goal)| it.aim(goal, self.version.epoch()));
-            self.placements.0.insert(n, placements);
+            self.placements.set(n, placements);
         }
     }
 
@@ -307,7 +307,7 @@ impl Configuration {
                 let nobody: Vec<&[NodeId]> = self.founding.partitions.iter().map(|_| &[][..]).collect();
                 let owners = balance(self, &self.ring(), n.get(), &nobody).into_iter();
                 let placements = owners.map(|it| Placement::first(it, self.version.epoch())).collect();
-                self.placements.0.insert(n.get(), placements);
+                self.placements.set(n.get(), placements);
             }
         }
     }

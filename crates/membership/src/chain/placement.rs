@@ -171,6 +171,15 @@ impl Placements {
         self.0.get(&slot.n).and_then(|it| it.get(usize::from(slot.partition))).unwrap_or_else(|| &NOBODY)
     }
 
+    /// Sets those of one N. Equal owners are kept once, so that a request finds them in the processor's cache.
+    pub(super) fn set(&mut self, n: u8, mut placements: Vec<Placement>) {
+        let mut known = SortedMap::new();
+        for Placement { replicas, .. } in &mut placements {
+            *replicas = Arc::clone(known.entry(replicas.clone()).or_insert_with_key(Arc::clone));
+        }
+        self.0.insert(n, placements);
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (Slot, &Placement)> {
         self.0
             .iter()
@@ -209,9 +218,7 @@ impl TryFrom<Packed> for Placements {
         for (n, all) in tables {
             let is_sound = (1..=N_MAX).contains(&n) && all.len() <= 1 << u16::BITS;
             let all: Option<_> = all.iter().map(|it| it.renamed(|at| owners.get(at).copied())).collect();
-            placements
-                .0
-                .insert(n, all.filter(|_| is_sound).ok_or("these cannot be the owners of partitions")?);
+            placements.set(n, all.filter(|_| is_sound).ok_or("these cannot be the owners of partitions")?);
         }
         Ok(placements)
     }

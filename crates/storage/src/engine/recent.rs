@@ -6,8 +6,10 @@ use bytes::Bytes;
 use indexmap::IndexMap;
 use std::cmp::Ordering;
 
-/// What an entry takes beside its bytes: its place in the map, and what the allocator adds.
-const ENTRY_BYTES: usize = 128;
+/// What an entry takes beside its bytes: its place in the map and in the runs.
+const ENTRY_BYTES: usize = 112;
+/// Short records are kept together in blocks of this size, and a long one has its own.
+const BLOCK_BYTES: usize = 64 << 10;
 
 /// Whether bytes are to take the place of others that had so much room. Freeing that would hand the next allocation memory which has
 /// long left the processor's cache.
@@ -19,14 +21,34 @@ pub(crate) fn fits(bytes: &[u8], room: usize) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     tables: [Changed; Table::ALL.len()],
+    blocks: Blocks,
     bytes: usize,
+}
+
+/// The bytes of records, one behind the other. They are freed all at once, and by another thread: one by one they would leave holes all
+/// over the heap of the thread that writes.
+#[derive(Debug, Default)]
+struct Blocks {
+    all: Vec<Vec<u8>>,
+    /// The one that short records are added to.
+    open: usize,
+}
+
+/// Where a record is in the blocks.
+#[derive(Debug, Clone, Copy)]
+struct Span {
+    block: u32,
+    start: u32,
+    len: u32,
+    /// How long it may become there.
+    room: u32,
 }
 
 /// The keys of one table. They are found by their hash, and put in order many at a time: a search tree would wait for memory at
 /// each of its levels, with every write.
 #[derive(Debug, Default)]
 struct Changed {
-    records: IndexMap<Place, Option<Vec<u8>>>,
+    records: IndexMap<Place, Option<Span>>,
     /// All of them in sorted runs, one for each bit of their number: of 13 keys there are runs of 8, 4 and 1.
     runs: Vec<Slot>,
 }
@@ -54,13 +76,13 @@ impl Recent {
             self.bytes += ENTRY_BYTES + entry.key().len();
             Slot { prefix: prefix_of(entry.key()), index: runs.len() }
         });
-        let kept = entry.or_default();
-        self.bytes -= kept.as_ref().map_or(0, Vec::capacity);
-        match (&mut *kept, record) {
-            (Some(old), Some(new)) if fits(&new, old.capacity()) => new[..].clone_into(old),
-            (_, new) => *kept = new.map(Vec::from),
+        match (entry.or_default(), record) {
+            (Some(old), Some(new)) if fits(&new, old.room as usize) => self.blocks.overwrite(old, &new),
+            (kept, new) => {
+                self.bytes += new.as_ref().map_or(0, Bytes::len);
+                *kept = new.map(|it| self.blocks.add(it));
+            }
         }
-        self.bytes += kept.as_ref().map_or(0, Vec::capacity);
         if let Some(slot) = new {
             runs.push(slot);
             // The stable sort finds the runs that there are, and merges them.
@@ -71,7 +93,8 @@ impl Recent {
 
     /// What is known of a key: `None` if nothing, `Some(None)` if that it was removed.
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Option<Option<Bytes>> {
-        self.tables[table.index()].records.get(key).map(|it| it.as_deref().map(Bytes::copy_from_slice))
+        let known = self.tables[table.index()].records.get(key)?;
+        Some(known.map(|it| Bytes::copy_from_slice(self.blocks.get(it))))
     }
 
     /// What is known from `from` on and below `to`, which must not be lower.
@@ -80,7 +103,7 @@ impl Recent {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-    ) -> impl Iterator<Item = (&'a Place, &'a Option<Vec<u8>>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Place, Option<&'a [u8]>)> + use<'a> {
         let Changed { records, runs } = &self.tables[table.index()];
         let (mut rest, mut within) = (&runs[..], Vec::new());
         while !rest.is_empty() {
@@ -91,17 +114,18 @@ impl Recent {
         }
         std::iter::from_fn(move || {
             let runs = within.iter_mut().filter(|it| !it.is_empty());
-            records.get_index(runs.min_by(|a, b| compare(records, &a[0], &b[0]))?.split_off_first()?.index)
+            let first = runs.min_by(|a, b| compare(records, &a[0], &b[0]))?.split_off_first()?;
+            records.get_index(first.index).map(|(key, known)| (key, known.map(|it| self.blocks.get(it))))
         })
     }
 
     /// All of it, by table and in the order of keys.
-    pub(super) fn all(&self) -> impl Iterator<Item = (Table, &Place, &Option<Vec<u8>>)> {
+    pub(super) fn all(&self) -> impl Iterator<Item = (Table, &Place, Option<&[u8]>)> {
         let of = |table| self.range(table, b"", None).map(move |(key, record)| (table, key, record));
         Table::ALL.into_iter().flat_map(of)
     }
 
-    /// How much memory it takes, about.
+    /// How much memory it takes, about. A record that had to move has left its room behind.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -109,6 +133,38 @@ impl Recent {
     pub(super) fn len(&self) -> usize {
         self.tables.iter().map(|it| it.records.len()).sum()
     }
+}
+
+impl Blocks {
+    fn add(&mut self, record: Bytes) -> Span {
+        let len = record.len();
+        let block = if len > BLOCK_BYTES / 16 {
+            self.all.push(record.into());
+            self.all.len() - 1
+        } else {
+            if self.all.get(self.open).is_none_or(|it| it.capacity() - it.len() < len) {
+                self.open = self.all.len();
+                self.all.push(Vec::with_capacity(BLOCK_BYTES));
+            }
+            self.all[self.open].extend_from_slice(&record);
+            self.open
+        };
+        let [block, start, len] = [block, self.all[block].len() - len, len].map(narrow);
+        Span { block, start, len, room: len }
+    }
+
+    fn overwrite(&mut self, span: &mut Span, record: &[u8]) {
+        self.all[span.block as usize][span.start as usize..][..record.len()].copy_from_slice(record);
+        span.len = narrow(record.len());
+    }
+
+    fn get(&self, Span { block, start, len, .. }: Span) -> &[u8] {
+        &self.all[block as usize][start as usize..][..len as usize]
+    }
+}
+
+fn narrow(number: usize) -> u32 {
+    u32::try_from(number).expect("the log takes no longer record, and the memory has no more blocks")
 }
 
 /// How many of so many slots, which are some, stand before the last run.
@@ -136,18 +192,26 @@ mod tests {
         (0..9_usize, vec(0..3_u8, 0..4)).prop_map(|(zeros, end)| [vec![0; zeros], end].concat())
     }
 
+    /// Some have a block of their own, and the others fill several.
+    fn record() -> impl Strategy<Value = Option<Vec<u8>>> {
+        let lengths = prop_oneof![0..9_usize, 0..BLOCK_BYTES / 12];
+        prop::option::of((any::<u8>(), lengths).prop_map(|(byte, length)| vec![byte; length]))
+    }
+
     proptest! {
         #[test]
-        fn it_is_an_ordered_map(steps in vec((key(), any::<Option<Vec<u8>>>(), [key(), key()]), 0..150)) {
+        fn it_is_an_ordered_map(steps in vec((key(), record(), [key(), key()]), 0..150)) {
             let (mut recent, mut model) = (Recent::default(), BTreeMap::new());
             for (key, record, mut ends) in steps {
                 recent.set(Table::Keys, key[..].into(), record.clone().map(Bytes::from));
                 model.insert(Place::from(key), record);
                 ends.sort();
                 let within = model.range(Place::from(&ends[0][..])..Place::from(&ends[1][..]));
+                let within = within.map(|(key, record)| (key, record.as_deref()));
                 prop_assert!(recent.range(Table::Keys, &ends[0], Some(&ends[1])).eq(within));
             }
-            prop_assert!(recent.all().map(|(_, key, record)| (key, record)).eq(&model));
+            let all = model.iter().map(|(key, record)| (Table::Keys, key, record.as_deref()));
+            prop_assert!(recent.all().eq(all));
         }
     }
 }

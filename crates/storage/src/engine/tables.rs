@@ -89,7 +89,7 @@ impl Tables {
     /// power.
     pub(super) fn add(&self, recent: &Recent, last_batch: u64) -> Result<(), lsm_tree::Error> {
         self.fill(
-            recent.all().map(|(table, key, record)| (table, key, record.clone().map(Bytes::from))),
+            recent.all().map(|(table, key, record)| (table, key, record.map(Bytes::copy_from_slice))),
             last_batch,
         )
     }

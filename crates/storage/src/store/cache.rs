@@ -10,8 +10,10 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// What a state takes beside its bytes: its place in the cache, and what the allocator adds.
-const ENTRY_BYTES: u64 = 88;
+/// What a state takes beside its bytes: its place in the cache.
+const ENTRY_BYTES: u64 = 72;
+/// The allocator rounds up to about this anyway, and so a context can grow a little where it is.
+const ROOM_STEP: usize = 32;
 /// What a key state of middling size weighs; only a hint for the cache's own bookkeeping.
 const WEIGHT_TYPICAL: u64 = 1024;
 
@@ -31,7 +33,7 @@ fn states(bytes: u64) -> States {
 
 /// The body of a record and its element, which costs a hash of all of it to compute.
 pub(super) struct Hot {
-    /// What a longer one has left may follow it.
+    /// Room for a longer one may follow it.
     body: Box<[u8]>,
     pub(super) element: Element,
 }
@@ -69,7 +71,11 @@ impl HotStates {
             hot.element = element;
             return hot.body[..body.len()].copy_from_slice(body);
         }
-        self.states.insert(hash, Hot { body: body.into(), element });
+        let room = body.len().next_multiple_of(ROOM_STEP);
+        let mut kept = Vec::with_capacity(room);
+        kept.extend_from_slice(body);
+        kept.resize(room, 0);
+        self.states.insert(hash, Hot { body: kept.into(), element });
     }
 
     pub(super) fn remove(&mut self, key: &StoreKey) {

@@ -49,8 +49,8 @@ pub(super) struct Replica {
     /// The actors of whom the disk may say more or less than a tree's clock: what was forgotten, or lost, since it was
     /// stored.
     pub(super) forgotten: SortedMap<TreeId, SortedSet<Actor>>,
-    /// The actors of whose versions held here the disk may say less than a tree's clock, and from which number on.
-    pub(super) unsaved: ByTree<SortedMap<Actor, u64>>,
+    /// The dots of which the disk may say less than a tree's clock: of each actor all from some number on.
+    pub(super) unsaved: ByTree<Causal>,
     /// How often records of a tree were found bad, since the store was opened. An exchange that is under way then ends
     /// ([`Swap`](super::Swap)).
     pub(super) losses: SortedMap<TreeId, u64>,
@@ -188,8 +188,7 @@ impl Replica {
         } else if is_news {
             let unsaved = self.unsaved.or_default(tree);
             for dot in news {
-                let from = unsaved.entry(dot.actor).or_insert(dot.seq);
-                *from = dot.seq.min(*from);
+                unsaved.insert_run(dot.actor, dot.seq, u64::MAX);
             }
             self.put_clock_of_gone(&mut batch, tree, incoming, &state);
         }
@@ -320,7 +319,7 @@ impl Replica {
         actors.dedup();
         for actor in actors {
             if let Some(unsaved) = self.unsaved.get_mut(tree) {
-                unsaved.remove(&actor);
+                unsaved.remove_run(actor, 1, u64::MAX);
             }
             let (place, dots) = (format::clock_key(tree, actor), self.clock(tree).of(actor));
             format::set(batch, Table::Clocks, place, Some(&dots).filter(|it| !it.is_empty()));
@@ -335,8 +334,8 @@ impl Replica {
     fn put_clock_of_gone(&mut self, batch: &mut Batch, tree: TreeId, before: &KeyState, after: &KeyState) {
         let Some(unsaved) = self.unsaved.get(tree) else { return };
         let gone = before.siblings().iter().map(|it| it.dot).filter(|&dot| !after.has(dot));
-        let is_unsaved = |dot: &Dot| unsaved.get(&dot.actor).is_some_and(|&from| from <= dot.seq);
-        let gone: SmallVec<[Actor; 4]> = gone.filter(is_unsaved).map(|dot| dot.actor).collect();
+        let gone: SmallVec<[Actor; 4]> =
+            gone.filter(|&dot| unsaved.covers(dot)).map(|dot| dot.actor).collect();
         if self.obeys(Rule::StoredBeforeGone) {
             self.put_clock(batch, tree, gone);
         }

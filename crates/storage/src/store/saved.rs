@@ -103,7 +103,7 @@ impl Replica {
         let mut batch = Batch::default();
         // Without the marks nobody would read the records for what the stored clock lacks.
         let unsaved = self.unsaved.remove(tree).unwrap_or_default();
-        self.put_clock(&mut batch, tree, unsaved.into_keys());
+        self.put_clock(&mut batch, tree, unsaved.actors());
         for first in &checkpoint.gone {
             batch.remove(Table::Sums, format::sum_key(tree, *first));
         }

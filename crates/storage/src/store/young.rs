@@ -5,33 +5,72 @@ use chinwag_merkle::{CUT_MILLIS, Cut};
 
 /// The dots of each stretch between two cuts, with the time at which it begins. They are a few runs, however much is written.
 #[derive(Debug, Default)]
-pub(super) struct Young(Vec<(u64, Causal)>);
+pub(super) struct Young {
+    /// That which nearly all writes are of.
+    last: (u64, Causal),
+    earlier: Vec<(u64, Causal)>,
+}
 
 impl Young {
     pub(super) fn note(&mut self, written_at: u64, (first, last): (Dot, u64)) {
-        let begins = written_at - written_at % CUT_MILLIS;
-        let place = self.0.iter().rposition(|it| it.0 == begins).unwrap_or_else(|| {
-            self.0.push((begins, Causal::EMPTY));
-            self.0.len() - 1
-        });
-        self.0[place].1.insert_run(first.actor, first.seq, last);
+        self.stretch(written_at - written_at % CUT_MILLIS).insert_run(first.actor, first.seq, last);
     }
 
     /// The dots that do not count at a cut.
     pub(super) fn at(&self, cut: Cut) -> Causal {
         let mut young = Causal::EMPTY;
-        for (_, dots) in self.0.iter().filter(|it| !cut.counts(it.0)) {
+        for (_, dots) in self.earlier.iter().chain([&self.last]).filter(|it| !cut.counts(it.0)) {
             young.unite(dots);
         }
         young
     }
 
     /// A time that counts at the same cuts as the youngest dot; 0 if there is none.
-    pub(super) fn latest(&self) -> u64 {
-        self.0.iter().map(|it| it.0).max().unwrap_or(0)
+    pub(super) const fn latest(&self) -> u64 {
+        self.last.0
     }
 
     pub(super) fn forget(&mut self, is_settled: impl Fn(u64) -> bool) {
-        self.0.retain(|it| !is_settled(it.0));
+        self.earlier.retain(|it| !is_settled(it.0));
+        if is_settled(self.last.0) {
+            self.last = Default::default();
+        }
+    }
+
+    fn stretch(&mut self, begins: u64) -> &mut Causal {
+        if begins > self.last.0 {
+            self.earlier.push(std::mem::replace(&mut self.last, (begins, Causal::EMPTY)));
+        }
+        if begins == self.last.0 {
+            return &mut self.last.1;
+        }
+        let place = self.earlier.iter().rposition(|it| it.0 == begins).unwrap_or_else(|| {
+            self.earlier.push((begins, Causal::EMPTY));
+            self.earlier.len() - 1
+        });
+        &mut self.earlier[place].1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::version::Actor;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_cut_hides_the_dots_noted_for_it_or_later(times in prop::collection::vec(0..6 * CUT_MILLIS, 0..30), settled in 0..8_u64) {
+            let (mut young, floor) = (Young::default(), settled * CUT_MILLIS);
+            let dots = (1..).map(|seq| Dot::new(Actor(7), seq)).zip(times);
+            dots.clone().for_each(|(dot, at)| young.note(at, (dot, dot.seq)));
+            young.forget(|at| at < floor);
+            for from in (0..8).map(|it| it * CUT_MILLIS) {
+                let hidden = dots.clone().filter(|(_, at)| *at >= from.max(floor)).map(|(dot, _)| dot);
+                prop_assert_eq!(young.at(Cut::at(from, 0)), hidden.collect::<Causal>());
+            }
+            let latest = dots.map(|(_, at)| at - at % CUT_MILLIS).filter(|at| *at >= floor).max();
+            prop_assert_eq!(young.latest(), latest.unwrap_or(0));
+        }
     }
 }

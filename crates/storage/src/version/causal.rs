@@ -122,7 +122,8 @@ impl Causal {
         self.subtract(&ours_alone);
     }
 
-    fn remove_run(&mut self, actor: Actor, first: u64, last: u64) {
+    /// Takes the dots `first..=last` of `actor` away.
+    pub(crate) fn remove_run(&mut self, actor: Actor, first: u64, last: u64) {
         let touched = self.between(Dot::new(actor, first), Dot::new(actor, last));
         let cut = |&(start, end): &(Dot, u64)| {
             let before = (start.seq < first).then(|| (start, first - 1));

@@ -202,7 +202,7 @@ impl Writer {
                 (None, _) => older.next(),
             };
             let Some((key, record)) = next else { return Ok(Changes { changes, more: false }) };
-            changes.push((Bytes::copy_from_slice(key), record.clone().map(Bytes::from)));
+            changes.push((Bytes::copy_from_slice(key), record.map(Bytes::copy_from_slice)));
         }
         Ok(Changes { changes, more: true })
     }
