@@ -402,27 +402,23 @@ impl Client {
     /// then the contact.
     async fn ask_in_turn(
         &self,
-        owners: Vec<Contact>,
+        owners: Vec<Arc<Contact>>,
         request: Request,
         patience: Duration,
     ) -> Result<Response, RequestError> {
         match &self.way {
-            // Its future is large, and a gateway in a member would move it with each request.
-            Way::Quic(connections) => {
-                Box::pin(Self::ask_over_quic(connections, owners, request, patience)).await
-            }
+            Way::Quic(connections) => Self::ask_over_quic(connections, owners, &request, patience).await,
             Way::InProcess(member) => ask_in_process(member, request).await,
         }
     }
 
     async fn ask_over_quic(
         connections: &Arc<Connections>,
-        owners: Vec<Contact>,
-        request: Request,
+        owners: Vec<Arc<Contact>>,
+        request: &Request,
         patience: Duration,
     ) -> Result<Response, RequestError> {
         let is_write = matches!(request, Request::Put { .. });
-        let body = codec::to_vec(&request);
         let mut owners = owners.into_iter();
         let mut refused = None;
         let mut attempts_left = connections.choices();
@@ -430,7 +426,7 @@ impl Client {
         loop {
             let owner = owners.next();
             let is_owner = owner.is_some();
-            let Contact { address, connection, caller } = match owner {
+            let member = match owner {
                 Some(owner) => owner,
                 None => {
                     attempts_left = attempts_left.saturating_sub(1);
@@ -440,7 +436,8 @@ impl Client {
                     })?
                 }
             };
-            let error = match timeout_at(deadline, caller.call(&body)).await {
+            let &Contact { address, ref connection, ref caller } = &*member;
+            let error = match timeout_at(deadline, caller.request(request)).await {
                 Ok(Ok(answer)) => match understand(&answer) {
                     Err(error @ RequestError::Unavailable(_)) if is_owner => {
                         connections.doubt();
@@ -448,8 +445,8 @@ impl Client {
                         continue;
                     }
                     answer => {
-                        if is_cut_off(&request, &answer) && connections.choices() > 1 {
-                            connections.abandon(&caller);
+                        if is_cut_off(request, &answer) && connections.choices() > 1 {
+                            connections.abandon(caller);
                         }
                         return answer;
                     }
@@ -465,8 +462,8 @@ impl Client {
             if is_owner {
                 connections.doubt();
             }
-            connections.abandon(&caller);
-            if let Some(reason) = refused_certificate(&connection) {
+            connections.abandon(caller);
+            if let Some(reason) = refused_certificate(connection) {
                 if attempts_left == 0 {
                     return Err(RequestError::Connect { address, reason });
                 }
@@ -488,7 +485,7 @@ impl Client {
     }
 
     /// The owners of `key` that can be asked; none for a request that is traced, as it measures the contact.
-    fn owners(&self, key: &[u8], options: &RequestOptions) -> Vec<Contact> {
+    fn owners(&self, key: &[u8], options: &RequestOptions) -> Vec<Arc<Contact>> {
         match &self.way {
             Way::Quic(connections) if options.trace.is_none() => {
                 connections.owners(&self.bucket, key, self.timeout)

@@ -43,20 +43,26 @@ pub(crate) struct Connections {
 struct Contacts {
     /// Index of the address in use, or to be tried next.
     next: usize,
-    open: Option<Contact>,
+    open: Option<Arc<Contact>>,
     /// When and why no member could be reached.
     failed: Option<(Instant, Unreachable)>,
+}
+
+impl Contacts {
+    fn usable(&self) -> Option<Arc<Contact>> {
+        self.open.clone().filter(|it| !it.caller.is_closed())
+    }
 }
 
 /// The members that are asked for the keys they own.
 #[derive(Debug, Default)]
 struct Owners {
     routes: Routes,
-    connected: SortedMap<SocketAddr, Contact>,
+    connected: SortedMap<SocketAddr, Arc<Contact>>,
 }
 
 /// A member that is connected to.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Contact {
     pub(crate) address: SocketAddr,
     pub(crate) connection: quinn::Connection,
@@ -95,8 +101,8 @@ impl Connections {
         let owners = self.owners.as_ref().map(|it| std::mem::take(&mut *it.lock()));
         let owners = owners.into_iter().flat_map(|it| it.connected.into_values());
         let contact = self.contacts.lock().await.open.take();
-        for Contact { connection, .. } in contact.into_iter().chain(owners) {
-            connection.close(0u32.into(), b"done");
+        for member in contact.into_iter().chain(owners) {
+            member.connection.close(0u32.into(), b"done");
         }
         // A goodbye is sent by the connection's own task: whoever ends the runtime next would silence it, and the member would
         // hold the connection until it idles out.
@@ -104,16 +110,22 @@ impl Connections {
     }
 
     /// The open connection to the contact, or a new one to the next address that takes it.
-    pub(crate) async fn contact(self: &Arc<Self>, deadline: Instant) -> Result<Contact, Unreachable> {
+    pub(crate) async fn contact(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Contact>, Unreachable> {
+        match self.contacts.try_lock().ok().and_then(|it| it.usable()) {
+            Some(contact) => Ok(contact),
+            // This future is large, and every request would carry it.
+            None => Box::pin(self.find_contact(deadline)).await,
+        }
+    }
+
+    async fn find_contact(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Contact>, Unreachable> {
         // Whoever holds the lock is dialling.
         let mut contacts = match timeout_at(deadline, self.contacts.lock()).await {
             Ok(contacts) => contacts,
             Err(_elapsed) => return Err((self.addresses.lock()[0], silent())),
         };
-        if let Some(contact) = &contacts.open
-            && !contact.caller.is_closed()
-        {
-            return Ok(contact.clone());
+        if let Some(contact) = contacts.usable() {
+            return Ok(contact);
         }
         contacts.open = None;
         if contacts.failed.as_ref().is_none_or(|(when, _)| when.elapsed() > RECONNECT_PAUSE) {
@@ -180,7 +192,7 @@ impl Connections {
         bucket: &Option<String>,
         key: &[u8],
         patience: Duration,
-    ) -> Vec<Contact> {
+    ) -> Vec<Arc<Contact>> {
         let Some(owners) = &self.owners else { return Vec::new() };
         let mut owners = owners.lock();
         let Owners { routes, connected } = &mut *owners;
@@ -206,15 +218,19 @@ impl Connections {
 
     /// Learns who owns the keys of a bucket, from this owner or else the contact. It connects to nobody for it: the client may have
     /// been closed.
-    async fn learn_ring(self: Arc<Self>, bucket: Option<String>, owner: Option<Contact>, patience: Duration) {
+    async fn learn_ring(
+        self: Arc<Self>,
+        bucket: Option<String>,
+        owner: Option<Arc<Contact>>,
+        patience: Duration,
+    ) {
         let Some(owners) = &self.owners else { return };
         let member = match owner {
             None => self.contacts.lock().await.open.clone(),
             owner => owner,
         };
         let ask = async |request| {
-            let request = codec::to_vec(&request);
-            let answer = member.as_ref()?.caller.call(&request);
+            let answer = member.as_ref()?.caller.request(&request);
             codec::decode(&timeout(patience, answer).await.ok()?.ok()?).ok()
         };
         let ring = ask(Request::Ring { bucket: bucket.clone() }).await;
@@ -231,14 +247,14 @@ impl Connections {
     /// Connects to an owner, unless it is the contact.
     async fn connect_owner(self: Arc<Self>, address: SocketAddr) {
         let Some(owners) = &self.owners else { return };
-        let contact = self.contacts.lock().await.open.clone();
-        let owner = match contact.filter(|it| it.address == address && !it.caller.is_closed()) {
+        let contact = self.contacts.lock().await.usable();
+        let owner = match contact.filter(|it| it.address == address) {
             Some(contact) => contact,
             None => match self.clone().connect(address, Instant::now() + CONNECT_TIMEOUT).await {
                 Ok((owner, driver)) => {
                     tokio::spawn(driver);
                     // A member learns of a stream with its first request, and only then says goodbye on it.
-                    timeout(CONNECT_TIMEOUT, owner.caller.call(&codec::to_vec(&Request::Ready))).await.ok();
+                    timeout(CONNECT_TIMEOUT, owner.caller.request(&Request::Ready)).await.ok();
                     owner
                 }
                 Err(_unreachable) => return,
@@ -257,7 +273,7 @@ impl Connections {
         self: Arc<Self>,
         address: SocketAddr,
         deadline: Instant,
-    ) -> Result<(Contact, impl Future<Output = ()> + Send + 'static), Unreachable> {
+    ) -> Result<(Arc<Contact>, impl Future<Output = ()> + Send + 'static), Unreachable> {
         let handshake = async {
             let connecting = self
                 .endpoint
@@ -266,7 +282,7 @@ impl Connections {
             let connection = connecting.await?;
             let (send, recv) = connection.open_bi().await?;
             let (caller, driver) = Caller::new(connection.clone(), send, recv, None);
-            Ok((Contact { address, connection, caller }, driver))
+            Ok((Arc::new(Contact { address, connection, caller }), driver))
         };
         match timeout_at(deadline.min(Instant::now() + CONNECT_TIMEOUT), handshake).await {
             Ok(connected) => connected.map_err(|reason| (address, reason)),

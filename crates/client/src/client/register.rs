@@ -6,7 +6,6 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::codec;
 use chinwag_protocol::credential::{DialError, refused_certificate};
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::register::{
@@ -326,7 +325,7 @@ impl<'a> Attempts<'a> {
 
 async fn call(member: &Contact, request: &Request, patience: Duration) -> Result<Response, RequestError> {
     let address = member.address;
-    let error = match timeout(patience + ANSWER_GRACE, member.caller.call(&codec::to_vec(request))).await {
+    let error = match timeout(patience + ANSWER_GRACE, member.caller.request(request)).await {
         Ok(Ok(answer)) => return understand(&answer),
         Ok(Err(error)) => error,
         Err(_elapsed) => return Err(RequestError::Unknown(format!("{address} did not answer in time"))),

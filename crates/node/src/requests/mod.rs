@@ -42,7 +42,7 @@ use crate::replica::Replica;
 use crate::witness::Moment;
 pub(crate) use get::Get;
 use outcomes::{Asker, Outcomes};
-use pending::{Client, Pending, Question, Request, Said, Step, Surroundings, Work};
+use pending::{Client, Pending, Question, Request, Said, Step, Steps, Surroundings, Work};
 pub(crate) use staleness::StalenessCounts;
 use tokens::Tokens;
 use voting::Voting;
@@ -64,8 +64,6 @@ pub(crate) struct Requests {
     replica: Arc<Replica>,
     context_key: ContextKey,
     pending: Mutex<Pending<Asker>>,
-    /// Empty lists, to be filled again. There are several, as one step may lead to others.
-    spare_steps: Mutex<Vec<Vec<Step<Asker>>>>,
     /// Something is to be ended sooner than was known.
     sooner: Notify,
     /// For reads that wait for what their sessions depend on.
@@ -99,7 +97,6 @@ impl Requests {
             replica,
             context_key,
             pending: Mutex::default(),
-            spare_steps: Mutex::default(),
             sooner: Notify::new(),
             seats: Arc::new(Semaphore::new(waiting::WAITING_MAX)),
         });
@@ -135,7 +132,7 @@ impl Requests {
 
     /// Takes up a request and asks these members; `None` if the member stops. Returns the tag of the first one's answer.
     fn begin(&self, request: Request<Asker>, targets: &[Target]) -> Option<u64> {
-        let mut steps = self.spare_steps.lock().pop().unwrap_or_default();
+        let mut steps = Steps::new();
         let mut pending = self.pending.lock();
         let is_first = pending.next_deadline().is_none_or(|first| request.deadline < first);
         let tag = pending.begin(request, targets, &mut steps);
@@ -143,7 +140,7 @@ impl Requests {
         if is_first {
             self.sooner.notify_one();
         }
-        self.carry_out(steps);
+        self.carry_out(&mut steps);
         tag
     }
 
@@ -152,8 +149,8 @@ impl Requests {
         self.happened(|pending, around, steps| pending.answered(tag, result, around, steps));
     }
 
-    fn happened(&self, what: impl FnOnce(&mut Pending<Asker>, &Surroundings<'_>, &mut Vec<Step<Asker>>)) {
-        let mut steps = self.spare_steps.lock().pop().unwrap_or_default();
+    fn happened(&self, what: impl FnOnce(&mut Pending<Asker>, &Surroundings<'_>, &mut Steps<Asker>)) {
+        let mut steps = Steps::new();
         let around = Surroundings {
             last_stamp: &|place| (place.bucket.kind == Kind::Lww).then(|| self.replica.last_stamp())?,
             takes_writes: &|member| self.cluster.takes_writes(member),
@@ -161,10 +158,10 @@ impl Requests {
             time: &|| self.ambient.clocks.now(),
         };
         what(&mut self.pending.lock(), &around, &mut steps);
-        self.carry_out(steps);
+        self.carry_out(&mut steps);
     }
 
-    fn carry_out(&self, mut steps: Vec<Step<Asker>>) {
+    fn carry_out(&self, steps: &mut Steps<Asker>) {
         for step in steps.drain(..) {
             match step {
                 Step::Ask(question) => {
@@ -201,7 +198,6 @@ impl Requests {
                 Step::Hint { place, state, missed } => self.keep_hints(&place, &state, &missed),
             }
         }
-        self.spare_steps.lock().push(steps);
     }
 
     /// Begins a request anew, under the newest configuration.

@@ -13,7 +13,7 @@ use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
 use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{Actor, Causal, Dot, KeyState, Stamp};
-use smallvec::smallvec;
+use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
 use super::session::{Missing, SessionRead};
@@ -150,6 +150,9 @@ pub(super) enum Step<A> {
     },
 }
 
+/// What follows from one event: mostly a step or none.
+pub(super) type Steps<A> = SmallVec<[Step<A>; 2]>;
+
 impl<A> Step<A> {
     /// For the owners that answered a get with less than others, if there are any.
     fn repair(
@@ -237,7 +240,7 @@ impl<A> Pending<A> {
         &mut self,
         request: Request<A>,
         targets: &[Target],
-        steps: &mut Vec<Step<A>>,
+        steps: &mut Steps<A>,
     ) -> Option<u64> {
         if self.is_over {
             return None;
@@ -264,7 +267,7 @@ impl<A> Pending<A> {
         tag: u64,
         result: Result<Said, String>,
         around: &Surroundings<'_>,
-        steps: &mut Vec<Step<A>>,
+        steps: &mut Steps<A>,
     ) {
         let (id, index) = split(tag);
         let Some(row) = self.rows.get_mut(&id) else { return };
@@ -284,7 +287,7 @@ impl<A> Pending<A> {
         view: &View,
         agree: bool,
         around: &Surroundings<'_>,
-        steps: &mut Vec<Step<A>>,
+        steps: &mut Steps<A>,
     ) {
         let id = split(tag).0;
         let Some(row) = self.asked(tag).and_then(|_| self.rows.get(&id)) else { return };
@@ -300,27 +303,27 @@ impl<A> Pending<A> {
     }
 
     /// Repeats a question that is still open, with the whole state if it is a write.
-    pub(super) fn ask_again(&self, tag: u64, steps: &mut Vec<Step<A>>) {
+    pub(super) fn ask_again(&self, tag: u64, steps: &mut Steps<A>) {
         if let Some(((target, _), row)) = self.asked(tag).zip(self.rows.get(&split(tag).0)) {
             steps.push(Step::Ask(Question { new: None, ..row.question(smallvec![(tag, target)]) }));
         }
     }
 
     /// Ends what takes longer than it may.
-    pub(super) fn expire(&mut self, now: Instant, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
+    pub(super) fn expire(&mut self, now: Instant, around: &Surroundings<'_>, steps: &mut Steps<A>) {
         while let Some(&(_, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now) {
             self.give_up(id, around, steps);
         }
     }
 
     /// Ends a session's attempt, unless it was served meanwhile.
-    pub(super) fn end_attempt(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
+    pub(super) fn end_attempt(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Steps<A>) {
         if self.rows.get(&id).is_some_and(|row| row.is_awaited()) {
             self.give_up(id, around, steps);
         }
     }
 
-    fn give_up(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
+    fn give_up(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Steps<A>) {
         if let Some(row) = self.rows.get_mut(&id) {
             row.give_up(steps);
             let is_over = row.go_on(id, around, steps);
@@ -330,7 +333,7 @@ impl<A> Pending<A> {
     }
 
     /// Removes a row from which nothing more follows. Only a session's read can still be without its answer.
-    fn conclude(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) {
+    fn conclude(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Steps<A>) {
         let Some(mut row) = self.remove(id) else { return };
         if row.is_awaited() {
             return steps.push(Step::TryLater(Box::new(row.request)));
@@ -414,7 +417,7 @@ impl<A> Row<A> {
         Question { place, view, trace: *trace, deadline: *deadline, reading, state, new, asked }
     }
 
-    fn take(&mut self, target: Target, result: Result<Said, String>, steps: &mut Vec<Step<A>>) {
+    fn take(&mut self, target: Target, result: Result<Said, String>, steps: &mut Steps<A>) {
         match &mut self.request.work {
             Work::Get { held, .. } => {
                 let another = || "the member answered another question".to_owned();
@@ -450,7 +453,7 @@ impl<A> Row<A> {
     }
 
     /// Takes whoever has not answered for failed.
-    fn give_up(&mut self, steps: &mut Vec<Step<A>>) {
+    fn give_up(&mut self, steps: &mut Steps<A>) {
         for (index, target) in self.asked.clone().into_iter().enumerate() {
             if self.waiting >> index & 1 == 0 {
                 continue;
@@ -472,7 +475,7 @@ impl<A> Row<A> {
     }
 
     /// Does what follows from the answers so far; true once nothing more can.
-    fn go_on(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) -> bool {
+    fn go_on(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Steps<A>) -> bool {
         let is_last = self.waiting == 0;
         if self.must_wait(id, around, steps) {
             return is_last;
@@ -546,7 +549,7 @@ impl<A> Row<A> {
     }
 
     /// Whether it is a session's read that the answers so far cannot serve, and later ones may.
-    fn must_wait(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Vec<Step<A>>) -> bool {
+    fn must_wait(&mut self, id: u64, around: &Surroundings<'_>, steps: &mut Steps<A>) -> bool {
         let Request { place, view, work, .. } = &mut self.request;
         let Work::Get { client, held, needed, session: Some(read), .. } = work else { return false };
         if client.asker.is_none() {
@@ -578,7 +581,7 @@ impl<A> Row<A> {
     }
 
     /// Tells the client that too few have answered.
-    fn refuse(&mut self, steps: &mut Vec<Step<A>>) {
+    fn refuse(&mut self, steps: &mut Steps<A>) {
         let Request { view, work, .. } = &mut self.request;
         let (client, refusal) = match work {
             Work::Repair { .. } => return,

@@ -1,7 +1,6 @@
 //! Requests to other members: connections opened on demand and reused, a few long-lived framed streams on each.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -77,7 +76,6 @@ pub(crate) struct Links {
 #[derive(Debug, Default)]
 struct Link {
     state: tokio::sync::Mutex<LinkState>,
-    turn: AtomicUsize,
     /// Since when it has been dialled in vain.
     missed: Mutex<Option<Instant>>,
 }
@@ -97,6 +95,8 @@ enum LinkState {
 struct Open {
     connection: quinn::Connection,
     callers: Vec<Caller>,
+    /// The one that was handed the last request.
+    turn: usize,
 }
 
 impl Link {
@@ -113,16 +113,18 @@ impl LinkState {
 }
 
 impl Open {
-    /// The connection, and the stream whose turn it is: that of the last request for as long as it waits to be written, so that
-    /// requests that are made together travel together.
-    fn next(&self, turn: &AtomicUsize) -> (quinn::Connection, Caller) {
-        let last = &self.callers[turn.load(Ordering::Relaxed) % self.callers.len()];
-        let caller = if last.queued() > 0 {
-            last
-        } else {
-            &self.callers[(turn.fetch_add(1, Ordering::Relaxed) + 1) % self.callers.len()]
-        };
-        (self.connection.clone(), caller.clone())
+    /// The stream whose turn it is: that of the last request for as long as it waits to be written, so that requests that are made
+    /// together travel together.
+    fn next(&mut self) -> &Caller {
+        if self.callers[self.turn].queued() == 0 {
+            self.turn = (self.turn + 1) % self.callers.len();
+        }
+        &self.callers[self.turn]
+    }
+
+    /// That and the connection, for who waits.
+    fn lend(&mut self) -> (quinn::Connection, Caller) {
+        (self.connection.clone(), self.next().clone())
     }
 
     fn is_usable(&self) -> bool {
@@ -143,10 +145,12 @@ impl Links {
     /// Sends a request to the member at `address`, dialling it if need be. The asker is told what came of it, or nothing if
     /// that takes longer than `until`.
     pub(crate) fn ask(&self, address: SocketAddr, tag: u64, until: Instant, body: &[u8]) {
-        if let Some((_, caller)) = self.opened(address)
-            && caller.ask(tag, until, body).is_ok()
-        {
-            self.queues.calls.note(caller.queued());
+        let ask = |open: &mut Open| {
+            let caller = open.next();
+            caller.ask(tag, until, body).map(|()| caller.queued())
+        };
+        if let Some(Ok(queued)) = self.if_open(address, ask) {
+            self.queues.calls.note(queued);
             return;
         }
         let (links, body) = (self.clone(), body.to_vec());
@@ -165,12 +169,11 @@ impl Links {
         self.tasks.spawn(asking.in_current_span());
     }
 
-    /// The open connection to `address`, if there is one, and the stream whose turn it is.
-    fn opened(&self, address: SocketAddr) -> Option<(quinn::Connection, Caller)> {
-        let link = self.links.lock().get(&address)?.clone();
-        let state = link.state.try_lock().ok()?;
-        match &*state {
-            LinkState::Open(open) if open.is_usable() => Some(open.next(&link.turn)),
+    /// Uses the open connection to `address`, if there is one.
+    fn if_open<T>(&self, address: SocketAddr, using: impl FnOnce(&mut Open) -> T) -> Option<T> {
+        let links = self.links.lock();
+        match &mut *links.get(&address)?.state.try_lock().ok()? {
+            LinkState::Open(open) if open.is_usable() => Some(using(open)),
             LinkState::Open(_) | LinkState::Closed | LinkState::Failed { .. } => None,
         }
     }
@@ -183,15 +186,16 @@ impl Links {
     /// Whether the member at `address` has not been reached for a while, though it was tried. It is tried again in the
     /// background whenever somebody asks this, so that the doubt ends soon after its reason.
     pub(crate) fn is_in_doubt(&self, address: SocketAddr) -> bool {
-        let Some(link) = self.links.lock().get(&address).cloned() else { return false };
-        let in_doubt = link.is_missed();
+        let Some(link) = self.links.lock().get(&address).filter(|it| it.is_missed()).cloned() else {
+            return false;
+        };
         // Whoever holds the lock is dialling.
-        if in_doubt && link.state.try_lock().is_ok_and(|state| !state.just_failed()) {
+        if link.state.try_lock().is_ok_and(|state| !state.just_failed()) {
             let links = self.clone();
             let dialling = async move { drop(links.open_patiently(address, &link).await) };
             self.tasks.spawn(dialling.in_current_span());
         }
-        in_doubt
+        true
     }
 
     /// Takes in that the member at `address` has just been met. A dial that began before it was there may take long, as what
@@ -241,7 +245,7 @@ impl Links {
     /// The connection to `address`, dialled if there is none, and the stream whose turn it is. A dial goes on when the
     /// caller gives up: the next one finds it done.
     async fn open(&self, address: SocketAddr) -> Result<(quinn::Connection, Caller), LinkError> {
-        if let Some(opened) = self.opened(address) {
+        if let Some(opened) = self.if_open(address, Open::lend) {
             return Ok(opened);
         }
         let link = self.links.lock().entry(address).or_default().clone();
@@ -278,8 +282,8 @@ impl Links {
                 };
             }
         }
-        match &*state {
-            LinkState::Open(open) => Ok(open.next(&link.turn)),
+        match &mut *state {
+            LinkState::Open(open) => Ok(open.lend()),
             LinkState::Failed { error, .. } => Err(not_dialled(address, error)),
             LinkState::Closed => unreachable!("a dial opens the link or fails"),
         }
@@ -302,7 +306,7 @@ impl Links {
             self.tasks.spawn(driver.in_current_span());
             callers.push(caller);
         }
-        Ok(Open { connection, callers })
+        Ok(Open { connection, callers, turn: 0 })
     }
 }
 

@@ -2,12 +2,14 @@
 //! nothing comes any more.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
+use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -72,6 +74,8 @@ pub struct Caller {
 #[derive(Debug)]
 struct Calls {
     pending: Mutex<Pending>,
+    /// The stream has ended. It is set under the lock of `pending`.
+    is_closed: AtomicBool,
     /// A call was made when there was none.
     busy: Notify,
     listener: Option<Arc<dyn Listener>>,
@@ -79,7 +83,6 @@ struct Calls {
 
 #[derive(Debug, Default)]
 struct Pending {
-    closed: bool,
     last_call: u64,
     waiting: SortedMap<u64, Waiting>,
 }
@@ -109,7 +112,12 @@ impl Caller {
         listener: Option<Arc<dyn Listener>>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (frames, writer) = frame_writer(send);
-        let calls = Arc::new(Calls { pending: Mutex::default(), busy: Notify::new(), listener });
+        let calls = Arc::new(Calls {
+            pending: Mutex::default(),
+            is_closed: false.into(),
+            busy: Notify::new(),
+            listener,
+        });
         // Weak, as the writer ends when the last caller is dropped.
         let nudges = Arc::downgrade(&frames.0);
         let driven = calls.clone();
@@ -134,12 +142,27 @@ impl Caller {
     /// # Errors
     /// [`CallError`] says whether the request may have been carried out.
     pub async fn call(&self, body: &[u8]) -> Result<Bytes, CallError> {
+        self.call_by(|call| self.frames.push_bytes(call, body)).await
+    }
+
+    /// The same with a request that is not encoded yet.
+    ///
+    /// # Errors
+    /// Likewise.
+    pub async fn request<T: Serialize>(&self, request: &T) -> Result<Bytes, CallError> {
+        self.call_by(|call| self.frames.push(call, request)).await
+    }
+
+    async fn call_by(&self, push: impl FnOnce(u64) -> Result<usize, Unsent>) -> Result<Bytes, CallError> {
         self.frames.room().await;
         let (sender, answer) = oneshot::channel();
         let call = self.calls.add(Waiting::Task(sender))?;
-        let _forget = Forget { caller: self, call };
-        self.frames.push_bytes(call, body)?;
-        answer.await.unwrap_or(Err(CallError::Lost))
+        let forget = Forget { caller: self, call };
+        push(call)?;
+        let answer = answer.await;
+        // Whoever has answered has removed it.
+        std::mem::forget(forget);
+        answer.unwrap_or(Err(CallError::Lost))
     }
 
     /// Sends one request at once; the listener is told what came of it, if that is known before `until`. If this fails it is
@@ -170,7 +193,7 @@ impl Caller {
 
     /// Whether the stream has ended: calls will fail with [`CallError::NotSent`].
     pub fn is_closed(&self) -> bool {
-        self.calls.pending.lock().closed
+        self.calls.is_closed.load(Relaxed)
     }
 }
 
@@ -178,7 +201,7 @@ impl Calls {
     /// A number for a call.
     fn add(&self, waiting: Waiting) -> Result<u64, CallError> {
         let mut pending = self.pending.lock();
-        if pending.closed {
+        if self.is_closed.load(Relaxed) {
             return Err(CallError::NotSent);
         }
         if pending.waiting.is_empty() {
@@ -209,7 +232,7 @@ impl Calls {
     /// Ends all calls.
     fn close(&self, error: CallError) {
         let mut pending = self.pending.lock();
-        pending.closed = true;
+        self.is_closed.store(true, Relaxed);
         let waiting = std::mem::take(&mut pending.waiting);
         drop(pending);
         for waiting in waiting.into_values() {

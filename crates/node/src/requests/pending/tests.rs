@@ -41,7 +41,7 @@ impl Table {
             Self { pending: Pending::default(), view, begun, asked: Vec::new(), steps: Vec::new(), members };
         let owners: Vec<_> =
             table.members[..3].iter().map(|&replica| Target { replica, hint_for: None }).collect();
-        let mut steps = Vec::new();
+        let mut steps = Steps::new();
         let first = table.pending.begin(request, &owners, &mut steps).unwrap();
         // A coordinator is not asked for what it does itself.
         table.asked.push((first, owners[0]));
@@ -63,7 +63,7 @@ impl Table {
         })
     }
 
-    fn note(&mut self, steps: Vec<Step<()>>) {
+    fn note(&mut self, steps: Steps<()>) {
         for step in steps {
             if let Step::Ask(Question { asked, .. }) = &step {
                 let known = self.asked.clone();
@@ -73,10 +73,10 @@ impl Table {
         }
     }
 
-    fn happened(&mut self, what: impl FnOnce(&mut Pending<()>, &Surroundings<'_>, &mut Vec<Step<()>>)) {
+    fn happened(&mut self, what: impl FnOnce(&mut Pending<()>, &Surroundings<'_>, &mut Steps<()>)) {
         let around =
             Surroundings { last_stamp: &|_| None, takes_writes: &|_| true, now: &Instant::now, time: &|| 40 };
-        let mut steps = Vec::new();
+        let mut steps = Steps::new();
         what(&mut self.pending, &around, &mut steps);
         self.note(steps);
     }
@@ -276,7 +276,7 @@ fn nothing_begins_once_the_member_stops() {
     let work = Work::Get { client, held: Held::default(), needed: 1, repairs: false, session: None };
     let place = get.view.place(None, &Bytes::from_static(b"key")).unwrap();
     let request = Request { place, view: get.view.clone(), trace: None, deadline: get.begun, work };
-    assert_eq!(get.pending.begin(request, &[], &mut Vec::new()), None);
+    assert_eq!(get.pending.begin(request, &[], &mut Steps::new()), None);
 }
 
 /// What each that may be asked does, in which order; who is not named never answers.
