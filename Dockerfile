@@ -2,8 +2,8 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo rustc --profile dist --locked --package chinwag --bin chinwag -- -C target-feature=+crt-static -C strip=symbols
-RUN install -D target/dist/chinwag image/usr/local/bin/chinwag \
+RUN deploy/build.sh -C target-feature=+crt-static -C strip=symbols
+RUN install -D target/pgo/chinwag image/usr/local/bin/chinwag \
     && install -d -m 1777 image/tmp \
     && install -d -o 65532 -g 65532 image/data image/etc/chinwag \
     && echo 'hosts: files dns' >image/etc/nsswitch.conf

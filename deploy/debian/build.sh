@@ -1,13 +1,10 @@
 #!/usr/bin/env bash
-# Makes a Debian package in target/, of a build with the profile `dist` or of the binary that is given, and prints its path. Needs dpkg-dev.
+# Makes a Debian package in target/, of what deploy/build.sh builds or of the binary that is given, and prints its path. Needs dpkg-dev.
 set -euo pipefail
 umask 022
 binary=${1:+$(realpath "$1")}
 cd "$(dirname "$0")/../.."
-if [ -z "$binary" ]; then
-  cargo build --profile dist --locked
-  binary=target/dist/chinwag
-fi
+[ -n "$binary" ] || binary=$(deploy/build.sh)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/debian/chinwag

@@ -23,7 +23,7 @@ const MEMBERS: usize = 3;
 /// etcd votes before it serves.
 const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
-const CHINWAG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/dist/chinwag");
+const CHINWAG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/pgo/chinwag");
 
 /// What is asked, and how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Cluster {
 
     pub async fn start_chinwag(self) -> Result<Self> {
         let program = std::env::var_os("CHINWAG").unwrap_or_else(|| CHINWAG.into());
-        ensure!(Path::new(&program).exists(), "build chinwag first: cargo build --profile dist");
+        ensure!(Path::new(&program).exists(), "build chinwag first, with deploy/build.sh, or name a binary in CHINWAG");
         let mut cluster = self;
         let secret = cluster.secret();
         let made = Command::new(&program)

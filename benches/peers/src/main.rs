@@ -3,7 +3,7 @@
 //! `redis-server`:
 //!
 //! ```sh
-//! cargo build --profile dist && cargo run --release --manifest-path benches/peers/Cargo.toml
+//! deploy/build.sh && cargo run --release --manifest-path benches/peers/Cargo.toml
 //! ```
 //!
 //! chinwag reads and writes by quorum, `buffered`, each put with the context last seen of its key. etcd reads linearizably, and

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::clusters::{Cluster, Kind};
 use crate::load::{Case, fill, measure};
-use crate::table::{Table, mean, print};
+use crate::table::{Table, mean, median, print};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum Strain {
@@ -60,8 +60,9 @@ async fn many_keys(table: Table, keys: usize) -> Result<()> {
     loads.iter_mut().for_each(|(_, it)| it.case = Case { reads: 100, sessions: 64, ..it.case });
     table.compare(&loads).await?;
 
-    // Tables are merged rarely, and a median would leave that out.
-    println!("64 in flight, puts, {keys} keys: means of as many rounds as put every key twice");
+    println!(
+        "64 in flight, puts, {keys} keys: as many rounds as put every key twice, each until all is quiet"
+    );
     loads.iter_mut().for_each(|(_, it)| it.case.reads = 0);
     let (mut rounds, mut puts) = ([Vec::new(), Vec::new()], 0.0);
     while puts < 2.0 * keys as f64 {
@@ -73,7 +74,10 @@ async fn many_keys(table: Table, keys: usize) -> Result<()> {
         }
         puts = rounds[0].iter().map(|it| it.count).sum();
     }
-    print(&loads.each_ref().map(|it| it.0), &rounds.map(|it| mean(&it)));
+    let names = loads.each_ref().map(|it| it.0);
+    print(&names, &rounds.each_ref().map(|it| median(it)));
+    println!("their means, which have the rare merges of tables in them");
+    print(&names, &rounds.map(|it| mean(&it)));
     print_memory(&full).await
 }
 

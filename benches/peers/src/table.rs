@@ -51,7 +51,7 @@ pub fn print(names: &[&str], rows: &[Measured]) {
 }
 
 /// Of each number for itself. Failures are added up.
-fn median(all: &[Measured]) -> Measured {
+pub fn median(all: &[Measured]) -> Measured {
     let of = |number: &dyn Fn(&Measured) -> f64| {
         let mut numbers: Vec<f64> = all.iter().map(number).collect();
         numbers.sort_by(f64::total_cmp);
