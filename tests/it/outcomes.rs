@@ -52,8 +52,9 @@ async fn a_member_says_goodbye_when_its_terminal_closes() {
         return;
     }
     let (cluster, mut terminal) = (Cluster::start(&["a"], &[]).await, Command::new("script"));
+    // A member that is started with the signal ignored, as tests under nohup are, goes on.
     let line = format!(
-        "exec {:?} node --name b --listen 127.0.0.1:0 --seed {}",
+        "exec env --default-signal=HUP {:?} node --name b --listen 127.0.0.1:0 --seed {}",
         chinwag().get_program(),
         cluster.address("a")
     );
