@@ -76,7 +76,10 @@ impl Cluster {
 
     pub async fn start_chinwag(self) -> Result<Self> {
         let program = std::env::var_os("CHINWAG").unwrap_or_else(|| CHINWAG.into());
-        ensure!(Path::new(&program).exists(), "build chinwag first, with deploy/build.sh, or name a binary in CHINWAG");
+        ensure!(
+            Path::new(&program).exists(),
+            "build chinwag first, with deploy/build.sh, or name a binary in CHINWAG"
+        );
         let mut cluster = self;
         let secret = cluster.secret();
         let made = Command::new(&program)
