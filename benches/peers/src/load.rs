@@ -90,18 +90,19 @@ pub async fn measure(Load { cluster, case, store }: &Load<'_>, time: Duration) -
     let (cpu, started) = (cluster.cpu()?, Instant::now());
     let mut sessions = JoinSet::new();
     for (number, (mut numbers, mut session)) in ready.into_iter().enumerate() {
-        // Each has its own keys where a few siblings would be more than a key may hold.
-        let (first, step) = if case.value_bytes >= 1 << 20 { (number, case.sessions) } else { (0, 1) };
-        let keys = (case.keys - first).div_ceil(step);
-        let (values, reads) = (values.clone(), case.reads);
+        // Each has its own keys where a few siblings would be more than a key may hold, and takes them in turn: by chance a session with
+        // many keys would overwrite more of them while they are in memory than one with a single key.
+        let mut own = (case.value_bytes >= 1 << 20).then(|| (number..case.keys).step_by(case.sessions).cycle());
+        let (values, Case { keys, reads, .. }) = (values.clone(), *case);
         sessions.spawn(async move {
             // Histograms of their own would not fit into the cache, which the load shares with what it measures.
             let mut done = [Vec::new(), Vec::new()];
             let mut failed = 0;
             let mut asked = Instant::now();
             while asked - started < time {
-                let (key, is_put) =
-                    (first + step * numbers.below(keys as u64) as usize, numbers.below(100) >= reads);
+                let own = own.as_mut().and_then(Iterator::next);
+                let key = own.unwrap_or_else(|| numbers.below(keys as u64) as usize);
+                let is_put = numbers.below(100) >= reads;
                 let result = match is_put {
                     true => session.put(key, numbers.part_of(&values)).await,
                     false => session.get(key).await,
