@@ -10,6 +10,7 @@ use std::cmp::Ordering;
 const ENTRY_BYTES: usize = 112;
 /// Short records are kept together in blocks of this size, and a long one has its own.
 const BLOCK_BYTES: usize = 64 << 10;
+const SHORT_BYTES_MAX: usize = BLOCK_BYTES / 16;
 
 /// Whether bytes are to take the place of others that had so much room. Freeing that would hand the next allocation memory which has
 /// long left the processor's cache.
@@ -25,13 +26,13 @@ pub(super) struct Recent {
     bytes: usize,
 }
 
-/// The bytes of records, one behind the other. They are freed all at once, and by another thread: one by one they would leave holes all
-/// over the heap of the thread that writes.
+/// The bytes of records, one behind the other. Short ones are freed all at once, and by another thread: one by one they would leave holes
+/// all over the heap of the thread that writes.
 #[derive(Debug, Default)]
 struct Blocks {
     all: Vec<Vec<u8>>,
     /// The one that short records are added to.
-    open: usize,
+    open: Option<usize>,
 }
 
 /// Where a record is in the blocks.
@@ -42,6 +43,12 @@ struct Span {
     len: u32,
     /// How long it may become there.
     room: u32,
+}
+
+impl Span {
+    const fn has_own_block(self) -> bool {
+        self.room as usize > SHORT_BYTES_MAX
+    }
 }
 
 /// The keys of one table. They are found by their hash, and put in order many at a time: a search tree would wait for memory at
@@ -77,8 +84,14 @@ impl Recent {
             Slot { prefix: prefix_of(entry.key()), index: runs.len() }
         });
         match (entry.or_default(), record) {
-            (Some(old), Some(new)) if fits(&new, old.room as usize) => self.blocks.overwrite(old, &new),
+            (Some(old), Some(new)) if !old.has_own_block() && fits(&new, old.room as usize) => {
+                self.blocks.overwrite(old, &new);
+            }
             (kept, new) => {
+                if let Some(old) = kept.filter(|it| it.has_own_block()) {
+                    self.blocks.all[old.block as usize] = Vec::new();
+                    self.bytes -= old.room as usize - size_of::<Vec<u8>>();
+                }
                 self.bytes += new.as_ref().map_or(0, Bytes::len);
                 *kept = new.map(|it| self.blocks.add(it));
             }
@@ -125,7 +138,7 @@ impl Recent {
         Table::ALL.into_iter().flat_map(of)
     }
 
-    /// How much memory it takes, about. A record that had to move has left its room behind.
+    /// How much memory it takes, about. A short record that had to move has left its room behind.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -138,19 +151,22 @@ impl Recent {
 impl Blocks {
     fn add(&mut self, record: Bytes) -> Span {
         let len = record.len();
-        let block = if len > BLOCK_BYTES / 16 {
-            self.all.push(record.into());
-            self.all.len() - 1
+        let block = if len > SHORT_BYTES_MAX {
+            self.push(record.into())
         } else {
-            if self.all.get(self.open).is_none_or(|it| it.capacity() - it.len() < len) {
-                self.open = self.all.len();
-                self.all.push(Vec::with_capacity(BLOCK_BYTES));
-            }
-            self.all[self.open].extend_from_slice(&record);
-            self.open
+            let open = self.open.filter(|&it| self.all[it].capacity() - self.all[it].len() >= len);
+            let open = open.unwrap_or_else(|| self.push(Vec::with_capacity(BLOCK_BYTES)));
+            self.all[open].extend_from_slice(&record);
+            *self.open.insert(open)
         };
         let [block, start, len] = [block, self.all[block].len() - len, len].map(narrow);
         Span { block, start, len, room: len }
+    }
+
+    /// Adds a block, and returns its number.
+    fn push(&mut self, block: Vec<u8>) -> usize {
+        self.all.push(block);
+        self.all.len() - 1
     }
 
     fn overwrite(&mut self, span: &mut Span, record: &[u8]) {
@@ -196,6 +212,24 @@ mod tests {
     fn record() -> impl Strategy<Value = Option<Vec<u8>>> {
         let lengths = prop_oneof![0..9_usize, 0..BLOCK_BYTES / 12];
         prop::option::of((any::<u8>(), lengths).prop_map(|(byte, length)| vec![byte; length]))
+    }
+
+    #[test]
+    fn a_long_record_leaves_nothing_behind_and_takes_no_other_along() {
+        let mut recent = Recent::default();
+        for length in 100_000..100_100 {
+            let mut long = Vec::with_capacity(2 * length);
+            long.resize(length, 7);
+            recent.set(Table::Keys, b"long"[..].into(), Some(long.into()));
+            if length == 100_000 {
+                recent.set(Table::Keys, b"short"[..].into(), Some("record".into()));
+            }
+        }
+        assert!((100_000..110_000).contains(&recent.bytes()), "{}", recent.bytes());
+        recent.set(Table::Keys, b"long"[..].into(), None);
+        assert!(recent.bytes() < 10_000, "{}", recent.bytes());
+        assert_eq!(recent.blocks.all.iter().map(Vec::capacity).sum::<usize>(), BLOCK_BYTES);
+        assert_eq!(recent.get(Table::Keys, b"short"), Some(Some("record".into())));
     }
 
     proptest! {
