@@ -363,6 +363,6 @@ impl Cluster {
         request: &MemberRequest,
     ) -> Result<MemberResponse, AskError> {
         self.calls.increment();
-        understand(&self.links.call(address, &codec::to_vec(request)).await?)
+        understand(&self.links.call(address, request).await?)
     }
 }

@@ -83,26 +83,15 @@ pub(crate) struct Doors {
 }
 
 impl Service for Member {
-    fn take(self: &Arc<Self>, role: Role, request: &[u8], reply: Reply) {
-        match role {
-            Role::Member => match codec::decode(request) {
-                Ok(request) => self.take_members(request, reply),
-                Err(_malformed) => reply.refuse(),
-            },
-            Role::Client => match codec::decode(request) {
-                Ok(request) => self.take_clients(request, reply.into()),
-                Err(_malformed) => reply.refuse(),
-            },
+    fn take_from_member(self: &Arc<Self>, request: &[u8], reply: Reply) {
+        match codec::decode(request) {
+            Ok(request) => self.take_members(request, reply),
+            Err(_malformed) => reply.refuse(),
         }
     }
 
-    fn patience(request: &[u8]) -> Duration {
-        let timeout_ms = match codec::decode(request) {
-            Ok(Request::Get { options, .. } | Request::Put { options, .. }) => options.timeout_ms,
-            Ok(Request::Register(request)) => request.timeout_ms,
-            Ok(_) | Err(_) => u32::MAX,
-        };
-        Duration::from_millis(timeout_ms.into()) / 2
+    fn take_from_client(self: &Arc<Self>, request: Request, reply: Reply) {
+        self.take_clients(request, reply.into());
     }
 
     fn refuse_for_memory(&self, reply: Reply) {

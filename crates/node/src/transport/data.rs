@@ -9,6 +9,7 @@ use chinwag_protocol::credential::{DialError, refused_certificate};
 use chinwag_protocol::frame::{CallError, Caller, Frame, FrameReader, FrameSender, Listener, frame_writer};
 use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
+use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument;
@@ -208,10 +209,14 @@ impl Links {
     }
 
     /// Sends a request to the member at `address` and waits for its answer, as long as the connection lives.
-    pub(crate) async fn call(&self, address: SocketAddr, body: &[u8]) -> Result<Bytes, LinkError> {
+    pub(crate) async fn call(
+        &self,
+        address: SocketAddr,
+        request: &(impl Serialize + Sync),
+    ) -> Result<Bytes, LinkError> {
         let (connection, caller) = self.open(address).await?;
         self.queues.calls.note(caller.queued() + 1);
-        caller.call(body).await.map_err(|error| not_answered(address, &connection, &error))
+        caller.request(request).await.map_err(|error| not_answered(address, &connection, &error))
     }
 
     /// Opens a stream of its own to the member at `address`, for an exchange.

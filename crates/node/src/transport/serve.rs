@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, frame_writer};
+use chinwag_protocol::wire::Request;
+use chinwag_protocol::{Role, codec};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -34,10 +35,10 @@ pub(crate) const OPENING_CALL: u64 = 0;
 
 /// What answers the requests of one kind of correspondent.
 pub(crate) trait Service: Send + Sync + 'static {
-    /// Takes a request in hand; the answer goes to `reply`, now or later.
-    fn take(self: &Arc<Self>, role: Role, request: &[u8], reply: Reply);
-    /// How long a client's request may wait for memory, so that a refusal comes well before its deadline.
-    fn patience(request: &[u8]) -> Duration;
+    /// Takes a member's request in hand; the answer goes to `reply`, now or later.
+    fn take_from_member(self: &Arc<Self>, request: &[u8], reply: Reply);
+    /// The same with a client's.
+    fn take_from_client(self: &Arc<Self>, request: Request, reply: Reply);
     /// Refuses a client's request for which there is no memory; nothing was done.
     fn refuse_for_memory(&self, reply: Reply);
     /// A stream that opened with [`OPENING_CALL`]: runs it to its end; `None` if what came is no exchange, which ends the
@@ -202,25 +203,36 @@ async fn take_requests<S: Service>(
         let place = places.clone().acquire_owned().await.ok()?;
         line.queues.requests.note(REQUESTS_PER_STREAM_MAX - places.available_permits());
         // What members ask is part of some client's request: if it waited for others, all might wait for each other.
-        let memory = match role {
-            Role::Member => None,
-            Role::Client => {
-                let bytes = COPIES * body.len().max(line.answer_bytes.load(Ordering::Relaxed));
-                // Those behind one that waited have waited as long.
-                let patience = || {
-                    S::patience(&body)
-                        .min(PATIENCE)
-                        .saturating_sub(starved_since.get_or_insert_with(Instant::now).elapsed())
-                };
-                room.take(bytes, patience).await.inspect(|_| starved_since = None)
-            }
+        if role == Role::Member {
+            service.take_from_member(&body, Reply::new(line.clone(), call, (place, None), answering.token()));
+            continue;
+        }
+        let bytes = COPIES * body.len().max(line.answer_bytes.load(Ordering::Relaxed));
+        let Ok(request) = codec::decode(&body) else {
+            line.refuse();
+            return None;
         };
+        drop(body);
+        // Those behind one that waited have waited as long.
+        let left =
+            || patience(&request).saturating_sub(starved_since.get_or_insert_with(Instant::now).elapsed());
+        let memory = room.take(bytes, left).await.inspect(|_| starved_since = None);
         let reply = Reply::new(line.clone(), call, (place, memory), answering.token());
         if starved_since.is_some() {
             line.turned_away.requests.increment();
             service.refuse_for_memory(reply);
         } else {
-            service.take(role, &body, reply);
+            service.take_from_client(request, reply);
         }
     }
+}
+
+/// How long a client's request may wait for memory, so that a refusal comes well before its deadline.
+fn patience(request: &Request) -> Duration {
+    let timeout_ms = match request {
+        Request::Get { options, .. } | Request::Put { options, .. } => options.timeout_ms,
+        Request::Register(request) => request.timeout_ms,
+        _ => u32::MAX,
+    };
+    PATIENCE.min(Duration::from_millis(timeout_ms.into()) / 2)
 }
