@@ -5,6 +5,12 @@ use serde::{Deserialize, Serialize};
 /// Milliseconds between one cut and the next: replicas that ask for a cut within them agree on it without a word.
 pub const CUT_MILLIS: u64 = 5_000;
 
+/// The time of the last cut up to `stamp`, both in milliseconds since 1970. It counts at the same cuts as `stamp`.
+#[must_use]
+pub const fn down_to_cut(stamp: u64) -> u64 {
+    stamp - stamp % CUT_MILLIS
+}
+
 /// Versions written before this moment count in a comparison; later ones may still be on their way to one of the two.
 ///
 /// Cuts are whole numbers of [`CUT_MILLIS`] since 1970, by the coordinators' clocks.

@@ -115,7 +115,7 @@ mod roots;
 mod tree;
 mod wire;
 
-pub use cut::{CUT_MILLIS, Cut};
+pub use cut::{CUT_MILLIS, Cut, down_to_cut};
 pub use directory::{Directory, JoinError, RefineError, Refined};
 pub use element::{Element, KeyId, SCHEME, Sum, TreeKey, element, salted_root};
 pub use entries::{EntriesError, Entry, LEAF_KEYS_MAX, Leaf};

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 
 use chinwag_sorted::SortedMap;
 
-use crate::cut::{CUT_MILLIS, Cut};
+use crate::cut::{CUT_MILLIS, Cut, down_to_cut};
 use crate::element::Element;
 use crate::interval::Interval;
 
@@ -128,7 +128,7 @@ impl Pending {
             let own = lines.range(at(position)).filter(|(_, line)| line.held == held);
             own.map(|(_, line)| line.stamp).max().unwrap_or(0)
         });
-        stamp - stamp % CUT_MILLIS
+        down_to_cut(stamp)
     }
 
     /// The stamp of the last write if it is this key's, and no line need be looked at: it has one, and none is of a later time.
@@ -145,7 +145,9 @@ impl Pending {
     }
 
     pub(super) fn clear(&mut self) {
-        self.entered().clear();
+        let Lines { entered, writes, .. } = self.lines.get_mut();
+        entered.clear();
+        writes.clear();
     }
 
     pub(super) fn len(&self) -> usize {

@@ -1,7 +1,7 @@
 //! Owns which dots a tree's clock has learned lately, and from which cut on each counts. Refuses to know the time.
 
 use crate::version::{Causal, Dot};
-use chinwag_merkle::{CUT_MILLIS, Cut};
+use chinwag_merkle::{Cut, down_to_cut};
 
 /// The dots of each stretch between two cuts, with the time at which it begins. They are a few runs, however much is written.
 #[derive(Debug, Default)]
@@ -13,7 +13,7 @@ pub(super) struct Young {
 
 impl Young {
     pub(super) fn note(&mut self, written_at: u64, (first, last): (Dot, u64)) {
-        self.stretch(written_at - written_at % CUT_MILLIS).insert_run(first.actor, first.seq, last);
+        self.stretch(down_to_cut(written_at)).insert_run(first.actor, first.seq, last);
     }
 
     /// The dots that do not count at a cut.
@@ -56,6 +56,7 @@ impl Young {
 mod tests {
     use super::*;
     use crate::version::Actor;
+    use chinwag_merkle::CUT_MILLIS;
     use proptest::prelude::*;
 
     proptest! {
