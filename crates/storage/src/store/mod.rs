@@ -5,6 +5,7 @@ mod bound;
 mod by_tree;
 mod cache;
 mod contents;
+mod damage;
 mod exchange;
 mod graves;
 mod hints;
