@@ -27,7 +27,8 @@ use super::table::{Align, table};
 /// Measure how many operations a cluster answers, and how fast
 ///
 /// Sessions ask all members that are alive, each one thing at a time, for keys of the bench's own (`bench:0` and on), which
-/// are put first and stay. Puts bring the context last seen of their key. What is stale is not looked for: that is
+/// are put first and stay. Puts bring the context last seen of their key; one that is refused for the siblings it has not seen
+/// gets the key and tries again, which counts as one put. What is stale is not looked for: that is
 /// `chinwag observe --store chinwag://HOST:PORT`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchCommand {
@@ -241,15 +242,28 @@ impl Bench {
         Ok(matches!(&value.siblings[..], [only] if only.value.len() == self.noise.len() / 2))
     }
 
+    /// Sessions that put one key at the same time leave siblings. Where these are too much for it, it reconciles, as it is told to.
     async fn put(&self, client: &Client, key: usize, value: Bytes) -> Result<(), RequestError> {
-        let mut put = client.put(name(key), value).consistency(self.consistency);
-        let context = self.contexts[key].lock().clone();
-        // Where the last writer wins there is none.
-        if let Some(context) = context.filter(|it| !it.is_empty()) {
-            put = put.context(context);
+        loop {
+            let mut put = client.put(name(key), value.clone()).consistency(self.consistency);
+            let context = self.contexts[key].lock().clone();
+            // Where the last writer wins there is none.
+            if let Some(context) = context.clone().filter(|it| !it.is_empty()) {
+                put = put.context(context);
+            }
+            match put.await {
+                Err(refused @ RequestError::Invalid(_)) => {
+                    self.get(client, key).await?;
+                    if *self.contexts[key].lock() == context {
+                        return Err(refused);
+                    }
+                }
+                written => {
+                    *self.contexts[key].lock() = Some(written?.context);
+                    return Ok(());
+                }
+            }
         }
-        *self.contexts[key].lock() = Some(put.await?.context);
-        Ok(())
     }
 
     /// Puts every key that has no such value yet, and learns the contexts of the others.

@@ -144,6 +144,10 @@ async fn a_bench_measures_gets_and_puts_and_ends_in_time_or_when_it_is_asked_to(
     let told = cluster.run("b", &few).await.json();
     // What was due in that time, however long it took.
     assert_eq!((&told["get"]["answered"], &told["put"]["answered"]), (&6.into(), &0.into()), "{told}");
+    // More puts at once than a key may have siblings, and no get that would reconcile them.
+    let crowded = "bench --json --records 1 --reads 0 --sessions 150 --rate 500000 --duration 1ms";
+    let told = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();
+    assert_eq!((&told["put"]["answered"], &told["put"]["failed"]), (&500.into(), &0.into()), "{told}");
     wait_until("all keys are there, and no others", async || {
         let keys = cluster.dump("a").await.len();
         satisfied(keys == 50, keys)
