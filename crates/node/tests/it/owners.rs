@@ -81,6 +81,18 @@ async fn a_client_asks_the_owners_of_its_keys_and_goes_on_without_one_that_has_s
         assert_eq!(second.dot.0, first.dot.0, "the same owner takes all writes of a key");
         assert_eq!(application.get(key).await.unwrap().siblings[0].value, "second");
     }
+    // As many as among three members. Now and then members ask each other for the time.
+    let requests = || nodes.iter().map(|it| it.activity().member_requests).sum::<u64>();
+    let each_get_asks_two = async {
+        for key in keys() {
+            let mut before = None;
+            while before.is_none_or(|before| requests() != before + 2) {
+                before = Some(requests());
+                application.get(key.clone()).await.unwrap();
+            }
+        }
+    };
+    timeout(PATIENCE, each_get_asks_two).await.expect("a get takes two requests between members");
     // Gets that are made together keep together, and to owners.
     let asked = counts(&members, "chinwag_requests_total").await;
     assert!(
