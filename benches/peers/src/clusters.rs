@@ -279,6 +279,10 @@ impl Cluster {
         self.directory.path().join("cluster.secret")
     }
 
+    fn log(&self, process: usize) -> std::path::PathBuf {
+        self.directory.path().join(format!("{process}.log"))
+    }
+
     pub fn client(&self, address: SocketAddr) -> Result<Client> {
         let secret: ClusterSecret = std::fs::read_to_string(self.secret())?.trim().parse()?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
@@ -286,7 +290,7 @@ impl Cluster {
     }
 
     fn start(&mut self, command: &mut Command) -> Result<()> {
-        let log = File::create(self.directory.path().join(format!("{}.log", self.processes.len())))?;
+        let log = File::create(self.log(self.processes.len()))?;
         let program = command.get_program().to_string_lossy().into_owned();
         let process = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
         self.processes
@@ -305,7 +309,10 @@ impl Cluster {
         });
         if tried.await.is_err() {
             let why = last.unwrap_or_else(|| anyhow::anyhow!("it does not answer"));
-            return Err(why.context(format!("{} did not start", self.kind.name())));
+            for process in 0..self.processes.len() {
+                eprint!("{}", std::fs::read_to_string(self.log(process))?);
+            }
+            return Err(why.context(format!("{} did not start: its logs are above", self.kind.name())));
         }
         Ok(())
     }

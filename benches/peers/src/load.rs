@@ -92,7 +92,8 @@ pub async fn measure(Load { cluster, case, store }: &Load<'_>, time: Duration) -
     for (number, (mut numbers, mut session)) in ready.into_iter().enumerate() {
         // Each has its own keys where a few siblings would be more than a key may hold, and takes them in turn: by chance a session with
         // many keys would overwrite more of them while they are in memory than one with a single key.
-        let mut own = (case.value_bytes >= 1 << 20).then(|| (number..case.keys).step_by(case.sessions).cycle());
+        let mut own =
+            (case.value_bytes >= 1 << 20).then(|| (number..case.keys).step_by(case.sessions).cycle());
         let (values, Case { keys, reads, .. }) = (values.clone(), *case);
         sessions.spawn(async move {
             // Histograms of their own would not fit into the cache, which the load shares with what it measures.
