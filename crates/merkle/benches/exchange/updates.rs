@@ -62,8 +62,9 @@ pub(crate) fn updates(replica: &Held) -> Updates {
     let mut directory = replica.directory.clone();
     let mut tree =
         Tree::from_entries(Interval::WHOLE, replica.entries.iter().copied()).expect("it is in order");
-    tree.settle(Cut::at(1_000_000, 0));
+    // In tenths of a millisecond.
     let mut now = 1_000_000;
+    tree.settle(Cut::at(now / 10, 5_000).before());
     Updates {
         fixed,
         directory: each(Box::new(move |position, old, new| {
