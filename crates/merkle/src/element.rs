@@ -52,6 +52,8 @@ impl fmt::Display for KeyId {
 
 /// The keyed 128-bit hash of one key together with everything its replica holds for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
+// Aligned as its number is, one that may be missing would take 32 bytes and not 20. A busy replica remembers millions.
+#[repr(Rust, packed(4))]
 pub struct Element(#[serde(with = "postcard::fixint::le")] pub u128);
 
 /// Hashes a key and its canonically encoded record with SipHash-1-3-128, which takes little more than half the time of 2-4.
@@ -162,7 +164,10 @@ mod tests {
     #[test]
     fn an_element_is_pinned() {
         let key = TreeKey::new(*b"0123456789abcdef");
-        assert_eq!(element(&key, b"key", b"record").0, 174_399_863_724_390_591_889_011_147_906_482_937_340);
+        assert_eq!(
+            element(&key, b"key", b"record"),
+            Element(174_399_863_724_390_591_889_011_147_906_482_937_340)
+        );
         assert_eq!(key.id().to_string(), "e7ae6635");
         assert_eq!(salted_root(&Sum { count: 3, sum: 5 }, 7), 13_680_774_249_425_722_864);
     }

@@ -13,7 +13,7 @@ use crate::directory::{Directory, Flags, RefineError, Refined};
 use crate::element::{Element, Sum};
 use crate::entries::{EntriesError, Entry, Leaf};
 use crate::interval::Interval;
-use pending::{Change, Pending};
+use pending::Pending;
 
 pub use saved::Checkpoint;
 
@@ -189,22 +189,22 @@ impl Tree {
     /// The sum of all that the replica held at a cut; `None` if the cut is below the floor.
     #[must_use]
     pub fn total_at(&self, cut: Cut) -> Option<Sum> {
-        let mut total = self.directory.total();
-        for (_, held, then) in self.changes(cut, self.directory.interval())? {
+        let mut total = self.pending.remembers(cut).then(|| self.directory.total())?;
+        self.pending.changes(cut, self.directory.interval(), |_, held, then| {
             held.into_iter().for_each(|element| total.remove(element));
             then.into_iter().for_each(|element| total.add(element));
-        }
+        });
         Some(total)
     }
 
     /// What the replica held at a cut; `None` if the cut is below the floor.
     #[must_use]
     pub fn at(&self, cut: Cut) -> Option<Snapshot> {
-        let mut directory = self.directory.clone();
-        for (position, held, then) in self.changes(cut, directory.interval())? {
+        let mut directory = self.pending.remembers(cut).then(|| self.directory.clone())?;
+        self.pending.changes(cut, directory.interval(), |position, held, then| {
             // A leaf that is over its limit is so in the snapshot alone.
             let _crowded = directory.apply(position, held, then);
-        }
+        });
         Some(Snapshot { directory, cut })
     }
 
@@ -212,7 +212,7 @@ impl Tree {
     /// `entries` is all that the store holds there, scanned since the last [`apply`](Self::apply).
     #[must_use]
     pub fn entries_at(&self, cut: Cut, interval: Interval, mut entries: Vec<Entry>) -> Vec<Entry> {
-        for (position, held, then) in self.pending.changes(cut, interval) {
+        self.pending.changes(cut, interval, |position, held, then| {
             let entry = |element| Entry { position, element };
             match (held.map(|held| entries.iter().position(|it| *it == entry(held))), then) {
                 (Some(Some(place)), Some(then)) => entries[place] = entry(then),
@@ -222,7 +222,7 @@ impl Tree {
                     entries.insert(entries.partition_point(|it| it.position < position), entry(then));
                 }
             }
-        }
+        });
         entries
     }
 
@@ -254,10 +254,6 @@ impl Tree {
             gone: SortedSet::new(),
             doubted: None,
         }
-    }
-
-    fn changes(&self, cut: Cut, interval: Interval) -> Option<Vec<Change>> {
-        self.pending.remembers(cut).then(|| self.pending.changes(cut, interval))
     }
 
     fn find_doubted(&mut self) {

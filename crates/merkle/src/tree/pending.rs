@@ -24,10 +24,17 @@ const LINES_MAX: usize = 1 << 18;
 /// Writes that wait to be entered, at most: the more lines there are, the more of them.
 const WRITES_MAX: RangeInclusive<usize> = 16..=512;
 
-/// A position, and a number that tells the lines of keys with colliding positions apart.
-type Name = (u128, u32);
-/// A position, what a key there holds, and what it held at a cut.
-pub(super) type Change = (u128, Option<Element>, Option<Element>);
+/// What a line is found by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(Rust, packed(4))]
+struct Name {
+    position: u128,
+    /// Tells the lines of keys with colliding positions apart.
+    number: u32,
+}
+
+/// An element or none, and when that was written.
+type Version = (u64, Option<Element>);
 
 #[derive(Debug)]
 pub(super) struct Pending {
@@ -54,12 +61,13 @@ struct Write {
     stamp: u64,
 }
 
+/// There is one for each key that was written in the last half minute, so its size counts.
 #[derive(Debug)]
 struct Line {
     /// What the key held before its young versions.
     before: Option<Element>,
     /// Superseded versions, by rising stamp, none of the same time between cuts as another or as the last.
-    earlier: Vec<(u64, Option<Element>)>,
+    earlier: Box<[Version]>,
     /// What the key holds now: by that its line is found.
     held: Option<Element>,
     /// When that was written.
@@ -91,7 +99,6 @@ impl Pending {
             && stamp < line.stamp
         {
             line.note(stamp, Some(arrived));
-            line.forget_same_time();
         }
     }
 
@@ -104,19 +111,24 @@ impl Pending {
         }
     }
 
-    /// By how much the sums at a cut differ from what they are now, line by line, in the order of positions: what to take
-    /// out, and what to put in.
-    pub(super) fn changes(&self, cut: Cut, interval: Interval) -> Vec<Change> {
-        let within = (interval.first(), 0)..=(interval.last(), u32::MAX);
-        let at_cut = |((position, _), line): (&Name, &Line)| {
-            (!cut.counts(line.stamp)).then(|| (*position, line.held, line.at(cut)))
-        };
-        self.entered().range(within).filter_map(at_cut).collect()
+    /// Tells `each` by how much the sums at a cut differ from what they are now, line by line, in the order of positions: the position,
+    /// what to take out, and what to put in.
+    pub(super) fn changes(
+        &self,
+        cut: Cut,
+        interval: Interval,
+        mut each: impl FnMut(u128, Option<Element>, Option<Element>),
+    ) {
+        for (name, line) in self.entered().range(within(interval.first(), interval.last())) {
+            if !cut.counts(line.stamp) {
+                each(name.position, line.held, line.at(cut));
+            }
+        }
     }
 
     /// Whether a key at a position has versions that do not count at a cut.
     pub(super) fn is_young(&self, position: u128, cut: Cut) -> bool {
-        self.entered().range(at(position)).any(|(_, line)| !cut.counts(line.stamp))
+        self.entered().range(within(position, position)).any(|(_, line)| !cut.counts(line.stamp))
     }
 
     /// The last cut before what a key holds was written, or anything younger that it had held before, in milliseconds; 0 if it
@@ -125,7 +137,7 @@ impl Pending {
         let stamp = self.just_written(position, held).unwrap_or_else(|| {
             let lines = self.entered();
             // Keys that hold nothing any more are not told apart.
-            let own = lines.range(at(position)).filter(|(_, line)| line.held == held);
+            let own = lines.range(within(position, position)).filter(|(_, line)| line.held == held);
             own.map(|(_, line)| line.stamp).max().unwrap_or(0)
         });
         down_to_cut(stamp)
@@ -176,8 +188,8 @@ impl Lines {
                 line.go_on(new, stamp);
             } else if !is_settled(floor, stamp) && self.entered.len() < LINES_MAX {
                 self.named = self.named.wrapping_add(1);
-                let line = Line { before: old, earlier: Vec::new(), held: new, stamp };
-                self.entered.insert((position, self.named), line);
+                let line = Line { before: old, earlier: Box::default(), held: new, stamp };
+                self.entered.insert(Name { position, number: self.named }, line);
             }
         }
     }
@@ -188,7 +200,8 @@ fn is_settled(floor: Option<Cut>, stamp: u64) -> bool {
 }
 
 fn line_of(lines: &mut SortedMap<Name, Line>, position: u128, held: Option<Element>) -> Option<&mut Line> {
-    let there = lines.iter_mut_from(&(position, 0)).take_while(|(name, _)| name.0 == position);
+    let from = lines.iter_mut_from(&Name { position, number: 0 });
+    let there = from.take_while(|(name, _)| name.position == position);
     there.map(|(_, line)| line).find(|line| line.held == held)
 }
 
@@ -199,29 +212,30 @@ impl Line {
         (self.held, self.stamp) = (new, stamp.max(superseded));
         if stamp / CUT_MILLIS > superseded / CUT_MILLIS {
             self.note(superseded, old);
-            self.forget_same_time();
         }
     }
 
-    /// Notes a superseded version.
+    /// Notes a superseded version. Of those between the same two cuts only the latest can ever be asked for.
     fn note(&mut self, stamp: u64, element: Option<Element>) {
-        let place = self.earlier.partition_point(|(earlier, _)| *earlier <= stamp);
-        self.earlier.insert(place, (stamp, element));
+        let time = |stamp: u64| stamp / CUT_MILLIS;
+        if time(stamp) == time(self.stamp) {
+            return;
+        }
+        match self.earlier.binary_search_by_key(&time(stamp), |it| time(it.0)) {
+            Ok(place) if self.earlier[place].0 <= stamp => self.earlier[place] = (stamp, element),
+            Ok(_) => {}
+            Err(place) => {
+                let (older, newer) = self.earlier.split_at(place);
+                self.earlier = [older, &[(stamp, element)], newer].concat().into();
+                self.forget(self.earlier.len().saturating_sub(VERSIONS_MAX));
+            }
+        }
     }
 
-    /// Of versions between the same two cuts only the latest can ever be asked for.
-    fn forget_same_time(&mut self) {
-        let time = |stamp: u64| stamp / CUT_MILLIS;
-        let mut next = time(self.stamp);
-        for index in (0..self.earlier.len()).rev() {
-            let own = time(self.earlier[index].0);
-            if own == next {
-                self.earlier.remove(index);
-            }
-            next = own;
-        }
-        if self.earlier.len() > VERSIONS_MAX {
-            self.before = self.earlier.remove(0).1;
+    /// Forgets so many of the oldest versions: the last of them stands for all.
+    fn forget(&mut self, count: usize) {
+        if let ([.., last], rest) = self.earlier.split_at(count) {
+            (self.before, self.earlier) = (last.1, rest.into());
         }
     }
 
@@ -233,13 +247,12 @@ impl Line {
 
     /// Forgets versions below the floor; true if nothing is left.
     fn settle(&mut self, floor: Cut) -> bool {
-        self.before = self.at(floor);
-        self.earlier.retain(|(stamp, _)| !floor.counts(*stamp));
+        self.forget(self.earlier.partition_point(|(stamp, _)| floor.counts(*stamp)));
         floor.counts(self.stamp)
     }
 }
 
-/// The lines of the keys at a position.
-const fn at(position: u128) -> RangeInclusive<Name> {
-    (position, 0)..=(position, u32::MAX)
+/// The lines of the keys from one position to another.
+const fn within(first: u128, last: u128) -> RangeInclusive<Name> {
+    Name { position: first, number: 0 }..=Name { position: last, number: u32::MAX }
 }
