@@ -99,12 +99,7 @@ impl FrameReader {
                 return Ok(Some(frame));
             }
             match self.stream.read_chunk(CHUNK_BYTES_MAX, true).await? {
-                Some(chunk) => {
-                    if self.buffer.is_empty() && self.buffer.capacity() > SPARE_BYTES_MAX {
-                        self.buffer = BytesMut::new();
-                    }
-                    self.buffer.extend_from_slice(&chunk.bytes);
-                }
+                Some(chunk) => self.buffer.extend_from_slice(&chunk.bytes),
                 None => return Ok(None),
             }
         }
@@ -125,7 +120,12 @@ fn split_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         return Ok(None);
     }
     buffer.advance(HEADER_BYTES);
-    Ok(Some(Frame { call, body: buffer.split_to(length).freeze() }))
+    let body = buffer.split_to(length).freeze();
+    if length > SPARE_BYTES_MAX {
+        // What follows would keep all of its memory for as long as the stream is silent.
+        *buffer = BytesMut::from(&buffer[..]);
+    }
+    Ok(Some(Frame { call, body }))
 }
 
 /// Where frames are handed in to be written. The stream is finished once all clones are gone.
@@ -382,6 +382,14 @@ mod tests {
             assert_eq!(calls.iter().map(|(call, body)| (*call, &body[..])).collect::<Vec<_>>(), expected);
             assert!(buffer.is_empty());
         }
+    }
+
+    #[test]
+    fn a_reader_keeps_nothing_of_a_long_frame() {
+        let next = framed(8, b"next");
+        let mut buffer = BytesMut::from(&[&framed(7, &vec![0; 1 << 20]), &next[..5]].concat()[..]);
+        assert!(split_frame(&mut buffer).unwrap().unwrap().body.is_unique());
+        assert_eq!(buffer, next[..5]);
     }
 
     #[test]
