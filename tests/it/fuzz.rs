@@ -27,6 +27,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
 use crate::http::alone;
+use crate::process::resident_mib;
 
 /// Each sends one message to each door.
 const ROUNDS_MIN: u64 = 1000;
@@ -273,9 +274,7 @@ async fn version_of_answer(mut stream: TcpStream) -> std::io::Result<usize> {
 
 /// In MiB, and its open files; nothing where there is no `/proc`.
 fn resident(pid: u32) -> Option<(u64, usize)> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let kib: u64 = status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse().ok()?;
-    Some((kib >> 10, std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
+    Some((resident_mib(pid, "RssAnon:")?, std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
 }
 
 #[tokio::test]

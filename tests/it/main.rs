@@ -19,6 +19,8 @@ mod joining;
 mod killed_replica;
 mod kills;
 mod listing;
+#[cfg(target_os = "linux")]
+mod memory;
 mod outcomes;
 mod page;
 mod pages;

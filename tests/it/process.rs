@@ -175,6 +175,12 @@ pub(crate) fn wait_until(
     }
 }
 
+/// One of the sizes in a process's `status` (proc(5)); nothing where there is no `/proc`.
+pub(crate) fn resident_mib(pid: u32, field: &str) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    Some(status.split_once(field)?.1.split_whitespace().next()?.parse::<u64>().ok()? >> 10)
+}
+
 /// For the end of a look: satisfied if `holds`, otherwise says what was `seen`.
 pub(crate) fn satisfied(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
     if holds { Ok(()) } else { Err(format!("{seen:?}")) }

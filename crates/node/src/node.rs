@@ -161,6 +161,16 @@ impl Node {
         self.member.ambient.demand.is_idle()
     }
 
+    /// For who sees that the process takes too much memory: see [`chinwag_storage::Store::shrink_cache`].
+    pub fn shrink_cache(&self, bytes: u64) -> bool {
+        self.member.store.shrink_cache(bytes)
+    }
+
+    /// For who sees that there is memory to spare again: see [`chinwag_storage::Store::grow_cache`].
+    pub fn grow_cache(&self, bytes: u64) {
+        self.member.store.grow_cache(bytes);
+    }
+
     /// Its bounded queues, each with the most that ever waited in it.
     pub fn queues(&self) -> Vec<QueueLoad> {
         self.member.queue_loads()

@@ -1,5 +1,6 @@
 //! `chinwag node`: starts a member. `settings` is what it is told, `running` what happens until it stops.
 
+mod memory;
 mod running;
 mod settings;
 mod threads;
@@ -218,7 +219,9 @@ impl NodeCommand {
         let gateway = listener
             .map(|it| gateway::serve(it, Client::in_process(node.in_process()), true, &followed.secret));
         tell_if_alone(&started, &node);
-        Ok((Running { command: self, given, log, followed, names, node, gateway }, orders, engine.appender()))
+        let memory = memory::Limit::new(started.limits.memory);
+        let running = Running { command: self, given, log, followed, names, node, gateway, memory };
+        Ok((running, orders, engine.appender()))
     }
 }
 

@@ -4,6 +4,7 @@ use chinwag_gateway::Gateway;
 use chinwag_node::{Failure as NodeFailure, Node};
 use sd_notify::NotifyState;
 
+use super::memory::Limit;
 use super::settings::Settings;
 use super::{NodeCommand, NodeError};
 use crate::cli::failure::{Exit, Failure};
@@ -21,6 +22,7 @@ pub(super) struct Running {
     pub(super) names: Names,
     pub(super) node: Node,
     pub(super) gateway: Option<Gateway>,
+    pub(super) memory: Limit,
 }
 
 impl Running {
@@ -63,6 +65,7 @@ impl Running {
                     Order::End
                 }
                 never = self.names.follow(&self.node) => match never {},
+                never = self.memory.hold(&self.node) => match never {},
             };
             match order {
                 Order::End => return None,

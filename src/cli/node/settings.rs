@@ -110,7 +110,7 @@ pub(super) struct Settings {
     /// Longest value in bytes [default: 1048576]
     #[arg(long, env = "CHINWAG_VALUE_LIMIT", value_name = "BYTES")]
     value_limit: Option<usize>,
-    /// Memory for caches, queues and requests under way, such as 1GiB [default: 512MiB]
+    /// Memory that the member keeps to, such as 1GiB; bursts can take a little more [default: 512MiB]
     #[arg(long, env = "CHINWAG_MEMORY", value_name = "SIZE")]
     memory: Option<String>,
     /// What is logged: a level, or levels of modules with commas between them [default: info]

@@ -16,11 +16,17 @@ const ENTRY_BYTES: u64 = 72;
 const ROOM_STEP: usize = 32;
 /// What a key state of middling size weighs; only a hint for the cache's own bookkeeping.
 const WEIGHT_TYPICAL: u64 = 1024;
+/// However short memory is, one in so many of the bytes that the cache was given stay its own.
+const KEPT_ONE_IN: u64 = 8;
+/// Smaller states share the allocator's pages with so many others that the system gets nothing back until nearly all are gone.
+const RETURNED_BYTES_MIN: u64 = 4 << 10;
 
 /// The states read or written lately, up to a number of bytes. They are kept encoded, which is several times smaller, and under a
 /// keyed hash of their key, so that clients cannot choose keys that collide.
 pub(super) struct HotStates {
     states: States,
+    /// What it may take if memory is not short.
+    bytes_max: u64,
     hasher: SipHasher13,
 }
 
@@ -46,11 +52,26 @@ impl Hot {
 
 impl HotStates {
     pub(super) fn new(bytes: u64, seed: u64) -> Self {
-        Self { states: states(bytes), hasher: SipHasher13::new_with_keys(seed, 0) }
+        Self { states: states(bytes), bytes_max: bytes, hasher: SipHasher13::new_with_keys(seed, 0) }
+    }
+
+    /// Takes so many bytes less than it does from now on, if its states are large; false if it gives up none.
+    pub(super) fn shrink_by(&mut self, bytes: u64) -> bool {
+        let (weight, least) = (self.states.weight(), self.bytes_max / KEPT_ONE_IN);
+        let is_of_use = weight > least && weight >= RETURNED_BYTES_MIN * self.states.len() as u64;
+        if is_of_use {
+            self.states.set_capacity(weight.saturating_sub(bytes).max(least));
+        }
+        is_of_use
+    }
+
+    /// May take so many bytes more, up to what it was given.
+    pub(super) fn grow_by(&mut self, bytes: u64) {
+        self.states.set_capacity(self.states.capacity().saturating_add(bytes).min(self.bytes_max));
     }
 
     /// Forgets so many bytes of the coldest states; with the last ones their table goes too.
-    pub(super) fn shrink_by(&mut self, bytes: u64) {
+    pub(super) fn forget(&mut self, bytes: u64) {
         let capacity = self.states.capacity();
         if self.states.weight() > bytes {
             self.states.set_capacity(self.states.weight() - bytes);
@@ -123,5 +144,43 @@ impl Hasher for LastBytes {
 
     fn finish(&self) -> u64 {
         u64::from_le_bytes(self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::BucketId;
+
+    /// Offers more states of this size than fit into a MiB, and returns the KiB that are taken then.
+    fn fill(hot: &mut HotStates, bytes: usize) -> u64 {
+        for position in 0..(2 << 20) / bytes {
+            hot.insert(
+                &StoreKey::new(BucketId::DEFAULT, position as u128, "key"),
+                &vec![0; bytes],
+                Element(0),
+            );
+        }
+        hot.bytes() >> 10
+    }
+
+    #[test]
+    fn a_cache_of_large_states_shrinks_to_an_eighth_and_grows_to_what_it_was() {
+        let mut hot = HotStates::new(1 << 20, 1);
+        let full = fill(&mut hot, 8 << 10);
+        assert!(hot.shrink_by(512 << 10));
+        assert!((490..=512).contains(&fill(&mut hot, 8 << 10)));
+        assert!(hot.shrink_by(u64::MAX) && !hot.shrink_by(u64::MAX));
+        assert!((112..=128).contains(&fill(&mut hot, 8 << 10)));
+        hot.grow_by(u64::MAX);
+        assert_eq!(fill(&mut hot, 8 << 10), full);
+    }
+
+    #[test]
+    fn small_states_are_not_given_up() {
+        let mut hot = HotStates::new(1 << 20, 1);
+        let full = fill(&mut hot, 200);
+        assert!(!hot.shrink_by(512 << 10));
+        assert_eq!(hot.bytes() >> 10, full);
     }
 }

@@ -375,9 +375,20 @@ impl Store {
     pub fn give_back(&self) {
         let hot = &mut self.lock().hot;
         if hot.bytes() > IDLE_BYTES_MAX {
-            hot.shrink_by(GIVEN_BACK_BYTES);
+            hot.forget(GIVEN_BACK_BYTES);
         }
         self.engine.give_back();
+    }
+
+    /// Gives up so many bytes of the cache of key states, until it may [grow](Self::grow_cache) again: 16 MiB at most, none of its last
+    /// eighth, and none if its states are so small on average that the system would get nothing back. False if it gave up none.
+    pub fn shrink_cache(&self, bytes: u64) -> bool {
+        self.lock().hot.shrink_by(bytes.min(GIVEN_BACK_BYTES))
+    }
+
+    /// Lets the cache of key states take so many bytes more, up to [`cache_bytes`](StoreOptions::cache_bytes).
+    pub fn grow_cache(&self, bytes: u64) {
+        self.lock().hot.grow_by(bytes);
     }
 
     /// Stops: everything submitted is written and durable, and the next start has nothing to scan. Closes the engine, whatever the outcome. Blocks.
