@@ -99,7 +99,13 @@ impl FrameReader {
                 return Ok(Some(frame));
             }
             match self.stream.read_chunk(CHUNK_BYTES_MAX, true).await? {
-                Some(chunk) => self.buffer.extend_from_slice(&chunk.bytes),
+                Some(chunk) => {
+                    // A burst of short frames may have grown it.
+                    if self.buffer.is_empty() && self.buffer.capacity() > SPARE_BYTES_MAX {
+                        self.buffer = BytesMut::new();
+                    }
+                    self.buffer.extend_from_slice(&chunk.bytes);
+                }
                 None => return Ok(None),
             }
         }
