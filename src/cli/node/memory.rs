@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use chinwag_node::Node;
 use tokio::time::sleep;
 
-/// A member is looked at before it can have reached its limit at this pace: about that of one which takes large values.
+/// A member is looked at before it can have reached its limit at this pace.
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
 const PAUSE_MS_MIN: u64 = 20;
 const PAUSE_MS_MAX: u64 = 1000;
@@ -105,7 +105,6 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// Its cache is always full.
-    #[derive(Default)]
     struct Model {
         cache: Cell<u64>,
         freed: Cell<u64>,
