@@ -13,6 +13,7 @@ mod call;
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -91,25 +92,37 @@ impl FrameReader {
             yield_now().await;
         }
         loop {
-            if let Some(frame) = split_frame(&mut self.buffer)? {
-                if frame.call == NUDGE {
-                    continue;
-                }
-                self.taken += frame.body.len();
+            if let Some(frame) = self.arrived()? {
                 return Ok(Some(frame));
             }
             match self.stream.read_chunk(CHUNK_BYTES_MAX, true).await? {
-                Some(chunk) => {
-                    // A burst of short frames may have grown it.
-                    if self.buffer.is_empty() && self.buffer.capacity() > SPARE_BYTES_MAX {
-                        self.buffer = BytesMut::new();
-                    }
-                    self.buffer.extend_from_slice(&chunk.bytes);
-                }
+                Some(chunk) => append(&mut self.buffer, &chunk.bytes),
                 None => return Ok(None),
             }
         }
     }
+
+    /// The next frame if it came together with the last.
+    ///
+    /// # Errors
+    /// [`FrameError::TooLong`].
+    pub fn arrived(&mut self) -> Result<Option<Frame>, FrameError> {
+        while let Some(frame) = split_frame(&mut self.buffer)? {
+            if frame.call != NUDGE {
+                self.taken += frame.body.len();
+                return Ok(Some(frame));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn append(buffer: &mut BytesMut, chunk: &[u8]) {
+    // A burst of short frames may have grown it.
+    if buffer.is_empty() && buffer.capacity() > SPARE_BYTES_MAX {
+        *buffer = BytesMut::new();
+    }
+    buffer.extend_from_slice(chunk);
 }
 
 /// Takes one whole frame off the front of `buffer`, if there is one.
@@ -152,19 +165,41 @@ impl Drop for Sender {
 #[derive(Debug, Default)]
 struct Outgoing {
     queue: Mutex<Queue>,
+    /// How many frames and bytes are in it. They are set under its lock, and read without, several times for each request.
+    frames: AtomicUsize,
+    bytes: AtomicUsize,
     more: Notify,
     room: Notify,
 }
 
+impl Outgoing {
+    fn measure(&self, queue: &Queue) {
+        self.frames.store(queue.frames, Relaxed);
+        self.bytes.store(queue.full.iter().map(|it| it.0.len()).sum::<usize>() + queue.bytes.len(), Relaxed);
+    }
+
+    /// Says that some have left the queue.
+    fn made_room(&self, queue: &Queue) {
+        self.measure(queue);
+        self.room.notify_waiters();
+    }
+
+    fn has_room(&self) -> bool {
+        self.frames.load(Relaxed) < QUEUE_MAX && self.bytes.load(Relaxed) < QUEUE_BYTES_MAX
+    }
+}
+
 #[derive(Debug, Default)]
 struct Queue {
-    /// Whole frames that go first, and are too long to be moved for more to follow them.
-    full: VecDeque<Bytes>,
+    /// Whole frames that go first, and are too long to be moved for more to follow them; each piece with their number.
+    full: VecDeque<(Bytes, usize)>,
     /// Whole frames.
     bytes: Vec<u8>,
+    /// Of both.
     frames: usize,
-    /// How many were taken last.
+    /// How many were taken last, and how long they were.
     frames_before: usize,
+    bytes_before: usize,
     /// What was taken last is still being written: QUIC has no room for it yet.
     is_writing: bool,
     /// Nothing follows.
@@ -174,15 +209,6 @@ struct Queue {
 }
 
 impl Queue {
-    /// How many bytes wait.
-    fn len(&self) -> usize {
-        self.full.iter().map(Bytes::len).sum::<usize>() + self.bytes.len()
-    }
-
-    fn has_room(&self) -> bool {
-        self.frames < QUEUE_MAX && self.len() < QUEUE_BYTES_MAX || self.is_closed
-    }
-
     /// Whether frames come in groups, so that it pays to wait for the rest of this one.
     fn expects_more(&self) -> bool {
         self.frames.max(self.frames_before) > 1
@@ -194,9 +220,15 @@ impl Queue {
             return Err(Unsent::Closed);
         }
         if self.bytes.len() > SPARE_BYTES_MAX {
-            self.full.push_back(std::mem::take(&mut self.bytes).into());
+            let frames = self.frames - self.full.iter().map(|it| it.1).sum::<usize>();
+            self.full.push_back((std::mem::take(&mut self.bytes).into(), frames));
         }
         let mut bytes = std::mem::take(&mut self.bytes);
+        if self.frames == 0 {
+            // Filling it brings it into the processor's cache all at once. Otherwise every frame would wait for its part.
+            bytes.resize(self.bytes_before.next_power_of_two().min(SPARE_BYTES_MAX), 0);
+            bytes.clear();
+        }
         let start = bytes.len();
         bytes.extend([0; HEADER_BYTES]);
         self.bytes = write(bytes);
@@ -265,6 +297,7 @@ impl FrameSender {
         let mut queue = outgoing.queue.lock();
         let was_empty = queue.frames == 0;
         let added = queue.add(call, write);
+        outgoing.measure(&queue);
         drop(queue);
         if was_empty {
             outgoing.more.notify_one();
@@ -275,11 +308,11 @@ impl FrameSender {
     /// Waits until the queue is not full, or nobody writes any more.
     pub async fn room(&self) {
         let outgoing = &self.0.0;
-        while !outgoing.queue.lock().has_room() {
+        while !outgoing.has_room() {
             // Made before the second look, so that no room that there is after it goes unnoticed.
             let mut room = pin!(outgoing.room.notified());
             room.as_mut().enable();
-            if !outgoing.queue.lock().has_room() {
+            if !outgoing.has_room() {
                 room.await;
             }
         }
@@ -287,7 +320,7 @@ impl FrameSender {
 
     /// How many frames wait to be written.
     pub fn queued(&self) -> usize {
-        self.0.0.queue.lock().frames
+        self.0.0.frames.load(Relaxed)
     }
 }
 
@@ -308,16 +341,16 @@ impl FrameQueue {
             {
                 let mut queue = self.0.queue.lock();
                 queue.is_writing = queue.frames > 0;
-                if let Some(full) = queue.full.pop_front() {
-                    self.0.room.notify_waiters();
+                if let Some((full, frames)) = queue.full.pop_front() {
+                    queue.frames -= frames;
+                    self.0.made_room(&queue);
                     return Some(full);
                 }
                 if queue.is_writing {
-                    let next = Vec::with_capacity(queue.bytes.len().min(SPARE_BYTES_MAX));
-                    let bytes = std::mem::replace(&mut queue.bytes, next);
+                    let bytes = std::mem::take(&mut queue.bytes);
+                    queue.bytes_before = bytes.len();
                     queue.frames_before = std::mem::take(&mut queue.frames);
-                    drop(queue);
-                    self.0.room.notify_waiters();
+                    self.0.made_room(&queue);
                     return Some(Bytes::from(bytes));
                 }
                 if queue.is_last {
@@ -336,8 +369,9 @@ impl FrameQueue {
 
 impl Drop for FrameQueue {
     fn drop(&mut self) {
-        self.0.queue.lock().is_closed = true;
-        self.0.room.notify_waiters();
+        let mut queue = self.0.queue.lock();
+        *queue = Queue { is_closed: true, ..Queue::default() };
+        self.0.made_room(&queue);
     }
 }
 
@@ -360,6 +394,8 @@ async fn write_frames(mut stream: quinn::SendStream, mut queue: FrameQueue) {
 
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Waker};
+
     use bytes::BufMut;
 
     use super::*;
@@ -396,6 +432,30 @@ mod tests {
         let mut buffer = BytesMut::from(&[&framed(7, &vec![0; 1 << 20]), &next[..5]].concat()[..]);
         assert!(split_frame(&mut buffer).unwrap().unwrap().body.is_unique());
         assert_eq!(buffer, next[..5]);
+    }
+
+    #[test]
+    fn a_reader_lets_go_of_what_a_burst_has_grown() {
+        let mut buffer = BytesMut::with_capacity(4 * SPARE_BYTES_MAX);
+        append(&mut buffer, &framed(7, b"short"));
+        assert!(buffer.capacity() <= SPARE_BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn there_is_room_again_once_frames_are_taken_or_nobody_takes_any() {
+        let (sender, mut queue) = frame_queue();
+        let has_room = || pin!(sender.room()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        for (frames, bytes) in [(QUEUE_MAX, 0), (1, QUEUE_BYTES_MAX)] {
+            for _ in 0..frames {
+                assert!(has_room());
+                sender.push_bytes(1, &vec![0; bytes]).unwrap();
+            }
+            assert_eq!((has_room(), sender.queued()), (false, frames));
+            queue.next().await.unwrap();
+        }
+        sender.push_bytes(1, &vec![0; QUEUE_BYTES_MAX]).unwrap();
+        drop(queue);
+        assert_eq!((has_room(), sender.push_bytes(1, &[])), (true, Err(Unsent::Closed)));
     }
 
     #[test]

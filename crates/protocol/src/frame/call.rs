@@ -171,7 +171,7 @@ impl Caller {
     /// # Errors
     /// [`CallError`]; nothing was sent.
     pub fn ask(&self, tag: u64, until: Instant, body: &[u8]) -> Result<(), CallError> {
-        if self.frames.0.0.queue.lock().len() > WAITING_BYTES_MAX {
+        if self.frames.0.0.bytes.load(Relaxed) > WAITING_BYTES_MAX {
             return Err(CallError::Busy);
         }
         let call = self.calls.add(Waiting::Listener { tag, until })?;
