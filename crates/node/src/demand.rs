@@ -23,8 +23,8 @@ pub(crate) struct Demand {
 
 impl Demand {
     /// Notes that a request for data came, from a client or another member.
-    pub(crate) fn asked(&self) {
-        *self.last.lock() = Some(Instant::now());
+    pub(crate) fn asked(&self, now: Instant) {
+        *self.last.lock() = Some(now);
     }
 
     /// Whether there are requests for data, which go before all that can wait.

@@ -3,13 +3,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
+use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameSender, Unsent};
 use chinwag_protocol::wire::{Refusal, Response};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::ambient::Tasks;
 use crate::count::{Queues, TurnedAway};
 
 /// Of a stream's places for requests, so many are never taken by answers that are held back.
@@ -28,6 +32,20 @@ pub(crate) struct Line {
 }
 
 impl Line {
+    /// Answers a call, with `too_long` if the answer is longer than the other side would take.
+    pub(crate) fn send<T: Serialize>(&self, call: u64, answer: &T, too_long: impl FnOnce(&str) -> T) {
+        let Self { frames, queues, answer_bytes, .. } = self;
+        queues.answers.note(frames.queued() + 1);
+        match frames.push(call, answer) {
+            Ok(bytes) => answer_bytes.store(bytes, Ordering::Relaxed),
+            Err(Unsent::TooLong) => {
+                frames.push(call, &too_long("the answer is longer than a message may be")).ok();
+            }
+            // Nobody waits for the answer.
+            Err(Unsent::Closed) => {}
+        }
+    }
+
     /// Who sends what has no place here loses its connection.
     pub(crate) fn refuse(&self) {
         refuse(&self.connection, &self.turned_away);
@@ -35,7 +53,7 @@ impl Line {
 }
 
 /// What a request takes as long as it is under way: a place among those of its stream, and memory if it is a client's.
-pub(crate) type Holds = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+type Holds = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// The answer that one request waits for. As long as it is held the request is under way.
 #[derive(Debug)]
@@ -47,23 +65,9 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    /// To the call with this number.
-    pub(crate) const fn new(line: Arc<Line>, call: u64, holds: Holds, answering: TaskTrackerToken) -> Self {
-        Self { line, call, holds: Some(holds), _answering: answering }
-    }
-
-    /// Sends the answer, or `too_long` in its place if it is longer than the other side would take.
+    /// See [`Line::send`].
     pub(crate) fn send<T: Serialize>(self, answer: &T, too_long: impl FnOnce(&str) -> T) {
-        let Line { frames, queues, answer_bytes, .. } = &*self.line;
-        queues.answers.note(frames.queued() + 1);
-        match frames.push(self.call, answer) {
-            Ok(bytes) => answer_bytes.store(bytes, Ordering::Relaxed),
-            Err(Unsent::TooLong) => {
-                frames.push(self.call, &too_long("the answer is longer than a message may be")).ok();
-            }
-            // Nobody waits for the answer.
-            Err(Unsent::Closed) => {}
-        }
+        self.line.send(self.call, answer, too_long);
     }
 
     /// Whether who asked has gone.
@@ -74,6 +78,42 @@ impl Reply {
     /// Ends the connection: what came was no request.
     pub(crate) fn refuse(self) {
         self.line.refuse();
+    }
+}
+
+/// The way back for requests that came together. What is answered at once goes straight to the line, and costs no [`Reply`].
+#[derive(Debug)]
+pub(crate) struct Replies<'a> {
+    pub(crate) line: &'a Arc<Line>,
+    /// One for each request.
+    places: OwnedSemaphorePermit,
+    answering: &'a Tasks,
+}
+
+impl<'a> Replies<'a> {
+    pub(crate) const fn new(line: &'a Arc<Line>, places: OwnedSemaphorePermit, answering: &'a Tasks) -> Self {
+        Self { line, places, answering }
+    }
+
+    /// The request in a frame. If it is none the connection ends.
+    pub(crate) fn decode<T: DeserializeOwned>(&self, body: Bytes) -> Option<T> {
+        codec::decode(&body).inspect_err(|_malformed| self.line.refuse()).ok()
+    }
+
+    /// To be waited for before each request: of whoever does not take its answers no more are taken.
+    pub(crate) async fn room(&self) {
+        self.line.frames.room().await;
+    }
+
+    /// For the call with this number, which is answered later.
+    pub(crate) fn later(&mut self, call: u64, memory: Option<OwnedSemaphorePermit>) -> Reply {
+        let place = self.places.split(1).expect("there is a place for each request");
+        Reply {
+            line: self.line.clone(),
+            call,
+            holds: Some((place, memory)),
+            _answering: self.answering.token(),
+        }
     }
 }
 

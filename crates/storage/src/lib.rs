@@ -39,6 +39,7 @@
 mod version;
 
 mod key;
+mod memory;
 
 mod store;
 

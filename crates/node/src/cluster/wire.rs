@@ -1,4 +1,4 @@
-//! The members' protocol: what one member asks of another. Types only; the bytes are `chinwag_protocol::codec`'s.
+//! The members' protocol: what one member asks of another. The bytes are `chinwag_protocol::codec`'s.
 
 use std::sync::Arc;
 
@@ -62,6 +62,21 @@ pub(crate) enum MemberRequest {
     JournalGrew(BucketId),
     /// As a `Write` to an owner, without the siblings that you should have already.
     Add { key: StoreKey, fence: Fence, delta: Box<Delta>, trace: Option<u64> },
+}
+
+impl MemberRequest {
+    /// The key whose state it reads or writes.
+    pub(crate) const fn key(&self) -> Option<&StoreKey> {
+        match self {
+            Self::Read { key, .. } | Self::Write { key, .. } | Self::Add { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Whether it is about a key or a register, and no housekeeping.
+    pub(crate) const fn is_for_data(&self) -> bool {
+        self.key().is_some() || matches!(self, Self::Coordinate(..) | Self::Register { .. })
+    }
 }
 
 /// A question about many keys, as they are stored.

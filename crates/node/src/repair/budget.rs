@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(waited(budget.spend(500)).await, Duration::ZERO, "at once");
         assert_eq!(waited(budget.spend(1)).await, millis(500));
         advance(BUSY).await;
-        demand.asked();
+        demand.asked(Instant::now());
         assert_eq!(waited(budget.spend(10)).await, Duration::ZERO);
         assert_eq!(waited(budget.spend(0)).await, millis(40), "requests come first");
         budget.spend(1 << 30).await;
@@ -115,9 +115,9 @@ mod tests {
             waited(budget.worked(began)).await
         };
         assert_eq!(work().await, Duration::ZERO);
-        demand.asked();
+        demand.asked(Instant::now());
         assert_eq!(work().await, millis(1) * REST);
-        demand.asked();
+        demand.asked(Instant::now());
         let (one, other) = tokio::join!(work(), work());
         assert!(
             one.max(other) >= millis(2) * REST - millis(1),

@@ -35,25 +35,26 @@ const NO_TIME: &str = "this member has just started and has not yet heard from t
 impl Requests {
     /// Runs a put: coordinates it if this member is a replica of the key, forwards it to one otherwise.
     pub(crate) fn put(&self, mut put: ForwardedPut, asker: Asker) {
-        let (place, context) = match self.check(&put) {
+        let view = self.cluster.view();
+        let (place, context) = match self.check(&view, &put) {
             Ok(checked) => checked,
             Err(refusal) => return asker.refused(&self.outcomes, refusal),
         };
         let me = self.cluster.me;
-        let is_owner = self.cluster.view().is_owner(place.tree, me);
+        let is_owner = view.is_owner(place.tree, me);
         if !is_owner {
             self.hops.increment();
         }
         // An owner without room for the version, or without a stamp for it, lets another give it.
         let is_owner = is_owner && self.cluster.takes_writes(me);
         if is_owner && self.knows_time(&place) {
-            return self.coordinate(place, &context, put, asker);
+            return self.coordinate(view, place, &context, put, asker);
         }
         let Some(this) = self.this.upgrade() else { return };
         let putting = async move {
             let time = if is_owner { this.await_time(&place).await } else { Ok(()) };
             match time {
-                Ok(()) if is_owner => this.coordinate(place, &context, put, asker),
+                Ok(()) if is_owner => this.coordinate(this.cluster.view(), place, &context, put, asker),
                 time => match this.forward(&place, &mut put, time.err()).await {
                     Some(Err(refusal)) => this.refuse_checked(asker, refusal, put.options),
                     Some(outcome) => asker.written(&this.outcomes, outcome),
@@ -66,17 +67,18 @@ impl Requests {
 
     /// Runs a put that another member has forwarded: it is coordinated here or refused, never forwarded again.
     pub(crate) fn put_forwarded(&self, put: ForwardedPut, asker: Asker) {
-        let (place, context) = match self.check(&put) {
+        let view = self.cluster.view();
+        let (place, context) = match self.check(&view, &put) {
             Ok(checked) => checked,
             Err(refusal) => return asker.refused(&self.outcomes, refusal),
         };
         if self.knows_time(&place) {
-            return self.coordinate(place, &context, put, asker);
+            return self.coordinate(view, place, &context, put, asker);
         }
         let Some(this) = self.this.upgrade() else { return };
         let putting = async move {
             match this.await_time(&place).await {
-                Ok(()) => this.coordinate(place, &context, put, asker),
+                Ok(()) => this.coordinate(this.cluster.view(), place, &context, put, asker),
                 Err(refusal) => asker.refused(&this.outcomes, refusal),
             }
         };
@@ -84,8 +86,8 @@ impl Requests {
     }
 
     /// Refuses a bad put before anything is sent; finds its key's place and opens its context.
-    fn check(&self, put: &ForwardedPut) -> Result<(Place, Causal), Refusal> {
-        let place = self.cluster.view().place(put.bucket.as_deref(), &put.key)?.unless_register()?;
+    fn check(&self, view: &View, put: &ForwardedPut) -> Result<(Place, Causal), Refusal> {
+        let place = view.place(put.bucket.as_deref(), &put.key)?.unless_register()?;
         place.needed(put.options.consistency)?;
         place.check_value(put.value.as_ref(), self.config.limits.value_bytes)?;
         let context = match &put.context {
@@ -256,8 +258,8 @@ impl Requests {
     }
 
     /// Writes a version here and hands it to the other replicas.
-    fn coordinate(&self, place: Place, context: &Causal, put: ForwardedPut, asker: Asker) {
-        let (me, view, options) = (self.cluster.me, self.cluster.view(), put.options);
+    fn coordinate(&self, view: Arc<View>, place: Place, context: &Causal, put: ForwardedPut, asker: Asker) {
+        let (me, options) = (self.cluster.me, put.options);
         let begun = self.address(&view, &place, options).and_then(|(stored, asked)| {
             // It may have waited for the time since it was found to be an owner.
             if !view.is_owner(place.tree, me) {

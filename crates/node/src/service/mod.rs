@@ -22,13 +22,13 @@ use chinwag_membership::KeySpace;
 use chinwag_membership::chain::Fence;
 use chinwag_merkle::Element;
 use chinwag_protocol::Role;
-use chinwag_protocol::codec;
-use chinwag_protocol::frame::{FrameReader, FrameSender};
+use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{Ask, Located, Refusal, Request, Response, RingInfo};
 use chinwag_storage::{Refusal as StoreRefusal, Store, StoreKey};
 use rand::RngExt;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -40,7 +40,7 @@ use crate::cluster::wire::{ForwardedPut, MemberRequest, MemberResponse, Reading}
 use crate::config::Config;
 use crate::repair::{Repair, anti_entropy, refill};
 use crate::replica::Replica;
-use crate::reply::{ClientReply, Reply};
+use crate::reply::{ClientReply, Replies, Reply};
 use crate::requests::outcomes::Asker;
 use crate::requests::{Get, Requests, StalenessCounts};
 use crate::transport::endpoint::Endpoint;
@@ -83,11 +83,25 @@ pub(crate) struct Doors {
 }
 
 impl Service for Member {
-    fn take_from_member(self: &Arc<Self>, request: &[u8], reply: Reply) {
-        match codec::decode(request) {
-            Ok(request) => self.take_members(request, reply),
-            Err(_malformed) => reply.refuse(),
+    async fn take_from_member(self: &Arc<Self>, frames: Vec<Frame>, mut replies: Replies<'_>) -> Option<()> {
+        let mut requests: Vec<(u64, MemberRequest)> = Vec::with_capacity(frames.len());
+        for Frame { call, body } in frames {
+            requests.push((call, replies.decode(body)?));
         }
+        if requests.iter().any(|(_, it)| it.is_for_data()) {
+            self.ambient.demand.asked(Instant::now());
+            self.store.prefetch(requests.iter().filter_map(|(_, it)| it.key()));
+        }
+        for (call, request) in requests {
+            replies.room().await;
+            match request {
+                MemberRequest::Read { key, fence, reading, seen, trace } => {
+                    replies.line.send(call, &self.read(&key, fence, reading, seen, trace), failed);
+                }
+                request => self.take_members(request, replies.later(call, None)),
+            }
+        }
+        Some(())
     }
 
     fn take_from_client(self: &Arc<Self>, request: Request, reply: Reply) {
@@ -129,17 +143,12 @@ impl Ask for Member {
 }
 
 impl Member {
-    /// Takes a member's request in hand. Those for data are answered in place, or by whoever waits for the replicas; the
-    /// others have a task each.
+    /// Takes a member's request in hand that is not answered at once. Those for data are answered by whoever waits for the disk or the
+    /// replicas; the others have a task each.
     fn take_members(self: &Arc<Self>, request: MemberRequest, reply: Reply) {
         let me = self.cluster.me;
         match request {
-            MemberRequest::Read { key, fence, reading, seen, trace } => {
-                self.ambient.demand.asked();
-                answer(reply, &self.read(&key, fence, reading, seen, trace));
-            }
             MemberRequest::Write { key, fence, state, hint_for, trace } => {
-                self.ambient.demand.asked();
                 let view = self.cluster.view();
                 let Some(tree) = view.agrees_on(&key, fence, hint_for.is_none().then_some(me)) else {
                     return answer(reply, &MemberResponse::OtherEpoch);
@@ -172,7 +181,6 @@ impl Member {
                 None => answer(reply, &MemberResponse::NeedsAll),
             },
             MemberRequest::Coordinate(put, fence) => {
-                self.ambient.demand.asked();
                 let view = self.cluster.view();
                 let agree =
                     view.place(put.bucket.as_deref(), &put.key).is_ok_and(|it| view.fence(it.tree) == fence);
@@ -183,7 +191,6 @@ impl Member {
                 }
             }
             MemberRequest::Register { key, fence, ask } => {
-                self.ambient.demand.asked();
                 self.requests.voting.answer(&key, fence, ask, move |response| answer(reply, &response));
             }
             request => {
@@ -307,17 +314,17 @@ impl Member {
         self.ambient.demand.clients.increment();
         match request {
             Request::Get { bucket, key, options, local, evidence, session, accept_loss } => {
-                self.ambient.demand.asked();
+                self.ambient.demand.asked(reply.began);
                 let asker = Asker::Get { reply, evidence };
                 self.requests.get(&Get { bucket, key, options, local, session, accept_loss }, asker);
             }
             Request::Put { bucket, key, value, context, options, session } => {
-                self.ambient.demand.asked();
+                self.ambient.demand.asked(reply.began);
                 let asker = Asker::Put { reply, is_delete: value.is_none() };
                 self.requests.put(ForwardedPut { bucket, key, value, context, options, session }, asker);
             }
             Request::Register(request) => {
-                self.ambient.demand.asked();
+                self.ambient.demand.asked(reply.began);
                 self.requests.register(request, reply);
             }
             Request::Changes(request) => {
@@ -427,5 +434,9 @@ impl Member {
 
 /// Answers another member.
 fn answer(reply: Reply, response: &MemberResponse) {
-    reply.send(response, |why| MemberResponse::Failed(why.to_owned()));
+    reply.send(response, failed);
+}
+
+fn failed(why: &str) -> MemberResponse {
+    MemberResponse::Failed(why.to_owned())
 }

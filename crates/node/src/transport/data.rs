@@ -114,10 +114,14 @@ impl LinkState {
 }
 
 impl Open {
-    /// The stream whose turn it is: that of the last request for as long as it waits to be written, so that requests that are made
-    /// together travel together.
+    /// Whether the last request still waits to be written. The next one then joins it: requests that are made together travel together.
+    fn is_gathering(&self) -> bool {
+        self.callers[self.turn].queued() > 0
+    }
+
+    /// The stream whose turn it is.
     fn next(&mut self) -> &Caller {
-        if self.callers[self.turn].queued() == 0 {
+        if !self.is_gathering() {
             self.turn = (self.turn + 1) % self.callers.len();
         }
         &self.callers[self.turn]
@@ -129,7 +133,9 @@ impl Open {
     }
 
     fn is_usable(&self) -> bool {
-        self.connection.close_reason().is_none() && !self.callers.iter().any(Caller::is_closed)
+        // Asking QUIC takes its lock, so it is asked once for requests that travel together.
+        let is_open = self.is_gathering() || self.connection.close_reason().is_none();
+        is_open && !self.callers.iter().any(Caller::is_closed)
     }
 }
 

@@ -1,13 +1,14 @@
 //! The answering side of streams: accepts connections, tells members from clients, feeds frames to a [`Service`].
 
+use std::iter::{from_fn, once};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, frame_writer};
 use chinwag_protocol::wire::Request;
-use chinwag_protocol::{Role, codec};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -16,7 +17,7 @@ use tracing::Instrument;
 
 use crate::ambient::Tasks;
 use crate::count::{Queues, TurnedAway};
-use crate::reply::{Line, Reply};
+use crate::reply::{Line, Replies, Reply};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::room::{PATIENCE, Room};
 
@@ -27,17 +28,25 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Most requests of one stream that are worked on at once; more wait unread.
 pub(crate) const REQUESTS_PER_STREAM_MAX: usize = 512;
 
+/// Most requests that are taken in hand together.
+const TOGETHER_MAX: usize = 64;
+
 /// A value is in so many places at least while its request is under way.
 const COPIES: usize = 4;
 
-/// Frames of this call open a stream of their own: an exchange, which then belongs to the service.
+/// A stream whose first frame is of this call is an exchange, and belongs to the service.
 pub(crate) const OPENING_CALL: u64 = 0;
 
 /// What answers the requests of one kind of correspondent.
 pub(crate) trait Service: Send + Sync + 'static {
-    /// Takes a member's request in hand; the answer goes to `reply`, now or later.
-    fn take_from_member(self: &Arc<Self>, request: &[u8], reply: Reply);
-    /// The same with a client's.
+    /// Takes requests in hand that have come together from a member; each is answered through `replies`, now or later. `None`
+    /// if one of them is none.
+    fn take_from_member(
+        self: &Arc<Self>,
+        frames: Vec<Frame>,
+        replies: Replies<'_>,
+    ) -> impl Future<Output = Option<()>> + Send;
+    /// Takes a client's request in hand; the answer goes to `reply`, now or later.
     fn take_from_client(self: &Arc<Self>, request: Request, reply: Reply);
     /// Refuses a client's request for which there is no memory; nothing was done.
     fn refuse_for_memory(&self, reply: Reply);
@@ -171,8 +180,8 @@ async fn say_goodbye(mut reader: FrameReader, line: &Line, places: &Semaphore, s
     }
 }
 
-/// Takes the requests of one stream in hand, those that arrived together one after the other: what they cause is written
-/// together as well. Returns at the stream's end, or with the opening of an exchange.
+/// Takes the requests of one stream in hand, those that arrived together without a pause: what they cause is written together as well.
+/// Returns at the stream's end, or with the opening of an exchange.
 async fn take_requests<S: Service>(
     service: &Arc<S>,
     role: Role,
@@ -181,50 +190,64 @@ async fn take_requests<S: Service>(
     places: &Arc<Semaphore>,
     Serving { answering, room, .. }: &Serving,
 ) -> Option<Bytes> {
+    let mut next = next_frame(reader, line).await?;
+    if next.call == OPENING_CALL {
+        return Some(next.body);
+    }
     // Since when the requests of this stream have found no memory.
     let mut starved_since = None;
     loop {
-        // Whoever does not take its answers is asked for no more requests.
-        line.frames.room().await;
-        let frame = match reader.next().await {
-            Ok(frame) => frame?,
-            Err(error) => {
-                tracing::debug!(remote = %line.connection.remote_address(), %error, "stream ended");
-                if matches!(error, FrameError::TooLong(_)) {
-                    line.refuse();
-                }
-                return None;
-            }
-        };
-        let Frame { call, body } = frame;
-        if call == OPENING_CALL {
-            return Some(body);
-        }
-        let place = places.clone().acquire_owned().await.ok()?;
+        let most = places.available_permits().clamp(1, TOGETHER_MAX);
+        // What is wrong with a frame is told when it is the next.
+        let frames: Vec<_> = once(next).chain(from_fn(|| reader.arrived().ok()?)).take(most).collect();
+        let taken = places.clone().acquire_many_owned(frames.len().try_into().ok()?).await.ok()?;
         line.queues.requests.note(REQUESTS_PER_STREAM_MAX - places.available_permits());
-        // What members ask is part of some client's request: if it waited for others, all might wait for each other.
-        if role == Role::Member {
-            service.take_from_member(&body, Reply::new(line.clone(), call, (place, None), answering.token()));
-            continue;
+        let replies = Replies::new(line, taken, answering);
+        match role {
+            // What members ask is part of some client's request: if it waited for memory, all might wait for each other.
+            Role::Member => service.take_from_member(frames, replies).await?,
+            Role::Client => take_from_client(service, frames, replies, room, &mut starved_since).await?,
         }
-        let bytes = COPIES * body.len().max(line.answer_bytes.load(Ordering::Relaxed));
-        let Ok(request) = codec::decode(&body) else {
+        next = next_frame(reader, line).await?;
+    }
+}
+
+/// `None` at the stream's end.
+async fn next_frame(reader: &mut FrameReader, line: &Line) -> Option<Frame> {
+    let ended = |error: &FrameError| {
+        tracing::debug!(remote = %line.connection.remote_address(), %error, "stream ended");
+        if matches!(error, FrameError::TooLong(_)) {
             line.refuse();
-            return None;
-        };
-        drop(body);
+        }
+    };
+    reader.next().await.inspect_err(ended).ok()?
+}
+
+/// Takes a client's requests in hand, each once there is memory for it; `None` if one of them is none.
+async fn take_from_client<S: Service>(
+    service: &Arc<S>,
+    frames: Vec<Frame>,
+    mut replies: Replies<'_>,
+    room: &Room,
+    starved_since: &mut Option<Instant>,
+) -> Option<()> {
+    for Frame { call, body } in frames {
+        replies.room().await;
+        let bytes = COPIES * body.len().max(replies.line.answer_bytes.load(Ordering::Relaxed));
+        let request = replies.decode(body)?;
         // Those behind one that waited have waited as long.
         let left =
             || patience(&request).saturating_sub(starved_since.get_or_insert_with(Instant::now).elapsed());
-        let memory = room.take(bytes, left).await.inspect(|_| starved_since = None);
-        let reply = Reply::new(line.clone(), call, (place, memory), answering.token());
+        let memory = room.take(bytes, left).await.inspect(|_| *starved_since = None);
+        let reply = replies.later(call, memory);
         if starved_since.is_some() {
-            line.turned_away.requests.increment();
+            replies.line.turned_away.requests.increment();
             service.refuse_for_memory(reply);
         } else {
             service.take_from_client(request, reply);
         }
     }
+    Some(())
 }
 
 /// How long a client's request may wait for memory, so that a refusal comes well before its deadline.

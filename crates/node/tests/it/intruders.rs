@@ -7,12 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::{Client, ClusterSecret, Consistency, Credential, Role, metrics::Metric};
 use chinwag_node::Node;
+use chinwag_node::membership::chain::Slot;
 use chinwag_node::membership::{
     self, Generation, Input, Member, MemberRecord, Membership, Name, Output, Time, Tokens,
 };
-use chinwag_node::storage::MemoryEngine;
+use chinwag_node::storage::{BucketId, MemoryEngine, StoreKey};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
-use chinwag_protocol::frame::Caller;
+use chinwag_protocol::frame::{Caller, FrameReader, frame_writer};
+use chinwag_protocol::wire::{Located, Request, RequestOptions};
 use chinwag_sorted::SortedMap;
 
 use super::support::{HandClock, acquainted, client, quiet, secret, start, start_at, tls, wall_time};
@@ -236,6 +238,50 @@ async fn nonsense_on_a_stream_is_counted_once_and_ends_the_connection() {
     }
     assert_eq!(Counted::of(&at_a).await.get(MALFORMED), 1);
     assert_unharmed(&a, &b).await;
+}
+
+#[tokio::test]
+async fn who_asks_for_many_large_values_at_once_is_answered_as_it_takes_them() {
+    const READ: u32 = 0;
+    const CALLS: u64 = 40;
+    let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    client(&a).put("key", vec![7; 1 << 20]).await.unwrap();
+    let Located { position, partition, .. } = client(&a).locate("key").await.unwrap();
+    let (key, fence) = (
+        StoreKey::new(BucketId::DEFAULT, position, "key"),
+        a.configuration().fence(Slot { partition, n: 1 }),
+    );
+    let read = codec::encode(&(READ, key, fence, [false; 3], None::<()>, None::<()>));
+    let get = codec::encode(&Request::Get {
+        bucket: None,
+        key: "key".into(),
+        options: RequestOptions {
+            consistency: Consistency::One,
+            primaries: false,
+            timeout_ms: 60_000,
+            trace: None,
+            staleness: false,
+        },
+        local: true,
+        evidence: false,
+        session: None,
+        accept_loss: false,
+    });
+    for (role, request) in [(Role::Member, read), (Role::Client, get)] {
+        let connection = connect(&somebody(&secret(), role), a.address()).await;
+        let (send, recv) = connection.open_bi().await.unwrap();
+        let ((requests, writing), mut answers) = (frame_writer(send), FrameReader::new(recv));
+        for call in 1..=CALLS {
+            requests.push_bytes(call, &request).unwrap();
+        }
+        drop(requests);
+        writing.await;
+        for _ in 0..CALLS {
+            assert!(answers.next().await.unwrap().unwrap().body.len() > 1 << 20);
+        }
+        let most = a.queues().into_iter().find(|it| it.name.contains("answers")).unwrap();
+        assert!(most.high_water < CALLS / 2, "{role:?}: {most:?}");
+    }
 }
 
 #[tokio::test]

@@ -24,7 +24,6 @@ pub(crate) use log::ends_of_batches;
 pub use memory::MemoryEngine;
 #[cfg(test)]
 pub(crate) use platter::{Fault, Platter};
-pub(crate) use recent::fits;
 pub use writer::Appender;
 
 use bytes::Bytes;

@@ -1,21 +1,62 @@
 //! Owns the last word on every key that was written since the tables were last added to: in memory, in order. Refuses to
 //! forget any of it; whoever has written it elsewhere drops the whole.
 
-use super::{Batch, Place, Table};
+use super::{Batch, Change, Place, Table};
+use crate::memory::{fits, prefetch};
 use bytes::Bytes;
 use indexmap::IndexMap;
+use indexmap::map::RawEntryApiV1;
+use smallvec::SmallVec;
 use std::cmp::Ordering;
+use std::hash::BuildHasher;
 
 /// What an entry takes beside its bytes: its place in the map and in the runs.
 const ENTRY_BYTES: usize = 112;
 /// Short records are kept together in blocks of this size, and a long one has its own.
 const BLOCK_BYTES: usize = 64 << 10;
 const SHORT_BYTES_MAX: usize = BLOCK_BYTES / 16;
+/// So many bytes of changes are gathered before they are entered.
+const GATHERED_BYTES_MAX: usize = 16 << 10;
 
-/// Whether bytes are to take the place of others that had so much room. Freeing that would hand the next allocation memory which has
-/// long left the processor's cache.
-pub(crate) fn fits(bytes: &[u8], room: usize) -> bool {
-    (room / 3..=room).contains(&bytes.len())
+/// What was written lately, while more is. Changes are entered many at a time, or when somebody reads: one by one each would wait for
+/// memory three times, as keys are written all over.
+#[derive(Debug, Default)]
+pub(super) struct Growing {
+    entered: Recent,
+    gathered: Vec<Change>,
+    gathered_bytes: usize,
+}
+
+impl Growing {
+    pub(super) fn new(entered: Recent) -> Self {
+        Self { entered, ..Self::default() }
+    }
+
+    pub(super) fn apply(&mut self, batch: Batch) {
+        for change in batch.changes {
+            self.gathered_bytes +=
+                ENTRY_BYTES + change.key.len() + change.record.as_ref().map_or(0, Bytes::len);
+            self.gathered.push(change);
+        }
+        if self.gathered_bytes > GATHERED_BYTES_MAX {
+            self.entered();
+        }
+    }
+
+    /// All that was applied.
+    pub(super) fn entered(&mut self) -> &mut Recent {
+        self.entered.prefetch(&self.gathered);
+        for Change { table, key, record } in self.gathered.drain(..) {
+            self.entered.set(table, key, record);
+        }
+        self.gathered_bytes = 0;
+        &mut self.entered
+    }
+
+    /// How much memory it takes, about.
+    pub(super) const fn bytes(&self) -> usize {
+        self.entered.bytes() + self.gathered_bytes
+    }
 }
 
 /// Records, and removals of records that the tables may have.
@@ -69,10 +110,15 @@ struct Slot {
 }
 
 impl Recent {
-    pub(super) fn apply(&mut self, batch: Batch) {
-        for change in batch.changes {
-            self.set(change.table, change.key, change.record);
-        }
+    /// Has the processor fetch what these changes will overwrite.
+    fn prefetch(&self, changes: &[Change]) {
+        let records = |change: &Change| &self.tables[change.table.index()].records;
+        let hashes: SmallVec<[u64; 64]> =
+            changes.iter().map(|it| records(it).hasher().hash_one(&it.key)).collect();
+        let held = changes.iter().zip(hashes).filter_map(|(change, hash)| {
+            *records(change).raw_entry_v1().from_hash(hash, |key| key.len() == change.key.len())?.1
+        });
+        prefetch(held.map(|it| self.blocks.get(it)));
     }
 
     /// Notes a record, or its removal.
@@ -233,6 +279,24 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn what_is_gathered_is_little_and_counted_and_read_like_the_rest(steps in vec((key(), record()), 0..150)) {
+            let (mut growing, mut at_once) = (Growing::default(), Recent::default());
+            for (key, record) in steps {
+                let mut batch = Batch::default();
+                match record.clone() {
+                    Some(record) => batch.put(Table::Keys, &key, record),
+                    None => batch.remove(Table::Keys, &key),
+                }
+                growing.apply(batch);
+                at_once.set(Table::Keys, key.into(), record.map(Bytes::from));
+                prop_assert!(growing.gathered_bytes <= GATHERED_BYTES_MAX);
+                prop_assert!(growing.bytes() >= at_once.bytes());
+            }
+            prop_assert!(growing.entered().all().eq(at_once.all()));
+            prop_assert_eq!(growing.bytes(), at_once.bytes());
+        }
+
         #[test]
         fn it_is_an_ordered_map(steps in vec((key(), record(), [key(), key()]), 0..150)) {
             let (mut recent, mut model) = (Recent::default(), BTreeMap::new());

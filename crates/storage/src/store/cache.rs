@@ -1,12 +1,13 @@
 //! Owns the hot key states in memory. Refuses to be the truth: what it says is what the engine would say, sooner.
 
-use crate::engine::fits;
 use crate::key::StoreKey;
+use crate::memory::{fits, prefetch};
 use crate::version::KeyState;
 use chinwag_merkle::Element;
 use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
 use siphasher::sip128::{Hasher128, SipHasher13};
+use smallvec::SmallVec;
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -105,6 +106,11 @@ impl HotStates {
 
     pub(super) fn get(&self, key: &StoreKey) -> Option<&Hot> {
         self.states.get(&self.hash(key))
+    }
+
+    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a StoreKey>) {
+        let hashes: SmallVec<[u128; 64]> = keys.map(|key| self.hash(key)).collect();
+        prefetch(hashes.iter().filter_map(|hash| Some(&*self.states.peek(hash)?.body)));
     }
 
     fn hash(&self, key: &StoreKey) -> u128 {

@@ -236,6 +236,11 @@ impl Store {
         replica.hot.get(key).is_some_and(|it| it.element == element) && replica.backlogs.all().is_empty()
     }
 
+    /// Says that these keys are about to be read or written. It changes nothing but that they cost less together than one by one.
+    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a StoreKey>) {
+        self.lock().hot.prefetch(keys);
+    }
+
     /// Coordinates a write: gives it a dot of this store's own and adds it to the key's state, dropping the siblings
     /// that `seen`, the past its client supplied, covers. `now` is wall time in milliseconds since 1970.
     ///

@@ -171,10 +171,10 @@ impl Writer {
 
     /// What was written lately of a key: `None` if nothing, `Some(None)` if its removal.
     pub(super) fn recent(&self, table: Table, key: &[u8]) -> Result<Option<Option<Bytes>>, Refusal> {
-        let state = self.shared.state.lock();
+        let state = &mut *self.shared.state.lock();
         state.refuse_if_over()?;
         let handed_over = || state.handed_over.as_ref().and_then(|recent| recent.get(table, key));
-        Ok(state.recent.get(table, key).or_else(handed_over))
+        Ok(state.recent.entered().get(table, key).or_else(handed_over))
     }
 
     /// What was written lately from `from` on and below `to`, which must not be lower: `limit` changes at most.
@@ -185,9 +185,9 @@ impl Writer {
         to: Option<&[u8]>,
         limit: usize,
     ) -> Result<Changes, Refusal> {
-        let state = self.shared.state.lock();
+        let state = &mut *self.shared.state.lock();
         state.refuse_if_over()?;
-        let mut newer = state.recent.range(table, from, to).peekable();
+        let mut newer = state.recent.entered().range(table, from, to).peekable();
         let older = state.handed_over.iter().flat_map(|recent| recent.range(table, from, to));
         let mut older = older.peekable();
         let mut changes = Vec::new();
@@ -209,7 +209,7 @@ impl Writer {
 
     /// How many keys were written lately.
     pub(super) fn recent_len(&self) -> usize {
-        self.shared.state.lock().recent.len()
+        self.shared.state.lock().recent.entered().len()
     }
 
     /// How much memory they take.

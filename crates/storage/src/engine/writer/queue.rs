@@ -2,7 +2,7 @@
 
 use super::{Start, Watch};
 use crate::engine::commit::Progress;
-use crate::engine::recent::Recent;
+use crate::engine::recent::{Growing, Recent};
 use crate::engine::{Batch, Refusal, log};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) struct State {
     /// The number of the last batch that changes anything.
     last: u64,
     /// What was written since the tables were last handed anything.
-    pub(super) recent: Recent,
+    pub(super) recent: Growing,
     /// What they were handed and do not have yet.
     pub(super) handed_over: Option<Arc<Recent>>,
     /// Numbers of the last batches that were submitted and that are durable, empty ones included.
@@ -56,7 +56,7 @@ pub(super) struct Group {
 
 impl Shared {
     pub(super) fn new(Start { recent, last }: Start) -> Self {
-        let state = State { recent, last, ..State::default() };
+        let state = State { recent: Growing::new(recent), last, ..State::default() };
         Self { state: Mutex::new(state), progress: Arc::default(), end: Condvar::new() }
     }
 
@@ -106,7 +106,7 @@ impl State {
         let is_due = self.handed_over.is_none() && (self.flush_asked || is_due(self.recent.bytes()));
         let for_tables = is_due.then(|| {
             self.flush_asked = false;
-            let recent = Arc::new(std::mem::take(&mut self.recent));
+            let recent = Arc::new(std::mem::take(self.recent.entered()));
             self.handed_over = Some(Arc::clone(&recent));
             (recent, self.last)
         });
