@@ -4,8 +4,8 @@ use crate::key::StoreKey;
 use crate::memory::{fits, prefetch};
 use crate::version::KeyState;
 use chinwag_merkle::Element;
-use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use smallvec::SmallVec;
 use std::fmt;
@@ -15,8 +15,12 @@ use std::hash::{BuildHasherDefault, Hasher};
 const ENTRY_BYTES: u64 = 72;
 /// The allocator rounds up to about this anyway, and so a context can grow a little where it is.
 const ROOM_STEP: usize = 32;
-/// What a key state of middling size weighs; only a hint for the cache's own bookkeeping.
-const WEIGHT_TYPICAL: u64 = 1024;
+/// For each state that it holds, the cache remembers this share of a key that has left: one that comes back is kept for longer. They are
+/// not counted in its bytes.
+const GHOSTS_PER_STATE: f64 = 0.125;
+/// One part in so many is for states that were used only once. The library rounds the other parts down at each resize, and for good:
+/// so sizes are multiples of this.
+const PARTS: u8 = 32;
 /// However short memory is, one in so many of the bytes that the cache was given stay its own.
 const KEPT_ONE_IN: u64 = 8;
 /// Smaller states share the allocator's pages with so many others that the system gets nothing back until nearly all are gone.
@@ -34,8 +38,17 @@ pub(super) struct HotStates {
 type States = Cache<u128, Hot, Weight, BuildHasherDefault<LastBytes>, DefaultLifecycle<u128, Hot>>;
 
 fn states(bytes: u64) -> States {
-    let items = usize::try_from(bytes / WEIGHT_TYPICAL).unwrap_or(usize::MAX);
-    Cache::with(items, bytes, Weight, BuildHasherDefault::new(), DefaultLifecycle::default())
+    let options = OptionsBuilder::new()
+        .weight_capacity(in_parts(bytes))
+        .hot_allocation(1.0 - 1.0 / f64::from(PARTS))
+        .ghost_allocation(GHOSTS_PER_STATE)
+        .build();
+    let options = options.expect("the capacity is given, and the shares are below 1");
+    Cache::with_options(options, Weight, BuildHasherDefault::new(), DefaultLifecycle::default())
+}
+
+fn in_parts(bytes: u64) -> u64 {
+    bytes - bytes % u64::from(PARTS)
 }
 
 /// The body of a record and its element, which costs a hash of all of it to compute.
@@ -61,25 +74,29 @@ impl HotStates {
         let (weight, least) = (self.states.weight(), self.bytes_max / KEPT_ONE_IN);
         let is_of_use = weight > least && weight >= RETURNED_BYTES_MIN * self.states.len() as u64;
         if is_of_use {
-            self.states.set_capacity(weight.saturating_sub(bytes).max(least));
+            self.resize(weight.saturating_sub(bytes).max(least));
         }
         is_of_use
     }
 
     /// May take so many bytes more, up to what it was given.
     pub(super) fn grow_by(&mut self, bytes: u64) {
-        self.states.set_capacity(self.states.capacity().saturating_add(bytes).min(self.bytes_max));
+        self.resize(self.states.capacity().saturating_add(bytes).min(self.bytes_max));
     }
 
     /// Forgets so many bytes of the coldest states; with the last ones their table goes too.
     pub(super) fn forget(&mut self, bytes: u64) {
         let capacity = self.states.capacity();
         if self.states.weight() > bytes {
-            self.states.set_capacity(self.states.weight() - bytes);
-            self.states.set_capacity(capacity);
+            self.resize(self.states.weight() - bytes);
+            self.resize(capacity);
         } else {
             self.states = states(capacity);
         }
+    }
+
+    fn resize(&mut self, bytes: u64) {
+        self.states.set_capacity(in_parts(bytes));
     }
 
     /// How much memory the states take, about.
@@ -157,6 +174,8 @@ impl Hasher for LastBytes {
 mod tests {
     use super::*;
     use crate::key::BucketId;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
 
     /// Offers more states of this size than fit into a MiB, and returns the KiB that are taken then.
     fn fill(hot: &mut HotStates, bytes: usize) -> u64 {
@@ -180,6 +199,29 @@ mod tests {
         assert!((112..=128).contains(&fill(&mut hot, 8 << 10)));
         hot.grow_by(u64::MAX);
         assert_eq!(fill(&mut hot, 8 << 10), full);
+    }
+
+    #[test]
+    fn a_cache_that_was_resized_for_hours_keeps_what_a_new_one_would() {
+        let hits = |resizes| {
+            let (mut hot, mut rng) = (HotStates::new(1 << 20, 1), StdRng::seed_from_u64(1));
+            for bytes in 1..resizes {
+                hot.resize((1 << 20) - bytes);
+                hot.grow_by(u64::MAX);
+            }
+            // The lower a position, the more often it is asked for.
+            let keys = (0..20_000)
+                .map(|_| StoreKey::new(BucketId::DEFAULT, 1e4_f64.powf(rng.random()) as u128, "key"));
+            keys.filter(|key| {
+                let is_hit = hot.get(key).is_some();
+                if !is_hit {
+                    hot.insert(key, &[0; 8 << 10], Element(0));
+                }
+                is_hit
+            })
+            .count()
+        };
+        assert_eq!(hits(10_000), hits(0));
     }
 
     #[test]
