@@ -33,12 +33,7 @@ const MESSAGE_BYTES_USUAL: usize = 512;
 
 /// The bytes of `message`.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    to_vec(message).into()
-}
-
-/// The same for who does not share them.
-pub fn to_vec<T: Serialize>(message: &T) -> Vec<u8> {
-    encode_after(message, Vec::with_capacity(MESSAGE_BYTES_USUAL))
+    encode_after(message, Vec::with_capacity(MESSAGE_BYTES_USUAL)).into()
 }
 
 /// The same after other bytes.

@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 
 use crate::codec::{self, MESSAGE_BYTES_MAX};
+use crate::socket::JUMBO_BYTES;
 
 pub use call::{CallError, Caller, Listener};
 
@@ -38,7 +39,7 @@ const TURN_BYTES: usize = 256 << 10;
 const SPARE_BYTES_MAX: usize = 64 << 10;
 
 /// The most that one read of a stream usually brings.
-const PACKET_BYTES: usize = 1500;
+const PACKET_BYTES: usize = JUMBO_BYTES as usize;
 
 /// Frames of this call say nothing: they are sent to be acknowledged, and readers pass over them.
 const NUDGE: u64 = u64::MAX;
@@ -86,7 +87,6 @@ impl FrameReader {
     /// # Errors
     /// [`FrameError`] when the stream broke or a frame is too long.
     pub async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
-        const CHUNK_BYTES_MAX: usize = 1 << 20;
         if self.taken > TURN_BYTES {
             self.taken = 0;
             yield_now().await;
@@ -95,7 +95,7 @@ impl FrameReader {
             if let Some(frame) = self.arrived()? {
                 return Ok(Some(frame));
             }
-            match self.stream.read_chunk(CHUNK_BYTES_MAX, true).await? {
+            match self.stream.read_chunk(wanted(&self.buffer), true).await? {
                 Some(chunk) => append(&mut self.buffer, &chunk.bytes),
                 None => return Ok(None),
             }
@@ -115,6 +115,11 @@ impl FrameReader {
         }
         Ok(None)
     }
+}
+
+/// How much is read next: no more than fits behind a long frame, which would be moved otherwise.
+fn wanted(buffer: &BytesMut) -> usize {
+    PACKET_BYTES.max(buffer.capacity() - buffer.len())
 }
 
 fn append(buffer: &mut BytesMut, chunk: &[u8]) {
@@ -191,7 +196,7 @@ impl Outgoing {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// Whole frames that go first, and are too long to be moved for more to follow them; each piece with their number.
+    /// Pieces that go first, and are too long to be moved for more to follow them; each with the number of frames that end in it.
     full: VecDeque<(Bytes, usize)>,
     /// Whole frames.
     bytes: Vec<u8>,
@@ -220,8 +225,7 @@ impl Queue {
             return Err(Unsent::Closed);
         }
         if self.bytes.len() > SPARE_BYTES_MAX {
-            let frames = self.frames - self.full.iter().map(|it| it.1).sum::<usize>();
-            self.full.push_back((std::mem::take(&mut self.bytes).into(), frames));
+            self.close_piece();
         }
         let mut bytes = std::mem::take(&mut self.bytes);
         if self.frames == 0 {
@@ -233,17 +237,36 @@ impl Queue {
         bytes.extend([0; HEADER_BYTES]);
         self.bytes = write(bytes);
         let length = self.bytes.len() - start - HEADER_BYTES;
-        if length > MESSAGE_BYTES_MAX {
-            self.bytes.truncate(start);
-            return Err(Unsent::TooLong);
-        }
-        let prefix = u32::try_from(length).expect("a message is at most MESSAGE_BYTES_MAX long");
-        let (header, _) = self.bytes[start..].split_at_mut(HEADER_BYTES);
-        header[..4].copy_from_slice(&prefix.to_le_bytes());
-        header[4..].copy_from_slice(&call.to_le_bytes());
+        let header = header(call, length).inspect_err(|_too_long| self.bytes.truncate(start))?;
+        self.bytes[start..][..HEADER_BYTES].copy_from_slice(&header);
         self.frames += 1;
         Ok(length)
     }
+
+    /// Adds a frame whose body is a piece of its own.
+    fn add_shared(&mut self, call: u64, body: &Bytes) -> Result<usize, Unsent> {
+        if self.is_closed {
+            return Err(Unsent::Closed);
+        }
+        self.bytes.extend(header(call, body.len())?);
+        self.close_piece();
+        self.full.push_back((body.clone(), 1));
+        self.frames += 1;
+        Ok(body.len())
+    }
+
+    fn close_piece(&mut self) {
+        let frames = self.frames - self.full.iter().map(|it| it.1).sum::<usize>();
+        self.full.push_back((std::mem::take(&mut self.bytes).into(), frames));
+    }
+}
+
+fn header(call: u64, length: usize) -> Result<[u8; HEADER_BYTES], Unsent> {
+    let length = u32::try_from(length).ok().filter(|_| length <= MESSAGE_BYTES_MAX).ok_or(Unsent::TooLong)?;
+    let mut header = [0; HEADER_BYTES];
+    header[..4].copy_from_slice(&length.to_le_bytes());
+    header[4..].copy_from_slice(&call.to_le_bytes());
+    Ok(header)
 }
 
 /// The stream's writer has stopped: the frame was not sent.
@@ -278,7 +301,7 @@ impl FrameSender {
     /// # Errors
     /// [`Unsent`] if it will not be sent.
     pub fn push<T: Serialize>(&self, call: u64, message: &T) -> Result<usize, Unsent> {
-        self.add(call, |bytes| codec::encode_after(message, bytes))
+        self.add(|queue| queue.add(call, |bytes| codec::encode_after(message, bytes)))
     }
 
     /// The same with a message that is encoded already.
@@ -286,17 +309,26 @@ impl FrameSender {
     /// # Errors
     /// [`Unsent`] if it will not be sent.
     pub fn push_bytes(&self, call: u64, body: &[u8]) -> Result<usize, Unsent> {
-        self.add(call, |mut bytes| {
+        let write = |mut bytes: Vec<u8>| {
             bytes.extend_from_slice(body);
             bytes
-        })
+        };
+        self.add(|queue| queue.add(call, write))
     }
 
-    fn add(&self, call: u64, write: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<usize, Unsent> {
+    /// The same with one that others are sent too: a long one is not copied.
+    fn push_shared(&self, call: u64, body: &Bytes) -> Result<usize, Unsent> {
+        if body.len() <= SPARE_BYTES_MAX {
+            return self.push_bytes(call, body);
+        }
+        self.add(|queue| queue.add_shared(call, body))
+    }
+
+    fn add(&self, add: impl FnOnce(&mut Queue) -> Result<usize, Unsent>) -> Result<usize, Unsent> {
         let outgoing = &self.0.0;
         let mut queue = outgoing.queue.lock();
         let was_empty = queue.frames == 0;
-        let added = queue.add(call, write);
+        let added = add(&mut queue);
         outgoing.measure(&queue);
         drop(queue);
         if was_empty {
@@ -393,76 +425,4 @@ async fn write_frames(mut stream: quinn::SendStream, mut queue: FrameQueue) {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::task::{Context, Waker};
-
-    use bytes::BufMut;
-
-    use super::*;
-
-    fn framed(call: u64, body: &[u8]) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        bytes.put_u32_le(u32::try_from(body.len()).unwrap());
-        bytes.put_u64_le(call);
-        bytes.put_slice(body);
-        bytes
-    }
-
-    #[test]
-    fn frames_are_split_wherever_the_stream_was_cut() {
-        let bytes = [framed(7, b"first"), framed(8, b""), framed(9, b"third")].concat();
-        for cut in 0..bytes.len() {
-            let mut buffer = BytesMut::new();
-            let mut calls = Vec::new();
-            for part in [&bytes[..cut], &bytes[cut..]] {
-                buffer.extend_from_slice(part);
-                while let Some(frame) = split_frame(&mut buffer).unwrap() {
-                    calls.push((frame.call, frame.body));
-                }
-            }
-            let expected: [(u64, &[u8]); 3] = [(7, b"first"), (8, b""), (9, b"third")];
-            assert_eq!(calls.iter().map(|(call, body)| (*call, &body[..])).collect::<Vec<_>>(), expected);
-            assert!(buffer.is_empty());
-        }
-    }
-
-    #[test]
-    fn a_reader_keeps_nothing_of_a_long_frame() {
-        let next = framed(8, b"next");
-        let mut buffer = BytesMut::from(&[&framed(7, &vec![0; 1 << 20]), &next[..5]].concat()[..]);
-        assert!(split_frame(&mut buffer).unwrap().unwrap().body.is_unique());
-        assert_eq!(buffer, next[..5]);
-    }
-
-    #[test]
-    fn a_reader_lets_go_of_what_a_burst_has_grown() {
-        let mut buffer = BytesMut::with_capacity(4 * SPARE_BYTES_MAX);
-        append(&mut buffer, &framed(7, b"short"));
-        assert!(buffer.capacity() <= SPARE_BYTES_MAX);
-    }
-
-    #[tokio::test]
-    async fn there_is_room_again_once_frames_are_taken_or_nobody_takes_any() {
-        let (sender, mut queue) = frame_queue();
-        let has_room = || pin!(sender.room()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
-        for (frames, bytes) in [(QUEUE_MAX, 0), (1, QUEUE_BYTES_MAX)] {
-            for _ in 0..frames {
-                assert!(has_room());
-                sender.push_bytes(1, &vec![0; bytes]).unwrap();
-            }
-            assert_eq!((has_room(), sender.queued()), (false, frames));
-            queue.next().await.unwrap();
-        }
-        sender.push_bytes(1, &vec![0; QUEUE_BYTES_MAX]).unwrap();
-        drop(queue);
-        assert_eq!((has_room(), sender.push_bytes(1, &[])), (true, Err(Unsent::Closed)));
-    }
-
-    #[test]
-    fn announced_giants_are_refused_before_they_are_buffered() {
-        let mut buffer = BytesMut::new();
-        buffer.put_u32_le(u32::MAX);
-        buffer.put_u64_le(1);
-        assert!(matches!(split_frame(&mut buffer), Err(FrameError::TooLong(_))));
-    }
-}
+mod tests;

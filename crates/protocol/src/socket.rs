@@ -16,7 +16,7 @@ const BUFFER_BYTES: usize = 8 << 20;
 
 /// The largest datagram that is tried where a path carries more than Ethernet's 1,500 bytes, as those within a machine and many within a
 /// data centre do: a batch of requests is then one packet. QUIC hands the system ten at once, which must be less than 64 KiB.
-const JUMBO_BYTES: u16 = 6500;
+pub(crate) const JUMBO_BYTES: u16 = 6500;
 
 /// Has an endpoint take jumbo datagrams from a socket. It is to be given the socket that is returned.
 pub fn take_jumbos(

@@ -134,7 +134,7 @@ impl Cluster {
 
     /// Sends an encoded [`MemberRequest`] to the member at `address`. The hearer is told the answer, or nothing if that takes longer
     /// than `until`.
-    pub(crate) fn ask_at(&self, address: SocketAddr, tag: u64, until: Instant, request: &[u8]) {
+    pub(crate) fn ask_at(&self, address: SocketAddr, tag: u64, until: Instant, request: &Bytes) {
         self.calls.increment();
         self.links.ask(address, tag, until, request);
     }

@@ -20,6 +20,7 @@ use std::cell::LazyCell;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::Quorum;
 use chinwag_merkle::{Element, TreeId};
@@ -239,7 +240,7 @@ impl Requests {
         }
         if !others.is_empty() {
             let (key, fence) = (place.key.clone(), view.fence(place.tree));
-            let request = codec::to_vec(&MemberRequest::Read { key, fence, reading, seen, trace });
+            let request = codec::encode(&MemberRequest::Read { key, fence, reading, seen, trace });
             others.into_iter().for_each(|asked| self.ask(question, asked, &request));
         }
     }
@@ -293,7 +294,7 @@ impl Requests {
         let to_owners = LazyCell::new(|| {
             let takes_deltas =
                 || others.iter().all(|(_, it)| !question.view.runs(it.replica, &["0.0.0", "0.1.0"]));
-            codec::to_vec(&match question.new.and_then(|dot| state.delta(dot)).filter(|_| takes_deltas()) {
+            codec::encode(&match question.new.and_then(|dot| state.delta(dot)).filter(|_| takes_deltas()) {
                 Some(delta) => MemberRequest::Add { key: key.clone(), fence, delta: Box::new(delta), trace },
                 None => whole(None),
             })
@@ -301,7 +302,7 @@ impl Requests {
         for &asked @ (_, Target { hint_for, .. }) in &others {
             match hint_for {
                 None => self.ask(question, asked, &to_owners),
-                Some(_) => self.ask(question, asked, &codec::to_vec(&whole(hint_for))),
+                Some(_) => self.ask(question, asked, &codec::encode(&whole(hint_for))),
             }
         }
         for (tag, target) in own {
@@ -314,7 +315,7 @@ impl Requests {
         }
     }
 
-    fn ask(&self, question: &Question, (tag, target): (u64, Target), request: &[u8]) {
+    fn ask(&self, question: &Question, (tag, target): (u64, Target), request: &Bytes) {
         self.replica.saw(question.trace, target.replica, Moment::Asked);
         match question.view.address(target.replica) {
             Some(address) => self.cluster.ask_at(address, tag, question.deadline, request),

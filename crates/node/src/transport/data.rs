@@ -151,7 +151,7 @@ impl Links {
 
     /// Sends a request to the member at `address`, dialling it if need be. The asker is told what came of it, or nothing if
     /// that takes longer than `until`.
-    pub(crate) fn ask(&self, address: SocketAddr, tag: u64, until: Instant, body: &[u8]) {
+    pub(crate) fn ask(&self, address: SocketAddr, tag: u64, until: Instant, body: &Bytes) {
         let ask = |open: &mut Open| {
             let caller = open.next();
             caller.ask(tag, until, body).map(|()| caller.queued())
@@ -160,7 +160,7 @@ impl Links {
             self.queues.calls.note(queued);
             return;
         }
-        let (links, body) = (self.clone(), body.to_vec());
+        let (links, body) = (self.clone(), body.clone());
         let asking = async move {
             let asked = match links.open(address).await {
                 Ok((connection, caller)) => {

@@ -343,7 +343,7 @@ async fn what_a_member_said_in_an_earlier_life_harms_nobody_when_it_is_said_agai
     let before = Counted::of(&at_a).await.get(STALE);
     for round in 1..=10 {
         gossip.send_datagram(goodbye.clone().into()).unwrap();
-        caller.call(&codec::to_vec(&(MEMBERSHIP, Bytes::from(request.clone())))).await.unwrap();
+        caller.call(&codec::encode(&(MEMBERSHIP, Bytes::from(request.clone())))).await.unwrap();
         counted(&at_a, STALE, before + 2 * round).await;
     }
     assert!(gossip.close_reason().is_none() && data.close_reason().is_none(), "it was genuine once");

@@ -170,12 +170,12 @@ impl Caller {
     ///
     /// # Errors
     /// [`CallError`]; nothing was sent.
-    pub fn ask(&self, tag: u64, until: Instant, body: &[u8]) -> Result<(), CallError> {
+    pub fn ask(&self, tag: u64, until: Instant, body: &Bytes) -> Result<(), CallError> {
         if self.frames.0.0.bytes.load(Relaxed) > WAITING_BYTES_MAX {
             return Err(CallError::Busy);
         }
         let call = self.calls.add(Waiting::Listener { tag, until })?;
-        self.frames.push_bytes(call, body).map(drop).map_err(|unsent| {
+        self.frames.push_shared(call, body).map(drop).map_err(|unsent| {
             self.calls.pending.lock().waiting.remove(&call);
             CallError::from(unsent)
         })
