@@ -7,7 +7,7 @@
 
 use super::background::{Background, Stretch};
 use super::directory::{LockedDirectory, OpenError};
-use super::log::{self, Log, Recovered};
+use super::log::{self, Batches, Log, Recovered};
 use super::mirror::mirror;
 use super::recent::Recent;
 use super::salvage;
@@ -358,7 +358,7 @@ impl Disk {
 }
 
 impl Sink for Disk {
-    fn write(&mut self, batches: &[u8]) -> Result<(), Arc<str>> {
+    fn write(&mut self, batches: &Batches) -> Result<(), Arc<str>> {
         self.log.write(batches).map_err(|error| self.failed(&error))
     }
 

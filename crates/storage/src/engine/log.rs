@@ -28,13 +28,15 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 const EXTENSION: &str = "log";
 /// Bytes before the number.
 const HEADER_BYTES: usize = size_of::<u32>() + size_of::<u64>();
 /// Set in the byte that names the table of a change that removes a record.
 const REMOVAL: u8 = 1 << 7;
+/// A longer record is not copied, and written by itself.
+const COPIED_BYTES_MAX: usize = 64 << 10;
 
 /// The end of the log, open to be written to.
 #[derive(Debug)]
@@ -76,8 +78,8 @@ impl Log {
         Ok(())
     }
 
-    /// Writes batches as [`append`] makes them. They survive the process, and not yet a loss of power.
-    pub(super) fn write(&mut self, batches: &[u8]) -> io::Result<()> {
+    /// Writes batches. They survive the process, and not yet a loss of power.
+    pub(super) fn write(&mut self, batches: &Batches) -> io::Result<()> {
         if is_deleted(&self.file)? {
             return Err(io::Error::new(
                 ErrorKind::NotFound,
@@ -85,7 +87,7 @@ impl Log {
             ));
         }
         self.bytes += batches.len() as u64;
-        self.file.write_all(batches)
+        batches.pieces().try_for_each(|piece| self.file.write_all(piece))
     }
 
     /// Makes all that was written survive a loss of power, also what is in earlier files, or was written by an earlier process.
@@ -217,26 +219,78 @@ impl Recovered {
     }
 }
 
-/// Adds a batch to others that are to be written.
-pub(super) fn append(batches: &mut Vec<u8>, number: u64, batch: &Batch) {
-    let start = batches.len();
-    batches.extend([0; HEADER_BYTES]);
-    batches.extend(number.to_le_bytes());
-    for change in &batch.changes {
-        let removal = if change.record.is_none() { REMOVAL } else { 0 };
-        batches.push(change.table.number() | removal);
-        batches.extend(length(&change.key));
-        batches.extend(change.record.as_ref().map(|record| length(record)).into_iter().flatten());
-        batches.extend_from_slice(&change.key);
-        batches.extend_from_slice(change.record.as_deref().unwrap_or_default());
-    }
-    let (header, body) = batches[start..].split_at_mut(HEADER_BYTES);
-    header[..4].copy_from_slice(&length(body));
-    header[4..].copy_from_slice(&xxh3_64(body).to_le_bytes());
+/// Batches that are to be written, as the log has them.
+#[derive(Debug, Default)]
+pub(super) struct Batches {
+    /// All but the long records.
+    bytes: Vec<u8>,
+    /// Those, each with the place in `bytes` where it belongs.
+    long: Vec<(usize, Bytes)>,
+    long_bytes: usize,
 }
 
-fn length(bytes: &[u8]) -> [u8; 4] {
-    u32::try_from(bytes.len()).expect("a batch is shorter than 4 GiB").to_le_bytes()
+impl Batches {
+    pub(super) fn append(&mut self, number: u64, batch: &Batch) {
+        let (start, first_long, before) = (self.bytes.len(), self.long.len(), self.len());
+        self.bytes.extend([0; HEADER_BYTES]);
+        self.bytes.extend(number.to_le_bytes());
+        for change in &batch.changes {
+            let removal = if change.record.is_none() { REMOVAL } else { 0 };
+            self.bytes.push(change.table.number() | removal);
+            self.bytes.extend(length(change.key.len()));
+            self.bytes
+                .extend(change.record.as_ref().map(|record| length(record.len())).into_iter().flatten());
+            self.bytes.extend_from_slice(&change.key);
+            match &change.record {
+                Some(record) if record.len() > COPIED_BYTES_MAX => {
+                    self.long.push((self.bytes.len(), record.clone()));
+                    self.long_bytes += record.len();
+                }
+                record => self.bytes.extend_from_slice(record.as_deref().unwrap_or_default()),
+            }
+        }
+        let body = start + HEADER_BYTES;
+        let checksum = if self.long.len() == first_long {
+            xxh3_64(&self.bytes[body..])
+        } else {
+            let mut hasher = Xxh3Default::new();
+            self.pieces_from(body, first_long).for_each(|piece| hasher.update(piece));
+            hasher.digest()
+        };
+        let length = length(self.len() - before - HEADER_BYTES);
+        self.bytes[start..][..4].copy_from_slice(&length);
+        self.bytes[start + 4..body].copy_from_slice(&checksum.to_le_bytes());
+    }
+
+    /// What is to be written, one after the other. Without long records that is one piece at most.
+    pub(super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        self.pieces_from(0, 0)
+    }
+
+    fn pieces_from(&self, mut start: usize, first_long: usize) -> impl Iterator<Item = &[u8]> {
+        let long = self.long[first_long..].iter().map(|(place, record)| (*place, &record[..]));
+        long.chain([(self.bytes.len(), &[][..])])
+            .flat_map(move |(place, record)| {
+                [&self.bytes[std::mem::replace(&mut start, place)..place], record]
+            })
+            .filter(|piece| !piece.is_empty())
+    }
+
+    /// How many bytes they are.
+    pub(super) const fn len(&self) -> usize {
+        self.bytes.len() + self.long_bytes
+    }
+
+    /// Drops them, and keeps up to so many bytes of their memory for the next.
+    pub(super) fn emptied(mut self, kept_bytes_max: usize) -> Self {
+        self.bytes.clear();
+        self.bytes.shrink_to(kept_bytes_max);
+        Self { bytes: self.bytes, ..Self::default() }
+    }
+}
+
+fn length(bytes: usize) -> [u8; 4] {
+    u32::try_from(bytes).expect("a batch is shorter than 4 GiB").to_le_bytes()
 }
 
 /// A batch that is whole.

@@ -67,13 +67,14 @@ pub(super) struct Recent {
     bytes: usize,
 }
 
-/// The bytes of records, one behind the other. Short ones are freed all at once, and by another thread: one by one they would leave holes
-/// all over the heap of the thread that writes.
+/// The bytes of records.
 #[derive(Debug, Default)]
 struct Blocks {
-    all: Vec<Vec<u8>>,
-    /// The one that short records are added to.
-    open: Option<usize>,
+    /// One behind the other. They are freed all at once, and by another thread: one by one they would leave holes all over the heap of the
+    /// thread that writes.
+    short: Vec<Vec<u8>>,
+    /// Each by itself, shared with the log and the tables.
+    long: Vec<Bytes>,
 }
 
 /// Where a record is in the blocks.
@@ -115,10 +116,11 @@ impl Recent {
         let records = |change: &Change| &self.tables[change.table.index()].records;
         let hashes: SmallVec<[u64; 64]> =
             changes.iter().map(|it| records(it).hasher().hash_one(&it.key)).collect();
+        // Keys are not compared: a wrong guess does no harm.
         let held = changes.iter().zip(hashes).filter_map(|(change, hash)| {
             *records(change).raw_entry_v1().from_hash(hash, |key| key.len() == change.key.len())?.1
         });
-        prefetch(held.map(|it| self.blocks.get(it)));
+        prefetch(held.filter(|it| !it.has_own_block()).map(|it| self.blocks.short(it)));
     }
 
     /// Notes a record, or its removal.
@@ -135,8 +137,8 @@ impl Recent {
             }
             (kept, new) => {
                 if let Some(old) = kept.filter(|it| it.has_own_block()) {
-                    self.blocks.all[old.block as usize] = Vec::new();
-                    self.bytes -= old.room as usize - size_of::<Vec<u8>>();
+                    self.blocks.long[old.block as usize] = Bytes::new();
+                    self.bytes -= old.room as usize - size_of::<Bytes>();
                 }
                 self.bytes += new.as_ref().map_or(0, Bytes::len);
                 *kept = new.map(|it| self.blocks.add(it));
@@ -153,7 +155,7 @@ impl Recent {
     /// What is known of a key: `None` if nothing, `Some(None)` if that it was removed.
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Option<Option<Bytes>> {
         let known = self.tables[table.index()].records.get(key)?;
-        Some(known.map(|it| Bytes::copy_from_slice(self.blocks.get(it))))
+        Some(known.map(|it| self.blocks.bytes(it)))
     }
 
     /// What is known from `from` on and below `to`, which must not be lower.
@@ -162,7 +164,7 @@ impl Recent {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-    ) -> impl Iterator<Item = (&'a Place, Option<&'a [u8]>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Place, Option<Bytes>)> + use<'a> {
         let Changed { records, runs } = &self.tables[table.index()];
         let (mut rest, mut within) = (&runs[..], Vec::new());
         while !rest.is_empty() {
@@ -174,12 +176,12 @@ impl Recent {
         std::iter::from_fn(move || {
             let runs = within.iter_mut().filter(|it| !it.is_empty());
             let first = runs.min_by(|a, b| compare(records, &a[0], &b[0]))?.split_off_first()?;
-            records.get_index(first.index).map(|(key, known)| (key, known.map(|it| self.blocks.get(it))))
+            records.get_index(first.index).map(|(key, known)| (key, known.map(|it| self.blocks.bytes(it))))
         })
     }
 
     /// All of it, by table and in the order of keys.
-    pub(super) fn all(&self) -> impl Iterator<Item = (Table, &Place, Option<&[u8]>)> {
+    pub(super) fn all(&self) -> impl Iterator<Item = (Table, &Place, Option<Bytes>)> {
         let of = |table| self.range(table, b"", None).map(move |(key, record)| (table, key, record));
         Table::ALL.into_iter().flat_map(of)
     }
@@ -197,31 +199,35 @@ impl Recent {
 impl Blocks {
     fn add(&mut self, record: Bytes) -> Span {
         let len = record.len();
-        let block = if len > SHORT_BYTES_MAX {
-            self.push(record.into())
+        let (block, start) = if len > SHORT_BYTES_MAX {
+            self.long.push(record);
+            (self.long.len() - 1, 0)
         } else {
-            let open = self.open.filter(|&it| self.all[it].capacity() - self.all[it].len() >= len);
-            let open = open.unwrap_or_else(|| self.push(Vec::with_capacity(BLOCK_BYTES)));
-            self.all[open].extend_from_slice(&record);
-            *self.open.insert(open)
+            if self.short.last().is_none_or(|it| it.capacity() - it.len() < len) {
+                self.short.push(Vec::with_capacity(BLOCK_BYTES));
+            }
+            let block = self.short.len() - 1;
+            self.short[block].extend_from_slice(&record);
+            (block, self.short[block].len() - len)
         };
-        let [block, start, len] = [block, self.all[block].len() - len, len].map(narrow);
+        let [block, start, len] = [block, start, len].map(narrow);
         Span { block, start, len, room: len }
     }
 
-    /// Adds a block, and returns its number.
-    fn push(&mut self, block: Vec<u8>) -> usize {
-        self.all.push(block);
-        self.all.len() - 1
-    }
-
     fn overwrite(&mut self, span: &mut Span, record: &[u8]) {
-        self.all[span.block as usize][span.start as usize..][..record.len()].copy_from_slice(record);
+        self.short[span.block as usize][span.start as usize..][..record.len()].copy_from_slice(record);
         span.len = narrow(record.len());
     }
 
-    fn get(&self, Span { block, start, len, .. }: Span) -> &[u8] {
-        &self.all[block as usize][start as usize..][..len as usize]
+    fn short(&self, Span { block, start, len, .. }: Span) -> &[u8] {
+        &self.short[block as usize][start as usize..][..len as usize]
+    }
+
+    fn bytes(&self, span: Span) -> Bytes {
+        match span.has_own_block() {
+            true => self.long[span.block as usize].clone(),
+            false => Bytes::copy_from_slice(self.short(span)),
+        }
     }
 }
 
@@ -264,9 +270,7 @@ mod tests {
     fn a_long_record_leaves_nothing_behind_and_takes_no_other_along() {
         let mut recent = Recent::default();
         for length in 100_000..100_100 {
-            let mut long = Vec::with_capacity(2 * length);
-            long.resize(length, 7);
-            recent.set(Table::Keys, b"long"[..].into(), Some(long.into()));
+            recent.set(Table::Keys, b"long"[..].into(), Some(vec![7; length].into()));
             if length == 100_000 {
                 recent.set(Table::Keys, b"short"[..].into(), Some("record".into()));
             }
@@ -274,7 +278,7 @@ mod tests {
         assert!((100_000..110_000).contains(&recent.bytes()), "{}", recent.bytes());
         recent.set(Table::Keys, b"long"[..].into(), None);
         assert!(recent.bytes() < 10_000, "{}", recent.bytes());
-        assert_eq!(recent.blocks.all.iter().map(Vec::capacity).sum::<usize>(), BLOCK_BYTES);
+        assert!(recent.blocks.short.len() == 1 && recent.blocks.long.iter().all(Bytes::is_empty));
         assert_eq!(recent.get(Table::Keys, b"short"), Some(Some("record".into())));
     }
 
@@ -301,14 +305,15 @@ mod tests {
         fn it_is_an_ordered_map(steps in vec((key(), record(), [key(), key()]), 0..150)) {
             let (mut recent, mut model) = (Recent::default(), BTreeMap::new());
             for (key, record, mut ends) in steps {
-                recent.set(Table::Keys, key[..].into(), record.clone().map(Bytes::from));
+                let record = record.map(Bytes::from);
+                recent.set(Table::Keys, key[..].into(), record.clone());
                 model.insert(Place::from(key), record);
                 ends.sort();
                 let within = model.range(Place::from(&ends[0][..])..Place::from(&ends[1][..]));
-                let within = within.map(|(key, record)| (key, record.as_deref()));
+                let within = within.map(|(key, record)| (key, record.clone()));
                 prop_assert!(recent.range(Table::Keys, &ends[0], Some(&ends[1])).eq(within));
             }
-            let all = model.iter().map(|(key, record)| (Table::Keys, key, record.as_deref()));
+            let all = model.iter().map(|(key, record)| (Table::Keys, key, record.clone()));
             prop_assert!(recent.all().eq(all));
         }
     }

@@ -88,10 +88,7 @@ impl Tables {
     /// Adds what the log said last on every key, up to the batch with this number, at once or not at all. It survives a loss of
     /// power.
     pub(super) fn add(&self, recent: &Recent, last_batch: u64) -> Result<(), lsm_tree::Error> {
-        self.fill(
-            recent.all().map(|(table, key, record)| (table, key, record.map(Bytes::copy_from_slice))),
-            last_batch,
-        )
+        self.fill(recent.all(), last_batch)
     }
 
     /// Adds records, and removals of some, which come in the order of tables and keys.

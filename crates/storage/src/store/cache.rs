@@ -15,19 +15,21 @@ use std::hash::{BuildHasherDefault, Hasher};
 const ENTRY_BYTES: u64 = 72;
 /// The allocator rounds up to about this anyway, and so a context can grow a little where it is.
 const ROOM_STEP: usize = 32;
-/// For each state that it holds, the cache remembers this share of a key that has left: one that comes back is kept for longer. They are
-/// not counted in its bytes.
+/// The cache remembers keys that have left it, one for eight that it holds: one that comes back is kept for longer. They are not counted
+/// in its bytes.
 const GHOSTS_PER_STATE: f64 = 0.125;
 /// One part in so many is for states that were used only once. The library rounds the other parts down at each resize, and for good:
 /// so sizes are multiples of this.
 const PARTS: u8 = 32;
+/// With values of this size on average a state takes hardly more memory when it is decoded.
+const SHARED_BYTES_MIN: usize = 4 << 10;
 /// However short memory is, one in so many of the bytes that the cache was given stay its own.
 const KEPT_ONE_IN: u64 = 8;
 /// Smaller states share the allocator's pages with so many others that the system gets nothing back until nearly all are gone.
 const RETURNED_BYTES_MIN: u64 = 4 << 10;
 
-/// The states read or written lately, up to a number of bytes. They are kept encoded, which is several times smaller, and under a
-/// keyed hash of their key, so that clients cannot choose keys that collide.
+/// The states read or written lately, up to a number of bytes. They are kept under a keyed hash of their key, so that clients cannot
+/// choose keys that collide.
 pub(super) struct HotStates {
     states: States,
     /// What it may take if memory is not short.
@@ -51,16 +53,25 @@ fn in_parts(bytes: u64) -> u64 {
     bytes - bytes % u64::from(PARTS)
 }
 
-/// The body of a record and its element, which costs a hash of all of it to compute.
+/// A state and the element of its record, which costs a hash of all of it to compute.
 pub(super) struct Hot {
-    /// Room for a longer one may follow it.
-    body: Box<[u8]>,
+    kept: Kept,
     pub(super) element: Element,
+}
+
+enum Kept {
+    /// The body of its record, which is several times smaller. Room for a longer one may follow it.
+    Encoded(Box<[u8]>),
+    /// Its large values are shared with whoever reads or writes them.
+    Decoded(Box<KeyState>),
 }
 
 impl Hot {
     pub(super) fn state(&self) -> KeyState {
-        postcard::from_bytes(&self.body).expect("it was a state when it was kept")
+        match &self.kept {
+            Kept::Encoded(body) => postcard::from_bytes(body).expect("it was a state when it was kept"),
+            Kept::Decoded(state) => KeyState::clone(state),
+        }
     }
 }
 
@@ -104,17 +115,25 @@ impl HotStates {
         self.states.weight()
     }
 
-    pub(super) fn insert(&mut self, key: &StoreKey, body: &[u8], element: Element) {
+    /// Keeps a state, of which `body` is the encoding.
+    pub(super) fn insert(&mut self, key: &StoreKey, state: &KeyState, body: &[u8], element: Element) {
         let hash = self.hash(key);
-        if let Some(mut hot) = self.states.get_mut(&hash).filter(|it| fits(body, it.body.len())) {
+        if body.len() >= SHARED_BYTES_MIN * state.siblings().len().max(1) {
+            return self.states.insert(hash, Hot { kept: Kept::Decoded(Box::new(state.clone())), element });
+        }
+        if let Some(mut hot) = self.states.get_mut(&hash)
+            && let Kept::Encoded(before) = &mut hot.kept
+            && fits(body, before.len())
+        {
+            before[..body.len()].copy_from_slice(body);
             hot.element = element;
-            return hot.body[..body.len()].copy_from_slice(body);
+            return;
         }
         let room = body.len().next_multiple_of(ROOM_STEP);
         let mut kept = Vec::with_capacity(room);
         kept.extend_from_slice(body);
         kept.resize(room, 0);
-        self.states.insert(hash, Hot { body: kept.into(), element });
+        self.states.insert(hash, Hot { kept: Kept::Encoded(kept.into()), element });
     }
 
     pub(super) fn remove(&mut self, key: &StoreKey) {
@@ -127,7 +146,10 @@ impl HotStates {
 
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a StoreKey>) {
         let hashes: SmallVec<[u128; 64]> = keys.map(|key| self.hash(key)).collect();
-        prefetch(hashes.iter().filter_map(|hash| Some(&*self.states.peek(hash)?.body)));
+        prefetch(hashes.iter().filter_map(|hash| match &self.states.peek(hash)?.kept {
+            Kept::Encoded(body) => Some(&**body),
+            Kept::Decoded(_) => None,
+        }));
     }
 
     fn hash(&self, key: &StoreKey) -> u128 {
@@ -152,7 +174,11 @@ struct Weight;
 
 impl Weighter<u128, Hot> for Weight {
     fn weight(&self, _: &u128, hot: &Hot) -> u64 {
-        ENTRY_BYTES + hot.body.len() as u64
+        let bytes = match &hot.kept {
+            Kept::Encoded(body) => body.len(),
+            Kept::Decoded(state) => state.weight(),
+        };
+        ENTRY_BYTES + bytes as u64
     }
 }
 
@@ -173,20 +199,53 @@ impl Hasher for LastBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::encode_between;
     use crate::key::BucketId;
+    use crate::version::{Actor, Causal, Content, Dot};
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
+
+    /// Keeps a state with a value of this size, which is returned.
+    fn keep(hot: &mut HotStates, key: &StoreKey, bytes: usize) -> KeyState {
+        let mut state = KeyState::default();
+        state.put(&Causal::EMPTY, Dot::new(Actor(1), 1), Content::Value(vec![7; bytes].into()), 0);
+        hot.insert(key, &state, &encode_between(0, &state, 0), Element(bytes as u128));
+        state
+    }
+
+    fn key(position: u128) -> StoreKey {
+        StoreKey::new(BucketId::DEFAULT, position, "key")
+    }
 
     /// Offers more states of this size than fit into a MiB, and returns the KiB that are taken then.
     fn fill(hot: &mut HotStates, bytes: usize) -> u64 {
         for position in 0..(2 << 20) / bytes {
-            hot.insert(
-                &StoreKey::new(BucketId::DEFAULT, position as u128, "key"),
-                &vec![0; bytes],
-                Element(0),
-            );
+            keep(hot, &key(position as u128), bytes);
         }
         hot.bytes() >> 10
+    }
+
+    #[test]
+    fn large_values_are_shared_and_take_the_place_of_small_ones_and_back() {
+        let mut hot = HotStates::new(1 << 20, 1);
+        let value = |state: &KeyState| state.siblings()[0].content.value_at(0).unwrap().as_ptr();
+        for bytes in [100, 90, SHARED_BYTES_MIN, 10 * SHARED_BYTES_MIN, SHARED_BYTES_MIN - 100, 100] {
+            let state = keep(&mut hot, &key(1), bytes);
+            let kept = hot.get(&key(1)).unwrap();
+            assert_eq!((&kept.state(), kept.element), (&state, Element(bytes as u128)));
+            assert_eq!(value(&kept.state()) == value(&state), bytes >= SHARED_BYTES_MIN);
+            assert!((bytes..bytes + 512).contains(&usize::try_from(hot.bytes()).unwrap()));
+        }
+    }
+
+    #[test]
+    fn a_state_that_is_too_large_to_be_kept_takes_the_one_before_along() {
+        for capacity in [0, 1 << 20] {
+            let mut hot = HotStates::new(capacity, 1);
+            keep(&mut hot, &key(1), 100);
+            keep(&mut hot, &key(1), 1 << 20);
+            assert!(hot.get(&key(1)).is_none());
+        }
     }
 
     #[test]
@@ -210,12 +269,11 @@ mod tests {
                 hot.grow_by(u64::MAX);
             }
             // The lower a position, the more often it is asked for.
-            let keys = (0..20_000)
-                .map(|_| StoreKey::new(BucketId::DEFAULT, 1e4_f64.powf(rng.random()) as u128, "key"));
+            let keys = (0..20_000).map(|_| key((rng.random::<u16>() >> rng.random_range(2..16)).into()));
             keys.filter(|key| {
                 let is_hit = hot.get(key).is_some();
                 if !is_hit {
-                    hot.insert(key, &[0; 8 << 10], Element(0));
+                    keep(&mut hot, key, 8 << 10);
                 }
                 is_hit
             })

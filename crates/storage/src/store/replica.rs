@@ -351,7 +351,7 @@ impl Replica {
             Found::Nothing | Found::Bad => Ok(Loaded::default()),
             Found::Record { body, record } => {
                 let element = element_of(self.contents.tree_key(), &place, &record);
-                self.hot.insert(key, format::body(&record), element);
+                self.hot.insert(key, &body, format::body(&record), element);
                 Ok(Loaded { state: Some(body), element: Some(element) })
             }
         }
@@ -440,8 +440,8 @@ impl Replica {
         let place = format::state_place(key);
         let record = state.map(|state| format::seal(Table::Keys, &place, state));
         let element = record.as_ref().map(|record| element_of(self.contents.tree_key(), &place, record));
-        if let Some((record, element)) = record.zip(element) {
-            self.hot.insert(key, format::body(&record), element);
+        if let (Some(state), Some(record), Some(element)) = (state, record, element) {
+            self.hot.insert(key, state, format::body(&record), element);
             batch.put(Table::Keys, &place, record);
         } else {
             self.hot.remove(key);

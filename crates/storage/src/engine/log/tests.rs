@@ -1,6 +1,7 @@
 //! What is written to a log is read from it, whatever became of it since.
 
 use super::*;
+use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
@@ -14,9 +15,13 @@ fn batch(number: u64) -> Batch {
 
 /// The bytes of these batches.
 fn written(numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    numbers.into_iter().for_each(|number| append(&mut bytes, number, &batch(number)));
-    bytes
+    let mut batches = Batches::default();
+    numbers.into_iter().for_each(|number| batches.append(number, &batch(number)));
+    joined(&batches)
+}
+
+fn joined(batches: &Batches) -> Vec<u8> {
+    Vec::from_iter(batches.pieces()).concat()
 }
 
 /// Reads files with these bytes, numbered from 1, beside tables that have the first `flushed` batches.
@@ -89,12 +94,12 @@ fn batches_that_are_missing_between_others_show() {
 fn what_stands_in_a_damaged_value_is_not_taken_for_batches() {
     let mut forged = Batch::default();
     forged.put(Table::Keys, "last", "forged");
-    let mut value = Vec::new();
-    [2, 3, 900].into_iter().for_each(|number| append(&mut value, number, &forged));
-    let mut batch = Batch::default();
-    batch.put(Table::Keys, "a log", value);
-    let mut bytes = written(1..=4);
-    append(&mut bytes, 5, &batch);
+    let mut value = Batches::default();
+    [2, 3, 900].into_iter().for_each(|number| value.append(number, &forged));
+    let (mut batch, mut fifth) = (Batch::default(), Batches::default());
+    batch.put(Table::Keys, "a log", joined(&value));
+    fifth.append(5, &batch);
+    let mut bytes = [written(1..=4), joined(&fifth)].concat();
     let (damaged, end) = (bytes.len() - 10, bytes.len());
     bytes.extend(written([6]));
     bytes[damaged] ^= 1;
@@ -106,7 +111,31 @@ fn what_stands_in_a_damaged_value_is_not_taken_for_batches() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..400), from: prop::sample::Index) {
+    fn long_records_are_not_copied_and_are_read_like_short_ones(
+        lengths in vec(vec(prop_oneof![0..9_usize, COPIED_BYTES_MAX..COPIED_BYTES_MAX + 3], 1..4), 1..5),
+    ) {
+        let (mut batches, mut records) = (Batches::default(), Vec::new());
+        for (number, lengths) in (1..).zip(&lengths) {
+            let mut batch = Batch::default();
+            for (key, &length) in (records.len().to_le_bytes()[0]..).zip(lengths) {
+                let record = Bytes::from(vec![key; length]);
+                batch.put(Table::Keys, [key], record.clone());
+                records.push((key, record));
+            }
+            batches.append(number, &batch);
+        }
+        let bytes = joined(&batches);
+        let found = recovered(&[&bytes], 0);
+        prop_assert_eq!((found.last, found.gaps, batches.len()), (lengths.len() as u64, 0, bytes.len()));
+        for (key, record) in records {
+            let is_shared = batches.pieces().any(|it| std::ptr::eq(it, &*record));
+            prop_assert_eq!(is_shared, record.len() > COPIED_BYTES_MAX);
+            prop_assert!(found.recent.get(Table::Keys, &[key]) == Some(Some(record)));
+        }
+    }
+
+    #[test]
+    fn any_bytes_are_survived(bytes in vec(any::<u8>(), 0..400), from: prop::sample::Index) {
         let mut whole = written(1..=3);
         let at = from.index(whole.len());
         whole.splice(at..whole.len().min(at + bytes.len()), bytes);

@@ -10,6 +10,7 @@ pub use appender::Appender;
 pub(super) use space::Reserve;
 
 use super::commit::Progress;
+use super::log::Batches;
 use super::recent::Recent;
 use super::{Batch, CloseError, Commit, CommitError, Health, Refusal, Table};
 use bytes::Bytes;
@@ -45,7 +46,7 @@ pub(super) struct Changes {
 /// Where the writer writes to. After one error it is not asked again.
 pub(super) trait Sink: Send + 'static {
     /// Writes batches, one after the other; a crash of the process after this returns loses none.
-    fn write(&mut self, batches: &[u8]) -> Result<(), Arc<str>>;
+    fn write(&mut self, batches: &Batches) -> Result<(), Arc<str>>;
     /// Makes everything written survive a loss of power.
     fn sync(&mut self) -> Result<(), Arc<str>>;
     /// Bytes that are free where it writes to; `None` if nobody can say.
@@ -202,7 +203,7 @@ impl Writer {
                 (None, _) => older.next(),
             };
             let Some((key, record)) = next else { return Ok(Changes { changes, more: false }) };
-            changes.push((Bytes::copy_from_slice(key), record.map(Bytes::copy_from_slice)));
+            changes.push((Bytes::copy_from_slice(key), record));
         }
         Ok(Changes { changes, more: true })
     }

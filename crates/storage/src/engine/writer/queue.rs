@@ -2,8 +2,9 @@
 
 use super::{Start, Watch};
 use crate::engine::commit::Progress;
+use crate::engine::log::Batches;
 use crate::engine::recent::{Growing, Recent};
-use crate::engine::{Batch, Refusal, log};
+use crate::engine::{Batch, Refusal};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
@@ -18,8 +19,8 @@ pub(super) struct Shared {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// Batches that nobody writes yet, as the log has them.
-    batches: Vec<u8>,
+    /// Batches that nobody writes yet.
+    batches: Batches,
     /// Bytes of those that are being written.
     writing: usize,
     /// True if one of them is to survive a loss of power.
@@ -46,7 +47,7 @@ pub(super) struct State {
 /// Batches that are written together.
 #[derive(Debug)]
 pub(super) struct Group {
-    pub(super) batches: Vec<u8>,
+    pub(super) batches: Batches,
     pub(super) sync: bool,
     /// The number of the last.
     pub(super) submitted: u64,
@@ -93,14 +94,14 @@ impl State {
         self.sync_asked |= batch.sync;
         if !batch.is_empty() {
             self.last += 1;
-            log::append(&mut self.batches, self.last, &batch);
+            self.batches.append(self.last, &batch);
             self.recent.apply(batch);
         }
         self.submitted
     }
 
     /// Takes all that waits, leaving `spare` to gather more in. If the tables are due, what was written so far is theirs.
-    pub(super) fn take_group(&mut self, spare: Vec<u8>, is_due: impl FnOnce(usize) -> bool) -> Group {
+    pub(super) fn take_group(&mut self, spare: Batches, is_due: impl FnOnce(usize) -> bool) -> Group {
         let batches = std::mem::replace(&mut self.batches, spare);
         self.writing = batches.len();
         let is_due = self.handed_over.is_none() && (self.flush_asked || is_due(self.recent.bytes()));

@@ -1,7 +1,6 @@
 //! The writing thread against sinks that fail, block and panic.
 
 use super::*;
-use crate::engine::log;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -34,8 +33,8 @@ impl Scripted {
 }
 
 impl Sink for Scripted {
-    fn write(&mut self, batches: &[u8]) -> Result<(), Arc<str>> {
-        self.call(Call::Write(batches.to_vec()))
+    fn write(&mut self, batches: &Batches) -> Result<(), Arc<str>> {
+        self.call(writing(batches))
     }
     fn sync(&mut self) -> Result<(), Arc<str>> {
         self.call(Call::Sync)
@@ -121,11 +120,15 @@ fn put(key: &'static str, record: &'static str) -> Batch {
 
 /// What is written of these puts, the first of which has a number.
 fn written(first: u64, puts: &[(&'static str, &'static str)]) -> Call {
-    let mut batches = Vec::new();
+    let mut batches = Batches::default();
     for (number, (key, record)) in (first..).zip(puts) {
-        log::append(&mut batches, number, &put(key, record));
+        batches.append(number, &put(key, record));
     }
-    Call::Write(batches)
+    writing(&batches)
+}
+
+fn writing(batches: &Batches) -> Call {
+    Call::Write(Vec::from_iter(batches.pieces()).concat())
 }
 
 #[test]
@@ -208,7 +211,7 @@ fn after_one_failure_nothing_is_written_or_read() {
 fn a_sink_that_panics_leaves_nobody_waiting() {
     struct Panics;
     impl Sink for Panics {
-        fn write(&mut self, _: &[u8]) -> Result<(), Arc<str>> {
+        fn write(&mut self, _: &Batches) -> Result<(), Arc<str>> {
             panic!("a defect in the engine")
         }
         fn sync(&mut self) -> Result<(), Arc<str>> {

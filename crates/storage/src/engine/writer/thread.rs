@@ -3,13 +3,14 @@
 use super::queue::{Group, Shared, State};
 use super::space::Space;
 use super::{Sink, SyncPolicy};
+use crate::engine::log::Batches;
 use parking_lot::{Mutex, MutexGuard};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A buffer that has grown beyond this is given back.
+/// What a buffer has grown beyond this is given back.
 const SPARE_BYTES_MAX: usize = 4 << 20;
 /// To write more than this takes longer than to hand it to the thread.
 const APPEND_BYTES_MAX: usize = 128 << 10;
@@ -26,7 +27,7 @@ pub(super) struct Writing {
     unsynced_since: Option<Instant>,
     space: Space,
     /// What the next batches are gathered in.
-    spare: Vec<u8>,
+    spare: Batches,
 }
 
 /// What the thread does next.
@@ -66,13 +67,8 @@ pub(super) fn run(writing: &Mutex<Writing>) {
 }
 
 impl Writing {
-    pub(super) const fn new(
-        shared: Arc<Shared>,
-        sink: Box<dyn Sink>,
-        policy: SyncPolicy,
-        space: Space,
-    ) -> Self {
-        Self { shared, sink: Some(sink), policy, unsynced_since: None, space, spare: Vec::new() }
+    pub(super) fn new(shared: Arc<Shared>, sink: Box<dyn Sink>, policy: SyncPolicy, space: Space) -> Self {
+        Self { shared, sink: Some(sink), policy, unsynced_since: None, space, spare: Batches::default() }
     }
 
     /// Writes what waits if that takes one short append and nothing else; returns the number of its last batch.
@@ -142,15 +138,12 @@ impl Writing {
     fn write(&mut self, mut group: Group) -> Option<u64> {
         self.make_durable(&mut group).map_err(|reason| self.shared.poison(group.submitted, reason)).ok()?;
         self.shared.state.lock().finish(group.submitted);
-        if group.batches.capacity() <= SPARE_BYTES_MAX {
-            group.batches.clear();
-            self.spare = group.batches;
-        }
+        self.spare = group.batches.emptied(SPARE_BYTES_MAX);
         Some(group.submitted)
     }
 
     fn make_durable(&mut self, group: &mut Group) -> Result<(), Arc<str>> {
-        if !group.batches.is_empty() {
+        if group.batches.len() > 0 {
             self.space.wrote(group.batches.len());
             self.unsynced_since.get_or_insert_with(Instant::now);
             self.sink().write(&group.batches)?;
