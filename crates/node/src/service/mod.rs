@@ -16,6 +16,7 @@ pub(crate) use watches::Watches;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
@@ -83,7 +84,11 @@ pub(crate) struct Doors {
 }
 
 impl Service for Member {
-    async fn take_from_member(self: &Arc<Self>, frames: Vec<Frame>, mut replies: Replies<'_>) -> Option<()> {
+    async fn take_from_member(
+        self: &Arc<Self>,
+        frames: Drain<'_, Frame>,
+        mut replies: Replies<'_>,
+    ) -> Option<()> {
         let mut requests: Vec<(u64, MemberRequest)> = Vec::with_capacity(frames.len());
         for Frame { call, body } in frames {
             requests.push((call, replies.decode(body)?));

@@ -4,6 +4,7 @@ use std::iter::{from_fn, once};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_protocol::Role;
@@ -43,7 +44,7 @@ pub(crate) trait Service: Send + Sync + 'static {
     /// if one of them is none.
     fn take_from_member(
         self: &Arc<Self>,
-        frames: Vec<Frame>,
+        frames: Drain<'_, Frame>,
         replies: Replies<'_>,
     ) -> impl Future<Output = Option<()>> + Send;
     /// Takes a client's request in hand; the answer goes to `reply`, now or later.
@@ -196,10 +197,12 @@ async fn take_requests<S: Service>(
     }
     // Since when the requests of this stream have found no memory.
     let mut starved_since = None;
+    let mut together = Vec::new();
     loop {
         let most = places.available_permits().clamp(1, TOGETHER_MAX);
         // What is wrong with a frame is told when it is the next.
-        let frames: Vec<_> = once(next).chain(from_fn(|| reader.arrived().ok()?)).take(most).collect();
+        together.extend(once(next).chain(from_fn(|| reader.arrived().ok()?)).take(most));
+        let frames = together.drain(..);
         let taken = places.clone().acquire_many_owned(frames.len().try_into().ok()?).await.ok()?;
         line.queues.requests.note(REQUESTS_PER_STREAM_MAX - places.available_permits());
         let replies = Replies::new(line, taken, answering);
@@ -226,7 +229,7 @@ async fn next_frame(reader: &mut FrameReader, line: &Line) -> Option<Frame> {
 /// Takes a client's requests in hand, each once there is memory for it; `None` if one of them is none.
 async fn take_from_client<S: Service>(
     service: &Arc<S>,
-    frames: Vec<Frame>,
+    frames: Drain<'_, Frame>,
     mut replies: Replies<'_>,
     room: &Room,
     starved_since: &mut Option<Instant>,
