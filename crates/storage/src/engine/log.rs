@@ -281,10 +281,12 @@ impl Batches {
         self.bytes.len() + self.long_bytes
     }
 
-    /// Drops them, and keeps up to so many bytes of their memory for the next.
+    /// Drops them. Their memory is kept for the next, unless it is more than so many bytes.
     pub(super) fn emptied(mut self, kept_bytes_max: usize) -> Self {
+        if self.bytes.capacity() > kept_bytes_max {
+            return Self::default();
+        }
         self.bytes.clear();
-        self.bytes.shrink_to(kept_bytes_max);
         Self { bytes: self.bytes, ..Self::default() }
     }
 }

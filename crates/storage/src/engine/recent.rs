@@ -270,7 +270,9 @@ mod tests {
     fn a_long_record_leaves_nothing_behind_and_takes_no_other_along() {
         let mut recent = Recent::default();
         for length in 100_000..100_100 {
-            recent.set(Table::Keys, b"long"[..].into(), Some(vec![7; length].into()));
+            let mut long = Vec::with_capacity(2 * length);
+            long.resize(length, 7);
+            recent.set(Table::Keys, b"long"[..].into(), Some(long.into()));
             if length == 100_000 {
                 recent.set(Table::Keys, b"short"[..].into(), Some("record".into()));
             }
@@ -278,7 +280,8 @@ mod tests {
         assert!((100_000..110_000).contains(&recent.bytes()), "{}", recent.bytes());
         recent.set(Table::Keys, b"long"[..].into(), None);
         assert!(recent.bytes() < 10_000, "{}", recent.bytes());
-        assert!(recent.blocks.short.len() == 1 && recent.blocks.long.iter().all(Bytes::is_empty));
+        assert_eq!(recent.blocks.short.iter().map(Vec::capacity).sum::<usize>(), BLOCK_BYTES);
+        assert!(recent.blocks.long.iter().all(Bytes::is_empty));
         assert_eq!(recent.get(Table::Keys, b"short"), Some(Some("record".into())));
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What a buffer has grown beyond this is given back.
+/// A buffer that has grown beyond this is given back.
 const SPARE_BYTES_MAX: usize = 4 << 20;
 /// To write more than this takes longer than to hand it to the thread.
 const APPEND_BYTES_MAX: usize = 128 << 10;
