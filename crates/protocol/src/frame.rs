@@ -221,9 +221,6 @@ impl Queue {
 
     /// Adds a frame whose body is what `write` adds, and says how long that is.
     fn add(&mut self, call: u64, write: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<usize, Unsent> {
-        if self.is_closed {
-            return Err(Unsent::Closed);
-        }
         if self.bytes.len() > SPARE_BYTES_MAX {
             self.close_piece();
         }
@@ -245,9 +242,6 @@ impl Queue {
 
     /// Adds a frame whose body is a piece of its own.
     fn add_shared(&mut self, call: u64, body: &Bytes) -> Result<usize, Unsent> {
-        if self.is_closed {
-            return Err(Unsent::Closed);
-        }
         self.bytes.extend(header(call, body.len())?);
         self.close_piece();
         self.full.push_back((body.clone(), 1));
@@ -327,6 +321,9 @@ impl FrameSender {
     fn add(&self, add: impl FnOnce(&mut Queue) -> Result<usize, Unsent>) -> Result<usize, Unsent> {
         let outgoing = &self.0.0;
         let mut queue = outgoing.queue.lock();
+        if queue.is_closed {
+            return Err(Unsent::Closed);
+        }
         let was_empty = queue.frames == 0;
         let added = add(&mut queue);
         outgoing.measure(&queue);

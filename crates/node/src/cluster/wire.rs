@@ -202,6 +202,12 @@ pub(crate) enum MemberResponse {
     NeedsAll,
 }
 
+impl MemberResponse {
+    pub(crate) fn failed(why: &str) -> Self {
+        Self::Failed(why.to_owned())
+    }
+}
+
 /// How much a member holds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Sizes {

@@ -71,9 +71,7 @@ impl Asker {
     pub(super) fn written(self, outcomes: &Outcomes, written: Result<Written, Refusal>) {
         match self {
             Self::Member { reply } => {
-                reply.send(&MemberResponse::Coordinated(written), |why| {
-                    MemberResponse::Failed(why.to_owned())
-                });
+                reply.send(&MemberResponse::Coordinated(written), MemberResponse::failed);
             }
             Self::Get { .. } | Self::Put { .. } => self.answer(outcomes, written.map(Response::Written)),
         }

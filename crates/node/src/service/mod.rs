@@ -101,7 +101,11 @@ impl Service for Member {
             replies.room().await;
             match request {
                 MemberRequest::Read { key, fence, reading, seen, trace } => {
-                    replies.line.send(call, &self.read(&key, fence, reading, seen, trace), failed);
+                    replies.line.send(
+                        call,
+                        &self.read(&key, fence, reading, seen, trace),
+                        MemberResponse::failed,
+                    );
                 }
                 request => self.take_members(request, replies.later(call, None)),
             }
@@ -439,9 +443,5 @@ impl Member {
 
 /// Answers another member.
 fn answer(reply: Reply, response: &MemberResponse) {
-    reply.send(response, failed);
-}
-
-fn failed(why: &str) -> MemberResponse {
-    MemberResponse::Failed(why.to_owned())
+    reply.send(response, MemberResponse::failed);
 }
