@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use chinwag_node::storage::{
     BackupError, BackupPage, BackupSummary, BackupWriter, DiskEngine, Engine as _, OpenError, ReadError,
-    RestoreError, backup_page, restore_backup, verify_backup,
+    RestoreError, backup_page, is_backed_up, restore_backup, verify_backup,
 };
 use chinwag_protocol::codec;
 use serde_json::json;
@@ -182,7 +182,10 @@ fn read_stopped(
 ) -> Result<(), BackupFailure> {
     let bar = Bar::new(engine.records_about().unwrap_or_default() as u64);
     let (mut cursor, mut records) = (None, 0);
-    let mut lost = engine.left_behind();
+    // A restore drops the replica clocks if anything is counted here. Damage that lost no record is not counted.
+    let losses = engine.take_losses();
+    let has_lost_records = losses.ranges.iter().any(|range| is_backed_up(range.table));
+    let mut lost = if has_lost_records { losses.corruptions.len().max(1) as u64 } else { 0 };
     loop {
         let mut page = backup_page(engine, cursor.as_ref())?;
         page.damaged += std::mem::take(&mut lost);

@@ -108,6 +108,7 @@ pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
 
 impl GatewayCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        super::panics::exit_on_panic();
         let log = Log::start(
             self.log.as_deref().unwrap_or("info"),
             self.log_format.unwrap_or_default(),

@@ -11,9 +11,11 @@ use chinwag_observer::lab::Shape;
 use super::experiment::LabError;
 
 /// Every scenario in `scenarios/`, by the name of its file.
-const SHIPPED: [(&str, &str); 12] = [
+const SHIPPED: [(&str, &str); 14] = [
     ("calm", include_str!("../../scenarios/calm.toml")),
     ("churn", include_str!("../../scenarios/churn.toml")),
+    ("disk-faults", include_str!("../../scenarios/disk-faults.toml")),
+    ("disk-outage", include_str!("../../scenarios/disk-outage.toml")),
     ("halves", include_str!("../../scenarios/halves.toml")),
     ("nemesis", include_str!("../../scenarios/nemesis.toml")),
     ("one-way", include_str!("../../scenarios/one-way.toml")),

@@ -72,9 +72,7 @@ impl Explained for StoreError {
             Self::Open(OpenError::InUse { .. }) => {
                 Some("stop the member first; `chinwag dump` asks a running one".to_owned())
             }
-            Self::Open(OpenError::Damaged { .. }) => Some(
-                "move the directory away and start the member on an empty one: the others fill it".to_owned(),
-            ),
+            Self::Open(OpenError::Damaged { .. }) => Some(START_EMPTY.to_owned()),
             Self::Scratch(_) => Some("TMPDIR=DIR names another".to_owned()),
             Self::Open(_) | Self::Read(_) => None,
         }
@@ -183,18 +181,19 @@ fn faults(found: &Inspection) -> String {
     let mut out = String::new();
     for fault in &found.faults {
         let place = fault.place.as_ref().map(|place| format!(" at {place}")).unwrap_or_default();
-        out.push_str(&format!("{}: {}{place}\n", fault.table.name(), fault.reason));
+        out.push_str(&format!("{}: {}{place}\n", fault.table.map_or("files", Table::name), fault.reason));
     }
     let more = found.fault_count.saturating_sub(found.faults.len() as u64);
     if more > 0 {
         out.push_str(&format!("and {more} more\n"));
     }
-    out.push_str(&format!("{} records checked, {} faults\n", records(found), found.fault_count));
+    let faults = text::counted(usize::try_from(found.fault_count).unwrap_or(usize::MAX), "fault", "faults");
+    out.push_str(&format!("{} records checked, {faults}\n", records(found)));
     out
 }
 
 fn faults_json(found: &Inspection) -> Json {
-    let fault = |it: &chinwag_node::storage::Fault| json!({ "table": it.table.name(), "place": it.place, "reason": it.reason });
+    let fault = |it: &chinwag_node::storage::Fault| json!({ "table": it.table.map_or("files", Table::name), "place": it.place, "reason": it.reason });
     json!({
         "records": records(found),
         "fault_count": found.fault_count,
@@ -202,12 +201,16 @@ fn faults_json(found: &Inspection) -> Json {
     })
 }
 
+/// The remedy for a data directory that cannot be opened.
+pub(super) const START_EMPTY: &str =
+    "move the directory away, keep it, and start the node on an empty one: the other replicas fill it";
+
 /// What a person can do about faults.
 fn what_to_do(found: &Inspection) -> &'static str {
     if found.identity.is_none() {
         "the member will not start here: move the directory away and start it on an empty one, the others fill it"
     } else {
-        "the member serves nothing of what is damaged; start it, and the other replicas fill it in (`chinwag repair`). \
+        "start the node: it serves no damaged record, and copies the lost ones from the other replicas. \
          If a disk is failing, move the directory away and start on an empty one"
     }
 }

@@ -10,6 +10,7 @@ mod changes;
 mod checking;
 mod cluster;
 mod console;
+mod corruption;
 mod dashboard;
 mod edges;
 mod four_node;

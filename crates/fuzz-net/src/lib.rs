@@ -48,6 +48,7 @@ mod selector;
 mod table;
 
 mod delay;
+mod disk;
 mod duration;
 mod plan;
 mod play;
@@ -58,6 +59,7 @@ mod socket;
 mod watch;
 
 pub use clock::ClockOffset;
+pub use disk::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileDamage, IoProblem};
 pub use faults::{Bandwidth, GilbertElliott, Latency, LinkFaults};
 pub use link::{Corruption, Link, LinkStats, Verdict};
 pub use nemesis::Nemesis;

@@ -28,6 +28,8 @@ const PER_MINUTE_MAX: f64 = 600.0;
 /// clock_skew = { per_minute = 1, mean = "10s", max = "500ms" }
 /// clock_jump = { per_minute = 0.5, max = "2s" }
 /// ring = { per_minute = 10 }
+/// disk = { per_minute = 15, mean = "2s", nodes = 1 }
+/// outage = { mean = "2s", damage = true }
 /// ```
 ///
 /// Faults come at random, independently of each other (a Poisson process), and last as long as chance will have it
@@ -37,10 +39,16 @@ const PER_MINUTE_MAX: f64 = 600.0;
 ///   time.
 /// - `partition` and `block` cut; one of both at a time.
 /// - `crash`: at most `at_once` nodes (1 if left out) are down at any time; of the crashes a share of `lose_disk` (none if
-///   left out) takes the disk, until `disks_lost_max` (1 if left out) have been lost.
+///   left out) takes the disk, until `disks_lost_max` (1 if left out) have been lost. A share of `power_loss`
+///   (none if left out) drops unsynced pages.
+/// - `disk`: any [`DiskFault`](crate::DiskFault), one at a time, always on the same `nodes` nodes (1 if left out). Only
+///   those nodes are removed by `ring`, and no other fault happens around a rollback.
+/// - `outage`: all nodes lose power at the same moment, once. With `damage`, a file of each is damaged, in different
+///   records. No node is removed by `ring`.
 /// - `pause`: a node that is not down.
 /// - `clock_skew`, `clock_jump`: by `max` at most, either way; what a jump leaves is set right when the quiet begins.
 /// - `ring`: a node leaves, is removed while it is down, joins again, or takes the place of another; three always stay.
+///   With `keep_majority`, a node is not removed in a run in which another node loses its disk.
 ///
 /// [`Scenario::with_nemesis`](crate::Scenario::with_nemesis) draws it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -67,6 +75,30 @@ pub struct Nemesis {
     clock_jump: Option<Jumps>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ring: Option<Changes>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk: Option<DiskFaults>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outage: Option<Outage>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DiskFaults {
+    #[serde(deserialize_with = "per_minute")]
+    per_minute: f64,
+    #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    mean: Duration,
+    #[serde(default = "one")]
+    nodes: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Outage {
+    #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    mean: Duration,
+    #[serde(default)]
+    damage: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -74,6 +106,8 @@ pub struct Nemesis {
 struct Changes {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
+    #[serde(default)]
+    keep_majority: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -98,6 +132,8 @@ struct Crashes {
     lose_disk: f64,
     #[serde(default = "one")]
     disks_lost_max: usize,
+    #[serde(default, deserialize_with = "probability")]
+    power_loss: f64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -126,6 +162,12 @@ impl Crashes {
     }
 }
 
+impl DiskFaults {
+    fn episodes(&self) -> Episodes {
+        Episodes { per_minute: self.per_minute, mean: self.mean }
+    }
+}
+
 impl Skews {
     fn episodes(&self) -> Episodes {
         Episodes { per_minute: self.per_minute, mean: self.mean }
@@ -149,7 +191,14 @@ impl Changes {
 impl Nemesis {
     /// One that does nothing but crash nodes, to the very end.
     pub(crate) fn crashes(per_minute: f64, mean: Duration) -> Self {
-        let crash = Crashes { per_minute, mean, at_once: usize::MAX, lose_disk: 0.0, disks_lost_max: 0 };
+        let crash = Crashes {
+            per_minute,
+            mean,
+            at_once: usize::MAX,
+            lose_disk: 0.0,
+            disks_lost_max: 0,
+            power_loss: 0.0,
+        };
         Self {
             line: 0,
             quiet: Duration::ZERO,
@@ -161,19 +210,46 @@ impl Nemesis {
             clock_skew: None,
             clock_jump: None,
             ring: None,
+            disk: None,
+            outage: None,
         }
     }
 
     /// Whether nothing can ever strike.
     pub(crate) fn is_idle(&self) -> bool {
-        let Self { line: _, quiet: _, links, partition, block, crash, pause, clock_skew, clock_jump, ring } =
-            self;
+        let Self {
+            line: _,
+            quiet: _,
+            links,
+            partition,
+            block,
+            crash,
+            pause,
+            clock_skew,
+            clock_jump,
+            ring,
+            disk,
+            outage,
+        } = self;
         let crash = crash.map(|it| it.episodes());
         let clocks = [clock_skew.map(|it| it.episodes()), clock_jump.map(|it| it.episodes())];
-        let all = [*links, *partition, *block, crash, *pause, ring.map(Changes::episodes)]
-            .into_iter()
-            .chain(clocks);
-        all.flatten().all(|episodes| episodes.per_minute == 0.0)
+        let all = [
+            *links,
+            *partition,
+            *block,
+            crash,
+            *pause,
+            ring.map(Changes::episodes),
+            disk.map(|it| it.episodes()),
+        ]
+        .into_iter()
+        .chain(clocks);
+        outage.is_none() && all.flatten().all(|episodes| episodes.per_minute == 0.0)
+    }
+
+    /// Whether it may draw a disk fault.
+    pub(crate) fn has_disk_faults(&self) -> bool {
+        self.disk.is_some() || self.outage.is_some() || self.crash.is_some_and(|crash| crash.power_loss > 0.0)
     }
 }
 

@@ -2,6 +2,7 @@
 //! its host's.
 
 use crate::clock::ClockOffset;
+use crate::disk::DiskFault;
 use crate::scenario::{Action, RingChange, Scenario, Step};
 use crate::selector::Selector;
 use crate::table::FaultTable;
@@ -15,7 +16,7 @@ pub trait Host {
     /// Why something could not be done to a node.
     type Error: std::error::Error + 'static;
 
-    /// Stops a node as a power failure would: no goodbye, nothing flushed. Returns when its sockets are gone.
+    /// Stops a node as `kill -9` would: no goodbye, nothing flushed. Returns when its sockets are gone.
     ///
     /// The node is unplugged already: what it still sends is lost.
     fn crash(&mut self, node: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
@@ -43,6 +44,19 @@ pub trait Host {
     /// Asks the cluster for a change of its ring, without waiting for it. A host whose nodes have no ring does nothing.
     fn change_ring(&mut self, _change: &RingChange) -> impl Future<Output = Result<(), Self::Error>> + Send {
         async { Ok(()) }
+    }
+
+    /// Applies `fault` to a node's disk. Returns false, as by default, if the host cannot inject disk faults.
+    fn disk_fault(&mut self, _node: &str, _fault: DiskFault) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
+    /// Waits until `deadline`, the time of the next step. A host may restart nodes that exit in the meantime.
+    fn wait_until(&mut self, deadline: Instant) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        async move {
+            sleep_until(deadline).await;
+            Ok(())
+        }
     }
 }
 
@@ -73,6 +87,22 @@ pub enum PlayError<E: std::error::Error + 'static> {
         /// What the host said.
         source: E,
     },
+    /// The scenario has a disk fault, and the host cannot inject any.
+    #[error("disk faults can only be injected in a simulation")]
+    NoDiskFaults,
+    /// The host could not apply a disk fault.
+    #[error("cannot inject a fault into the disk of {node:?} at {at:?}")]
+    Disk {
+        /// The node.
+        node: String,
+        /// The time of the step.
+        at: Duration,
+        /// What the host said.
+        source: E,
+    },
+    /// The host failed between two steps.
+    #[error("cannot supervise the nodes")]
+    Supervise(#[source] E),
     /// The host could not set a node's clock.
     #[error("cannot set the clock of {node:?} at {at:?}")]
     SetClock {
@@ -124,13 +154,12 @@ pub async fn play<H: Host>(
     let mut clocks = SortedMap::new();
     table.set_links(&Selector::All, &Selector::All, scenario.links().clone());
     for step in scenario.steps() {
-        sleep_until(start + step.at()).await;
+        host.wait_until(start + step.at()).await.map_err(PlayError::Supervise)?;
         tracing::debug!(at = ?step.at(), phase = step.phase(), action = ?step.action(), "scenario step");
         on_step(step);
         take(step, table, host, &mut clocks).await?;
     }
-    sleep_until(start + scenario.duration()).await;
-    Ok(())
+    host.wait_until(start + scenario.duration()).await.map_err(PlayError::Supervise)
 }
 
 /// `clocks` is how far those of the nodes are off.
@@ -163,6 +192,12 @@ async fn take<H: Host>(
             table.plug(node);
             let restarted = host.restart(node).await;
             restarted.map_err(|source| PlayError::Restart { node: node.clone(), at, source })?;
+        }
+        Action::Disk { node, fault } => {
+            let injected = host.disk_fault(node, *fault);
+            if !injected.map_err(|source| PlayError::Disk { node: node.clone(), at, source })? {
+                return Err(PlayError::NoDiskFaults);
+            }
         }
         Action::Pause { node, lasting } => {
             table.pause(node, *lasting);

@@ -8,6 +8,7 @@ mod wire;
 pub use error::{LoadError, Problem, ScenarioError};
 
 use crate::clock::ClockOffset;
+use crate::disk::{DiskFault, DiskSettings};
 use crate::faults::LinkFaults;
 use crate::nemesis::{Field, Nemesis};
 use crate::plan::Plan;
@@ -58,7 +59,12 @@ pub struct Scenario {
     #[serde(with = "crate::duration")]
     duration: Duration,
     phase: String,
+    /// If true, a watch and listings of all keys run beside the load, and are checked at the end.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub watch: bool,
     links: LinkFaults,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk: Option<DiskSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]
     nemesis: Option<Nemesis>,
     #[serde(rename = "step", skip_serializing_if = "Vec::is_empty")]
@@ -139,6 +145,14 @@ pub enum Action {
     },
     /// `ring = { join = ["a"], leave = ["b"], remove = ["c"] }`, any of the three: an operator asks for this.
     Ring(RingChange),
+    /// `disk = { node = "a", fault = "flip_bit", file = "wal" }` or `disk = { node = "a", fault = "stall", for = "2s" }`:
+    /// something happens to the node's simulated disk.
+    Disk {
+        /// The node.
+        node: String,
+        /// What happens.
+        fault: DiskFault,
+    },
 }
 
 /// Which nodes are to own keys from now on, and which no longer. The cluster may refuse, as it may an operator.
@@ -179,7 +193,9 @@ impl Scenario {
             members: None,
             duration,
             phase,
+            watch: false,
             links,
+            disk: None,
             nemesis: None,
             steps: Vec::new(),
         }
@@ -224,12 +240,12 @@ impl Scenario {
     /// A scenario without a nemesis only takes the seed.
     #[must_use]
     pub fn with_nemesis<S: Into<String>>(&self, seed: u64, nodes: impl IntoIterator<Item = S>) -> Self {
-        let mut drawn = Self { seed, nemesis: None, ..self.clone() };
+        let mut drawn = Self { seed, nemesis: None, disk: self.disk(), ..self.clone() };
         let Some(nemesis) = &self.nemesis else { return drawn };
         let nodes =
             nodes.into_iter().map(Into::into).collect::<SortedSet<_>>().into_iter().collect::<Vec<_>>();
         let quiet_begins = self.duration - nemesis.quiet;
-        let field = Field { seed, nodes: &nodes, links: &self.links, end: quiet_begins };
+        let field = Field { seed, nodes: &nodes, links: &self.links, end: quiet_begins, calm: &[] };
         let line = nemesis.line;
         let step = |(at, action)| Step { at, phase: None, action, line };
         drawn.steps = nemesis.draw(&field).into_iter().map(step).collect();
@@ -271,6 +287,14 @@ impl Scenario {
         self.nemesis.as_ref()
     }
 
+    /// The settings of the simulated disks. `None` if the scenario has neither a table `[disk]` nor a disk fault.
+    #[must_use]
+    pub fn disk(&self) -> Option<DiskSettings> {
+        let has_faults = self.nemesis.as_ref().is_some_and(Nemesis::has_disk_faults)
+            || self.steps.iter().any(|step| matches!(step.action, Action::Disk { .. }));
+        self.disk.or_else(|| has_faults.then(DiskSettings::default))
+    }
+
     /// How many nodes it wants; none if any will do.
     #[must_use]
     pub fn members(&self) -> Option<u16> {
@@ -307,7 +331,8 @@ impl Scenario {
         phases.filter(|phase| phase.begins < phase.ends).collect()
     }
 
-    /// When the network became whole for good: from when on, until the end, no link is cut and no node down or paused.
+    /// When the network became whole for good: from when on, until the end, no link is cut, no node is down or paused,
+    /// and no disk misbehaves.
     /// Convergence is measured from here.
     ///
     /// `None` if nothing ever was, or if something still is at the end. Loss, latency and wrong clocks do not count.
@@ -324,8 +349,11 @@ impl Scenario {
                 Action::Heal => cut = false,
                 Action::Crash { node, .. } => _ = down.insert(node),
                 Action::Restart(node) => _ = down.remove(node),
-                Action::Pause { lasting, .. } => paused_until = paused_until.max(Some(step.at + *lasting)),
+                Action::Pause { lasting, .. } | Action::Disk { fault: DiskFault::Io { lasting, .. }, .. } => {
+                    paused_until = paused_until.max(Some(step.at + *lasting));
+                }
                 Action::Links { .. }
+                | Action::Disk { .. }
                 | Action::ClearLinks
                 | Action::ClockSkew { .. }
                 | Action::ClockJump { .. }
@@ -367,6 +395,7 @@ impl Scenario {
                 | Action::Crash { .. }
                 | Action::Restart(_)
                 | Action::Pause { .. }
+                | Action::Disk { .. }
                 | Action::ClockSkew { .. }
                 | Action::ClockJump { .. }
                 | Action::Ring(_) => {}
@@ -387,6 +416,9 @@ impl Scenario {
                         .map(|(node, crashed_line)| Problem::PausedWhileDown { node, crashed_line }),
                     Action::Restart(node) if is_down(node).is_none() => {
                         Some(Problem::NotCrashed { node: node.clone() })
+                    }
+                    Action::Disk { node, fault } if fault.needs_stopped_node() && is_down(node).is_none() => {
+                        Some(Problem::DiskInUse { node: node.clone() })
                     }
                     _ => None,
                 };
@@ -434,6 +466,7 @@ impl Action {
             Self::Crash { node, .. }
             | Self::Restart(node)
             | Self::Pause { node, .. }
+            | Self::Disk { node, .. }
             | Self::ClockSkew { node, .. }
             | Self::ClockJump { node, .. } => vec![node],
             Self::Ring(RingChange { join, leave, remove }) => {

@@ -62,6 +62,14 @@ pub enum Invariant {
     SessionGuarantees,
     /// Some order of the operations on a register explains all answers, and its versions grow in that order.
     Linearizable,
+    /// No node panics, exits without an injected write error, or fails to start again.
+    NodesSurvive,
+    /// The removal of one dead node is not rejected as a loss of data while all other nodes have complete copies.
+    RemovalAccepted,
+    /// A watcher that applies all answers in order ends with the values that the keys hold.
+    WatchConverged,
+    /// A complete listing has every key that a quorum read would find, and no key that was never written.
+    ListingComplete,
 }
 
 /// One breach of an invariant.

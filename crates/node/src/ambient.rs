@@ -1,8 +1,10 @@
 //! What all parts of a member run on: its tasks, the sign to stop, time, randomness, what others ask of it, and a way to
 //! say that it cannot go on. Refuses to know what runs.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use tokio::sync::mpsc;
@@ -27,7 +29,6 @@ pub(crate) struct Ambient {
     pub(crate) queues: Arc<Queues>,
     clock: Arc<dyn WallClock>,
     rng: Mutex<StdRng>,
-    failed: mpsc::Sender<Failure>,
 }
 
 /// Why a running member cannot go on. The caller should shut it down and tell the operator.
@@ -39,17 +40,13 @@ pub enum Failure {
     /// The disk does not answer or refuses writes.
     #[error("the store failed: {0}")]
     Store(String),
+    /// One of the node's tasks panicked, which is a bug. The text is the panic's message.
+    #[error("a task panicked: {0}")]
+    Panicked(String),
 }
 
 impl Ambient {
-    /// Why the member cannot go on is said to `failed`, which need not hold more than the first reason.
-    pub(crate) fn new(
-        tasks: Tasks,
-        clock: Arc<dyn WallClock>,
-        clocks: Arc<Clocks>,
-        rng: StdRng,
-        failed: mpsc::Sender<Failure>,
-    ) -> Self {
+    pub(crate) fn new(tasks: Tasks, clock: Arc<dyn WallClock>, clocks: Arc<Clocks>, rng: StdRng) -> Self {
         Self {
             tasks,
             stop: CancellationToken::new(),
@@ -58,7 +55,6 @@ impl Ambient {
             queues: Arc::default(),
             clock,
             rng: Mutex::new(rng),
-            failed,
         }
     }
 
@@ -84,7 +80,7 @@ impl Ambient {
 
     /// Says that the member cannot go on. The first reason is the one that is reported.
     pub(crate) fn fail(&self, failure: Failure) {
-        self.failed.try_send(failure).ok();
+        self.tasks.failed.try_send(failure).ok();
     }
 }
 
@@ -97,21 +93,31 @@ impl Ambient {
 pub(crate) struct Tasks {
     runtime: Arc<dyn quinn::Runtime>,
     tracker: TaskTracker,
+    /// Receives the reason why the node cannot continue. It need not hold more than the first reason.
+    failed: mpsc::Sender<Failure>,
 }
 
 impl Tasks {
-    pub(crate) fn new(runtime: Arc<dyn quinn::Runtime>) -> Self {
-        Self { runtime, tracker: TaskTracker::new() }
+    pub(crate) fn new(runtime: Arc<dyn quinn::Runtime>, failed: mpsc::Sender<Failure>) -> Self {
+        Self { runtime, tracker: TaskTracker::new(), failed }
     }
 
     /// Counted with these, and run by another.
     pub(crate) fn on(&self, runtime: Arc<dyn quinn::Runtime>) -> Self {
-        Self { runtime, tracker: self.tracker.clone() }
+        Self { runtime, ..self.clone() }
     }
 
-    /// Starts `task`, which must end soon after the member is told to stop.
+    /// Starts `task`, which must end soon after the member is told to stop. If the task panics, the node fails.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(Box::pin(self.tracker.track_future(task)));
+        let failed = self.failed.clone();
+        let supervised = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
+            if let Err(panic) = outcome {
+                let message = panic.downcast_ref::<String>().map(String::as_str);
+                let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+                failed.try_send(Failure::Panicked(message.unwrap_or("no message").to_owned())).ok();
+            }
+        });
+        self.runtime.spawn(Box::pin(self.tracker.track_future(supervised)));
     }
 
     /// Counts as a task as long as it is held.
@@ -128,5 +134,20 @@ impl Tasks {
     /// How many have not ended.
     pub(crate) fn len(&self) -> usize {
         self.tracker.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_that_panics_fails_the_node() {
+        let (failed, mut failures) = mpsc::channel(1);
+        let tasks = Tasks::new(Arc::new(quinn::TokioRuntime), failed);
+        tasks.spawn(async {});
+        tasks.spawn(async { panic!("task {} is broken", 7) });
+        tasks.ended().await;
+        assert_eq!(failures.try_recv(), Ok(Failure::Panicked("task 7 is broken".to_owned())));
     }
 }

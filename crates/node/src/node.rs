@@ -29,7 +29,7 @@ use crate::cluster::{Cluster, chain, time};
 use crate::config::{Config, ConfigError};
 use crate::count::QueueLoad;
 use crate::parts::Parts;
-use crate::repair::{Repair, anti_entropy, handover, hints, pull, refill, tending};
+use crate::repair::{Repair, anti_entropy, handover, hints, pull, recovery, refill, tending};
 use crate::replica::Replica;
 use crate::requests::tokens::Tokens;
 use crate::requests::{Requests, sweep};
@@ -283,8 +283,8 @@ fn run(
     rng: &mut StdRng,
 ) -> Arc<Member> {
     let Founded { clocks, stamps, store, machine, ledger, gossip_address, dial_timeout } = founded;
-    let tasks = Tasks::new(parts.runtime.clone());
-    let ambient = Ambient::new(tasks, parts.clock.clone(), clocks, StdRng::from_rng(rng), failed);
+    let new_tasks = || Tasks::new(parts.runtime.clone(), failed.clone());
+    let ambient = Ambient::new(new_tasks(), parts.clock.clone(), clocks, StdRng::from_rng(rng));
     let (config, ambient, store) = (Arc::new(config), Arc::new(ambient), Arc::new(store));
     let (inputs, told) = mpsc::channel(gossip::INPUTS_MAX);
     let (datagrams, received) = mpsc::channel(gossip::DATAGRAMS_MAX);
@@ -308,7 +308,7 @@ fn run(
             replica.settled.clone(),
         ),
     );
-    let answering = Tasks::new(parts.runtime.clone());
+    let answering = new_tasks();
     let repair = Repair::new(
         config.clone(),
         ambient.clone(),
@@ -323,7 +323,7 @@ fn run(
         endpoints,
         datagrams: gossip.datagrams.clone(),
         answering,
-        streams: Tasks::new(parts.runtime.clone()),
+        streams: new_tasks(),
         closing: ambient.stop.child_token(),
     };
     let member = Arc::new(Member {
@@ -363,6 +363,7 @@ fn start_tasks(
     tasks.spawn(anti_entropy::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(pull::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(tending::run(member.repair.clone()).instrument(span.clone()));
+    tasks.spawn(recovery::run(member.repair.clone()).instrument(span.clone()));
     tasks.spawn(member.requests.voting.clone().run().instrument(span.clone()));
     tasks.spawn(sweep::run(member.requests.voting.clone()).instrument(span.clone()));
     tasks.spawn(refill::run(member.repair.clone()).instrument(span.clone()));

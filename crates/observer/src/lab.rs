@@ -5,6 +5,7 @@
 mod cluster;
 mod convergence;
 mod course;
+mod disks;
 mod divergence;
 mod driver;
 mod events;
@@ -20,6 +21,7 @@ mod stores;
 mod target;
 mod trial;
 mod validation;
+mod watches;
 
 pub use cluster::{ClusterError, ClusterPlan, Shape};
 pub use driver::{Drive, Loaded, drive, preload};

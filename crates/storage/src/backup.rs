@@ -37,9 +37,32 @@ const PAGE_BYTES: usize = 1 << 20;
 const PAGE_RECORDS: usize = 256;
 /// No chunk is longer: a page, and the longest record beyond it.
 const CHUNK_BYTES_MAX: usize = 64 << 20;
-/// The tables in the order in which they are read.
-const ORDER: [Table; 6] =
-    [Table::Meta, Table::Clocks, Table::Keys, Table::Hints, Table::Registers, Table::Absences];
+
+/// The number of a table in a backup, which is also the order in which tables are read. `None` if a backup leaves it out.
+const fn number_in_backup(table: Table) -> Option<u8> {
+    match table {
+        Table::Meta => Some(0),
+        Table::Clocks => Some(1),
+        Table::Keys => Some(2),
+        Table::Hints => Some(3),
+        Table::Registers => Some(4),
+        Table::Absences => Some(5),
+        // The restored node rebuilds these from the keys and the registers.
+        Table::Sums | Table::Marks | Table::Index => None,
+        // A watch cannot continue across a restore.
+        Table::Journal => None,
+    }
+}
+
+/// True if a backup contains the records of `table`.
+#[must_use]
+pub const fn is_backed_up(table: Table) -> bool {
+    number_in_backup(table).is_some()
+}
+
+fn table_of(number: u8) -> Option<Table> {
+    Table::ALL.into_iter().find(|&table| number_in_backup(table) == Some(number))
+}
 
 /// A record as it is stored, and where.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +78,19 @@ pub struct BackupRecord {
 pub struct BackupCursor {
     table: u8,
     from: Bytes,
+}
+
+impl BackupCursor {
+    /// This cursor with `tag` added. The tag is part of an existing field, because clients of 0.1.1 decode cursors.
+    pub(crate) fn with_tag(self, tag: u64) -> Self {
+        Self { from: [&tag.to_be_bytes(), &self.from[..]].concat().into(), ..self }
+    }
+
+    /// The cursor that [`with_tag`](Self::with_tag) was called on. `None` if the tag was not `tag`.
+    pub(crate) fn without_tag(&self, tag: u64) -> Option<Self> {
+        let from = self.from.strip_prefix(&tag.to_be_bytes())?;
+        Some(Self { table: self.table, from: self.from.slice_ref(from) })
+    }
 }
 
 /// Some of an engine's records.
@@ -135,7 +171,7 @@ pub fn backup_page(engine: &dyn Engine, cursor: Option<&BackupCursor>) -> Result
     let (mut at, mut from) = cursor.map_or((0, Bytes::new()), |it| (it.table, it.from.clone()));
     let mut page = BackupPage { records: Vec::new(), damaged: 0, next: None };
     let mut bytes = 0;
-    while let Some(&table) = ORDER.get(usize::from(at)) {
+    while let Some(table) = table_of(at) {
         if bytes >= PAGE_BYTES {
             page.next = Some(BackupCursor { table: at, from });
             break;
@@ -145,7 +181,7 @@ pub fn backup_page(engine: &dyn Engine, cursor: Option<&BackupCursor>) -> Result
             Some((last, _)) if records.len() == PAGE_RECORDS => from = format::successor(last),
             Some(_) | None => (at, from) = (at + 1, Bytes::new()),
         }
-        let index = ORDER.iter().position(|it| *it == table).and_then(|it| u8::try_from(it).ok());
+        let index = number_in_backup(table);
         for (key, record) in records {
             if !format::is_sound(table, &key, &record) {
                 page.damaged += 1;
@@ -232,7 +268,7 @@ pub fn restore_backup(input: impl Read, path: &Path) -> Result<BackupSummary, Re
         engine.admit()?;
         let mut batch = Batch::default();
         for BackupRecord { table, key, record } in records {
-            if let Some(&table) = ORDER.get(usize::from(table)) {
+            if let Some(table) = table_of(table) {
                 if format::is_own_note(table, &key) {
                     continue;
                 }

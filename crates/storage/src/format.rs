@@ -61,6 +61,9 @@ const CLOCK_KEY_BYTES: usize = 11;
 /// Bytes of the key of a sum's record.
 const SUM_KEY_BYTES: usize = 19;
 
+/// Every stored key is shorter than this: a client's key has at most 4,096 bytes, and a table adds at most 28.
+pub(crate) const KEY_BYTES_BOUND: usize = 4200;
+
 /// The meta record that says who this directory is.
 pub(crate) const IDENTITY: &[u8] = b"identity";
 
@@ -123,9 +126,6 @@ pub enum BadRecord {
     /// The record is as it was written, and makes no sense: a defect in what wrote it.
     #[error("the record's body cannot be read: {0}")]
     Body(postcard::Error),
-    /// The engine itself found its data damaged.
-    #[error("{0}")]
-    Engine(String),
 }
 
 /// Where a key's state is, in `Table::Keys`.
@@ -279,6 +279,24 @@ pub(crate) fn in_words(table: Table, place: &Bytes) -> String {
 /// The least key after `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     Bytes::from([key, &[0]].concat())
+}
+
+/// A key below `key` that no stored key lies between. `key` must not be empty.
+pub(crate) fn predecessor(key: &[u8]) -> Bytes {
+    match key.split_last() {
+        Some((last @ 1.., rest)) => {
+            let mut below = [rest, &[last - 1]].concat();
+            below.resize(below.len().max(KEY_BYTES_BOUND), u8::MAX);
+            below.into()
+        }
+        Some((0, rest)) => Bytes::copy_from_slice(rest),
+        None => Bytes::new(),
+    }
+}
+
+/// The lowest key above `key` that can be stored. For a result of [`predecessor`], that is the key it was made from.
+pub(crate) fn next_possible_key(key: &[u8]) -> Bytes {
+    after_prefix(key).filter(|_| key.len() >= KEY_BYTES_BOUND).unwrap_or_else(|| successor(key))
 }
 
 /// The record that carries `body` at `key`.

@@ -4,7 +4,8 @@
 //! its own, and the causal past they replaced. Writes that a replica coordinates are `put`; what other replicas know is
 //! `merge`d, in any order and any number of times. Around the key states it keeps what anti-entropy needs: a hash tree and
 //! a clock for the keys of each partition and N, and hints for absent members. It rests on an [`Engine`], of which there are two:
-//! [`MemoryEngine`] for simulations and [`DiskEngine`] for everything else.
+//! [`MemoryEngine`] for staleness experiments and [`DiskEngine`] for everything else. [`SimulatedDisk`] runs the latter under
+//! injected disk faults.
 //!
 //! ```
 //! use chinwag_storage::{BucketId, Causal, Content, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey};
@@ -51,20 +52,21 @@ mod backup;
 
 pub use backup::{
     BackupCursor, BackupError, BackupPage, BackupRecord, BackupSummary, BackupWriter, RestoreError,
-    backup_page, restore_backup, verify_backup,
+    backup_page, is_backed_up, restore_backup, verify_backup,
 };
 pub use chinwag_merkle::{TreeId, TreeKey};
 pub use engine::{
-    Appender, Batch, CloseError, Commit, CommitError, DiskEngine, DiskOptions, Durability, Engine, Health,
-    MemoryEngine, OpenError, Page, ReadError, Refusal, Table,
+    Appender, Batch, CloseError, Commit, CommitError, Damage, DamagedRecords, DiskEngine, DiskOptions,
+    Durability, Engine, FileKind, Health, IoFault, KeyRange, Losses, LostRange, MemoryEngine, OpenError,
+    Page, ReadError, Refusal, SimulatedDisk, Table,
 };
 pub use format::BadRecord;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
-    Answer, Backlog, Bound, Change, Counters, Dropped, Fault, Identity, IndexPage, Inspection, Item,
-    Journals, Life, Merged, Offset, Outset, ParkError, Parked, Purged, RegisterBatch, RegisterPage,
-    RegisterTables, Scrubbed, Size, StatePage, Store, StoreOpenError, StoreOptions, Swap, SwapError,
-    WriteError, Written, inspect,
+    Answer, Backlog, Bound, Change, Counters, Dropped, Fault, Identity, IndexPage, Inspection, Integrity,
+    Item, Journals, Life, Merged, Offset, Outset, ParkError, Parked, Purged, Recovery, RegisterBatch,
+    RegisterPage, RegisterTables, Scrubbed, Size, StatePage, Store, StoreOpenError, StoreOptions, Swap,
+    SwapError, WriteError, Written, inspect,
 };
 pub use version::{
     Actor, Causal, Content, ContextError, ContextKey, Delta, Dot, Draft, Floors, KeyState, MergeReport,

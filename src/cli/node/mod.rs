@@ -30,7 +30,7 @@ use super::connection::AddressError;
 use super::failure::{Exit, Explained, Failure, NoRandomness};
 use super::log::Log;
 use super::signals::Orders;
-use super::{gateway, secret};
+use super::{gateway, panics, secret, store};
 use running::Running;
 use settings::Settings;
 pub(crate) use settings::Switch;
@@ -111,6 +111,7 @@ impl Explained for NodeError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Seed(error) => error.hint(),
+            Self::Open(OpenError::Damaged { .. }) => Some(store::START_EMPTY.to_owned()),
             Self::Addresses(_) => Some("--listen HOST:PORT says it anew".to_owned()),
             Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
                 hint_about_listening(
@@ -165,6 +166,7 @@ impl NodeCommand {
     }
 
     pub(crate) fn run(self, runtime: Runtime) -> Result<Exit, Failure> {
+        panics::exit_on_panic();
         chinwag_allocator::keep_freed_memory();
         let (mut executor, urgent) = urgent::Executor::new(runtime);
         let (running, orders, appender) = executor.block_on(self.start(urgent))?;

@@ -34,7 +34,9 @@ impl Running {
         match &failure {
             None => tracing::info!("stopping; a second signal stops at once"),
             // Said before the stop, which a disk that hangs may hold up; and nothing but this.
-            Some(failure @ NodeFailure::Store(_)) => tracing::error!("{failure}; stopping"),
+            Some(failure @ (NodeFailure::Store(_) | NodeFailure::Panicked(_))) => {
+                tracing::error!("{failure}; stopping")
+            }
             Some(NodeFailure::Refused(_)) => {}
         }
         let stopping = async {
@@ -46,7 +48,7 @@ impl Running {
         tokio::select! {
             biased;
             stopped = stopping => match failure {
-                Some(NodeFailure::Store(_)) => Ok(Exit::Failed),
+                Some(NodeFailure::Store(_) | NodeFailure::Panicked(_)) => Ok(Exit::Failed),
                 Some(failure @ NodeFailure::Refused(_)) => Err(failure.into()),
                 None => stopped.map(|()| Exit::Done).map_err(NodeError::from),
             },

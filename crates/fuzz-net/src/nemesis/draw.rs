@@ -2,17 +2,22 @@
 //! randomness: each kind of fault has a stream of its own, and each episode one of its own within it, so that neither a
 //! changed rate of another kind nor an episode that cannot happen shifts what else is drawn.
 
+mod disks;
+
 use super::trouble::trouble;
 use super::{Changes, Episodes, Nemesis};
 use crate::clock::ClockOffset;
+use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
 use crate::link::nanos;
 use crate::random::{RandomStream, below};
 use crate::scenario::{Action, RingChange};
 use crate::selector::Selector;
+use std::ops::Range;
 use std::time::Duration;
 
 /// What a nemesis is drawn for.
+#[derive(Clone, Copy)]
 pub(crate) struct Field<'a> {
     pub(crate) seed: u64,
     /// In order, each once.
@@ -21,12 +26,15 @@ pub(crate) struct Field<'a> {
     pub(crate) links: &'a LinkFaults,
     /// When the quiet begins.
     pub(crate) end: Duration,
+    /// The times that no episode may overlap.
+    pub(crate) calm: &'a [Range<Duration>],
 }
 
 /// When something happens, and what.
 pub(crate) type Timed = (Duration, Action);
 
 /// One fault: from when until when, and the stream that decides what it is.
+#[derive(Clone)]
 struct Episode {
     kind: &'static str,
     starts: Duration,
@@ -47,15 +55,30 @@ impl Nemesis {
     /// The faults and what ends them, in the order of their times.
     pub(crate) fn draw(&self, field: &Field<'_>) -> Vec<Timed> {
         let mut down = Struck::default();
-        let mut drawn = field.links(self);
+        let disks = field.disks(self, &mut down);
+        let field = Field { calm: &disks.calm, ..*field };
+        let mut drawn = disks.drawn;
+        drawn.extend(field.links(self));
         drawn.extend(field.cuts(self));
         drawn.extend(field.crashes(self, &mut down));
         drawn.extend(field.pauses(self, &down));
         drawn.extend(field.clocks(self));
-        drawn.extend(field.ring(self, &down));
+        let keeps_majority = self.ring.is_some_and(|ring| ring.keep_majority);
+        let without_disk =
+            Some(nodes_that_lose_disks(&drawn)).filter(|nodes| keeps_majority && !nodes.is_empty());
+        let changes = field.ring(self, &down, disks.removable.or(without_disk).as_deref());
+        drawn.extend(changes);
         drawn.sort_by_cached_key(|&(at, _)| at);
         drawn
     }
+}
+
+fn nodes_that_lose_disks(drawn: &[Timed]) -> Vec<&str> {
+    let nodes = drawn.iter().filter_map(|(_, action)| match action {
+        Action::Crash { node, lose_disk: true } => Some(node.as_str()),
+        _ => None,
+    });
+    nodes.collect()
 }
 
 impl<'a> Field<'a> {
@@ -105,6 +128,9 @@ impl<'a> Field<'a> {
             let lose_disk = episode.random.unit() < crashes.lose_disk && disks_lost < crashes.disks_lost_max;
             disks_lost += usize::from(lose_disk);
             drawn.push((episode.starts, Action::Crash { node: node.to_owned(), lose_disk }));
+            if episode.random.unit() < crashes.power_loss {
+                drawn.push((episode.starts, disks::disk(node, DiskFault::PowerLoss)));
+            }
             drawn.push((episode.ends, Action::Restart(node.to_owned())));
         }
         drawn
@@ -147,8 +173,9 @@ impl<'a> Field<'a> {
         drawn
     }
 
-    /// Drawn as if the cluster did all it is asked. Who has been out longest comes back first.
-    fn ring(&self, nemesis: &Nemesis, down: &Struck<'a>) -> Vec<Timed> {
+    /// Drawn as if the cluster did all it is asked. Who has been out longest comes back first. With `removable`, no
+    /// other node is removed: its copies and a faulty disk's would be a majority.
+    fn ring(&self, nemesis: &Nemesis, down: &Struck<'a>, removable: Option<&[&str]>) -> Vec<Timed> {
         let (mut inside, mut outside, mut drawn) = (self.nodes.to_vec(), Vec::new(), Vec::new());
         for mut episode in self.episodes("ring", nemesis.ring.map(Changes::episodes)) {
             let mut change = RingChange::default();
@@ -162,9 +189,13 @@ impl<'a> Field<'a> {
                     .iter()
                     .position(|it| down.has(it, &episode))
                     .filter(|_| episode.random.unit() < 0.5);
-                let node = inside.remove(crashed.unwrap_or_else(|| index(inside.len(), &mut episode.random)));
-                outside.push(node.clone());
-                if down.has(&node, &episode) { &mut change.remove } else { &mut change.leave }.push(node);
+                let chosen = crashed.unwrap_or_else(|| index(inside.len(), &mut episode.random));
+                let is_down = down.has(&inside[chosen], &episode);
+                if !is_down || removable.is_none_or(|nodes| nodes.contains(&inside[chosen].as_str())) {
+                    let node = inside.remove(chosen);
+                    outside.push(node.clone());
+                    if is_down { &mut change.remove } else { &mut change.leave }.push(node);
+                }
             }
             inside.extend_from_slice(&change.join);
             if change != RingChange::default() {
@@ -191,6 +222,9 @@ impl<'a> Field<'a> {
             episodes.push(Episode { kind, starts, ends, random: own });
             starts = starts.saturating_add(exponential(gap, &mut random));
         }
+        episodes.retain(|episode| {
+            !self.calm.iter().any(|calm| calm.start <= episode.ends && episode.starts < calm.end)
+        });
         episodes
     }
 
@@ -248,9 +282,9 @@ impl<'a> Struck<'a> {
         self.0.push((episode.starts, episode.ends, node));
     }
 
-    /// How many last beyond a time at which no later one has begun.
+    /// How many nodes are struck at `time`.
     fn at(&self, time: Duration) -> usize {
-        self.0.iter().filter(|&&(_, ends, _)| ends > time).count()
+        self.0.iter().filter(|&&(starts, ends, _)| starts <= time && time < ends).count()
     }
 
     fn has(&self, node: &str, during: &Episode) -> bool {

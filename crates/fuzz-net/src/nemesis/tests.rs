@@ -1,6 +1,7 @@
 //! What is drawn: as often as asked, valid however it falls, and over in the end.
 
 use crate::clock::ClockOffset;
+use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
 use crate::scenario::{Action, Scenario, Step};
 use chinwag_sorted::{SortedMap, SortedSet};
@@ -41,6 +42,7 @@ fn actions(scenario: &Scenario) -> Vec<(Duration, Action)> {
 /// The name of an action in TOML.
 fn kind(step: &Step) -> &'static str {
     match step.action() {
+        Action::Disk { .. } => "disk",
         Action::Links { .. } => "links",
         Action::ClearLinks => "clear_links",
         Action::Partition(_) => "partition",
@@ -218,4 +220,44 @@ fn without_any_fault_nothing_is_left_to_end() {
     let none = scenario.without_faults(&scenario.fault_steps().into_iter().collect());
     assert_eq!(actions(&none), [(QUIET_BEGINS, Action::Heal)]);
     assert_eq!(actions(&scenario.without_faults(&SortedSet::new())), actions(&scenario));
+}
+
+/// The disk faults that a shipped scenario draws for `seed`, by node, and the nodes that it removes.
+fn disk_faults(scenario: &str, seed: u64) -> (SortedMap<String, Vec<DiskFault>>, Vec<String>) {
+    let drawn = Scenario::parse(scenario).unwrap().with_nemesis(seed, ["a", "b", "c", "d", "e"]);
+    Scenario::parse(&drawn.to_toml()).expect("the steps are in an order that can be played");
+    let mut faults = SortedMap::<String, Vec<DiskFault>>::new();
+    let mut removed = Vec::new();
+    for step in drawn.steps() {
+        match step.action() {
+            Action::Disk { fault: DiskFault::PowerLoss, .. } => {}
+            Action::Disk { node, fault } => faults.entry(node.clone()).or_default().push(*fault),
+            Action::Ring(change) => removed.extend(change.remove.iter().cloned()),
+            _ => {}
+        }
+    }
+    (faults, removed)
+}
+
+#[test]
+fn disk_faults_of_every_kind_strike_one_node_and_no_other_is_removed() {
+    let mut kinds = SortedSet::new();
+    for seed in 0..200 {
+        let (faults, removed) = disk_faults(include_str!("../../../../scenarios/disk-faults.toml"), seed);
+        assert_eq!(faults.len(), 1, "seed {seed}");
+        assert!(removed.iter().all(|node| faults.contains_key(node)), "seed {seed}");
+        kinds.extend(faults.values().flatten().map(|fault| format!("{:?}", fault.name())));
+    }
+    assert_eq!(kinds.len(), 11, "{kinds:?}");
+}
+
+#[test]
+fn an_outage_damages_every_node_once() {
+    for seed in 0..200 {
+        let (faults, removed) = disk_faults(include_str!("../../../../scenarios/disk-outage.toml"), seed);
+        assert_eq!((faults.len(), removed.len()), (5, 0), "seed {seed}");
+        assert!(
+            faults.values().all(|faults| matches!(faults[..], [DiskFault::Damage { distinct: true, .. }]))
+        );
+    }
 }

@@ -80,7 +80,7 @@ pub enum Problem {
     },
     /// A nemesis that never strikes.
     #[error(
-        "the nemesis does nothing: give it a rate of links, partition, block, crash, pause, ring, clock_skew or clock_jump"
+        "the nemesis does nothing: give it a rate of links, partition, block, crash, pause, ring, disk, clock_skew or clock_jump"
     )]
     IdleNemesis,
     /// Steps beside a nemesis, which might contradict each other.
@@ -92,7 +92,7 @@ pub enum Problem {
     /// The step has no action.
     #[error(
         "the step does nothing: give it one of links, clear_links, partition, block, heal, crash, restart, pause, \
-         clock_skew, clock_jump, ring"
+         clock_skew, clock_jump, ring, disk"
     )]
     NoAction,
     /// The step has more than one action.
@@ -110,6 +110,21 @@ pub enum Problem {
     /// A partition into fewer than two groups.
     #[error("a partition needs at least two groups, such as [[\"a\", \"b\"], [\"c\"]]")]
     TooFewGroups,
+    /// A disk fault whose fields do not fit it.
+    #[error("{0}")]
+    DiskFields(&'static str),
+    /// A disk fault that would outlast the experiment.
+    #[error("the disk fault ends after the end ({}): make it shorter, or the duration longer", human(*duration))]
+    DiskFaultAfterEnd {
+        /// How long the experiment runs.
+        duration: Duration,
+    },
+    /// A disk fault that needs a stopped node, on a running one.
+    #[error("this disk fault needs {node:?} to be down: add a step `crash = {node:?}` before it")]
+    DiskInUse {
+        /// The node.
+        node: String,
+    },
     /// A partition with an empty group.
     #[error("a group of the partition is empty: name its nodes, or remove it")]
     EmptyGroup,

@@ -3,6 +3,7 @@
 
 use super::{Action, Scenario, Step};
 use crate::clock::ClockOffset;
+use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
 use chinwag_sorted::SortedSet;
 use std::time::Duration;
@@ -37,7 +38,7 @@ impl Scenario {
                 && standing.take(&step.action, self.is_fault(&step.action), &self.links);
             has_effect || (step.action == Action::Heal && step.phase.is_some())
         });
-        Self { steps: kept.map(|(_, step)| step.clone()).collect(), ..self.clone() }
+        Self { steps: kept.map(|(_, step)| step.clone()).collect(), disk: self.disk(), ..self.clone() }
     }
 
     /// The same scenario with half as long to go on after its last step, or pause, is over; `None` if that is a second or
@@ -45,7 +46,9 @@ impl Scenario {
     #[must_use]
     pub fn sooner_over(&self) -> Option<Self> {
         let ends = |step: &Step| match &step.action {
-            Action::Pause { lasting, .. } => step.at + *lasting,
+            Action::Pause { lasting, .. } | Action::Disk { fault: DiskFault::Io { lasting, .. }, .. } => {
+                step.at + *lasting
+            }
             _ => step.at,
         };
         let last = self.steps.iter().map(ends).max().unwrap_or_default();
@@ -61,6 +64,7 @@ impl Scenario {
             | Action::Block { .. }
             | Action::Crash { .. }
             | Action::Pause { .. }
+            | Action::Disk { .. }
             | Action::ClockJump { .. }
             | Action::Ring(_) => true,
             Action::ClearLinks | Action::Heal | Action::Restart(_) => false,
@@ -86,6 +90,7 @@ impl<'a> Standing<'a> {
             Action::Heal => std::mem::take(&mut self.cut),
             Action::Crash { node, .. } => self.down.insert(node),
             Action::Restart(node) => self.down.remove(node.as_str()),
+            Action::Disk { node, fault } => !fault.needs_stopped_node() || self.down.contains(node.as_str()),
             Action::Pause { node, .. } => !self.down.contains(node.as_str()),
             Action::ClockSkew { node, .. } if !is_fault => self.wrong_clocks.remove(node.as_str()),
             Action::ClockSkew { node, .. } | Action::ClockJump { node, .. } => {

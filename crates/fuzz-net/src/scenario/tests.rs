@@ -377,3 +377,40 @@ fn a_missing_file_is_named() {
     let error = Scenario::load("/no/such/scenario.toml").unwrap_err();
     assert_eq!(error.to_string(), "cannot read the scenario /no/such/scenario.toml");
 }
+
+fn with_disk_step(fields: &str) -> Result<Scenario, ScenarioError> {
+    let crash = "[[step]]\nat = '1s'\ncrash = 'down'";
+    Scenario::parse(&format!(
+        "name = 'disks'\nduration = '10s'\n{crash}\n[[step]]\nat = '2s'\ndisk = {{ {fields} }}"
+    ))
+}
+
+#[test]
+fn disk_faults_are_read_and_written_back() {
+    for fields in [
+        "node = 'down', fault = 'power_loss'",
+        "node = 'down', fault = 'zero_page', file = 'sync_log', distinct = true",
+        "node = 'up', fault = 'snapshot'",
+        "node = 'up', fault = 'sync_errors', for = '8s'",
+    ] {
+        let scenario = with_disk_step(fields).unwrap();
+        assert_eq!(scenario.disk(), Some(DiskSettings::default()), "a disk fault selects simulated disks");
+        let written = Scenario::parse(&scenario.to_toml()).unwrap();
+        assert_eq!(written.steps()[1].action(), scenario.steps()[1].action());
+    }
+}
+
+#[test]
+fn a_disk_fault_that_cannot_be_played_is_rejected_with_a_remedy() {
+    for (fields, remedy) in [
+        ("node = 'up', fault = 'flip_bit', file = 'wal'", "add a step `crash = \"up\"`"),
+        ("node = 'down', fault = 'flip_bit'", "needs `file`"),
+        ("node = 'up', fault = 'full'", "needs a duration"),
+        ("node = 'up', fault = 'full', for = '9s'", "make it shorter"),
+        ("node = 'up', fault = 'full', for = '1s', file = 'wal'", "take `file`"),
+        ("node = 'down', fault = 'rollback', for = '1s'", "take `for`"),
+    ] {
+        let error = with_disk_step(fields).unwrap_err();
+        assert!(error.line == 8 && error.to_string().contains(remedy), "{fields}: {error}");
+    }
+}

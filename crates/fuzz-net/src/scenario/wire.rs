@@ -3,6 +3,7 @@
 
 use super::{Action, Problem, RingChange, Scenario, ScenarioError, Step};
 use crate::clock::ClockOffset;
+use crate::disk::{DiskFault, DiskFile, DiskSettings, FaultName};
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
 use crate::selector::{ALL, Selector};
@@ -41,7 +42,9 @@ pub(super) fn read(text: &str) -> Result<Scenario, ScenarioError> {
         members: wire.members.map(NonZeroU16::get),
         duration,
         phase: wire.phase,
+        watch: wire.watch,
         links: wire.links,
+        disk: wire.disk,
         nemesis,
         steps,
     })
@@ -83,7 +86,10 @@ struct ScenarioWire {
     #[serde(default = "start")]
     phase: String,
     #[serde(default)]
+    watch: bool,
+    #[serde(default)]
     links: LinkFaults,
+    disk: Option<DiskSettings>,
     nemesis: Option<Spanned<Nemesis>>,
     #[serde(default)]
     step: Vec<StepWire>,
@@ -105,6 +111,7 @@ struct StepWire {
     clock_skew: Option<Spanned<ClockWire>>,
     clock_jump: Option<Spanned<ClockWire>>,
     ring: Option<Spanned<RingChange>>,
+    disk: Option<Spanned<DiskWire>>,
 }
 
 /// The fields of [`LinkFaults`] beside the links they are for: serde can either flatten or refuse unknown fields on the
@@ -178,6 +185,51 @@ struct ClockWire {
     by: ClockOffset,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DiskWire {
+    node: String,
+    fault: FaultName,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<DiskFile>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    distinct: bool,
+    #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
+    lasting: Option<Human>,
+}
+
+impl DiskWire {
+    fn new(node: &str, fault: DiskFault) -> Self {
+        let plain =
+            Self { node: node.to_owned(), fault: fault.name(), file: None, distinct: false, lasting: None };
+        match fault {
+            DiskFault::Damage { file, distinct, .. } => Self { file: Some(file), distinct, ..plain },
+            DiskFault::Io { lasting, .. } => Self { lasting: Some(Human(lasting)), ..plain },
+            DiskFault::PowerLoss | DiskFault::Snapshot | DiskFault::Rollback => plain,
+        }
+    }
+
+    fn read(self) -> Result<Action, Problem> {
+        let Self { node, fault, file, distinct, lasting } = self;
+        let duration = lasting.as_ref().map_or(Duration::ZERO, |lasting| lasting.0);
+        let fault = fault.fault(file.unwrap_or(DiskFile::Wal), distinct, duration);
+        let is_damage = matches!(fault, DiskFault::Damage { .. });
+        let is_lasting = matches!(fault, DiskFault::Io { .. });
+        let problem = if is_damage && file.is_none() {
+            "this disk fault needs `file`: \"wal\", \"sync_log\", \"sstable\" or \"manifest\""
+        } else if is_lasting && lasting.is_none() {
+            "this disk fault needs a duration, such as `for = \"2s\"`"
+        } else if !is_damage && (file.is_some() || distinct) {
+            "only flip_bit, zero_page, truncate and delete take `file` and `distinct`"
+        } else if !is_lasting && lasting.is_some() {
+            "only full, read_errors, write_errors, sync_errors and stall take `for`"
+        } else {
+            return Ok(Action::Disk { node, fault });
+        };
+        Err(Problem::DiskFields(problem))
+    }
+}
+
 /// A duration such as "1m 30s".
 #[derive(Deserialize, Serialize)]
 #[serde(transparent)]
@@ -212,6 +264,11 @@ impl StepWire {
             let ends = at.saturating_add(lasting);
             return Err(lines.error(offset, Problem::PauseAfterEnd { ends, duration }));
         }
+        if let Action::Disk { fault: DiskFault::Io { lasting, .. }, .. } = action
+            && lasting > duration - at
+        {
+            return Err(lines.error(offset, Problem::DiskFaultAfterEnd { duration }));
+        }
         Ok(Step { at, phase, action, line: lines.number(offset) })
     }
 
@@ -237,6 +294,7 @@ impl StepWire {
             }),
             find("clock_skew", self.clock_skew, |ClockWire { node, by }| Ok(Action::ClockSkew { node, by })),
             find("clock_jump", self.clock_jump, |ClockWire { node, by }| Ok(Action::ClockJump { node, by })),
+            find("disk", self.disk, DiskWire::read),
             find("ring", self.ring, |it| {
                 if it == RingChange::default() { Err(Problem::NoAction) } else { Ok(Action::Ring(it)) }
             }),
@@ -335,6 +393,7 @@ impl Serialize for Step {
                 map.serialize_entry("block", &BlockWire { from: from.clone(), to: to.clone() })?;
             }
             Action::Ring(change) => map.serialize_entry("ring", change)?,
+            Action::Disk { node, fault } => map.serialize_entry("disk", &DiskWire::new(node, *fault))?,
             Action::Heal => map.serialize_entry("heal", &true)?,
             Action::Crash { node, lose_disk: false } => map.serialize_entry("crash", node)?,
             Action::Crash { node, lose_disk: true } => {

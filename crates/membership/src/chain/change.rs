@@ -36,7 +36,7 @@ pub struct Report {
     pub keys: u64,
     /// Writes it keeps for others.
     pub hints: u64,
-    /// Why it gets no further with filling or handing over, for a person.
+    /// Problems that an operator should know of, such as a corrupt disk or a move that makes no progress.
     pub trouble: Option<String>,
 }
 
@@ -108,6 +108,11 @@ impl Configuration {
         let mut next = self.successor();
         next.admit(&change.join, &reports)?;
         next.dismiss(change, &reports)?;
+        // The reports were made under this configuration, so only this one can interpret them.
+        let endangered = self.endangered(&change.remove, &reports);
+        if !endangered.is_empty() && !change.data_is_lost {
+            return Err(ChangeError::DataLoss(endangered));
+        }
         next.keep_enough(self, change)?;
         next.take_in(self, &reports);
         if let Some(member) = change.renew {
@@ -211,7 +216,6 @@ impl Configuration {
     }
 
     fn dismiss(&mut self, change: &Change, reports: &Reports) -> Result<(), ChangeError> {
-        let endangered = self.endangered(&change.remove, reports);
         let leaving = change.leave.iter().map(|it| (it, Role::Leaving));
         for (name, role) in leaving.chain(change.remove.iter().map(|it| (it, Role::Removed))) {
             let id = name.id();
@@ -229,11 +233,7 @@ impl Configuration {
                 self.touch(id);
             }
         }
-        if endangered.is_empty() || change.data_is_lost {
-            Ok(())
-        } else {
-            Err(ChangeError::DataLoss(endangered))
-        }
+        Ok(())
     }
 
     /// Has those refused that ask about anything a member owns, and have not heard of this epoch.

@@ -24,7 +24,7 @@ pub use change::{Change, ChangeError, Report, Reports};
 pub use placement::{Placement, Quorum, Slot};
 pub use rule::Rule;
 pub use rumor::Rumor;
-pub use seats::{Seat, Seats};
+pub use seats::{RangeCopy, Seat, Seats};
 pub use version::{Epoch, Fence, Version};
 
 use std::cmp::Reverse;

@@ -283,9 +283,9 @@ impl GossipTask {
             GossipInput::Leave { failed, done } => {
                 self.feed(if failed { Input::Fail } else { Input::Leave });
                 self.carry_out(Occasion::Heard);
-                let gossip = self.gossip.clone();
+                let (gossip, ambient) = (self.gossip.clone(), self.cluster.ambient.clone());
                 let saying = async move {
-                    gossip.flush().await;
+                    ambient.unless_stopped(gossip.flush()).await;
                     drop(done);
                 };
                 self.cluster.ambient.tasks.spawn(saying.in_current_span());

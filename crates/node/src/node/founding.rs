@@ -18,6 +18,7 @@ use crate::cluster::chain::{Ledger, check_buckets, note};
 use crate::config::Config;
 use crate::notes;
 use crate::parts::Parts;
+use crate::replica::registers;
 use crate::replica::stamps::Stamps;
 use crate::transport::endpoint::Endpoint;
 
@@ -61,6 +62,7 @@ pub(super) async fn found(
         n: config.founding.n.get(),
 
         stamps: Some(stamps.clone()),
+        register_has_value: registers::has_value,
         cache_bytes: config.limits.memory / 2,
         ..StoreOptions::new(tree_key(secret), rng.random(), parts.clock.now().as_secs())
     };

@@ -65,6 +65,7 @@ impl Node {
             && report.to_fill.is_empty()
             && report.to_hand_over == 0
             && cluster.unseated().is_empty()
+            && !cluster.is_checking_for_rollback()
     }
 
     /// What it has done since it started.

@@ -2,7 +2,7 @@
 //!
 //! Reading order: `anti_entropy` (which partitions differ), `exchange` (what differs in one, and swapping it), `crowd` (many
 //! keys at one position), `handover` (partitions that
-//! change hands), `refill` (their registers), `pull` (what sessions wait for), `hints`, `tending` (trees and records beside the traffic), and what is kept of it all: `pairs`,
+//! change hands), `refill` (their registers), `recovery` (disk damage), `pull` (what sessions wait for), `hints`, `tending` (trees and records beside the traffic), and what is kept of it all: `pairs`,
 //! `log`, `budget`.
 
 pub(crate) mod anti_entropy;
@@ -15,6 +15,7 @@ pub(crate) mod log;
 mod page;
 mod pairs;
 pub(crate) mod pull;
+pub(crate) mod recovery;
 pub(crate) mod refill;
 mod stream;
 pub(crate) mod tending;

@@ -1,18 +1,21 @@
 //! Registers that change hands, or were lost here: an acceptor copies others before it votes, and a former one drops its copy.
 //! Whom it copies is `Configuration::sources`' to say.
+//!
+//! An acceptor with disk damage copies in the same way. If too few acceptors are whole, it asks all of them, and
+//! `Configuration::copies_to_merge` decides for each key range whether their partial copies are enough.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_consensus::register::Floor;
+use chinwag_consensus::register::{Floor, Record};
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Fence, Role, Rule, Seat};
+use chinwag_membership::chain::{Fence, RangeCopy, Role, Rule, Seat};
 use chinwag_merkle::TreeId;
-use chinwag_sorted::SortedSet;
-use chinwag_storage::WriteError;
+use chinwag_sorted::{SortedMap, SortedSet};
+use chinwag_storage::{Integrity, RegisterPage, WriteError};
 use futures_util::future::{join_all, try_join_all};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Repair;
 use crate::cluster::chain::Unseated;
@@ -26,35 +29,72 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 32;
 /// How long a page may take, beside those of the other trees.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest pause before partial copies that were not enough are fetched again.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Why a tree was not copied.
 #[derive(Debug, thiserror::Error)]
 enum CopyError {
     #[error("{0} does not give its copy: {1}")]
     Source(NodeId, String),
+    #[error("too few acceptors have intact votes in some key range")]
+    TooFewCopies,
     #[error(transparent)]
     Store(#[from] WriteError),
+}
+
+/// The failures of earlier passes.
+#[derive(Debug, Default)]
+struct Failures {
+    /// The sources that failed in the last pass. Other sources are preferred.
+    sources: SortedSet<NodeId>,
+    /// The replica groups that had too few copies.
+    backoffs: SortedMap<TreeId, Backoff>,
+}
+
+#[derive(Debug)]
+struct Backoff {
+    /// The attempt that failed. A new epoch or an operator's decision ends the pause.
+    attempt: Unseated,
+    pause: Duration,
+    until: Instant,
+}
+
+impl Failures {
+    fn back_off(&mut self, attempt: Unseated) {
+        let earlier = self.backoffs.get(&attempt.tree).filter(|backoff| backoff.attempt == attempt);
+        let pause = earlier.map_or(PAUSE_MAX, |backoff| BACKOFF_MAX.min(backoff.pause * 2));
+        self.backoffs.insert(attempt.tree, Backoff { attempt, pause, until: Instant::now() + pause });
+    }
+
+    fn is_backing_off(&self, attempt: &Unseated) -> bool {
+        let backoff = self.backoffs.get(&attempt.tree);
+        backoff.is_some_and(|backoff| backoff.attempt == *attempt && Instant::now() < backoff.until)
+    }
 }
 
 /// Refills and drops until the member stops.
 pub(crate) async fn run(repair: Arc<Repair>) {
     let cluster = &repair.cluster;
     let working = async {
-        let (mut pause, mut tidied, mut failed) = (PAUSE_FIRST, None, SortedSet::new());
+        let (mut pause, mut tidied, mut failed) = (PAUSE_FIRST, None, Failures::default());
         loop {
             let (unseated, version) = (cluster.unseated(), cluster.view().configuration.version().clone());
             if unseated.is_empty() {
                 if tidied.as_ref() != Some(&version) {
-                    tidied = drop_unowned(&repair).await.ok().map(|()| version);
+                    tidied = (drop_unowned(&repair).await == Ok(true)).then_some(version);
                 }
                 pause = PAUSE_FIRST;
-                cluster.seating_due().await;
+                match tidied {
+                    Some(_) => cluster.seating_due().await,
+                    None => drop(timeout(PAUSE_MAX, cluster.seating_due()).await),
+                }
                 continue;
             }
             if pause == PAUSE_FIRST && unseated.iter().any(|it| it.needs_epoch) {
                 tracing::warn!(
                     partitions = unseated.len(),
-                    "has lost its votes on registers, and gives none until it is refilled"
+                    "this node may have lost votes on registers, and gives none until it has copied them from other nodes"
                 );
             }
             refill(&repair, unseated, &mut failed).await;
@@ -70,20 +110,22 @@ pub(crate) async fn run(repair: Arc<Repair>) {
 
 /// Takes the seats that can be taken with those that are there, first the ones that proposers wait for. Sources that `failed` in the
 /// last pass are avoided.
-async fn refill(repair: &Repair, mut unseated: Vec<Unseated>, failed: &mut SortedSet<NodeId>) {
+async fn refill(repair: &Repair, mut unseated: Vec<Unseated>, failed: &mut Failures) {
     let (cluster, view) = (&repair.cluster, repair.cluster.view());
     let needs_epoch = unseated.extract_if(.., |it| it.needs_epoch).count() > 0;
+    unseated.retain(|it| !failed.is_backing_off(it));
     let reports = cluster.poll(unseated.iter().flat_map(|it| view.owners(it.tree)).collect()).await;
     let mut reliable = reports.clone();
-    reliable.retain(|member, _| !failed.remove(member));
+    reliable.retain(|member, _| !failed.sources.remove(member));
     let sources = |it: &Unseated| {
         let all = || view.owners(it.tree).filter(|&it| it != cluster.me).collect();
         let sources = if it.is_salvaged || Rule::Seal.is_off() {
             Some(all())
         } else {
-            [&reliable, &reports]
-                .into_iter()
-                .find_map(|among| view.configuration.sources(slot_of(it.tree), cluster.me, among))
+            let slot = slot_of(it.tree);
+            let whole_copies = |among| view.configuration.sources(slot, cluster.me, among);
+            let partial_copies = || view.configuration.have_all_owners_reported(slot, &reports).then(all);
+            whole_copies(&reliable).or_else(|| whole_copies(&reports)).or_else(partial_copies)
         };
         Some((*it, sources.filter(|_| view.fence(it.tree) == it.fence)?))
     };
@@ -92,15 +134,17 @@ async fn refill(repair: &Repair, mut unseated: Vec<Unseated>, failed: &mut Sorte
         due.sort_by_key(|(it, _)| cluster.is_wanted(it.tree));
         let some = due.split_off(due.len().saturating_sub(AT_ONCE));
         let mut copied = Vec::new();
-        for outcome in join_all(some.iter().map(|(it, sources)| copy(repair, *it, sources))).await {
+        let outcomes = join_all(some.iter().map(|(it, sources)| copy(repair, *it, sources))).await;
+        for ((attempt, _), outcome) in some.into_iter().zip(outcomes) {
             match outcome.inspect_err(|error| tracing::debug!(%error, "registers were not copied")) {
-                Ok(unseated) => copied.push(unseated),
-                Err(CopyError::Source(source, _)) => drop(failed.insert(source)),
+                Ok(()) => copied.push(attempt),
+                Err(CopyError::Source(source, _)) => drop(failed.sources.insert(source)),
+                Err(CopyError::TooFewCopies) => failed.back_off(attempt),
                 Err(CopyError::Store(_)) => {}
             }
         }
         cluster.take_seats(&copied);
-        due.retain(|(_, sources)| !sources.iter().any(|it| failed.contains(it)));
+        due.retain(|(_, sources)| !sources.iter().any(|it| failed.sources.contains(it)));
     }
     if needs_epoch && let Err(refusal) = cluster.renew().await {
         tracing::debug!(reason = %refusal.message, "registers cannot be refilled yet");
@@ -108,30 +152,43 @@ async fn refill(repair: &Repair, mut unseated: Vec<Unseated>, failed: &mut Sorte
 }
 
 /// Copies a tree stretch by stretch. Nothing of its own goes before all sources have given that stretch: it may be the last copy.
-async fn copy(repair: &Repair, unseated: Unseated, sources: &[NodeId]) -> Result<Unseated, CopyError> {
-    let (Unseated { tree, seat, is_salvaged, .. }, registers) = (unseated, &repair.replica.registers);
-    let take = |records, floor| {
-        registers.copy(tree, records, floor, repair.ambient.now(), || repair.cluster.vacate(tree))
-    };
+async fn copy(repair: &Repair, unseated: Unseated, sources: &[NodeId]) -> Result<(), CopyError> {
+    let Unseated { tree, seat, is_salvaged, .. } = unseated;
+    let registers = &repair.replica.registers;
+    let me = repair.cluster.me;
+    let view = repair.cluster.view();
     let mut after = None;
     loop {
-        let fetched =
-            try_join_all(sources.iter().map(|&it| fetch(repair, unseated, it, after.clone()))).await?;
-        let until = fetched.iter().filter_map(|it| it.page.next.clone()).min();
+        let fetches = sources.iter().map(|&source| fetch(repair, unseated, source, after.clone()));
+        let mut pages: SortedMap<_, _> = sources.iter().copied().zip(try_join_all(fetches).await?).collect();
+        let own = registers.page(tree, after.clone()).map_err(WriteError::from)?;
+        pages.insert(me, describe(seat, own));
+        let until = pages.values().filter_map(|fetched| fetched.page.next.clone()).min();
+        let copies =
+            pages.iter().map(|(&id, it)| (id, RangeCopy { seat: it.seat, is_uncertain: it.page.is_damaged }));
+        let mut merged = view.configuration.copies_to_merge(slot_of(tree), me, seat, &copies.collect());
+        if is_salvaged {
+            merged = Some(pages.keys().copied().collect());
+        } else if Rule::Seal.is_off() {
+            merged = Some(sources.iter().copied().chain((seat == Seat::Former).then_some(me)).collect());
+        }
+        let merged = merged.ok_or(CopyError::TooFewCopies)?;
         // What it has from earlier times may have been deleted and forgotten since.
-        if (seat != Seat::Former || is_salvaged) && !Rule::Wipe.is_off() {
+        if (!merged.contains(&me) || is_salvaged) && !Rule::Wipe.is_off() {
             registers.drop_range(tree, after, until.as_ref(), is_salvaged).await?;
         }
         // Its floor is written anew even without a source: it may be damaged.
-        let mut commit = take(Vec::new(), Floor::default())?;
-        for Fetched { page, floor, .. } in fetched {
-            commit = take(page.records, floor)?;
+        let mut commit = registers.copy(tree, Vec::new(), Floor::default(), repair.ambient.now())?;
+        for (_, Fetched { page, floor, .. }) in
+            pages.into_iter().filter(|(id, _)| *id != me && merged.contains(id))
+        {
+            commit = registers.copy(tree, page.records, floor, repair.ambient.now())?;
         }
         // After a failure nothing more is taken, a seat neither.
         commit.await.ok();
         after = until;
         if after.is_none() {
-            return Ok(unseated);
+            return Ok(());
         }
     }
 }
@@ -142,31 +199,45 @@ async fn fetch(
     source: NodeId,
     after: Option<Bytes>,
 ) -> Result<Fetched, CopyError> {
-    let why = match timeout(PAGE_TIMEOUT, repair.cluster.fetch(source, unseated.tree, unseated.fence, after))
-        .await
-    {
-        Ok(Ok(it)) if unseated.is_salvaged || !it.page.is_damaged && it.seat != Seat::Vacant => {
-            return Ok(it);
-        }
-        Ok(Ok(_)) => "it has lost some of it".to_owned(),
-        Ok(Err(error)) => error.to_string(),
-        Err(late) => late.to_string(),
-    };
-    Err(CopyError::Source(source, why))
+    match timeout(PAGE_TIMEOUT, repair.cluster.fetch(source, unseated.tree, unseated.fence, after)).await {
+        Ok(fetched) => fetched.map_err(|error| CopyError::Source(source, error.to_string())),
+        Err(late) => Err(CopyError::Source(source, late.to_string())),
+    }
 }
 
-/// Drops the registers that others own by now. One that was removed keeps them: nobody may have copied them.
-async fn drop_unowned(repair: &Repair) -> Result<(), WriteError> {
+/// A page as other nodes see it. A range with lost votes is described as vacant, and an uncertain one as damaged. Nodes of
+/// version 0.1.1 reject both.
+fn describe(seat: Seat, (page, floor, integrity): (RegisterPage<Record>, Floor, Integrity)) -> Fetched {
+    let seat = match integrity {
+        Integrity::Intact | Integrity::Uncertain => seat,
+        Integrity::Lost => Seat::Vacant,
+    };
+    Fetched { seat, page, floor }
+}
+
+/// Drops the registers that other nodes own by now. Returns false if some must be kept for the time being.
+async fn drop_unowned(repair: &Repair) -> Result<bool, WriteError> {
     let (cluster, registers) = (&repair.cluster, &repair.replica.registers);
-    for tree in registers.tables.trees()? {
+    let trees = registers.tables.trees()?;
+    // Nobody waited for a removed node, so it may have the last copy. It asks whether the owners have their own.
+    let is_removed = cluster.view().configuration.role(cluster.me) == Some(Role::Removed);
+    let owners =
+        trees.iter().filter(|_| is_removed).flat_map(|&tree| Vec::from_iter(cluster.view().owners(tree)));
+    let reports = cluster.poll(owners.collect()).await;
+    let mut is_done = true;
+    for tree in trees {
         let view = cluster.view();
-        if view.configuration.role(cluster.me).is_some_and(|it| it != Role::Removed)
-            && !view.placement(tree).has(cluster.me)
-        {
-            registers.drop_tree(tree).await?;
+        let is_replicated = || view.configuration.unseated(slot_of(tree), &reports).next().is_none();
+        match view.configuration.role(cluster.me) {
+            None => {}
+            Some(_) if view.placement(tree).has(cluster.me) => {}
+            Some(Role::Removed) if !is_replicated() => is_done = false,
+            Some(Role::Active | Role::Leaving | Role::Left | Role::Removed) => {
+                registers.drop_tree(tree).await?
+            }
         }
     }
-    Ok(())
+    Ok(is_done)
 }
 
 /// Answers one that copies, once the page is durable, and the configuration by which this member refuses earlier proposers.
@@ -177,12 +248,12 @@ pub(crate) async fn serve(
     after: Option<Bytes>,
 ) -> MemberResponse {
     let fetched = match repair.cluster.as_source(tree, fence, || repair.replica.registers.page(tree, after)) {
-        Ok((seat, Ok((page, floor)))) => Fetched { seat, page, floor },
+        Ok((seat, Ok(page))) => describe(seat, page),
         Ok((_, Err(error))) => return MemberResponse::Failed(error.to_string()),
         Err(refusal) => return refusal.into(),
     };
     if fetched.page.is_damaged {
-        repair.cluster.vacate(tree);
+        repair.cluster.votes_may_be_damaged();
     }
     let durable = if Rule::SyncReport.is_off() { Ok(()) } else { repair.store.barrier().await };
     match durable {

@@ -2,7 +2,7 @@
 //! a write. Refuses to ask another member.
 
 mod durable;
-mod registers;
+pub(crate) mod registers;
 pub(crate) mod settled;
 pub(crate) mod stamps;
 

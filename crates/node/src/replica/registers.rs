@@ -6,7 +6,7 @@ use chinwag_consensus::register::{self, Answer, Ask, Floor, Record, is_absent};
 use chinwag_merkle::TreeId;
 use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{
-    Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterTables, WriteError,
+    Commit, Integrity, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterTables, WriteError,
 };
 use parking_lot::Mutex;
 
@@ -57,34 +57,34 @@ impl Registers {
         Ok((effect.answer, commit))
     }
 
-    /// Some of a tree for another acceptor to copy.
+    /// A page of a replica group's votes for an acceptor to copy, the group's floor, and how far both can be trusted.
     pub(crate) fn page(
         &self,
         tree: TreeId,
         after: Option<Bytes>,
-    ) -> Result<(RegisterPage<Record>, Floor), ReadError> {
-        let mut page = self.tables.records(tree, after)?;
-        let floor = unless_damaged(self.floor(tree), || page.is_damaged = true)?;
-        Ok((page, floor))
+    ) -> Result<(RegisterPage<Record>, Floor, Integrity), ReadError> {
+        // The floor is read first, because reading a corrupt one changes the integrity of the first page.
+        let floor = unless_damaged(self.floor(tree))?;
+        let (page, integrity) = self.tables.votes(tree, after)?;
+        Ok((page, floor, integrity))
     }
 
-    /// Takes in what another acceptor has. `damaged` is called before anything of its own is written over that it cannot read.
+    /// Merges another acceptor's votes into this node's. A corrupt record of its own counts as missing.
     pub(crate) fn copy(
         &self,
         tree: TreeId,
         records: Vec<(RegisterKey, Record)>,
         mut floor: Floor,
         now: u64,
-        damaged: impl Fn(),
     ) -> Result<Commit, WriteError> {
         let mut batch = RegisterBatch::default();
         for (key, other) in records.into_iter().filter(|(key, _)| key.tree() == tree) {
-            let own: Option<Record> = unless_damaged(self.tables.get(&key), &damaged)?;
+            let own: Option<Record> = unless_damaged(self.tables.get(&key))?;
             if let Some(better) = register::copy(own.as_ref(), other) {
                 self.set(&mut batch, &key, Some(&better), own.as_ref(), now);
             }
         }
-        floor.raise(unless_damaged(self.floor(tree), &damaged)?);
+        floor.raise(unless_damaged(self.floor(tree))?);
         self.commit_with_floor(batch, tree, floor)
     }
 
@@ -172,10 +172,15 @@ impl Registers {
     }
 }
 
-fn unless_damaged<T: Default>(read: Result<T, ReadError>, damaged: impl FnOnce()) -> Result<T, ReadError> {
-    if let Err(ReadError::Damaged { .. }) = read {
-        damaged();
-        return Ok(T::default());
+/// True if the encoded record of a register holds a value.
+pub(crate) fn has_value(record: &[u8]) -> bool {
+    postcard::from_bytes::<Record>(record).is_ok_and(|record| !is_absent(&record))
+}
+
+/// Replaces a corrupt record by the default. The store has marked its replica group as damaged by then.
+fn unless_damaged<T: Default>(read: Result<T, ReadError>) -> Result<T, ReadError> {
+    match read {
+        Err(ReadError::Damaged { .. }) => Ok(T::default()),
+        read => read,
     }
-    read
 }

@@ -217,7 +217,7 @@ impl Voting {
             }
             Ok((_, Err(error))) => {
                 if matches!(error, WriteError::Read(ReadError::Damaged { .. })) {
-                    self.cluster.vacate(key.tree());
+                    self.cluster.votes_may_be_damaged();
                 }
                 then(MemberResponse::Failed(error.to_string()));
             }

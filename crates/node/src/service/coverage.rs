@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::chain::{Fence, Placement, Seat};
+use chinwag_membership::chain::{Fence, Placement};
 use chinwag_membership::{KeySpace, NodeId};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
@@ -131,9 +131,7 @@ impl Member {
     async fn scan_here(&self, view: &View, bucket: &str, scan: Scan) -> Result<(Scanned, Vec<u16>), String> {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(|it| it.message)?;
         let is_complete = |tree| match bucket.kind {
-            Kind::Register => {
-                matches!(self.cluster.as_source(tree, view.fence(tree), || ()), Ok((Seat::Voting, ())))
-            }
+            Kind::Register => self.cluster.has_all_votes(tree, view.fence(tree)),
             Kind::Siblings | Kind::Lww => {
                 view.is_owner(tree, self.cluster.me) && self.cluster.is_complete(view, tree, true) == Ok(true)
             }

@@ -403,8 +403,8 @@ impl Member {
                 self.create_bucket(&settings).await.and_then(|()| self.buckets())
             }
             Request::SetBucket(settings) => self.set_bucket(&settings).await.and_then(|()| self.buckets()),
-            Request::Dump { after } => self.dump(after).map(Response::Dump),
-            Request::Backup { after } => self.backup(after),
+            Request::Dump { after } => self.dump(after).await.map(Response::Dump),
+            Request::Backup { after } => self.backup(after).await,
             Request::Repair(scope) => {
                 anti_entropy::repair(&self.repair, &scope).await.map(Response::Repaired)
             }

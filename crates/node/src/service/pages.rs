@@ -1,5 +1,7 @@
 //! All that a member holds, a page at a time: for whoever looks at it, and for a backup.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use chinwag_membership::{NodeId, Position};
 use chinwag_protocol::codec;
@@ -7,14 +9,18 @@ use chinwag_protocol::wire::{DumpEntry, DumpPage, Refusal, Response, WireDot};
 use chinwag_storage::{KeyState, ReadError, Sibling, StoreKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::Member;
 
 /// Most records of one page of a dump.
 const DUMP_PAGE: usize = 256;
+/// How long a page waits for the salvage of a corrupt file. It is shorter than a client's default timeout.
+const SALVAGE_TIMEOUT: Duration = Duration::from_secs(3);
+const SALVAGE_POLL: Duration = Duration::from_millis(100);
 
 /// Where a dump goes on: after a record, or after a hint.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 enum Cursor {
     Record(StoreKey),
     Hint(u64, Option<StoreKey>),
@@ -22,15 +28,19 @@ enum Cursor {
 
 impl Member {
     /// Its records in order, then the hints it keeps.
-    pub(super) fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, Refusal> {
-        let failed = |error: ReadError| Refusal::internal(error.to_string());
-        let (after_record, after_hint) = match read_cursor(after)? {
+    pub(super) async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, Refusal> {
+        let cursor = read_cursor(after)?;
+        after_salvage(|| self.dump_page(cursor.clone())).await
+    }
+
+    fn dump_page(&self, cursor: Option<Cursor>) -> Result<DumpPage, ReadError> {
+        let (after_record, after_hint) = match cursor {
             None => (None, None),
             Some(Cursor::Record(key)) => (Some(key), None),
             Some(Cursor::Hint(target, key)) => (None, Some((target, key))),
         };
         if after_hint.is_none() {
-            let page = self.store.scan(after_record.as_ref(), DUMP_PAGE).map_err(failed)?;
+            let page = self.store.scan(after_record.as_ref(), DUMP_PAGE)?;
             let entries = page.states.iter().map(|(key, state)| self.entry(key, state, None)).collect();
             let next = page.next.map_or(Cursor::Hint(0, None), Cursor::Record);
             return Ok(DumpPage { entries, next: Some(codec::encode(&next)) });
@@ -40,7 +50,7 @@ impl Member {
         let mut targets = backlogs.iter().map(|it| it.target).filter(|&it| it >= first);
         let Some(target) = targets.next() else { return Ok(DumpPage { entries: Vec::new(), next: None }) };
         let after = after_key.as_ref().filter(|_| target == first);
-        let page = self.store.hints(target, after, DUMP_PAGE).map_err(failed)?;
+        let page = self.store.hints(target, after, DUMP_PAGE)?;
         let name = self.cluster.view().name(NodeId(target));
         let entries =
             page.states.iter().map(|(key, state)| self.entry(key, state, Some(name.clone()))).collect();
@@ -63,11 +73,22 @@ impl Member {
     }
 
     /// Its records as they are on disk.
-    pub(super) fn backup(&self, after: Option<Bytes>) -> Result<Response, Refusal> {
-        let page = self.store.backup_page(read_cursor(after)?.as_ref());
-        let page = page.map_err(|error| Refusal::internal(error.to_string()))?;
+    pub(super) async fn backup(&self, after: Option<Bytes>) -> Result<Response, Refusal> {
+        let cursor = read_cursor(after)?;
+        let page = after_salvage(|| self.store.backup_page(cursor.as_ref())).await?;
         let next = page.next.as_ref().map(codec::encode);
         Ok(Response::Backup { page: codec::encode(&page), next })
+    }
+}
+
+/// Calls `read`, and again while it fails because a corrupt file is being salvaged, for up to [`SALVAGE_TIMEOUT`].
+async fn after_salvage<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, Refusal> {
+    let deadline = Instant::now() + SALVAGE_TIMEOUT;
+    loop {
+        match read() {
+            Err(ReadError::Salvaging { .. }) if Instant::now() < deadline => sleep(SALVAGE_POLL).await,
+            result => return result.map_err(|error| Refusal::internal(error.to_string())),
+        }
     }
 }
 

@@ -185,12 +185,15 @@ impl Survey<'_> {
             ));
         }
         if let count @ 1.. = self.newest.lost_registers(&self.reports).len() {
-            obstacles.push(format!("the registers of {count} partitions have lost too many copies to be sure of their latest writes: \
-                 `chinwag recover --registers` goes on from what is left"));
+            obstacles.push(format!(
+                "the registers of {count} partitions have too few complete copies, and do not answer until the nodes have \
+                 combined the partial ones. If this message stays, their latest writes may be lost: \
+                 `chinwag recover --registers` goes on from what is left"
+            ));
         }
         let troubles =
             self.reports.iter().filter_map(|(&id, it)| Some((self.view.name(id), it.trouble.as_ref()?)));
-        obstacles.extend(troubles.map(|(name, trouble)| format!("{name} holds moves up: {trouble}")));
+        obstacles.extend(troubles.map(|(name, trouble)| format!("{name} {trouble}")));
         for name in self.strangers().filter(is_silent).map(|it| self.view.name(it)) {
             obstacles.push(format!(
                 "{name} cannot be admitted, as it does not answer: if it runs, check its --advertise"

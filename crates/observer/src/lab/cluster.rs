@@ -1,6 +1,8 @@
 //! The members of an experiment: starts them, waits until they know each other, crashes and restarts them as the scenario
 //! says.
 
+mod supervisor;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::{MemberChange, MemberState};
 use chinwag_client::{Client, ClusterSecret, CredentialError, SetupError, admin};
-use chinwag_fuzz_net::{ClockOffset, Host, RingChange};
+use chinwag_fuzz_net::{ClockOffset, DiskFault, Host, RingChange};
 use chinwag_node::membership::chain::{Configuration, Slot};
 use chinwag_node::membership::{Copies, KeySpace, Name, NodeId, Preset, Tokens};
 use chinwag_node::{
@@ -19,13 +21,14 @@ use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::divergence::Replicas;
 use super::ground::Ground;
 use super::legs::Followed;
 use crate::beliefs::Life;
 use crate::summary::{Exchange, Queue};
+use supervisor::Supervisor;
 
 /// Members that do not all know each other by then never will.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -171,14 +174,17 @@ pub enum ClusterError {
         /// Why.
         source: Box<StartError>,
     },
-    /// What a crashed member had stored could not be removed.
-    #[error("cannot remove what {member} had stored: {source}")]
+    /// The files of a node could not be removed or damaged.
+    #[error("cannot change the files of {member}: {source}")]
     Disk {
         /// The member.
         member: String,
         /// Why.
         source: io::Error,
     },
+    /// The temporary directory for simulated disks could not be created.
+    #[error("cannot create a directory for the simulated disks: {0}; set TMPDIR to another place")]
+    Scratch(#[source] io::Error),
     /// The members did not find each other.
     #[error("the members did not all find each other within {} s; {member} knows only {known:?}", JOIN_TIMEOUT.as_secs())]
     Join {
@@ -221,8 +227,9 @@ pub(super) struct Cluster {
     replicas: Replicas,
     /// Those that have left and were started anew: they found nothing.
     newcomers: SortedSet<String>,
-    /// Changes of the ring that are being asked for.
-    operators: JoinSet<()>,
+    /// Changes of the ring that are being asked for. Each task returns a rejection that was not justified, if it got one.
+    operators: JoinSet<Option<String>>,
+    supervisor: Supervisor,
 }
 
 /// A life that ended in a crash.
@@ -281,6 +288,7 @@ impl Cluster {
             replicas: Replicas::default(),
             newcomers: SortedSet::new(),
             operators: JoinSet::new(),
+            supervisor: Supervisor::default(),
         };
         for (number, name) in (0..).zip(cluster.plan.shape.names()) {
             let listen = cluster.ground.listen(number);
@@ -414,6 +422,19 @@ impl Cluster {
         self.running().filter_map(wrong).collect()
     }
 
+    /// True if the node has left or was removed, and says that its data directory can be deleted.
+    pub(super) fn is_dismissed(&self, name: &str) -> bool {
+        let node = self.members.get(name).and_then(|member| member.node.as_ref());
+        node.is_some_and(|node| node.dismissed().now_or_never().is_some())
+    }
+
+    /// The rejections of removals that claimed a loss of data while all remaining copies were complete.
+    pub(super) fn unjustified_rejections(&mut self) -> Vec<String> {
+        std::iter::from_fn(|| self.operators.try_join_next())
+            .filter_map(|ended| ended.ok().flatten())
+            .collect()
+    }
+
     /// The hash over everything that crossed a simulated network.
     pub(super) fn trace_hash(&self) -> Option<String> {
         self.ground.trace_hash()
@@ -510,6 +531,9 @@ impl Host for Cluster {
     type Error = ClusterError;
 
     async fn crash(&mut self, node: &str) -> Result<(), ClusterError> {
+        if self.supervisor.cancel_start(node) {
+            return Ok(());
+        }
         let member = self.members.get_mut(node);
         let running = member.and_then(|it| Some((it.started, it.node.take()?)));
         let (started, running) =
@@ -517,7 +541,9 @@ impl Host for Cluster {
         let address = running.address();
         let (until, changes, repaired) = (Instant::now(), running.changes(), running.repaired());
         self.ended.push(EndedLife { member: node.to_owned(), started, until, changes, repaired });
+        self.supervisor.check(node, &running);
         self.replicas.down(node);
+        self.ground.kill_engine(node);
         self.ground.resume(node);
         let Remains { activity, queues, tasks } = sole(running).crash().await;
         *self.past.entry(node.to_owned()).or_default() += activity;
@@ -544,8 +570,7 @@ impl Host for Cluster {
 
     async fn change_ring(&mut self, change: &RingChange) -> Result<(), ClusterError> {
         for name in &change.join {
-            let node = self.members.get(name).and_then(|it| it.node.as_ref());
-            if node.is_some_and(|it| it.dismissed().now_or_never().is_some()) {
+            if self.is_dismissed(name) {
                 self.newcomers.insert(name.clone());
                 self.crash(name).await?;
                 self.lose_disk(name).await?;
@@ -556,13 +581,38 @@ impl Host for Cluster {
         let change = admin::RingChange { join, leave, remove, ..admin::RingChange::default() };
         let clients: Vec<Client> = self.running().map(|(name, _)| self.clients[name].clone()).collect();
         let first = self.rng.random_range(0..=clients.len());
+        let replicas = self.replicas.clone();
         self.operators.spawn(async move {
             for client in clients.iter().cycle().skip(first).take(ASK_AGAIN.0) {
-                let Err(error) = client.change_ring(change.clone()).await else { return };
+                let before = replicas.settled_without(&change.remove);
+                let error = client.change_ring(change.clone()).await.err()?.to_string();
+                if error.contains("--data-is-lost")
+                    && before.is_some()
+                    && before == replicas.settled_without(&change.remove)
+                {
+                    return Some(format!(
+                        "the removal of {} was rejected: {error}",
+                        change.remove.join(", ")
+                    ));
+                }
                 tracing::debug!(%error, "the ring was not changed");
                 sleep(ASK_AGAIN.1).await;
             }
+            None
         });
+        Ok(())
+    }
+
+    fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
+        self.supervisor.expect(node, fault);
+        self.ground.disk_fault(node, fault)
+    }
+
+    async fn wait_until(&mut self, deadline: Instant) -> Result<(), ClusterError> {
+        if self.ground.has_faulty_disks() {
+            return self.supervise_until(deadline).await;
+        }
+        sleep_until(deadline).await;
         Ok(())
     }
 
@@ -575,8 +625,15 @@ impl Host for Cluster {
         let name = Name::new(node).map_err(|_no_name| unfit())?;
         let address = self.members.get(node).filter(|it| it.node.is_none()).ok_or_else(unfit)?.address;
         let started = Instant::now();
-        let restarted = self.start_member(&name, address).await?;
-        self.insert(node, Member::new(started, restarted));
+        match self.start_member(&name, address).await {
+            Ok(restarted) => self.insert(node, Member::new(started, restarted)),
+            Err(error) if self.ground.has_faulty_disks() => {
+                self.ground.kill_engine(node);
+                self.ground.bury(node, address).await;
+                self.supervisor.schedule_start(node, error.to_string());
+            }
+            Err(error) => return Err(error),
+        }
         Ok(())
     }
 }

@@ -118,6 +118,14 @@ impl Replicas {
         running.into_iter().filter(|(_, it)| !is_settled(it)).map(|(name, _)| name).collect()
     }
 
+    /// The current epoch, if `removed` is a single node and all other nodes are running and settled.
+    pub(super) fn settled_without(&self, removed: &[String]) -> Option<Epoch> {
+        let is_rest_running =
+            self.members().iter().all(|(name, is_running)| *is_running || removed == [name.clone()]);
+        let epoch = self.0.lock().running().first()?.1.configuration().version().epoch();
+        (removed.len() == 1 && is_rest_running && self.unsettled().is_empty()).then_some(epoch)
+    }
+
     /// A member was started.
     pub(super) fn up(&self, member: &str, node: &Arc<Node>) {
         self.0.lock().members.insert(member.to_owned(), Replica::Running(Arc::downgrade(node)));

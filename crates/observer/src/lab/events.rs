@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_fuzz_net::{Action, ClockOffset, Scenario, Step};
+use chinwag_fuzz_net::{Action, ClockOffset, DiskDurability, DiskFault, Scenario, Step};
 use chinwag_sorted::{SortedMap, SortedSet};
 
 use super::course::nanos;
@@ -22,6 +22,12 @@ pub(super) struct Timeline<'a> {
     /// What links suffer, in words, if it is other than what the scenario began with.
     links: Option<String>,
     disks_lost: usize,
+    /// The nodes whose disks may have lost acknowledged writes.
+    damaged: SortedSet<String>,
+    /// True after damage that hits each record on one node at most.
+    has_distinct_damage: bool,
+    /// The disks that misbehave, in words, each with the time until which it does.
+    disk_faults: Vec<(String, Duration)>,
     /// Those that were to be removed.
     removed: SortedSet<String>,
     pub(super) phase: String,
@@ -39,6 +45,9 @@ impl<'a> Timeline<'a> {
             clocks: SortedMap::new(),
             links: None,
             disks_lost: 0,
+            damaged: SortedSet::new(),
+            has_distinct_damage: false,
+            disk_faults: Vec::new(),
             removed: SortedSet::new(),
             phase,
         }
@@ -61,6 +70,7 @@ impl<'a> Timeline<'a> {
                 self.down.insert(node.clone());
                 self.disks_lost += usize::from(*lose_disk);
             }
+            Action::Disk { node, fault } => self.note_disk_fault(node, *fault, step),
             Action::Ring(change) => self.removed.extend(change.remove.iter().cloned()),
             Action::Restart(node) => drop(self.down.remove(node)),
             Action::Pause { lasting, .. } => {
@@ -80,9 +90,26 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// How many disks are gone: those of removed members too, unless they came back to hand over.
+    /// The number of copies that each write may have lost. Damaged disks count, and so do the disks of removed nodes,
+    /// unless the nodes came back to hand over. Damage in different records costs each write one copy at most.
     pub(super) fn disks_lost(&self) -> usize {
-        self.disks_lost + self.removed.intersection(&self.down).count()
+        let removed =
+            self.removed.intersection(&self.down).filter(|node| !self.damaged.contains(*node)).count();
+        self.disks_lost + self.damaged.len() + removed + usize::from(self.has_distinct_damage)
+    }
+
+    fn note_disk_fault(&mut self, node: &str, fault: DiskFault, step: &Step) {
+        match fault {
+            DiskFault::Damage { distinct: true, .. } => self.has_distinct_damage = true,
+            DiskFault::PowerLoss if !is_buffered(self.scenario) => {}
+            DiskFault::Damage { distinct: false, .. } | DiskFault::Rollback | DiskFault::PowerLoss => {
+                self.damaged.insert(node.to_owned());
+            }
+            DiskFault::Io { lasting, .. } => {
+                self.disk_faults.push((describe(step.action()), step.at() + lasting))
+            }
+            DiskFault::Snapshot => {}
+        }
     }
 
     /// The faults in force at a time after the last step, in words.
@@ -91,7 +118,8 @@ impl<'a> Timeline<'a> {
         let clocks = self.clocks.iter().map(|(member, by)| format!("the clock of {member} is off by {by}"));
         let paused = (self.paused_until > at).then(|| "a member pauses".to_owned());
         let links = self.partition.iter().chain(&self.blocks).chain(&self.links).cloned();
-        down.chain(paused).chain(clocks).chain(links).collect()
+        let disks = self.disk_faults.iter().filter(|(_, until)| *until > at).map(|(what, _)| what.clone());
+        down.chain(paused).chain(disks).chain(clocks).chain(links).collect()
     }
 
     fn set_clock(&mut self, node: &str, offset: ClockOffset) {
@@ -101,6 +129,11 @@ impl<'a> Timeline<'a> {
             self.clocks.insert(node.to_owned(), offset);
         }
     }
+}
+
+/// True if a power loss can destroy acknowledged writes.
+pub(super) fn is_buffered(scenario: &Scenario) -> bool {
+    scenario.disk().is_some_and(|disk| disk.durability == DiskDurability::Buffered)
 }
 
 fn describe(action: &Action) -> String {
@@ -122,6 +155,7 @@ fn describe(action: &Action) -> String {
                 .flat_map(|(nodes, what)| nodes.iter().map(move |node| format!("{node} is to {what}")));
             asked.collect::<Vec<_>>().join(", ")
         }
+        Action::Disk { node, fault } => format!("the disk of {node} {fault}"),
         Action::Restart(node) => format!("{node} restarts"),
         Action::Pause { node, lasting } => format!("{node} pauses for {lasting:?}"),
         Action::ClockSkew { node, by: ClockOffset::NONE } => format!("the clock of {node} is right"),

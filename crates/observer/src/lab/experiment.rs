@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
-use chinwag_fuzz_net::{Action, FaultTable, LinkReport, Scenario};
+use chinwag_fuzz_net::{Action, DiskFault, FaultTable, LinkReport, Scenario};
 use chinwag_node::{Activity, Kind, WallClock};
 use chinwag_protocol::staleness::Verdicts;
 use chinwag_sorted::SortedMap;
@@ -19,15 +19,17 @@ use tokio::time::Instant;
 use super::cluster::{Cluster, ClusterError, ClusterPlan};
 use super::convergence::peek;
 use super::course::{Course, Observed, nanos};
+use super::disks::Disks;
 use super::divergence::Sampling;
 use super::driver::{Drive, seats};
-use super::events::Timeline;
+use super::events::{Timeline, is_buffered};
 use super::ground::Ground;
 use super::pulse::LevelPulse;
 use super::recorder::{Keep, Recorder};
 use super::registers::Registers;
 use super::stores::{Store, StoreError};
 use super::target::Seat;
+use super::watches::Watchers;
 use crate::beliefs::Beliefs;
 use crate::history::{Header, History, Model};
 use crate::invariants::{
@@ -51,7 +53,7 @@ pub enum World {
         /// The machine's clock.
         clock: Arc<dyn WallClock>,
     },
-    /// On a simulated network with disks in memory; the ambient runtime's clock must be paused. See
+    /// On a simulated network, with the disks that [`Scenario::disk`] asks for; the ambient runtime's clock must be paused. See
     /// [`Experiment::simulate`].
     Simulated,
     /// On another store, with the same load: its members have the names and the number of the cluster's, and the rest of
@@ -103,6 +105,11 @@ pub enum ExperimentError {
     /// The workload is impossible.
     #[error(transparent)]
     Workload(#[from] WorkloadError),
+    /// The scenario has simulated disks, and the experiment is not a simulation. Nothing was started.
+    #[error(
+        "the scenario has disk faults or a [disk] table, which need the simulation: run it without --live or --store"
+    )]
+    NeedsSimulation,
     /// The ring could not be asked for.
     #[error("cannot ask a member for the ring: {0}")]
     Ring(#[source] RequestError),
@@ -237,9 +244,15 @@ impl Experiment {
         on_progress: &mut dyn FnMut(Progress),
     ) -> Result<Findings, ExperimentError> {
         let table = FaultTable::new(self.seed);
+        if self.scenario.disk().is_some() && !matches!(world, World::Simulated) {
+            return Err(ExperimentError::NeedsSimulation);
+        }
         let ground = match world {
             World::Live { directory, clock } => Ground::live(table.clone(), directory, clock),
-            World::Simulated => Ground::simulated(table.clone()),
+            World::Simulated => {
+                let disks = Disks::new(self.scenario.disk(), self.seed).map_err(ClusterError::Scratch)?;
+                Ground::simulated_with(table.clone(), disks)
+            }
             World::Elsewhere { store, directory } => {
                 return self.run_elsewhere(&store, &directory, &table, &keep, on_progress).await;
             }
@@ -264,15 +277,16 @@ impl Experiment {
         let header = header(&scenario, seed, configuration, &cluster);
         let recorder = Recorder::new(keep, header).map_err(ExperimentError::History)?;
         keys.extend(plan.inserted(scenario.duration()));
-        // The acceptors of a register need never agree: none is watched.
-        keys.retain(|_| kind != Kind::Register);
+        // The acceptors of a register need never agree: none is compared.
+        let compared = if kind == Kind::Register { &[] } else { &keys[..] };
         let mut cluster = Cluster::start(cluster, ground, seed).await?;
         let clients = cluster.clients().clone();
         let client = clients.values().next().expect("a cluster has members");
-        let homes = homes(client, &keys).await.map_err(ExperimentError::Ring)?;
+        let homes = homes(client, compared).await.map_err(ExperimentError::Ring)?;
         cluster.replicas().watch(&homes);
 
         let (seats, zero) = begin(&cluster, &plan, &recorder).await;
+        let watchers = scenario.watch.then(|| Watchers::start(&clients, kind, zero));
         let mut sampling = Sampling::new(cluster.replicas().clone(), zero);
         let course = Course {
             scenario: &scenario,
@@ -291,7 +305,7 @@ impl Experiment {
         cluster.wait_for_hints(deadline).await;
         let divergence = sampling.end();
 
-        let state = peek(&clients, &keys).await;
+        let state = peek(&clients, compared).await;
         let told = recorder.told(std::mem::take);
         let (history, ledger) = recorder.finish().map_err(ExperimentError::History)?;
         let mut violations = violations(&history, &ledger, &state, &cluster.replicas().homes(), disks_lost);
@@ -299,10 +313,15 @@ impl Experiment {
             (kind == Kind::Register).then(|| Linearizability::judge(&ledger, &mut violations));
         let sessions = guarantees.map(|it| Sessions::judge(&ledger, it, told, &mut violations));
         violations.extend(violations_of_ring(&cluster).chain(violations_of_members(&cluster)));
+        violations.extend(violations_of_operation(&mut cluster));
+        let whole_until =
+            quorums_whole_until(&scenario, quorum).map_or(u64::MAX, |it| nanos(start - zero + it));
         if primaries && ledger.model() == Model::Siblings {
-            let until =
-                quorums_whole_until(&scenario, quorum).map_or(u64::MAX, |it| nanos(start - zero + it));
-            violations.extend(missed_by_quorums(&ledger, until));
+            violations.extend(missed_by_quorums(&ledger, whole_until));
+        }
+        if let Some(watchers) = watchers {
+            let strict_until = if primaries || kind == Kind::Register { whole_until } else { 0 };
+            violations.extend(watchers.judge(&keys, &ledger, strict_until).await);
         }
         let inside = findings_inside(&cluster, &scenario, zero, start);
         violations.extend(violations_of_queues(&inside.queues));
@@ -475,6 +494,13 @@ fn violations_of_members(cluster: &Cluster) -> impl Iterator<Item = Violation> {
     doubts.chain(hints).chain(trees).chain(survivors)
 }
 
+/// The failures that an operator would have had to deal with.
+fn violations_of_operation(cluster: &mut Cluster) -> impl Iterator<Item = Violation> + use<> {
+    let failures = cluster.failures().into_iter().map(|what| violation(Invariant::NodesSurvive, what));
+    let rejections = cluster.unjustified_rejections().into_iter();
+    failures.chain(rejections.map(|what| violation(Invariant::RemovalAccepted, what)))
+}
+
 fn violations_of_ring(cluster: &Cluster) -> impl Iterator<Item = Violation> {
     let fork = |epoch| {
         violation(Invariant::OneRingPerEpoch, format!("members went by two configurations of epoch {epoch}"))
@@ -491,13 +517,15 @@ fn violations_of_ring(cluster: &Cluster) -> impl Iterator<Item = Violation> {
 }
 
 /// When a quorum of some key's copies may first be gone. Each lost disk counts, and so do removals, but for the one
-/// that the cluster would refuse.
+/// that the cluster would refuse. So does a loss that the node itself cannot notice.
 fn quorums_whole_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
     let (mut lost, mut removed) = (0, 0);
     let too_many = scenario.steps().iter().find(|step| {
         match step.action() {
             Action::Crash { lose_disk: true, .. } => lost += 1,
             Action::Ring(change) => removed = (removed + change.remove.len()).min(quorum - 1),
+            Action::Disk { fault: DiskFault::Rollback, .. } => return true,
+            Action::Disk { fault: DiskFault::PowerLoss, .. } if is_buffered(scenario) => return true,
             _ => {}
         }
         lost + removed >= quorum

@@ -1,5 +1,5 @@
 //! Where an experiment's members live: on this machine's sockets and disks behind injected faults, or on a simulated
-//! network with disks in memory. The members' code is the same; what they are handed differs, and only here.
+//! network with simulated disks. The members' code is the same; what they are handed differs, and only here.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_client::{Client, ClusterSecret, Credential, Role, Tls, client};
-use chinwag_fuzz_net::{ClockOffset, FaultTable, FaultySocket, SimNet, SimRuntime, SimSocket};
-use chinwag_node::storage::{DiskEngine, DiskOptions, Engine, MemoryEngine};
+use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, FaultySocket, SimNet, SimRuntime, SimSocket};
+use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
 use chinwag_node::{Parts, SocketFactory, UdpSockets, WallClock};
 use chinwag_protocol::ids::{SeededIds, first_ids};
 use chinwag_protocol::pinned;
@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::ClusterError;
+use super::disks::Disks;
 use super::legs::Legs;
 
 /// How often a condition is looked at.
@@ -83,7 +84,7 @@ enum Kind {
     Simulated {
         net: SimNet,
         runtime: SimRuntime,
-        disks: SortedMap<String, Arc<MemoryEngine>>,
+        disks: Disks,
         /// Tasks of the ambient runtime that are not the simulation's.
         tasks_before: usize,
     },
@@ -97,9 +98,14 @@ impl Ground {
 
     /// On a simulated network. The ambient runtime's clock must be paused.
     pub(super) fn simulated(table: FaultTable) -> Self {
+        Self::simulated_with(table, Disks::InMemory(SortedMap::new()))
+    }
+
+    /// Like [`simulated`](Self::simulated), with the given disks.
+    pub(super) fn simulated_with(table: FaultTable, disks: Disks) -> Self {
         let tasks_before = Handle::current().metrics().num_alive_tasks();
         let net = SimNet::new(table.clone());
-        let kind = Kind::Simulated { net, runtime: SimRuntime::new(), disks: SortedMap::new(), tasks_before };
+        let kind = Kind::Simulated { net, runtime: SimRuntime::new(), disks, tasks_before };
         let true_time = Arc::new(SimulatedTime(Instant::now()));
         Self::new(kind, table, true_time)
     }
@@ -150,12 +156,13 @@ impl Ground {
                     (Arc::new(sockets), Arc::new(quinn::TokioRuntime), Tls::default(), engine)
                 }
                 Kind::Simulated { net, runtime, disks, .. } => {
-                    // What the last process wrote is there, and its handle writes no more.
-                    let disk = Arc::new(disks.get(member).map_or_else(MemoryEngine::new, |it| it.reopen()));
-                    disks.insert(member.to_owned(), disk.clone());
+                    let runtime = runtime.for_node(member);
+                    let disk = disks
+                        .open(member, &*runtime)
+                        .map_err(|source| ClusterError::Store { member: member.to_owned(), source })?;
                     let sockets = SimulatedSockets { member: member.to_owned(), net: net.clone() };
                     let tls = pinned::tls(rng.random(), SIMULATED_START);
-                    (Arc::new(sockets), runtime.for_node(member), tls, disk)
+                    (Arc::new(sockets), runtime, tls, disk)
                 }
             };
         let parts = Parts {
@@ -256,14 +263,37 @@ impl Ground {
 
     /// Removes what a crashed member had stored.
     pub(super) fn lose_disk(&mut self, member: &str) -> Result<(), ClusterError> {
-        match &mut self.kind {
-            Kind::Live { directory } => std::fs::remove_dir_all(directory.join(member))
-                .map_err(|source| ClusterError::Disk { member: member.to_owned(), source }),
-            Kind::Simulated { disks, .. } => {
-                disks.remove(member);
-                Ok(())
-            }
+        let wiped = match &mut self.kind {
+            Kind::Live { directory } => std::fs::remove_dir_all(directory.join(member)),
+            Kind::Simulated { disks, .. } => disks.wipe(member),
+        };
+        wiped.map_err(|source| ClusterError::Disk { member: member.to_owned(), source })
+    }
+
+    /// True if the nodes have simulated disks that can fail.
+    pub(super) const fn has_faulty_disks(&self) -> bool {
+        matches!(self.kind, Kind::Simulated { disks: Disks::Faulty(_), .. })
+    }
+
+    /// Applies `fault` to a node's disk. Returns false if the disks cannot fail.
+    pub(super) fn disk_fault(&mut self, member: &str, fault: DiskFault) -> Result<bool, ClusterError> {
+        let Kind::Simulated { disks: Disks::Faulty(disks), .. } = &mut self.kind else { return Ok(false) };
+        disks
+            .apply(member, fault)
+            .map_err(|source| ClusterError::Disk { member: member.to_owned(), source })?;
+        Ok(true)
+    }
+
+    /// Ends the disk work of a simulated node that crashes.
+    pub(super) fn kill_engine(&mut self, member: &str) {
+        if let Kind::Simulated { disks, .. } = &mut self.kind {
+            disks.kill(member);
         }
+    }
+
+    /// The faults of all links.
+    pub(super) const fn table(&self) -> &FaultTable {
+        &self.table
     }
 
     /// What has passed between members.

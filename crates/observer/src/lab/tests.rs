@@ -1,10 +1,12 @@
 //! Experiments whose mechanisms are broken are found out; the same ones, unbroken, are not.
 
 mod delays;
+mod disk_faults;
 mod doubles;
 mod explained;
 mod sessions;
 mod staleness;
+mod stored_state;
 mod unreachable;
 
 use std::time::Duration;

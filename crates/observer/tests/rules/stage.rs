@@ -126,7 +126,9 @@ impl Stage {
 
     /// Has the disks of these members, and of no others, take nothing: they learn no configuration, however much they hear.
     pub(crate) fn keep_ignorant(&self, members: &str) {
-        self.disks.iter().for_each(|(member, disk)| disk.is_busy.store(members.contains(*member), Relaxed));
+        self.disks
+            .iter()
+            .for_each(|(member, disk)| disk.rejects_all.store(members.contains(*member), Relaxed));
     }
 
     /// Cuts all links between these and those, besides what is cut already.
@@ -216,7 +218,7 @@ impl WallClock for Machine {
 #[derive(Debug)]
 pub(crate) struct Disk {
     records: MemoryEngine,
-    is_busy: AtomicBool,
+    rejects_all: AtomicBool,
     /// The sync of a record whose place ends so never returns, nor does anything after it.
     pub(crate) stalls_at: Mutex<Option<&'static str>>,
     is_stalled: AtomicBool,
@@ -226,7 +228,7 @@ impl Disk {
     fn new(records: MemoryEngine) -> Arc<Self> {
         Arc::new(Self {
             records,
-            is_busy: false.into(),
+            rejects_all: false.into(),
             stalls_at: Mutex::default(),
             is_stalled: false.into(),
         })
@@ -256,7 +258,7 @@ impl Engine for Disk {
     }
 
     fn admit(&self) -> Result<(), Refusal> {
-        if self.is_busy.load(Relaxed) { Err(Refusal::Busy) } else { self.records.admit() }
+        if self.rejects_all.load(Relaxed) { Err(Refusal::Closed) } else { self.records.admit() }
     }
 
     fn commit(&self, batch: Batch) -> Commit {

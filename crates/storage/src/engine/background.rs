@@ -1,20 +1,24 @@
-//! Owns what goes on behind the writing thread: the tables are given what the log has grown too long for, and their files are
-//! merged. Refuses to hold up a write for either.
+//! The engine's background work: one worker flushes memtables, and another compacts, scrubs and salvages SSTables.
+//!
+//! In production each worker has a thread. A simulation calls the workers itself.
 
 use super::disk::Files;
-use super::log;
+use super::log::LogDirectories;
 use super::recent::Recent;
+use super::tables::{in_words, is_corruption};
+use parking_lot::Mutex;
 use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, JoinHandle, Thread};
 use std::time::Duration;
+use tokio::time::Instant;
 
-/// After a failure the tables are tried again this much later. Until they have it, what was written lately stays in memory
-/// and in the log.
+/// The pause after a failed flush or salvage. A memtable stays in memory and in the WAL until its flush succeeds.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The shortest time between the starts of two scrubber passes.
+const SCRUB_PASS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// A stretch of the log for the tables.
 pub(super) struct Stretch {
@@ -27,30 +31,37 @@ pub(super) struct Stretch {
     pub(super) done: Box<dyn FnOnce() + Send>,
 }
 
-/// Two threads that end when this is dropped, as soon as they have finished a step.
+/// The handle through which the writer gives work to the workers. Dropping it stops their threads after their current step.
 pub(super) struct Background {
+    files: Arc<Files>,
     stretches: Option<Sender<Stretch>>,
-    stopping: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
+/// The worker that flushes memtables.
+#[derive(Debug)]
+pub(super) struct Flusher {
+    files: Arc<Files>,
+    log: LogDirectories,
+    stretches: Receiver<Stretch>,
+}
+
 impl Background {
-    /// Works on the tables of `files`, and on the log in `log`.
-    pub(super) fn start(files: &Arc<Files>, log: PathBuf) -> io::Result<Self> {
-        let (stretches, handed_over) = channel();
-        let (added, to_merge) = channel();
-        let stopping = Arc::new(AtomicBool::new(false));
-        let mut background =
-            Self { stretches: Some(stretches), stopping: Arc::clone(&stopping), threads: Vec::new() };
-        let adding = Adding { files: Arc::clone(files), log, stopping: Arc::clone(&stopping), added };
-        background.spawn("chinwag-tables", move || adding.run(&handed_over))?;
-        let files = Arc::clone(files);
-        background.spawn("chinwag-merge", move || merge(&files, &stopping, &to_merge))?;
-        Ok(background)
+    /// Creates the handle and the flusher, without threads.
+    pub(super) fn new(files: &Arc<Files>, log: LogDirectories) -> (Self, Flusher) {
+        let (sender, stretches) = channel();
+        let background = Self { files: Arc::clone(files), stretches: Some(sender), threads: Vec::new() };
+        (background, Flusher { files: Arc::clone(files), log, stretches })
     }
 
-    fn spawn(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        self.threads.push(thread::Builder::new().name(name.to_owned()).spawn(work)?);
+    /// Starts a thread for each worker.
+    pub(super) fn spawn(&mut self, flusher: Flusher) -> io::Result<()> {
+        let named = |name: &str| thread::Builder::new().name(name.to_owned());
+        self.threads.push(named("chinwag-tables").spawn(move || flusher.run())?);
+        let files = Arc::clone(&self.files);
+        let maintainer = named("chinwag-merge").spawn(move || run_maintenance(&files))?;
+        self.files.requests.serve_on(maintainer.thread().clone());
+        self.threads.push(maintainer);
         Ok(())
     }
 
@@ -62,7 +73,7 @@ impl Background {
 
 impl Drop for Background {
     fn drop(&mut self) {
-        self.stopping.store(true, Ordering::Relaxed);
+        self.files.requests.is_stopping.store(true, Ordering::Relaxed);
         drop(self.stretches.take());
         for thread in self.threads.drain(..) {
             thread.thread().unpark();
@@ -72,45 +83,149 @@ impl Drop for Background {
     }
 }
 
-struct Adding {
-    files: Arc<Files>,
-    log: PathBuf,
-    stopping: Arc<AtomicBool>,
-    added: Sender<()>,
-}
-
-impl Adding {
-    fn run(self, handed_over: &Receiver<Stretch>) {
-        while let Ok(Stretch { recent, last, segment, done }) = handed_over.recv() {
-            while let Err(error) = self.files.tables.add(&recent, last) {
-                let error = super::tables::in_words(&error);
-                tracing::error!(%error, "the tables could not be added to; they are tried again");
+impl Flusher {
+    fn run(self) {
+        while let Ok(stretch) = self.stretches.recv() {
+            while let Err(error) = self.files.tables.add(&stretch.recent, stretch.last) {
+                tracing::error!(
+                    error = in_words(&error),
+                    "memtable flush failed; retrying in {RETRY_PAUSE:?}"
+                );
                 thread::park_timeout(RETRY_PAUSE);
-                if self.stopping.load(Ordering::Relaxed) {
+                if self.files.requests.is_stopping.load(Ordering::Relaxed) {
                     return;
                 }
             }
-            done();
-            if let Err(error) = log::remove_to(&self.log, segment) {
-                tracing::warn!(%error, "a part of the log that is no longer needed could not be removed");
-            }
-            // If nobody merges any more, the member is stopping.
-            self.added.send(()).ok();
+            self.finish(stretch);
+        }
+    }
+
+    /// Flushes the memtable that is waiting, if there is one.
+    pub(super) fn flush_waiting(&self) -> lsm_tree::Result<()> {
+        if let Ok(stretch) = self.stretches.try_recv() {
+            self.files.tables.add(&stretch.recent, stretch.last)?;
+            self.finish(stretch);
+        }
+        Ok(())
+    }
+
+    fn finish(&self, stretch: Stretch) {
+        if let Err(error) = self.log.remove_through(stretch.segment) {
+            tracing::warn!(%error, "cannot remove a WAL segment that is no longer needed");
+        }
+        (stretch.done)();
+        self.files.requests.ask(|pending| pending.compaction = true);
+    }
+}
+
+/// Work that was requested of the maintenance worker.
+#[derive(Debug, Default)]
+pub(super) struct Pending {
+    pub(super) compaction: bool,
+    /// The next compaction is to rewrite all files.
+    pub(super) rewrite: bool,
+    /// A read has met corruption.
+    pub(super) salvage: bool,
+    pub(super) scrub: Scrub,
+}
+
+/// The progress of the scrubber, which verifies the checksum of each SSTable file in turn.
+#[derive(Debug, Default)]
+pub(super) struct Scrub {
+    /// The bytes that the scrubber may still verify. Negative after a file that was larger than the allowance.
+    allowance: i64,
+    /// The id from which the scrubber continues. `None` between two passes.
+    next_file: Option<u64>,
+    /// The earliest time for the next pass. `None` before the first one.
+    next_pass: Option<Instant>,
+}
+
+impl Scrub {
+    /// Lets the scrubber verify `bytes` more. An unused allowance does not accumulate.
+    pub(super) fn allow(&mut self, bytes: u64) {
+        self.allowance = self.allowance.min(0).saturating_add_unsigned(bytes);
+        let now = Instant::now();
+        if self.next_file.is_none() && self.next_pass.is_none_or(|next_pass| next_pass <= now) {
+            self.next_file = Some(0);
+            self.next_pass = Some(now + SCRUB_PASS_INTERVAL);
         }
     }
 }
 
-fn merge(files: &Files, stopping: &AtomicBool, added: &Receiver<()>) {
-    while added.recv().is_ok() {
-        let go_on = || !stopping.load(Ordering::Relaxed);
-        let is_all_due = files.is_rewrite_due.swap(false, Ordering::Relaxed);
-        let merged = if is_all_due {
-            files.tables.rewrite()
-        } else {
-            files.tables.compact(files.free().unwrap_or(0), go_on)
-        };
-        if let Err(error) = merged {
-            files.note_damage(&super::tables::read_error(super::Table::Keys, &error));
+/// The queue of the maintenance worker.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    pending: Mutex<Pending>,
+    worker: OnceLock<Thread>,
+    is_stopping: AtomicBool,
+}
+
+impl Requests {
+    /// Changes the pending work, and wakes the worker.
+    pub(super) fn ask(&self, request: impl FnOnce(&mut Pending)) {
+        request(&mut self.pending.lock());
+        self.worker.get().inspect(|worker| worker.unpark());
+    }
+
+    fn serve_on(&self, worker: Thread) {
+        self.worker.get_or_init(|| worker).unpark();
+    }
+}
+
+fn run_maintenance(files: &Files) {
+    while !files.requests.is_stopping.load(Ordering::Relaxed) {
+        match maintain(files) {
+            Ok(true) => {}
+            Ok(false) => thread::park(),
+            Err(error) => {
+                tracing::error!(error = in_words(&error), "SSTable maintenance failed");
+                // Each failed read unparks this thread, so the pause needs a loop.
+                let resume = Instant::now() + RETRY_PAUSE;
+                while !files.requests.is_stopping.load(Ordering::Relaxed) && Instant::now() < resume {
+                    thread::park_timeout(RETRY_PAUSE);
+                }
+            }
         }
     }
+}
+
+/// Does one step of the most urgent pending work. Returns false if there is none.
+pub(super) fn maintain(files: &Files) -> lsm_tree::Result<bool> {
+    let mut pending = files.requests.pending.lock();
+    if std::mem::take(&mut pending.salvage) {
+        drop(pending);
+        files.salvage_suspect()?;
+    } else if std::mem::take(&mut pending.compaction) {
+        let is_rewrite = std::mem::take(&mut pending.rewrite);
+        drop(pending);
+        compact(files, is_rewrite)?;
+    } else if let Some(from) = pending.scrub.next_file.filter(|_| pending.scrub.allowance > 0) {
+        drop(pending);
+        let verified = files.tables.verify_file(from);
+        let scrub = &mut files.requests.pending.lock().scrub;
+        // A pass that fails ends, and the next one starts from the first file.
+        scrub.next_file = None;
+        if let Some((id, bytes)) = verified? {
+            scrub.next_file = Some(id + 1);
+            scrub.allowance = scrub.allowance.saturating_sub_unsigned(bytes);
+        }
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+fn compact(files: &Files, is_rewrite: bool) -> lsm_tree::Result<()> {
+    let compacted = if is_rewrite {
+        files.tables.rewrite().map(|()| false)
+    } else {
+        files.tables.compact(files.free().unwrap_or(0))
+    };
+    match compacted {
+        Ok(may_have_more) => files.requests.ask(|pending| pending.compaction |= may_have_more),
+        // A compaction reads whole files, and does not say which one is damaged. The next flush starts it again.
+        Err(error) if is_corruption(&error) => files.tables.salvage(None)?,
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }

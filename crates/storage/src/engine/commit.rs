@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use tokio::sync::Notify;
@@ -70,6 +70,7 @@ impl Commit {
         // This may be the appender's thread.
         if let State::Submitted { progress, .. } = &self.0 {
             progress.rouse_thread();
+            progress.run_stepped_writer();
         }
         let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
         let mut context = Context::from_waker(&waker);
@@ -112,10 +113,18 @@ pub(super) struct Progress {
     /// This batch and all before it are durable.
     finished: AtomicU64,
     writer: OnceLock<Thread>,
+    /// The writer while it has no thread of its own.
+    pub(super) stepped_writer: OnceLock<Weak<dyn SteppedWriter>>,
     /// Whether there is an [`Appender`](super::Appender). It is then told in place of the thread.
     pub(super) has_appender: AtomicBool,
     pub(super) appender: Notify,
     waiting: Mutex<Waiting>,
+}
+
+/// A writer that works only when it is called.
+pub(super) trait SteppedWriter: Send + Sync {
+    /// Writes all that was submitted, on the calling thread.
+    fn run_until_idle(&self);
 }
 
 #[derive(Debug, Default)]
@@ -147,8 +156,18 @@ impl Progress {
 
     /// Has the writing thread see what is to be done.
     pub(super) fn rouse_thread(&self) {
-        if let Some(writer) = self.writer.get() {
-            writer.unpark();
+        match self.writer.get() {
+            Some(writer) => writer.unpark(),
+            None => self.appender.notify_one(),
+        }
+    }
+
+    /// Does the work of a writer that has no thread, for a caller that would otherwise block for ever.
+    pub(super) fn run_stepped_writer(&self) {
+        if self.writer.get().is_none()
+            && let Some(writer) = self.stepped_writer.get().and_then(Weak::upgrade)
+        {
+            writer.run_until_idle();
         }
     }
 

@@ -1,6 +1,8 @@
 //! Owns a data directory: that it is ours, that we may write to it, and that nobody else has it open. Refuses to look
 //! inside the database.
 
+use super::log::LogDirectories;
+use super::tables::DATABASE;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -9,9 +11,10 @@ use std::path::{Path, PathBuf};
 const MARK: &str = "chinwag-store";
 /// What the mark says, followed by the layout's number and a line end.
 const MARK_TEXT: &str = "chinwag store, layout ";
-const LAYOUT: u32 = 3;
-/// It has no index and no journal. A build that knows neither would take their records for damage, so the mark changes first.
-const LAYOUT_BEFORE: u32 = 2;
+/// Layout 3 added the index and the journal. Layout 4 added the sync log and the catalog.
+const LAYOUT: u32 = 4;
+/// The oldest layout that is upgraded in place. The mark changes first, so that an older build does not open the result.
+const LAYOUT_OLDEST: u32 = 2;
 /// A mark is one short line; whatever is longer is none.
 const MARK_BYTES_MAX: u64 = 64;
 
@@ -30,6 +33,16 @@ pub enum OpenError {
         /// The directory.
         path: PathBuf,
     },
+    /// The directory has the files of a store, but the file that marks it as one is missing or damaged.
+    #[error(
+        "{} has a database, but its file {MARK} is missing or damaged. If it is a node's data directory, write the line \
+         \"{MARK_TEXT}{LAYOUT}\" into that file",
+        .path.display()
+    )]
+    Unmarked {
+        /// The directory.
+        path: PathBuf,
+    },
     /// There is nothing in the directory: no member was ever started on it. Look for the one you meant.
     #[error("{} is empty: no member was started on it", .path.display())]
     Empty {
@@ -38,7 +51,7 @@ pub enum OpenError {
     },
     /// The directory was written by another version of chinwag. Use that version, or start empty and let the cluster
     /// fill the member again.
-    #[error("{} has layout {found}, this chinwag reads layouts {LAYOUT_BEFORE} and {LAYOUT}", .path.display())]
+    #[error("{} has layout {found}, this chinwag reads layouts {LAYOUT_OLDEST} to {LAYOUT}", .path.display())]
     Layout {
         /// The directory.
         path: PathBuf,
@@ -82,7 +95,7 @@ impl LockedDirectory {
         })?;
         let mark = path.join(MARK);
         if !mark.try_exists().map_err(unusable)? && fs::read_dir(path).map_err(unusable)?.next().is_some() {
-            return Err(OpenError::Foreign { path: path.to_owned() });
+            return Err(without_mark(path));
         }
         let unusable = |source| OpenError::Unusable { path: mark.clone(), source };
         let mut options = OpenOptions::new();
@@ -107,9 +120,12 @@ impl LockedDirectory {
         let mut file = match File::open(&mark) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let path = path.to_owned();
-                let is_empty = fs::read_dir(&path).map_err(unusable)?.next().is_none();
-                return Err(if is_empty { OpenError::Empty { path } } else { OpenError::Foreign { path } });
+                let is_empty = fs::read_dir(path).map_err(unusable)?.next().is_none();
+                return Err(if is_empty {
+                    OpenError::Empty { path: path.to_owned() }
+                } else {
+                    without_mark(path)
+                });
             }
             Err(source) => return Err(OpenError::Unusable { path: mark, source }),
         };
@@ -117,16 +133,6 @@ impl LockedDirectory {
         let text = read_mark(&mut file).map_err(unusable)?;
         check_mark(&text, path)?;
         Ok(Self { path: path.to_owned(), _lock: file })
-    }
-
-    /// Where the tables are.
-    pub(super) fn database(&self) -> PathBuf {
-        self.path.join("db")
-    }
-
-    /// Where the log is.
-    pub(super) fn log(&self) -> PathBuf {
-        self.path.join("log")
     }
 
     /// Where the files of a damaged log are put aside.
@@ -149,9 +155,19 @@ fn lock(file: &File, path: &Path) -> Result<(), OpenError> {
 
 fn check_mark(mark: &str, path: &Path) -> Result<(), OpenError> {
     match mark.strip_prefix(MARK_TEXT).map(str::trim_end) {
-        Some(found) if matches!(found.parse(), Ok(LAYOUT | LAYOUT_BEFORE)) => Ok(()),
+        Some(found) if matches!(found.parse(), Ok(LAYOUT_OLDEST..=LAYOUT)) => Ok(()),
         Some(found) => Err(OpenError::Layout { path: path.to_owned(), found: found.to_owned() }),
-        None => Err(OpenError::Foreign { path: path.to_owned() }),
+        None => Err(without_mark(path)),
+    }
+}
+
+/// The error for a directory that has files but no valid mark.
+fn without_mark(path: &Path) -> OpenError {
+    let path = path.to_owned();
+    if path.join(DATABASE).is_dir() && LogDirectories::within(&path).wal.is_dir() {
+        OpenError::Unmarked { path }
+    } else {
+        OpenError::Foreign { path }
     }
 }
 
@@ -162,10 +178,10 @@ fn read_mark(file: &mut File) -> io::Result<String> {
 }
 
 /// What the mark says; it is written first if the file is empty, which is a new directory or one whose first start was
-/// cut short, or names the layout before.
+/// cut short, or names an older layout.
 fn read_or_write_mark(file: &mut File) -> io::Result<String> {
     let mut mark = read_mark(file)?;
-    if mark.is_empty() || mark == format!("{MARK_TEXT}{LAYOUT_BEFORE}\n") {
+    if mark.is_empty() || (LAYOUT_OLDEST..LAYOUT).any(|old| mark == format!("{MARK_TEXT}{old}\n")) {
         mark = format!("{MARK_TEXT}{LAYOUT}\n");
         file.rewind()?;
         file.write_all(mark.as_bytes())?;

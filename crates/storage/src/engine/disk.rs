@@ -4,25 +4,29 @@
 //! A batch is written to the log ([`log`](super::log)) and stays in memory, where reads see it. From time to time the tables
 //! are given a whole stretch of the log at once ([`tables`](super::tables)), in the background. So whenever the process
 //! ends, tables and log together are what the directory held after some batch.
+//!
+//! Opening replays the WAL, flushes the result, and starts a new segment. So no later start depends on bytes that a failed
+//! sync left only in the page cache. Damage is repaired where a second copy exists, and reported as [`Losses`] otherwise.
 
-use super::background::{Background, Stretch};
+use super::background::{Background, Flusher, Requests, Stretch};
+use super::device::{Device, SystemDevice};
 use super::directory::{LockedDirectory, OpenError};
-use super::log::{self, Batches, Log, Recovered};
-use super::mirror::mirror;
-use super::recent::Recent;
-use super::salvage;
-use super::tables::{Stored, Tables, in_words, is_damage};
-use super::writer::{Appender, Changes, Patience, Reserve, Sink, Start, SyncPolicy, Writer};
-use super::{Batch, CloseError, Commit, Engine, Health, Page, ReadError, Refusal, Table};
+use super::files::if_present;
+use super::log::{self, Batches, Flushed, Log, LogDirectories, Recovered};
+use super::losses::{KeyRange, Losses, LostRange};
+use super::mirror::mirror_tables;
+use super::tables::{Tables, in_words, is_corruption};
+use super::writer::{Appender, Changes, Frozen, Patience, Reserve, Sink, Start, Stepper, SyncPolicy, Writer};
+use super::{Batch, CloseError, Commit, Engine, Health, Metadata, Page, ReadError, Refusal, Table};
 use crate::format;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::fmt;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::num::NonZeroUsize;
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Bytes of a file of the log beyond which the tables are given what is in it.
@@ -31,6 +35,8 @@ const LOG_BYTES_MAX: u64 = 64 << 20;
 const IDLE_BYTES_MAX: usize = 4 << 20;
 /// The tables are written anew for the sake of removed records only if these are one in so many at least.
 const RECLAIMED_ONE_IN: u64 = 16;
+/// The file in which version 0.1.1 noted that its SSTables have a corrupt block.
+const LEGACY_DAMAGE_FLAG: &str = "damaged";
 
 /// When a write counts as done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -52,6 +58,8 @@ pub struct DiskOptions {
     /// Bytes of memory for blocks read from disk, for what was written lately, and for what waits to be. With more
     /// of the latter, writes are refused until the disk has kept up. Default: 128 MiB.
     pub memory_bytes: u64,
+    /// The size in bytes at which a memtable is flushed. Default: a quarter of `memory_bytes`.
+    pub memtable_bytes: Option<NonZeroUsize>,
     /// For how long no commit may finish, while some wait, before the engine calls itself unhealthy. Default: 30 s.
     pub stall_bound: Duration,
     /// Bytes of the disk that stay free: with less, writes are refused before the database meets an error it cannot
@@ -65,6 +73,7 @@ impl Default for DiskOptions {
         Self {
             durability: Durability::default(),
             memory_bytes: 128 << 20,
+            memtable_bytes: None,
             stall_bound: Duration::from_secs(30),
             reserve_bytes: 256 << 20,
         }
@@ -78,16 +87,32 @@ pub struct DiskEngine {
     files: Mutex<Option<Arc<Files>>>,
 }
 
-/// What reads need beside what was written lately. Its fields are dropped in order: the lock goes last.
+/// The state that reads and background work share. Its fields are dropped in order: the lock goes last.
+#[derive(Debug)]
 pub(super) struct Files {
     pub(super) tables: Tables,
-    /// Whether the next merge is to take all files.
-    pub(super) is_rewrite_due: AtomicBool,
-    /// True once something unreadable was met and the directory says so.
-    damaged: AtomicBool,
-    /// How often batches are missing in the log.
-    gaps: u64,
+    pub(super) requests: Requests,
+    /// The keys at which a read last met corruption.
+    suspect: Mutex<Option<LostRange>>,
+    /// Held while `suspect` is salvaged.
+    salvaging: Mutex<()>,
+    device: Arc<dyn Device>,
     directory: LockedDirectory,
+}
+
+/// A recovered data directory whose workers have not been started.
+struct Opened {
+    files: Arc<Files>,
+    log: Log,
+    start: Start,
+}
+
+/// The workers of an engine that has no threads.
+#[derive(Debug)]
+pub(super) struct Workers {
+    pub(super) writer: Stepper,
+    pub(super) flusher: Flusher,
+    pub(super) files: Arc<Files>,
 }
 
 impl DiskEngine {
@@ -96,86 +121,45 @@ impl DiskEngine {
     /// # Errors
     /// See [`OpenError`].
     pub fn open(path: impl AsRef<Path>, options: DiskOptions) -> Result<Self, OpenError> {
-        let directory = LockedDirectory::open(path.as_ref())?;
-        let is_distrusted = salvage::if_damaged(&directory)?;
-        let tables = open_tables(&directory, &directory.database(), options.memory_bytes / 8)?;
-        let unusable = |source| OpenError::Unusable { path: directory.path().to_owned(), source };
-        let path = directory.log();
-        fs::create_dir_all(&path).map_err(unusable)?;
-        let mut found = recover(&directory, &tables, &path)?;
-        found.cut().map_err(unusable)?;
-        let failed = |error: lsm_tree::Error| open_error(directory.path(), error);
-        if found.gaps > 0 || is_distrusted {
-            forget_claims(&tables, &mut found.recent).map_err(|error| damaged(&directory, &error))?;
-            tables.add(&found.recent, found.last).map_err(failed)?;
-            found.recent = Recent::default();
-            log::set_aside(&path, found.segment, &directory.aside()).map_err(unusable)?;
-            salvage::trust(&directory).map_err(unusable)?;
-        } else if tables.last_batch().map_err(|error| damaged(&directory, &error))?.is_none() {
-            // From now on a log without a file is one that lost it.
-            tables.add(&Recent::default(), 0).map_err(failed)?;
-        }
-        let log = Log::begin(&path, found.segment + 1).map_err(unusable)?;
-        Self::start(directory, tables, found, log, &options, true)
+        let path = path.as_ref();
+        let opened = Opened::recover(path, &options, Arc::new(SystemDevice))?;
+        let (mut background, flusher) = Background::new(&opened.files, LogDirectories::within(path));
+        background.spawn(flusher).map_err(|source| unusable(path, source))?;
+        let (engine, stepper) = opened.into_engine(Some(background), &options);
+        engine.writer.spawn(stepper).map_err(|source| unusable(path, source))?;
+        Ok(engine)
     }
 
-    /// Opens the store of a stopped member to read it, and keeps the member from starting meanwhile. Nothing in its
-    /// directory is changed: what is written goes to `scratch`, an existing directory that is the caller's to
-    /// remove afterwards.
+    /// Opens the store in `path` on `device`, without threads. The caller runs the returned workers.
+    pub(super) fn open_stepped(
+        path: &Path,
+        options: &DiskOptions,
+        device: Arc<dyn Device>,
+    ) -> Result<(Self, Workers), OpenError> {
+        let opened = Opened::recover(path, options, device)?;
+        let files = Arc::clone(&opened.files);
+        let (background, flusher) = Background::new(&files, LogDirectories::within(path));
+        let (engine, writer) = opened.into_engine(Some(background), options);
+        Ok((engine, Workers { writer, flusher, files }))
+    }
+
+    /// Opens the store of a stopped node for reading, and keeps the node from starting meanwhile. Verifies all its files;
+    /// [`Engine::take_losses`] reports the damage. Nothing in the node's directory is changed: all writes go to `scratch`,
+    /// an empty directory that the caller removes afterwards.
     ///
     /// # Errors
     /// See [`OpenError`]; a directory without a store is `Foreign`.
     pub fn open_stopped(path: impl AsRef<Path>, scratch: &Path) -> Result<Self, OpenError> {
-        let directory = LockedDirectory::open_stopped(path.as_ref())?;
-        let unusable = |source| OpenError::Unusable { path: directory.path().to_owned(), source };
-        let copy = scratch.join("db");
-        match mirror(&directory.database(), &copy) {
-            // Its first start was cut short.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            mirrored => mirrored.map_err(unusable)?,
-        }
+        let path = path.as_ref();
+        let directory = LockedDirectory::open_stopped(path)?;
+        mirror_tables(path, scratch).map_err(|source| unusable(path, source))?;
         let options = DiskOptions { reserve_bytes: 0, ..DiskOptions::default() };
-        let tables = open_tables(&directory, &copy, options.memory_bytes / 8)?;
-        let mut found = recover(&directory, &tables, &directory.log())?;
-        if found.gaps > 0 || salvage::is_flagged(&directory).map_err(unusable)? {
-            forget_claims(&tables, &mut found.recent).map_err(|error| damaged(&directory, &error))?;
-        }
-        let log = Log::begin(scratch, found.segment + 1).map_err(unusable)?;
-        Self::start(directory, tables, found, log, &options, false)
-    }
-
-    /// `feeds_tables` is whether what is written is given to the tables one day.
-    fn start(
-        directory: LockedDirectory,
-        tables: Tables,
-        found: Recovered,
-        log: Log,
-        options: &DiskOptions,
-        feeds_tables: bool,
-    ) -> Result<Self, OpenError> {
-        let Recovered { recent, last, gaps, .. } = found;
-        let files = Arc::new(Files {
-            tables,
-            is_rewrite_due: AtomicBool::new(false),
-            damaged: AtomicBool::new(false),
-            gaps,
-            directory,
-        });
-        let policy = match options.durability {
-            Durability::Buffered => SyncPolicy::OnRequest,
-            Durability::Interval(interval) => SyncPolicy::Every(interval),
-            Durability::Fsync => SyncPolicy::Always,
-        };
-        let path = files.directory.path();
-        let unusable = |source| OpenError::Unusable { path: path.to_owned(), source };
-        let background = feeds_tables.then(|| Background::start(&files, log.directory().to_owned()));
-        let background = background.transpose().map_err(unusable)?;
-        let reserve = Reserve { directory: path.into(), bytes: options.reserve_bytes };
-        let memory = usize::try_from(options.memory_bytes).unwrap_or(usize::MAX);
-        let disk = Disk { log, directory: path.to_owned(), background, recent_bytes_due: memory / 4 };
-        let patience = Patience { stall_bound: options.stall_bound, bytes: memory - memory / 8 };
-        let writer = Writer::start(disk, policy, patience, reserve, Start { recent, last });
-        Ok(Self { writer: writer.map_err(unusable)?, files: Mutex::new(Some(Arc::clone(&files))) })
+        let files = Files::open(directory, scratch, &options, Arc::new(SystemDevice))?;
+        files.tables.salvage(None).map_err(|error| open_error(path, error))?;
+        let recovered = files.replay_log()?;
+        let (engine, stepper) = Opened::new(files, scratch, recovered)?.into_engine(None, &options);
+        engine.writer.spawn(stepper).map_err(|source| unusable(path, source))?;
+        Ok(engine)
     }
 
     /// Lets the caller append to the log, which saves handing each group of batches to another thread and back.
@@ -207,13 +191,66 @@ impl DiskEngine {
     }
 }
 
+impl Opened {
+    fn recover(path: &Path, options: &DiskOptions, device: Arc<dyn Device>) -> Result<Self, OpenError> {
+        let unusable = |source| unusable(path, source);
+        let files = Files::open(LockedDirectory::open(path)?, path, options, device)?;
+        if_present(fs::remove_file(path.join(LEGACY_DAMAGE_FLAG))).map_err(unusable)?;
+        let mut recovered = files.replay_log()?;
+        let recent = std::mem::take(&mut recovered.recent);
+        if recovered.last > 0 {
+            files.tables.add(&recent, recovered.last).map_err(|error| open_error(path, error))?;
+        }
+        let replayed = recovered.segment;
+        let directories = LogDirectories::within(path);
+        if !recovered.losses.corruptions.is_empty()
+            && let Err(error) = directories.preserve_through(replayed, &files.directory.aside())
+        {
+            tracing::warn!(%error, "the damaged WAL cannot be kept for inspection");
+        }
+        let opened = Self::new(files, path, recovered)?;
+        directories.remove_through(replayed).map_err(unusable)?;
+        opened.files.requests.ask(|pending| pending.compaction = true);
+        Ok(opened)
+    }
+
+    /// Starts a new WAL segment in the data directory `root`.
+    fn new(files: Files, root: &Path, recovered: Recovered) -> Result<Self, OpenError> {
+        let Recovered { recent, metadata, last, segment, losses: _ } = recovered;
+        let device = Arc::clone(&files.device);
+        let log = Log::begin(device, LogDirectories::within(root), segment + 1, last, metadata.clone())
+            .map_err(|source| unusable(root, source))?;
+        Ok(Self { files: Arc::new(files), log, start: Start { recent, metadata, last } })
+    }
+
+    /// Without `background`, memtables are never flushed.
+    fn into_engine(self, background: Option<Background>, options: &DiskOptions) -> (DiskEngine, Stepper) {
+        let Self { files, log, start } = self;
+        let policy = match options.durability {
+            Durability::Buffered => SyncPolicy::OnRequest,
+            Durability::Interval(interval) => SyncPolicy::Every(interval),
+            Durability::Fsync => SyncPolicy::Always,
+        };
+        let reserve = Reserve { directory: files.directory.path().into(), bytes: options.reserve_bytes };
+        let memory = usize::try_from(options.memory_bytes).unwrap_or(usize::MAX);
+        let recent_bytes_due = options.memtable_bytes.map_or(memory / 4, usize::from);
+        let disk = Disk { log, background, files: Arc::clone(&files), recent_bytes_due };
+        let patience = Patience { stall_bound: options.stall_bound, bytes: memory - memory / 8 };
+        let (writer, stepper) = Writer::new(disk, policy, patience, reserve, start);
+        (DiskEngine { writer, files: Mutex::new(Some(files)) }, stepper)
+    }
+}
+
 impl Engine for DiskEngine {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        if table == Table::Meta {
+            return Ok(self.writer.metadata(key)?);
+        }
         let files = self.files()?;
         if let Some(recent) = self.writer.recent(table, key)? {
             return Ok(recent);
         }
-        files.tables.get(table, key).inspect_err(|error| files.note_damage(error))
+        files.tables.get(table, key).inspect_err(|error| files.note_error(error, || KeyRange::single(key)))
     }
 
     fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError> {
@@ -227,12 +264,12 @@ impl Engine for DiskEngine {
             // Looked at first: what goes from here to the tables meanwhile is found there.
             let Changes { changes, more } = self.writer.recent_between(table, &from, to, limit)?;
             let end = changes.last().filter(|_| more).map(|(key, _)| format::successor(key));
-            let mut stored = files.tables.range(table, &from, end.as_deref().or(to));
-            let laid_over = lay_over(&mut page, &mut stored, changes, limit);
-            if let Some(damage) = &stored.damage {
-                files.note_damage(damage);
-            }
-            laid_over?;
+            let keys = KeyRange::new(&from, end.as_deref().or(to));
+            files
+                .tables
+                .range(table, &keys)
+                .and_then(|stored| lay_over(&mut page, stored, changes, limit))
+                .inspect_err(|error| files.note_error(error, || keys))?;
             match end.filter(|_| page.len() < limit) {
                 Some(end) => from = end,
                 None => return Ok(page),
@@ -248,8 +285,37 @@ impl Engine for DiskEngine {
         self.writer.commit(batch)
     }
 
-    fn left_behind(&self) -> u64 {
-        self.files().map_or(0, |files| files.gaps)
+    fn has_new_losses(&self) -> bool {
+        self.files().is_ok_and(|files| files.tables.has_unreported_losses())
+    }
+
+    fn take_losses(&self) -> Losses {
+        let Ok(files) = self.files() else { return Losses::default() };
+        let mut losses = files.tables.take_losses();
+        if losses.affects(Table::Meta) {
+            self.writer.rewrite_metadata();
+            losses.ranges.retain(|range| range.table != Table::Meta);
+        }
+        losses
+    }
+
+    fn forget_losses(&self, handled: &Losses) {
+        if let Ok(files) = self.files()
+            && let Err(error) = files.tables.forget_losses(handled)
+        {
+            tracing::warn!(%error, "cannot remove the list of lost key ranges; the next start repeats their recovery");
+        }
+    }
+
+    fn salvage(&self) -> Result<(), ReadError> {
+        let salvaged = self.files()?.salvage_suspect();
+        salvaged.map_err(|error| ReadError::Io { table: Table::Keys, reason: in_words(&error) })
+    }
+
+    fn scrub(&self, bytes: u64) {
+        if let Ok(files) = self.files() {
+            files.requests.ask(|pending| pending.scrub.allow(bytes));
+        }
     }
 
     fn reclaim(&self, removed: u64) -> bool {
@@ -259,7 +325,7 @@ impl Engine for DiskEngine {
         {
             return false;
         }
-        files.is_rewrite_due.store(true, Ordering::Relaxed);
+        files.requests.ask(|pending| pending.rewrite = true);
         self.writer.begin_flush()
     }
 
@@ -299,61 +365,101 @@ impl fmt::Debug for DiskEngine {
 }
 
 impl Files {
+    /// Opens the SSTables in `root`, which is `directory` or a mirror of it.
+    fn open(
+        directory: LockedDirectory,
+        root: &Path,
+        options: &DiskOptions,
+        device: Arc<dyn Device>,
+    ) -> Result<Self, OpenError> {
+        let path = directory.path();
+        let tables = Tables::open(root, options.memory_bytes / 8).map_err(|error| open_error(path, error))?;
+        if path.join(LEGACY_DAMAGE_FLAG).exists() {
+            tables.salvage(None).map_err(|error| open_error(path, error))?;
+            if !tables.has_unreported_losses() {
+                // Version 0.1.1 has already dropped the corrupt block, and with it tables that were intact.
+                let mut losses = Losses::default();
+                losses.report("an earlier salvage was interrupted".to_owned());
+                Table::ALL.into_iter().for_each(|table| losses.lose_table(table));
+                tables.add_losses(losses).map_err(|source| unusable(path, source))?;
+            }
+        }
+        let requests = Requests::default();
+        Ok(Self {
+            tables,
+            requests,
+            suspect: Mutex::default(),
+            salvaging: Mutex::default(),
+            device,
+            directory,
+        })
+    }
+
+    /// Replays the WAL over the SSTables, and makes its losses durable.
+    fn replay_log(&self) -> Result<Recovered, OpenError> {
+        let path = self.directory.path();
+        let flushed = match self.read_flushed() {
+            Err(ReadError::Salvaging { .. }) => {
+                self.tables.salvage(None).map_err(|error| open_error(path, error))?;
+                self.read_flushed()
+            }
+            flushed => flushed,
+        };
+        let flushed = flushed
+            .map_err(|error| OpenError::Damaged { path: path.to_owned(), reason: error.to_string() })?;
+        let recovered = log::recover(&*self.device, &LogDirectories::within(path), flushed)
+            .map_err(|source| unusable(path, source))?;
+        if recovered.losses.is_tail_uncertain {
+            tracing::warn!(
+                "the end of the write-ahead log is incomplete; it will be checked against the other replicas"
+            );
+        }
+        self.tables.add_losses(recovered.losses.clone()).map_err(|source| unusable(path, source))?;
+        Ok(recovered)
+    }
+
+    fn read_flushed(&self) -> Result<Flushed, ReadError> {
+        let is_metadata_damaged = self.tables.take_losses().affects(Table::Meta);
+        let metadata = self.tables.range(Table::Meta, &KeyRange::ALL)?.collect::<Result<Metadata, _>>()?;
+        Ok(Flushed { last: self.tables.last_batch()?, metadata, is_metadata_damaged })
+    }
+
     /// Bytes that are free on their disk; `None` if it does not say.
     pub(super) fn free(&self) -> Option<u64> {
-        free_bytes(self.directory.path())
+        self.device.free_bytes(self.directory.path())
     }
 
-    /// Has the next opening leave behind what cannot be read.
-    pub(super) fn note_damage(&self, error: &ReadError) {
-        if matches!(error, ReadError::Damaged { .. }) && !self.damaged.swap(true, Ordering::Relaxed) {
-            tracing::error!(%error, "the tables have unreadable blocks; the next start leaves them behind");
-            salvage::flag(&self.directory);
+    /// Has the files verified in which a read of `keys` has failed.
+    fn note_error(&self, error: &ReadError, keys: impl FnOnce() -> KeyRange) {
+        if let ReadError::Salvaging { table, .. } | ReadError::Io { table, .. } = *error
+            && !self.tables.has_unreported_losses()
+        {
+            *self.suspect.lock() = Some(LostRange { table, keys: keys() });
+            self.requests.ask(|pending| pending.salvage = true);
         }
     }
-}
 
-fn recover(directory: &LockedDirectory, tables: &Tables, path: &Path) -> Result<Recovered, OpenError> {
-    let flushed = tables.last_batch().map_err(|error| damaged(directory, &error))?;
-    let found = log::recover(path, flushed.unwrap_or(0));
-    let mut found =
-        found.map_err(|source| OpenError::Unusable { path: directory.path().to_owned(), source })?;
-    if flushed.is_some() && found.segment == 0 {
-        found.gaps += 1;
+    /// Salvages the files in which a read last met corruption. Waits for a salvage that is in progress.
+    pub(super) fn salvage_suspect(&self) -> lsm_tree::Result<()> {
+        let _salvaging = self.salvaging.lock();
+        let suspect = self.suspect.lock().take();
+        suspect.map_or(Ok(()), |suspect| self.tables.salvage(Some(&suspect)))
     }
-    if found.gaps > 0 {
-        tracing::error!(path = %directory.path().display(), "parts of the log are damaged or gone; some writes are lost here");
-    }
-    Ok(found)
-}
-
-/// Removes what may claim what is not there. Clocks claim nothing then, which is the safe side: the store takes them up anew
-/// from the versions that are there, and exchanges teach them the rest. Sums are made anew.
-fn forget_claims(tables: &Tables, recent: &mut Recent) -> Result<(), ReadError> {
-    for table in [Table::Clocks, Table::Sums, Table::Marks, Table::Meta, Table::Journal] {
-        let mut claims: Vec<_> = recent.range(table, b"", None).map(|(key, _)| key.clone()).collect();
-        for record in tables.range(table, b"", None) {
-            claims.push(record?.0[..].into());
-        }
-        claims.retain(|key| table != Table::Meta || format::is_own_note(table, key));
-        claims.into_iter().for_each(|key| recent.set(table, key, None));
-    }
-    Ok(())
 }
 
 /// The disk as the writer sees it.
 struct Disk {
     log: Log,
-    directory: PathBuf,
     /// None if nothing goes to the tables.
     background: Option<Background>,
+    files: Arc<Files>,
     /// With so many bytes written lately in memory, the tables are given them.
     recent_bytes_due: usize,
 }
 
 impl Disk {
     fn failed(&self, error: &io::Error) -> Arc<str> {
-        format!("{}: {error}", self.directory.display()).into()
+        format!("{}: {error}", self.files.directory.path().display()).into()
     }
 }
 
@@ -366,8 +472,12 @@ impl Sink for Disk {
         self.log.sync().map_err(|error| self.failed(&error))
     }
 
+    fn close(&mut self) -> Result<(), Arc<str>> {
+        self.log.close().map_err(|error| self.failed(&error))
+    }
+
     fn free(&mut self) -> Option<u64> {
-        free_bytes(&self.directory)
+        self.files.free()
     }
 
     fn is_due(&self, recent_bytes: usize) -> bool {
@@ -375,34 +485,20 @@ impl Sink for Disk {
         is_much && self.background.is_some()
     }
 
-    fn hand_over(
-        &mut self,
-        recent: Arc<Recent>,
-        last: u64,
-        done: Box<dyn FnOnce() + Send>,
-    ) -> Result<(), Arc<str>> {
+    fn hand_over(&mut self, frozen: Frozen, done: Box<dyn FnOnce() + Send>) -> Result<(), Arc<str>> {
+        let Frozen { recent, metadata, last } = frozen;
         let segment = self.log.segment();
-        self.log.next().map_err(|error| self.failed(&error))?;
+        self.log.next(metadata).map_err(|error| self.failed(&error))?;
         let stretch = Stretch { recent, last, segment, done };
         let is_taken = self.background.as_ref().is_some_and(|background| background.take(stretch));
         if is_taken { Ok(()) } else { Err("nobody adds to the tables any more".into()) }
     }
 }
 
-fn free_bytes(directory: &Path) -> Option<u64> {
-    match rustix::fs::statvfs(directory) {
-        Ok(disk) => Some(disk.f_bavail.saturating_mul(disk.f_frsize)),
-        Err(error) => {
-            tracing::debug!(path = %directory.display(), %error, "the disk does not say how much is free");
-            None
-        }
-    }
-}
-
 /// Merges what is stored with what was written lately over it, both in key order, until the page is full.
 fn lay_over(
     page: &mut Page,
-    stored: &mut Stored<'_>,
+    stored: impl Iterator<Item = Result<(Bytes, Bytes), ReadError>>,
     changes: Vec<(Bytes, Option<Bytes>)>,
     limit: usize,
 ) -> Result<(), ReadError> {
@@ -427,23 +523,14 @@ fn lay_over(
     Ok(())
 }
 
-pub(super) fn open_tables(
-    directory: &LockedDirectory,
-    path: &Path,
-    cache_bytes: u64,
-) -> Result<Tables, OpenError> {
-    Tables::open(path, cache_bytes).map_err(|error| open_error(directory.path(), error))
+fn unusable(path: &Path, source: io::Error) -> OpenError {
+    OpenError::Unusable { path: path.to_owned(), source }
 }
 
-/// That the tables cannot be read through.
-pub(super) fn damaged(directory: &LockedDirectory, error: &ReadError) -> OpenError {
-    OpenError::Damaged { path: directory.path().to_owned(), reason: error.to_string() }
-}
-
-pub(super) fn open_error(path: &Path, error: lsm_tree::Error) -> OpenError {
-    let path = path.to_owned();
+fn open_error(path: &Path, error: lsm_tree::Error) -> OpenError {
+    let is_corrupt = is_corruption(&error);
     match error {
-        lsm_tree::Error::Io(source) if !is_damage(&source) => OpenError::Unusable { path, source },
-        other => OpenError::Damaged { path, reason: in_words(&other) },
+        lsm_tree::Error::Io(source) if !is_corrupt => unusable(path, source),
+        other => OpenError::Damaged { path: path.to_owned(), reason: in_words(&other) },
     }
 }

@@ -1,33 +1,35 @@
-//! Owns the log: what stands in it outlives the process. Refuses to know what the bytes mean, and to judge a directory by more
-//! than what is missing in it.
+//! The write-ahead log (WAL): the batches that were written since the last memtable flush.
 //!
-//! The log is a row of batches, cut into files: `7.log` is followed by `8.log`. A batch is (integers little-endian)
+//! The WAL is a sequence of batches, divided into segment files: `7.log` is followed by `8.log`. Each batch is one frame
+//! (integers are little-endian):
 //!
 //! ```text
 //! | length u32 | checksum u64 | number u64 | change | change | ... |     length of what follows the checksum
 //!                                                                       checksum = XXH3-64 of the same
 //! change   | table u8 | key length u32 | record length u32 | key | record |
-//!          | table u8 + 128 | key length u32 | key |                      what removes a record
+//!          | table u8 + 128 | key length u32 | key |                      removes a record
 //! ```
 //!
-//! Batches are numbered without gaps, through all files and lives of a directory, so what is missing shows:
-//!
-//! - **A torn end**: so ends the newest file when the process is killed or the power fails. It is cut off. What is left is
-//!   what the directory once held, only earlier, clocks and all: others may bring the rest again.
-//! - **A gap**: some batches rotted, or a file is gone, and later ones are there. These are kept. Records stand for themselves,
-//!   so none is wrong, but clocks may now cover versions that are lost: [`Recovered::gaps`] says so.
-//!
-//! Files go once all that is in them was added to the tables, which note the number of the last batch they have.
+//! Batches are numbered without gaps, across all segments and restarts, so a missing batch is noticed. The [`sync_log`]
+//! tells [`recovery`] whether that batch had been synced. A segment is removed once the SSTables have all its batches.
 
-use super::recent::Recent;
-use super::{Batch, Table};
+mod recovery;
+mod sync_log;
+
+pub(super) use recovery::{Flushed, Recovered, recover};
+
+use super::device::Device;
+use super::files::{if_present, sync_directory};
+use super::{Batch, Metadata, Table};
 use bytes::Bytes;
 use chinwag_sorted::SortedMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use sync_log::{Entry, TrackedChange};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 const EXTENSION: &str = "log";
@@ -38,84 +40,177 @@ const REMOVAL: u8 = 1 << 7;
 /// A longer record is not copied, and written by itself.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
-/// The end of the log, open to be written to.
-#[derive(Debug)]
-pub(super) struct Log {
-    directory: PathBuf,
-    file: File,
-    /// The number of the file.
-    segment: u64,
-    bytes: u64,
-    /// Whether the files before it are known to be synced.
-    are_earlier_synced: bool,
+/// The directories of the WAL and of its sync log.
+#[derive(Debug, Clone)]
+pub(super) struct LogDirectories {
+    pub(super) wal: PathBuf,
+    pub(super) sync_log: PathBuf,
 }
 
-/// What a log holds that the tables lack.
-#[derive(Debug, Default)]
-pub(super) struct Recovered {
-    pub(super) recent: Recent,
-    /// The number of the last batch in tables and log.
-    pub(super) last: u64,
-    /// The number of the last file.
-    pub(super) segment: u64,
-    /// How often batches are missing between others.
-    pub(super) gaps: u64,
-    /// The newest file, and where in it what is whole ends, if anything follows.
-    torn: Option<(PathBuf, usize)>,
-}
-
-impl Log {
-    /// Begins a file.
-    pub(super) fn begin(directory: &Path, segment: u64) -> io::Result<Self> {
-        let file = OpenOptions::new().append(true).create_new(true).open(path_of(directory, segment))?;
-        File::open(directory)?.sync_all()?;
-        Ok(Self { directory: directory.to_owned(), file, segment, bytes: 0, are_earlier_synced: false })
+impl LogDirectories {
+    /// The directories within the data directory `root`.
+    pub(super) fn within(root: &Path) -> Self {
+        Self { wal: root.join("log"), sync_log: root.join("sync") }
     }
 
-    /// Goes on in the next file.
-    pub(super) fn next(&mut self) -> io::Result<()> {
-        *self = Self::begin(&self.directory, self.segment + 1)?;
+    /// Removes the segments up to `segment`, whose batches are all in the SSTables.
+    pub(super) fn remove_through(&self, segment: u64) -> io::Result<()> {
+        // A sync log file without its segment would mean that the segment was lost.
+        for directory in [&self.sync_log, &self.wal] {
+            for (_, path) in files_of(directory)?.range(..=segment) {
+                fs::remove_file(path)?;
+            }
+            sync_directory(directory)?;
+        }
         Ok(())
     }
 
-    /// Writes batches. They survive the process, and not yet a loss of power.
+    /// Links the segments up to `segment` into the directory `target`, where an operator can inspect them.
+    pub(super) fn preserve_through(&self, segment: u64, target: &Path) -> io::Result<()> {
+        fs::create_dir_all(target)?;
+        files_of(&self.wal)?
+            .range(..=segment)
+            .try_for_each(|(&segment, path)| fs::hard_link(path, path_of(target, segment)))
+    }
+}
+
+/// The WAL, open for appending.
+#[derive(Debug)]
+pub(super) struct Log {
+    device: Arc<dyn Device>,
+    directories: LogDirectories,
+    segment: Segment,
+    /// The number of the last batch that was written.
+    written: u64,
+    /// The number of the last batch that was synced.
+    synced: u64,
+    /// The tracked changes of the batches in between, each with its batch's number.
+    unsynced_changes: Vec<(u64, TrackedChange)>,
+    /// True if the segments before the current one are known to be synced.
+    are_earlier_synced: bool,
+}
+
+/// The two files of the newest segment.
+#[derive(Debug)]
+struct Segment {
+    number: u64,
+    wal: AppendFile,
+    sync_log: AppendFile,
+    /// The length of the WAL file.
+    bytes: u64,
+}
+
+#[derive(Debug)]
+struct AppendFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl AppendFile {
+    fn create(directory: &Path, segment: u64) -> io::Result<Self> {
+        let path = path_of(directory, segment);
+        let file = OpenOptions::new().append(true).create_new(true).open(&path)?;
+        sync_directory(directory)?;
+        Ok(Self { file, path })
+    }
+}
+
+impl Segment {
+    fn create(directories: &LogDirectories, number: u64) -> io::Result<Self> {
+        let wal = AppendFile::create(&directories.wal, number)?;
+        let sync_log = AppendFile::create(&directories.sync_log, number)?;
+        Ok(Self { number, wal, sync_log, bytes: 0 })
+    }
+}
+
+impl Log {
+    /// Starts the segment `segment`. The SSTables have all batches up to `last`, and `metadata` is the result of those.
+    pub(super) fn begin(
+        device: Arc<dyn Device>,
+        directories: LogDirectories,
+        segment: u64,
+        last: u64,
+        metadata: Metadata,
+    ) -> io::Result<Self> {
+        fs::create_dir_all(&directories.wal)?;
+        fs::create_dir_all(&directories.sync_log)?;
+        directories.wal.parent().map_or(Ok(()), sync_directory)?;
+        let log = Self {
+            device,
+            segment: Segment::create(&directories, segment)?,
+            directories,
+            written: last,
+            synced: last,
+            unsynced_changes: Vec::new(),
+            are_earlier_synced: true,
+        };
+        log.record(&Entry::Start(metadata))?;
+        Ok(log)
+    }
+
+    /// Continues in the next segment. `metadata` is the result of all batches written so far.
+    pub(super) fn next(&mut self, metadata: Metadata) -> io::Result<()> {
+        self.segment = Segment::create(&self.directories, self.segment.number + 1)?;
+        self.are_earlier_synced = self.synced == self.written;
+        self.record(&Entry::Start(metadata))
+    }
+
+    /// Appends batches. They survive the process, but not yet a power loss.
     pub(super) fn write(&mut self, batches: &Batches) -> io::Result<()> {
-        if is_deleted(&self.file)? {
+        let AppendFile { file, path } = &self.segment.wal;
+        if is_deleted(file)? {
             return Err(io::Error::new(
                 ErrorKind::NotFound,
                 "the data directory was deleted under the member",
             ));
         }
-        self.bytes += batches.len() as u64;
-        batches.pieces().try_for_each(|piece| self.file.write_all(piece))
+        self.segment.bytes += batches.len() as u64;
+        self.written = batches.last;
+        self.unsynced_changes.extend_from_slice(&batches.tracked);
+        batches.pieces().try_for_each(|piece| self.device.append(file, path, piece))
     }
 
-    /// Makes all that was written survive a loss of power, also what is in earlier files, or was written by an earlier process.
+    /// Makes all batches survive a power loss, including those in earlier segments, and records that in the sync log.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if !self.are_earlier_synced {
-            for (_, path) in files_of(&self.directory)?.range(..self.segment) {
-                match File::open(path) {
-                    // The tables have it by now.
-                    Err(error) if error.kind() == ErrorKind::NotFound => {}
-                    file => file?.sync_data()?,
+            for (_, path) in files_of(&self.directories.wal)?.range(..self.segment.number) {
+                // A segment that is gone was flushed in the meantime.
+                if let Some(file) = if_present(File::open(path))? {
+                    self.device.sync(&file, path)?;
                 }
             }
             self.are_earlier_synced = true;
         }
-        self.file.sync_data()
+        self.device.sync(&self.segment.wal.file, &self.segment.wal.path)?;
+        let after = std::mem::replace(&mut self.synced, self.written);
+        let changes = std::mem::take(&mut self.unsynced_changes);
+        self.record(&Entry::Synced { after, changes })
     }
 
-    /// How long the file is.
+    /// Records a clean shutdown. All batches must have been synced.
+    pub(super) fn close(&self) -> io::Result<()> {
+        self.record(&Entry::Closed)
+    }
+
+    /// Appends an entry to the sync log.
+    fn record(&self, entry: &Entry) -> io::Result<()> {
+        let AppendFile { file, path } = &self.segment.sync_log;
+        let mut frame = [&[0; HEADER_BYTES][..], &self.written.to_le_bytes()].concat();
+        frame = postcard::to_extend(entry, frame).map_err(io::Error::other)?;
+        let (header, body) = frame.split_at_mut(HEADER_BYTES);
+        write_header(header, body.len(), xxh3_64(body));
+        self.device.append(file, path, &frame)?;
+        if entry.needs_sync() { self.device.sync(file, path) } else { Ok(()) }
+    }
+
+    /// The length of the current segment in bytes.
     pub(super) const fn bytes(&self) -> u64 {
-        self.bytes
+        self.segment.bytes
     }
 
+    /// The number of the current segment.
     pub(super) const fn segment(&self) -> u64 {
-        self.segment
-    }
-
-    pub(super) fn directory(&self) -> &Path {
-        &self.directory
+        self.segment.number
     }
 }
 
@@ -134,10 +229,10 @@ fn path_of(directory: &Path, segment: u64) -> PathBuf {
     directory.join(segment.to_string()).with_extension(EXTENSION)
 }
 
-/// The files of a log by their numbers.
+/// The files of a log directory by their segment numbers. A missing directory has none.
 fn files_of(directory: &Path) -> io::Result<SortedMap<u64, PathBuf>> {
     let mut files = SortedMap::new();
-    for entry in fs::read_dir(directory)? {
+    for entry in if_present(fs::read_dir(directory))?.into_iter().flatten() {
         let path = entry?.path();
         let number = path.file_stem().and_then(OsStr::to_str).and_then(|stem| stem.parse().ok());
         if let Some(number) = number.filter(|_| path.extension() == Some(OsStr::new(EXTENSION))) {
@@ -145,78 +240,6 @@ fn files_of(directory: &Path) -> io::Result<SortedMap<u64, PathBuf>> {
         }
     }
     Ok(files)
-}
-
-/// Removes the files up to `segment`; the tables have all that is in them.
-pub(super) fn remove_to(directory: &Path, segment: u64) -> io::Result<()> {
-    for path in files_of(directory)?.range(..=segment).map(|(_, path)| path) {
-        fs::remove_file(path)?;
-    }
-    Ok(())
-}
-
-/// Puts the files up to `segment` aside, for a person to look at.
-pub(super) fn set_aside(directory: &Path, segment: u64, aside: &Path) -> io::Result<()> {
-    fs::create_dir_all(aside)?;
-    for path in files_of(directory)?.range(..=segment).map(|(_, path)| path) {
-        fs::rename(path, aside.join(path.file_name().unwrap_or_default()))?;
-    }
-    Ok(())
-}
-
-/// Reads what the tables lack, which have all batches up to `flushed`. Changes nothing.
-pub(super) fn recover(directory: &Path, flushed: u64) -> io::Result<Recovered> {
-    let mut found = Recovered { last: flushed, ..Recovered::default() };
-    let files = match files_of(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => SortedMap::new(),
-        files => files?,
-    };
-    for (segment, path) in files {
-        found.segment = segment;
-        found.read(&Bytes::from(fs::read(&path)?), path);
-    }
-    Ok(found)
-}
-
-impl Recovered {
-    fn read(&mut self, bytes: &Bytes, path: PathBuf) {
-        let mut at = 0;
-        self.torn = None;
-        while at < bytes.len() {
-            let next = frame_at(bytes, at).filter(|frame| frame.number <= self.last + 1);
-            let Some(frame) = next.or_else(|| self.next_frame(bytes, at)) else {
-                self.torn = Some((path, at));
-                return;
-            };
-            at = frame.end;
-            if frame.number > self.last {
-                self.gaps += u64::from(frame.number > self.last + 1);
-                self.last = frame.number;
-                read_changes(frame.changes, &mut self.recent);
-            }
-        }
-    }
-
-    /// The first batch from a place on that the tables and the log so far lack. Its number is one that can stand there: other
-    /// batches may be part of a value that somebody stored.
-    fn next_frame<'a>(&self, bytes: &'a [u8], from: usize) -> Option<Frame<'a>> {
-        const SHORTEST: usize = HEADER_BYTES + size_of::<u64>();
-        (from..bytes.len()).find_map(|at| {
-            let frame = frame_at(bytes, at).filter(|frame| frame.number > self.last)?;
-            let between = frame.number - self.last - 1;
-            // At the beginning a whole file may be missing before it.
-            (at == 0 || between <= ((at - from) / SHORTEST) as u64).then_some(frame)
-        })
-    }
-
-    /// Cuts off what was not written to its end, so that what is written from now on follows what is whole.
-    pub(super) fn cut(&self) -> io::Result<()> {
-        let Some((path, end)) = &self.torn else { return Ok(()) };
-        tracing::info!(log = %path.display(), end, "cutting off what was not written to its end");
-        let file = OpenOptions::new().write(true).open(path)?;
-        file.set_len(*end as u64)?;
-        file.sync_all()
-    }
 }
 
 /// Batches that are to be written, as the log has them.
@@ -227,6 +250,10 @@ pub(super) struct Batches {
     /// Those, each with the place in `bytes` where it belongs.
     long: Vec<(usize, Bytes)>,
     long_bytes: usize,
+    /// The number of the last batch.
+    last: u64,
+    /// The changes that the sync log records, each with its batch's number.
+    tracked: Vec<(u64, TrackedChange)>,
 }
 
 impl Batches {
@@ -234,7 +261,9 @@ impl Batches {
         let (start, first_long, before) = (self.bytes.len(), self.long.len(), self.len());
         self.bytes.extend([0; HEADER_BYTES]);
         self.bytes.extend(number.to_le_bytes());
+        self.last = number;
         for change in &batch.changes {
+            self.tracked.extend(TrackedChange::of(change).map(|tracked| (number, tracked)));
             let removal = if change.record.is_none() { REMOVAL } else { 0 };
             self.bytes.push(change.table.number() | removal);
             self.bytes.extend(length(change.key.len()));
@@ -257,9 +286,8 @@ impl Batches {
             self.pieces_from(body, first_long).for_each(|piece| hasher.update(piece));
             hasher.digest()
         };
-        let length = length(self.len() - before - HEADER_BYTES);
-        self.bytes[start..][..4].copy_from_slice(&length);
-        self.bytes[start + 4..body].copy_from_slice(&checksum.to_le_bytes());
+        let body_bytes = self.len() - before - HEADER_BYTES;
+        write_header(&mut self.bytes[start..body], body_bytes, checksum);
     }
 
     /// What is to be written, one after the other. Without long records that is one piece at most.
@@ -291,42 +319,61 @@ impl Batches {
     }
 }
 
+fn write_header(header: &mut [u8], body_bytes: usize, checksum: u64) {
+    let (length_field, checksum_field) = header.split_at_mut(size_of::<u32>());
+    length_field.copy_from_slice(&length(body_bytes));
+    checksum_field.copy_from_slice(&checksum.to_le_bytes());
+}
+
 fn length(bytes: usize) -> [u8; 4] {
     u32::try_from(bytes).expect("a batch is shorter than 4 GiB").to_le_bytes()
 }
 
-/// A batch that is whole.
-struct Frame<'a> {
+/// An intact frame.
+pub(super) struct Frame<'a> {
     number: u64,
-    changes: &'a [u8],
-    end: usize,
+    /// The bytes after the number.
+    payload: &'a [u8],
+    /// The offset of the first byte after the frame.
+    pub(super) end: usize,
 }
 
-/// The batch that begins at a place, if a whole one does.
+impl<'a> Frame<'a> {
+    /// The changes of the batch in this frame.
+    pub(super) fn changes(&self) -> impl Iterator<Item = Change<'a>> + use<'a> {
+        let mut rest = self.payload;
+        std::iter::from_fn(move || read_change(&mut rest))
+    }
+}
+
+/// The frame that begins at offset `at`, if an intact one does.
 fn frame_at(bytes: &[u8], at: usize) -> Option<Frame<'_>> {
     let mut rest = bytes.get(at..)?;
     let length = usize::try_from(u32::from_le_bytes(take(&mut rest)?)).ok()?;
     let checksum = u64::from_le_bytes(take(&mut rest)?);
     let body = rest.get(..length)?;
-    let mut changes = body;
-    let number = u64::from_le_bytes(take(&mut changes)?);
+    let mut payload = body;
+    let number = u64::from_le_bytes(take(&mut payload)?);
     let end = at + HEADER_BYTES + length;
-    (xxh3_64(body) == checksum).then_some(Frame { number, changes, end })
+    (xxh3_64(body) == checksum).then_some(Frame { number, payload, end })
 }
 
-/// Takes up the changes of a batch that is as it was written.
-fn read_changes(mut changes: &[u8], recent: &mut Recent) {
-    while !changes.is_empty() {
-        let Some((table, key, record)) = read_change(&mut changes) else {
-            tracing::error!("a batch of the log makes no sense: it was written by another version");
-            return;
-        };
-        recent.set(table, key.into(), record.map(Bytes::copy_from_slice));
-    }
+/// The first intact frame at or after offset `from` whose offset and number `is_plausible` accepts.
+fn next_frame(bytes: &[u8], from: usize, is_plausible: impl Fn(usize, u64) -> bool) -> Option<Frame<'_>> {
+    (from..bytes.len()).find_map(|at| {
+        // The number is tested first: a checksum at every offset of a damaged record would take quadratic time.
+        let number = u64::from_le_bytes(take(&mut bytes.get(at + HEADER_BYTES..)?)?);
+        is_plausible(at, number).then(|| frame_at(bytes, at))?
+    })
+}
+
+/// The frames of a file, up to the first damaged one.
+pub(super) fn frames(file: &[u8]) -> impl Iterator<Item = Frame<'_>> {
+    std::iter::successors(frame_at(file, 0), |frame| frame_at(file, frame.end))
 }
 
 /// Where a change goes, and the record it puts there; `None` if it removes one.
-type Change<'a> = (Table, &'a [u8], Option<&'a [u8]>);
+pub(super) type Change<'a> = (Table, &'a [u8], Option<&'a [u8]>);
 
 fn read_change<'a>(changes: &mut &'a [u8]) -> Option<Change<'a>> {
     let [table] = take(changes)?;
@@ -356,8 +403,7 @@ fn take_slice<'a>(rest: &mut &'a [u8], length: u32) -> Option<&'a [u8]> {
 /// Where the batches of a file end.
 #[cfg(test)]
 pub(crate) fn ends_of_batches(file: &[u8]) -> Vec<usize> {
-    let first = frame_at(file, 0).map(|frame| frame.end);
-    std::iter::successors(first, |end| frame_at(file, *end).map(|frame| frame.end)).collect()
+    frames(file).map(|frame| frame.end).collect()
 }
 
 #[cfg(test)]

@@ -3,22 +3,31 @@
 //! The library tidies up whenever it opens a tree. So what is opened is a copy: the lists of files, which are small, are
 //! copied, and the files themselves, none of which ever changes once it is written, are linked to.
 
+use super::files::if_present;
+use super::tables::{CATALOG, DATABASE, LOSSES};
+use lsm_tree::file::TABLES_FOLDER;
 use std::fs;
 use std::io;
 use std::path::Path;
 
-/// Where the library keeps the files it never changes.
-const TABLES: &str = "tables";
+/// Gives the empty directory `copy` the SSTables of the data directory `root`.
+pub(super) fn mirror_tables(root: &Path, copy: &Path) -> io::Result<()> {
+    for name in [CATALOG, LOSSES] {
+        if_present(fs::copy(root.join(name), copy.join(name)))?;
+    }
+    // There is no tree if the first start was interrupted.
+    if_present(mirror(&root.join(DATABASE), &copy.join(DATABASE))).map(drop)
+}
 
 /// Makes `copy`, which must not exist, a tree with the contents of the one in `database`.
-pub(super) fn mirror(database: &Path, copy: &Path) -> io::Result<()> {
+fn mirror(database: &Path, copy: &Path) -> io::Result<()> {
     fs::create_dir(copy)?;
     for entry in fs::read_dir(database)? {
         let entry = entry?;
         let (from, to) = (entry.path(), copy.join(entry.file_name()));
         if entry.file_type()?.is_dir() {
             mirror(&from, &to)?;
-        } else if database.ends_with(TABLES) {
+        } else if database.ends_with(TABLES_FOLDER) {
             std::os::unix::fs::symlink(fs::canonicalize(&from)?, &to)?;
         } else {
             fs::copy(&from, &to)?;

@@ -3,16 +3,18 @@
 
 mod background;
 mod commit;
-mod damage;
+mod device;
 mod directory;
 mod disk;
+mod files;
 mod log;
+mod losses;
 mod memory;
 mod mirror;
 #[cfg(test)]
 mod platter;
 mod recent;
-mod salvage;
+mod simulated;
 mod tables;
 mod writer;
 
@@ -21,12 +23,16 @@ pub use directory::OpenError;
 pub use disk::{DiskEngine, DiskOptions, Durability};
 #[cfg(test)]
 pub(crate) use log::ends_of_batches;
+pub use losses::{KeyRange, Losses, LostRange};
 pub use memory::MemoryEngine;
 #[cfg(test)]
 pub(crate) use platter::{Fault, Platter};
+pub use simulated::{Damage, DamagedRecords, FileKind, IoFault, SimulatedDisk};
 pub use writer::Appender;
 
 use bytes::Bytes;
+use chinwag_sorted::SortedMap;
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::fmt::Debug;
 use std::path::Path;
@@ -34,7 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The tables an engine keeps. Each maps byte keys to byte records in key order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Table {
     /// Key states, by bucket, position and key.
     Keys,
@@ -127,8 +133,7 @@ pub trait Engine: Send + Sync + Debug {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
     /// Up to `limit` records in key order, from `from` on and below `to` (`None`: to the table's end). Fewer than
-    /// `limit` means there are no more. A stretch that cannot be read because its data is damaged counts as one record,
-    /// an empty one, somewhere in it: no record that was written is empty.
+    /// `limit` means there are no more.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -146,10 +151,33 @@ pub trait Engine: Send + Sync + Debug {
     /// configured; it may be dropped. An empty batch is a barrier: it resolves when all earlier ones have.
     fn commit(&self, batch: Batch) -> Commit;
 
-    /// How many pieces of its own data the engine found damaged when it was opened, and left behind.
-    fn left_behind(&self) -> u64 {
-        0
+    /// True if the engine has found damage since the last call of [`take_losses`](Self::take_losses).
+    fn has_new_losses(&self) -> bool {
+        false
     }
+
+    /// All damage that the engine has found, in this process or an earlier one, and was not told to forget.
+    ///
+    /// Reads in a newly lost range fail with [`ReadError::Salvaging`] until this call, and succeed after it. The caller
+    /// must therefore stop relying on the lost ranges before it reads again.
+    fn take_losses(&self) -> Losses {
+        Losses::default()
+    }
+
+    /// Forgets `handled`, a result of [`take_losses`](Self::take_losses) whose consequences the caller has made durable.
+    fn forget_losses(&self, _handled: &Losses) {}
+
+    /// Salvages the data at which a read last failed with [`ReadError::Salvaging`], and blocks until that is done. The
+    /// engine otherwise does it in the background.
+    ///
+    /// # Errors
+    /// [`ReadError::Io`] if the disk cannot be read or has no space for the salvaged file.
+    fn salvage(&self) -> Result<(), ReadError> {
+        Ok(())
+    }
+
+    /// Lets the engine verify about `bytes` more of its files in the background, and salvage the damaged ones.
+    fn scrub(&self, _bytes: u64) {}
 
     /// Begins to give back the space of so many records that were removed, rather than leave that to later writes. False if it
     /// is not worth the work, or cannot be done now.
@@ -173,6 +201,9 @@ pub trait Engine: Send + Sync + Debug {
 
 /// Records in key order.
 pub type Page = Vec<(Bytes, Bytes)>;
+
+/// All records of [`Table::Meta`], by key.
+type Metadata = SortedMap<Bytes, Bytes>;
 
 /// A key of a table. A short one needs no memory of its own, and is compared without following a pointer.
 pub(crate) type Place = SmallVec<[u8; 40]>;
@@ -207,7 +238,8 @@ impl Batch {
         self.changes.push(Change { table, key: Place::from_slice(key.as_ref()), record: None });
     }
 
-    /// Asks that this batch survive a loss of power, whatever the engine's configured durability.
+    /// Asks that this batch survive a loss of power, whatever the engine's configured durability. The disk engine does
+    /// that for every batch that changes [`Table::Meta`].
     #[must_use]
     pub const fn synced(mut self) -> Self {
         self.sync = true;
@@ -235,13 +267,20 @@ impl Batch {
 /// Why a read failed. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// What the engine itself keeps on disk is damaged where the read went. The record is lost here; other replicas
-    /// have it.
+    /// The record does not match its checksum. It is lost here; other replicas have it.
     #[error("damaged data in table {}: {reason}", .table.name())]
     Damaged {
         /// The table that was read.
         table: Table,
         /// The engine's words.
+        reason: String,
+    },
+    /// The read met a corrupt file, which the engine is salvaging. Try again in a few seconds, or at another replica.
+    #[error("corrupt data in table {} is being salvaged ({reason}); try again in a few seconds", .table.name())]
+    Salvaging {
+        /// The table that was read.
+        table: Table,
+        /// The kind of corruption.
         reason: String,
     },
     /// The operating system refused to read. Trying again may help; if not, the disk needs a person.

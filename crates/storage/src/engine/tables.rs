@@ -1,24 +1,28 @@
-//! Owns the sorted tables: what the log grows too long for. They are one tree of `lsm-tree`, which leaves the log to
-//! its user. Refuses to take anything but a whole stretch of the log, so that what the tables hold is always what
-//! the directory once held.
+//! The SSTables: one tree of the library `lsm-tree`, which leaves the write-ahead log to its user.
 //!
-//! A key in the tree begins with the number of its table. Beside the records stands the number of the last batch that
-//! was added.
+//! Each key in the tree begins with the number of its table. One further key holds the number of the last batch that was
+//! flushed. A flush adds a whole memtable atomically, so the SSTables always hold the state after some batch, apart from
+//! the ranges that [`salvage`] reports as lost.
 
-use super::damage;
+mod catalog;
+mod file;
+mod salvage;
+
+pub(super) use file::intact_blocks;
+pub(super) use salvage::{CATALOG, DATABASE, LOSSES};
+
+use super::losses::{KeyRange, Losses, LostRange};
 use super::recent::Recent;
 use super::{ReadError, Table};
-use crate::format;
 use bytes::Bytes;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{CompressionPolicy, PinningPolicy};
-use lsm_tree::{
-    AbstractTree, AnyTree, Cache, CompressionType, Config, Guard, IterGuardImpl, SeqNo, SequenceNumberCounter,
-};
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SeqNo, SequenceNumberCounter};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use salvage::{Inventory, Replacement};
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Bytes of each file that a compaction writes. Small files keep what it writes before it may delete, and so the reserve,
@@ -36,113 +40,254 @@ const NO_SNAPSHOT: SeqNo = SeqNo::MAX;
 /// Where the number of the last batch stands, beyond all tables.
 const LAST_BATCH: &[u8] = &[u8::MAX];
 
-/// Tables in a directory of their own.
+/// The SSTables of a data directory.
 pub(super) struct Tables {
+    root: PathBuf,
+    cache_bytes: u64,
+    /// Shared by flushes and compactions, and held exclusively by salvage.
+    maintenance: RwLock<()>,
+    inventory: Mutex<Inventory>,
+    current: RwLock<Current>,
+}
+
+/// The state that reads depend on.
+struct Current {
     tree: AnyTree,
+    /// The damage that the store has not been told of. Reads in its ranges fail.
+    unreported: Losses,
+    /// True if salvage has replaced a file since the tree was opened.
+    needs_reopening: bool,
 }
 
 impl Tables {
-    /// Opens the tables in `path`, making them if there are none, with so many bytes of memory for what was read last.
-    pub(super) fn open(path: &Path, cache_bytes: u64) -> Result<Self, lsm_tree::Error> {
-        let (seqno, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-        let compression = CompressionPolicy::all(CompressionType::Lz4);
-        let tree = Config::new(path, seqno.clone(), visible.clone())
-            .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
-            .data_block_compression_policy(compression)
-            // Otherwise a get that misses the cache reads a file's whole filter and index.
-            .filter_block_partitioning_policy(PinningPolicy::all(true))
-            .index_block_partitioning_policy(PinningPolicy::all(true))
-            .open()?;
-        let next = tree.get_highest_seqno().map_or(1, |highest| highest + 1);
-        seqno.fetch_max(next);
-        visible.fetch_max(next);
-        Ok(Self { tree })
+    /// Opens the SSTables in the data directory `root`, creating them if there are none. `cache_bytes` is the size of the
+    /// block cache.
+    pub(super) fn open(root: &Path, cache_bytes: u64) -> lsm_tree::Result<Self> {
+        let (inventory, tree) = Inventory::open(root, cache_bytes)?;
+        Ok(Self {
+            root: root.to_owned(),
+            cache_bytes,
+            maintenance: RwLock::new(()),
+            inventory: Mutex::new(inventory),
+            current: RwLock::new(Current { tree, unreported: Losses::default(), needs_reopening: false }),
+        })
     }
 
-    /// The number of the last batch that was added; `None` if these tables are new.
-    pub(super) fn last_batch(&self) -> Result<Option<u64>, ReadError> {
-        let number =
-            self.tree.get(LAST_BATCH, SeqNo::MAX).map_err(|error| read_error(Table::Meta, &error))?;
-        Ok(number.and_then(|number| number.as_ref().try_into().ok()).map(u64::from_le_bytes))
+    /// The number of the last batch that was flushed, or 0 if none was.
+    pub(super) fn last_batch(&self) -> Result<u64, ReadError> {
+        let stored =
+            self.tree().get(LAST_BATCH, SeqNo::MAX).map_err(|error| read_error(Table::Meta, &error))?;
+        let stored = stored.and_then(|number| number.as_ref().try_into().ok()).map_or(0, u64::from_le_bytes);
+        // Either copy of the number may be behind: the tree's after salvage, the catalog's after a crash.
+        let mut inventory = self.inventory.lock();
+        inventory.advance(stored);
+        Ok(inventory.last_batch())
     }
 
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        let record = self.tree.get(place(table, key), SeqNo::MAX);
+        let current = self.current.read();
+        current.check_readable(table, |lost| lost.contains(key))?;
+        let record = current.tree.get(place(table, key), SeqNo::MAX);
         Ok(record.map_err(|error| read_error(table, &error))?.map(Bytes::from))
     }
 
-    /// The records from `from` on and below `to`.
-    pub(super) fn range(&self, table: Table, from: &[u8], to: Option<&[u8]>) -> Stored<'_> {
-        let to = to.map_or_else(|| vec![table.number() + 1], |to| place(table, to));
-        let next = Bytes::copy_from_slice(from);
-        let records = self.iterate(table, &next, &to);
-        Stored { tables: self, table, records, next, to, damage: None }
+    /// The records of `table` in `keys`, in key order. The caller must stop at the first error.
+    pub(super) fn range(
+        &self,
+        table: Table,
+        keys: &KeyRange,
+    ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> + use<>, ReadError> {
+        let current = self.current.read();
+        current.check_readable(table, |lost| lost.overlaps(keys))?;
+        let KeyRange { from, to } = within_tree(table, keys);
+        let to = to.unwrap_or_default().max(from.clone());
+        Ok(current.tree.range(from..to, SeqNo::MAX, None).map(move |entry| match entry.into_inner() {
+            Ok((place, record)) => Ok((Bytes::from(place).slice(1..), Bytes::from(record))),
+            Err(error) => Err(read_error(table, &error)),
+        }))
     }
 
-    fn iterate(&self, table: Table, from: &[u8], to: &[u8]) -> Records {
-        let from = place(table, from);
-        let upper = if *to < *from { &from[..] } else { to };
-        self.tree.range::<&[u8], _>((Bound::Included(&from[..]), Bound::Excluded(upper)), SeqNo::MAX, None)
-    }
-
-    /// Adds what the log said last on every key, up to the batch with this number, at once or not at all. It survives a loss of
-    /// power.
-    pub(super) fn add(&self, recent: &Recent, last_batch: u64) -> Result<(), lsm_tree::Error> {
+    /// Flushes a memtable whose last batch has the number `last_batch`, atomically and durably.
+    pub(super) fn add(&self, recent: &Recent, last_batch: u64) -> lsm_tree::Result<()> {
         self.fill(recent.all(), last_batch)
     }
 
-    /// Adds records, and removals of some, which come in the order of tables and keys.
-    pub(super) fn fill(
+    /// Adds records and tombstones, which must be in order of table and key.
+    fn fill(
         &self,
         records: impl IntoIterator<Item = (Table, impl AsRef<[u8]>, Option<Bytes>)>,
         last_batch: u64,
-    ) -> Result<(), lsm_tree::Error> {
-        let mut added = self.tree.ingestion()?;
-        for (table, key, record) in records {
-            match record {
-                Some(record) => added.write(place(table, key.as_ref()), record)?,
-                None => added.write_tombstone(place(table, key.as_ref()))?,
+    ) -> lsm_tree::Result<()> {
+        self.change(|tree| {
+            let mut added = tree.ingestion()?;
+            for (table, key, record) in records {
+                match record {
+                    Some(record) => added.write(place(table, key.as_ref()), record)?,
+                    None => added.write_tombstone(place(table, key.as_ref()))?,
+                }
             }
-        }
-        added.write(LAST_BATCH, last_batch.to_le_bytes())?;
-        added.finish()
+            added.write(LAST_BATCH, last_batch.to_le_bytes())?;
+            added.finish()?;
+            self.inventory.lock().advance(last_batch);
+            Ok(())
+        })
     }
 
-    /// Merges files until there is nothing to merge, or `go_on` says no. So many bytes of the disk are `free`.
-    pub(super) fn compact(&self, free: u64, go_on: impl Fn() -> bool) -> Result<(), lsm_tree::Error> {
+    /// Runs one step of compaction, given the disk's `free` bytes. Returns false if there was nothing to compact.
+    pub(super) fn compact(&self, free: u64) -> lsm_tree::Result<bool> {
         let additions = if free < ROOMY_BYTES { ADDITIONS_MERGED_TIGHT } else { ADDITIONS_MERGED };
         let strategy =
             Arc::new(Leveled::default().with_table_target_size(FILE_BYTES).with_l0_threshold(additions));
-        let files = || (0..7).map(|level| self.tree.level_table_count(level)).collect::<Vec<_>>();
-        loop {
-            let before = (files(), self.tree.disk_space());
-            self.tree.compact(strategy.clone(), NO_SNAPSHOT)?;
-            if !go_on() || before == (files(), self.tree.disk_space()) {
-                return Ok(());
-            }
-        }
+        self.change(|tree| {
+            let shape =
+                || (Vec::from_iter((0..7).map(|level| tree.level_table_count(level))), tree.disk_space());
+            let before = shape();
+            tree.compact(strategy, NO_SNAPSHOT)?;
+            Ok(before != shape())
+        })
     }
 
     /// Merges all files into new ones without what was removed or overwritten. Meanwhile both are on disk.
-    pub(super) fn rewrite(&self) -> Result<(), lsm_tree::Error> {
-        self.tree.major_compact(FILE_BYTES, NO_SNAPSHOT)
+    pub(super) fn rewrite(&self) -> lsm_tree::Result<()> {
+        self.change(|tree| tree.major_compact(FILE_BYTES, NO_SNAPSHOT))
+    }
+
+    /// Runs `change`, which may add and remove files, and then updates the catalog.
+    fn change<T>(&self, change: impl FnOnce(&AnyTree) -> lsm_tree::Result<T>) -> lsm_tree::Result<T> {
+        let _shared = self.maintenance.read();
+        let tree = self.tree();
+        let version = tree.current_version().id();
+        let result = change(&tree)?;
+        if tree.current_version().id() != version {
+            self.inventory.lock().update_catalog(&tree)?;
+        }
+        Ok(result)
+    }
+
+    /// Verifies the files that may contain keys of `suspect`, and salvages the damaged ones. `None` means all files.
+    pub(super) fn salvage(&self, suspect: Option<&LostRange>) -> lsm_tree::Result<()> {
+        let keys = suspect.map_or(KeyRange::ALL, |suspect| within_tree(suspect.table, &suspect.keys));
+        let files = self.inventory.lock().files_within(&keys);
+        files.iter().try_for_each(|file| self.verify_file(file.id).map(drop))?;
+        self.reopen_if_needed(&self.maintenance.write())
+    }
+
+    /// Verifies the first file whose id is `from` or higher, and salvages it if it is damaged. Returns the file's id and
+    /// its length in bytes, or `None` if there is no such file.
+    pub(super) fn verify_file(&self, from: u64) -> lsm_tree::Result<Option<(u64, u64)>> {
+        let next_file = || self.inventory.lock().file_from(from);
+        let Some(file) = next_file() else { return Ok(None) };
+        // Reading an intact file does not hold up flushes.
+        let path = salvage::path_of(&self.root, &file);
+        if !file.matches(&path).inspect_err(|error| self.report_unreadable(&path, error))? {
+            let exclusive = self.maintenance.write();
+            // A compaction may have removed the file in the meantime.
+            self.inventory.lock().update_catalog(&self.tree())?;
+            if let Some(file) = next_file()
+                && let Some(replacement) = Replacement::prepare(&self.root, &file)?
+            {
+                let mut inventory = self.inventory.lock();
+                self.current.write().expect_replacement(&replacement.losses);
+                inventory.replace(replacement)?;
+            }
+            self.reopen_if_needed(&exclusive)?;
+        }
+        Ok(Some((file.id, std::fs::metadata(path).map_or(0, |metadata| metadata.len()))))
+    }
+
+    /// Reports a file that the system cannot read. The file is kept, because the error may be temporary.
+    fn report_unreadable(&self, path: &Path, error: &io::Error) {
+        let mut losses = Losses::default();
+        losses.report(format!("cannot read SSTable {}: {error}", path.display()));
+        let mut inventory = self.inventory.lock();
+        self.current.write().unreported.append(losses.clone());
+        // The report claims no loss, so it need not reach a disk that is failing.
+        inventory.add_losses(losses).ok();
+    }
+
+    fn reopen_if_needed(&self, _exclusive: &RwLockWriteGuard<'_, ()>) -> lsm_tree::Result<()> {
+        if self.current.read().needs_reopening {
+            let tree = open_tree(&self.root, self.cache_bytes)?;
+            self.inventory.lock().update_catalog(&tree)?;
+            let mut current = self.current.write();
+            current.tree = tree;
+            current.needs_reopening = false;
+        }
+        Ok(())
+    }
+
+    /// Adds damage that was found outside the SSTables to the report, durably.
+    pub(super) fn add_losses(&self, losses: Losses) -> io::Result<()> {
+        self.inventory.lock().add_losses(losses)
+    }
+
+    /// True if salvage has found damage since the last call of [`take_losses`](Self::take_losses).
+    pub(super) fn has_unreported_losses(&self) -> bool {
+        !self.current.read().unreported.is_empty()
+    }
+
+    /// See [`Engine::take_losses`](super::Engine::take_losses).
+    pub(super) fn take_losses(&self) -> Losses {
+        let inventory = self.inventory.lock();
+        self.current.write().unreported = Losses::default();
+        inventory.losses().clone()
+    }
+
+    /// See [`Engine::forget_losses`](super::Engine::forget_losses).
+    pub(super) fn forget_losses(&self, handled: &Losses) -> io::Result<()> {
+        self.inventory.lock().forget_losses(handled)
     }
 
     /// How long the files are together.
     pub(super) fn bytes(&self) -> u64 {
-        self.tree.disk_space()
+        self.tree().disk_space()
     }
 
     /// About how many records there are, overwritten and removed ones included.
     pub(super) fn len_about(&self) -> usize {
-        self.tree.approximate_len()
+        self.tree().approximate_len()
+    }
+
+    fn tree(&self) -> AnyTree {
+        self.current.read().tree.clone()
+    }
+}
+
+impl Current {
+    /// Fails if `is_read` is true for a range of `table` whose loss the store has not been told of.
+    fn check_readable(&self, table: Table, is_read: impl Fn(&KeyRange) -> bool) -> Result<(), ReadError> {
+        if self.unreported.ranges_of(table).any(is_read) {
+            return Err(ReadError::Salvaging { table, reason: "a corrupt block was dropped".to_owned() });
+        }
+        Ok(())
+    }
+
+    fn expect_replacement(&mut self, losses: &Losses) {
+        self.unreported.append(losses.clone());
+        self.needs_reopening = true;
     }
 }
 
 impl fmt::Debug for Tables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tables").field("files", &self.tree.table_count()).finish_non_exhaustive()
+        f.debug_struct("Tables").field("root", &self.root).finish_non_exhaustive()
     }
+}
+
+fn open_tree(root: &Path, cache_bytes: u64) -> lsm_tree::Result<AnyTree> {
+    let seqno = SequenceNumberCounter::default();
+    let visible = SequenceNumberCounter::default();
+    let tree = Config::new(root.join(DATABASE), seqno.clone(), visible.clone())
+        .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
+        .data_block_compression_policy(CompressionPolicy::all(file::COMPRESSION))
+        // Otherwise a get that misses the cache reads a file's whole filter and index.
+        .filter_block_partitioning_policy(PinningPolicy::all(true))
+        .index_block_partitioning_policy(PinningPolicy::all(true))
+        .open()?;
+    let next = tree.get_highest_seqno().map_or(1, |highest| highest + 1);
+    seqno.fetch_max(next);
+    visible.fetch_max(next);
+    Ok(tree)
 }
 
 /// Where a key of a table is in the tree.
@@ -150,61 +295,33 @@ fn place(table: Table, key: &[u8]) -> Vec<u8> {
     [&[table.number()], key].concat()
 }
 
-type Records = Box<dyn DoubleEndedIterator<Item = IterGuardImpl> + Send>;
-
-/// The stored records of an interval of a table, past whatever is damaged: such a stretch is one empty record.
-pub(super) struct Stored<'a> {
-    tables: &'a Tables,
-    table: Table,
-    records: Records,
-    /// Where the next record may be.
-    next: Bytes,
-    /// Where they end, in the tree.
-    to: Vec<u8>,
-    /// What was passed, if anything.
-    pub(super) damage: Option<ReadError>,
+/// The tree's keys for a range of one table's keys.
+fn within_tree(table: Table, keys: &KeyRange) -> KeyRange {
+    let to = keys.to.as_ref().map_or_else(|| vec![table.number() + 1], |to| place(table, to));
+    KeyRange { from: place(table, &keys.from).into(), to: Some(to.into()) }
 }
 
-impl Stored<'_> {
-    fn pass_damage(&mut self, damage: ReadError) -> (Bytes, Bytes) {
-        let readable = |place: &[u8]| {
-            let first = self.tables.iterate(self.table, place, &self.to).next();
-            first.is_none_or(|entry| entry.into_inner().is_ok())
-        };
-        let (unreadable, next) = damage::past(&self.next, readable);
-        tracing::debug!(%damage, from = ?self.next, to = ?unreadable, "records cannot be read");
-        self.damage = Some(damage);
-        // Nothing is left above a place beyond all others.
-        self.next = next.unwrap_or_else(|| Bytes::from_static(&[u8::MAX; 64]));
-        self.records = self.tables.iterate(self.table, &self.next, &self.to);
-        (unreadable, Bytes::new())
-    }
+/// Splits a range of the tree's keys into one range for each table that it overlaps.
+pub(super) fn split_by_table(range: &KeyRange) -> impl Iterator<Item = LostRange> {
+    Table::ALL.into_iter().filter_map(|table| {
+        let KeyRange { from, to } = range.intersection(&KeyRange::prefixed(&[table.number()]))?;
+        let to = to.filter(|to| to[0] == table.number()).map(|to| to.slice(1..));
+        Some(LostRange { table, keys: KeyRange { from: from.slice(1..), to } })
+    })
 }
 
-impl Iterator for Stored<'_> {
-    type Item = Result<(Bytes, Bytes), ReadError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        Some(match self.records.next()?.into_inner() {
-            Ok((place, record)) => {
-                let key = Bytes::from(place).slice(1..);
-                self.next = format::successor(&key);
-                Ok((key, Bytes::from(record)))
-            }
-            Err(error) => match read_error(self.table, &error) {
-                damage @ ReadError::Damaged { .. } => Ok(self.pass_damage(damage)),
-                error @ (ReadError::Io { .. } | ReadError::Refused(_)) => Err(error),
-            },
-        })
-    }
-}
-
-pub(super) fn read_error(table: Table, error: &lsm_tree::Error) -> ReadError {
+fn read_error(table: Table, error: &lsm_tree::Error) -> ReadError {
     let reason = in_words(error);
-    match error {
-        lsm_tree::Error::Io(_) => ReadError::Io { table, reason },
-        _ => ReadError::Damaged { table, reason },
+    if is_corruption(error) {
+        ReadError::Salvaging { table, reason }
+    } else {
+        ReadError::Io { table, reason }
     }
+}
+
+/// True if the error means that a file is corrupt, truncated or missing.
+pub(super) fn is_corruption(error: &lsm_tree::Error) -> bool {
+    !matches!(error, lsm_tree::Error::Io(error) if !is_damage(error))
 }
 
 /// What the library means, for a person: its own texts are what a debugger would print.
@@ -225,7 +342,7 @@ pub(super) fn in_words(error: &lsm_tree::Error) -> String {
 }
 
 /// Whether an I/O error says that a file is missing or cut short, rather than out of reach.
-pub(super) fn is_damage(error: &io::Error) -> bool {
+fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
 }
 
@@ -257,7 +374,7 @@ mod tests {
         }
         tables.rewrite().unwrap();
         assert_eq!(
-            (tables.len_about(), std::fs::read_dir(directory.path().join("tables")).unwrap().count()),
+            (tables.len_about(), std::fs::read_dir(directory.path().join("db/tables")).unwrap().count()),
             (1, 1)
         );
     }

@@ -189,6 +189,20 @@ fn a_directory_serves_one_engine_at_a_time() {
 }
 
 #[test]
+fn a_store_without_its_mark_says_how_to_restore_it() {
+    let directory = TempDir::new().unwrap();
+    let open = || DiskEngine::open(directory.path(), DiskOptions::default()).map(drop);
+    open().unwrap();
+    let mark = directory.path().join("chinwag-store");
+    std::fs::write(&mark, "xx").unwrap();
+    assert!(matches!(open(), Err(OpenError::Unmarked { .. })));
+    std::fs::remove_file(&mark).unwrap();
+    let message = open().unwrap_err().to_string();
+    std::fs::write(&mark, message.split('"').nth(1).unwrap()).unwrap();
+    open().unwrap();
+}
+
+#[test]
 fn a_directory_of_something_else_is_left_alone() {
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("thesis.tex"), "years of work").unwrap();
@@ -238,7 +252,7 @@ fn noise(seed: u32) -> Vec<u8> {
 }
 
 #[test]
-fn damage_below_the_records_is_an_error() {
+fn a_corrupt_block_is_an_error_until_its_loss_is_reported() {
     let directory = TempDir::new().unwrap();
     let open = || DiskEngine::open(directory.path(), DiskOptions::default());
     let engine = open().unwrap();
@@ -250,24 +264,34 @@ fn damage_below_the_records_is_an_error() {
     drop(engine);
     flip_in_table(&directory, &noise(1)[..20]);
     let engine = open().unwrap();
-    assert!(matches!(engine.get(Table::Keys, b"k"), Err(ReadError::Damaged { table: Table::Keys, .. })));
-    let page = engine.scan(Table::Keys, b"", None, 9).unwrap();
-    assert!(
-        matches!(&page[..], [(_, record)] if record.is_empty()),
-        "a stretch that cannot be read: {page:?}"
-    );
+    assert!(matches!(engine.get(Table::Keys, b"k"), Err(ReadError::Salvaging { table: Table::Keys, .. })));
     assert_eq!(engine.get(Table::Meta, b"k").unwrap(), Some("1".into()), "the rest can be read");
+    engine.salvage().unwrap();
+    assert!(engine.has_new_losses());
+    assert!(
+        engine.scan(Table::Keys, b"", None, 9).is_err(),
+        "a lost record is not absent until the store knows"
+    );
+    let losses = engine.take_losses();
+    assert_eq!(losses.ranges, [LostRange { table: Table::Keys, keys: KeyRange::single(b"k") }]);
+    assert_eq!(scan(&engine, "", None, 9), "");
     drop(engine);
-    assert_eq!(scan(&open().unwrap(), "", None, 9), "", "it is left behind");
+
+    let engine = open().unwrap();
+    assert_eq!(engine.take_losses(), losses, "the report survives until it is forgotten");
+    engine.forget_losses(&losses);
+    drop(engine);
+    assert!(open().unwrap().take_losses().is_empty());
 
     std::fs::write(directory.path().join("db/current"), "").unwrap();
+    std::fs::write(directory.path().join("catalog"), "").unwrap();
     let error = open().unwrap_err();
-    assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+    assert!(matches!(error, OpenError::Damaged { .. }), "both copies of the manifest are damaged: {error}");
 }
 
-/// A merge reads all of its files, and may be the first to.
+/// A compaction reads all of its files, and may be the first to.
 #[test]
-fn what_stops_a_merge_is_left_behind_at_the_next_start() {
+fn a_corrupt_block_that_stops_a_compaction_is_salvaged() {
     let directory = TempDir::new().unwrap();
     let open = || DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
     let engine = open();
@@ -277,24 +301,21 @@ fn what_stops_a_merge_is_left_behind_at_the_next_start() {
         engine.commit(batch).wait().unwrap();
         engine.flush();
     };
-    (1..=3).for_each(|round| flush(&engine, round));
+    (1..=2).for_each(|round| flush(&engine, round));
     drop(engine);
     flip_in_table(&directory, &noise(2)[..20]);
 
     let engine = open();
-    let mut rounds = 4..;
-    while !directory.path().join("damaged").exists() {
+    let mut rounds = 3..;
+    while !engine.has_new_losses() {
         rounds.by_ref().take(1).for_each(|round| flush(&engine, round));
     }
     engine.commit(batch(&[(Table::Meta, "k", Some("1"))])).wait().expect("the member goes on");
     drop(engine);
 
-    let engine = open();
-    let keys = engine.scan(Table::Keys, b"", None, usize::MAX).unwrap().into_iter().map(|(key, _)| key);
-    // The library reads one record ahead, so the one before a block that cannot be read goes with it.
-    let kept = (3..rounds.start).map(|round| format!("a{round:05}"));
+    let keys = open().scan(Table::Keys, b"", None, usize::MAX).unwrap().into_iter().map(|(key, _)| key);
+    let kept = (1..rounds.start).filter(|&round| round != 2).map(|round| format!("a{round:05}"));
     assert_eq!(keys.collect::<SortedSet<_>>(), kept.map(Bytes::from).collect());
-    assert!(!directory.path().join("damaged").exists());
 }
 
 #[test]

@@ -74,6 +74,7 @@ impl Replica {
             self.counters.bad_records += 1;
             let place = format::in_words(table, place);
             tracing::error!(table = table.name(), %place, %bad, "a record is damaged; treated as absent");
+            self.last_corruption = Some(format!("a record in table {} is corrupt: {bad}", table.name()));
         }
         is_new
     }

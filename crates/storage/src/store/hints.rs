@@ -211,6 +211,11 @@ impl Backlogs {
         Ok(())
     }
 
+    /// Forgets all totals, to be recovered anew.
+    pub(super) fn clear(&mut self) {
+        self.targets.clear();
+    }
+
     /// Forgets a target's totals, to be recovered anew.
     fn forget(&mut self, target: u64) {
         self.targets.remove(&target);

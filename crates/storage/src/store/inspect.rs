@@ -54,8 +54,8 @@ pub struct Size {
 /// Something that is wrong.
 #[derive(Debug, Clone)]
 pub struct Fault {
-    /// In which table.
-    pub table: Table,
+    /// The table of the faulty record. `None` if the fault is in a file and not in one record.
+    pub table: Option<Table>,
     /// Where in it, for a person; `None` if that is not known.
     pub place: Option<String>,
     /// What.
@@ -93,18 +93,31 @@ pub enum Item<'a> {
 /// [`ReadError::Io`] and [`ReadError::Refused`]; damage is not an error but a finding.
 pub fn inspect(engine: &dyn Engine, mut visit: impl FnMut(Item<'_>)) -> Result<Inspection, ReadError> {
     let mut found = Inspection::default();
-    for _ in 0..engine.left_behind() {
-        found.fault(
-            Table::Keys,
-            None,
-            "parts of the log are damaged or gone, and some writes are lost with them",
-        );
+    let losses = engine.take_losses();
+    for corruption in &losses.corruptions {
+        found.fault(None, None, corruption);
     }
+    if losses.is_tail_uncertain {
+        let reason = "the end of the write-ahead log is incomplete, after a crash or through corruption";
+        found.fault(None, None, reason);
+    }
+    // The keys come after the metadata, which says how they belong to replica groups.
     found.look_at_meta(engine, &mut visit)?;
-    found.look_at_clocks(engine, &mut visit)?;
-    found.look_at_keys(engine, &mut visit)?;
-    found.look_at_hints(engine, &mut visit)?;
-    found.look_at_the_rest(engine, &mut visit)?;
+    for table in Table::ALL {
+        match table {
+            Table::Meta => {}
+            Table::Keys => found.look_at_keys(engine, &mut visit)?,
+            Table::Hints => found.look_at_hints(engine, &mut visit)?,
+            Table::Clocks => found.look_at_clocks(engine, &mut visit)?,
+            Table::Sums => found.verify(engine, table, &mut visit, format::open::<SumBody>)?,
+            Table::Marks => found.verify(engine, table, &mut visit, format::open::<()>)?,
+            Table::Registers | Table::Absences | Table::Index | Table::Journal => {
+                let check =
+                    |table, key: &[u8], record: &[u8]| format::checked_body(table, key, record).map(drop);
+                found.verify(engine, table, &mut visit, check)?;
+            }
+        }
+    }
     Ok(found)
 }
 
@@ -132,7 +145,7 @@ impl Inspection {
             self.report(Table::Meta, &place, read);
         }
         if self.identity.is_none() {
-            self.fault(Table::Meta, None, "the directory does not know who it is");
+            self.fault(Some(Table::Meta), None, "the directory does not know who it is");
         }
         Ok(())
     }
@@ -221,25 +234,19 @@ impl Inspection {
         Ok(())
     }
 
-    fn look_at_the_rest(
+    /// Counts the records of `table`, and reports those that `open` rejects.
+    fn verify<T>(
         &mut self,
         engine: &dyn Engine,
+        table: Table,
         visit: &mut impl FnMut(Item<'_>),
+        open: impl Fn(Table, &[u8], &[u8]) -> Result<T, BadRecord>,
     ) -> Result<(), ReadError> {
-        for table in
-            [Table::Sums, Table::Marks, Table::Registers, Table::Absences, Table::Index, Table::Journal]
-        {
-            let mut records = Records::new(table, Bytes::new(), None);
-            while let Some((place, record)) = records.next(engine)? {
-                self.count(table, &place, &record);
-                visit(Item::Other);
-                let read = match table {
-                    Table::Sums => format::open::<SumBody>(table, &place, &record).map(drop),
-                    Table::Marks => format::open::<()>(table, &place, &record),
-                    _ => format::checked_body(table, &place, &record).map(drop),
-                };
-                self.report(table, &place, read);
-            }
+        let mut records = Records::new(table, Bytes::new(), None);
+        while let Some((place, record)) = records.next(engine)? {
+            self.count(table, &place, &record);
+            visit(Item::Other);
+            self.report(table, &place, open(table, &place, &record).map(drop));
         }
         Ok(())
     }
@@ -264,14 +271,14 @@ impl Inspection {
 
     fn report(&mut self, table: Table, place: &Bytes, read: Result<(), BadRecord>) {
         if let Err(bad) = read {
-            self.fault(table, Some(place), &bad.to_string());
+            self.fault(Some(table), Some(place), &bad.to_string());
         }
     }
 
-    fn fault(&mut self, table: Table, place: Option<&Bytes>, reason: &str) {
+    fn fault(&mut self, table: Option<Table>, place: Option<&Bytes>, reason: &str) {
         self.fault_count += 1;
         if self.faults.len() < FAULTS_MAX {
-            let place = place.map(|place| format::in_words(table, place));
+            let place = table.zip(place).map(|(table, place)| format::in_words(table, place));
             self.faults.push(Fault { table, place, reason: reason.to_owned() });
         }
     }

@@ -94,6 +94,18 @@ impl Journals {
         Ok(entries.filter(|it| it[0].0 == offset).map(|mut it| it.split_off(1)))
     }
 
+    /// Skips one number in each journal, so that no reader continues across changes that may have been lost.
+    pub(super) fn record_gap(&self) {
+        let mut heads = self.heads.lock();
+        let mut batch = Batch::default();
+        for (&bucket, head) in heads.iter_mut() {
+            *head = head.wrapping_add(1);
+            self.append(&mut batch, bucket, head, &[]);
+        }
+        drop(self.engine.commit(batch));
+        self.waker.get().inspect(|waker| waker.wake_by_ref());
+    }
+
     /// Commits a batch that changes these keys.
     pub(super) fn commit<'a>(
         &self,

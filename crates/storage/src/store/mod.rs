@@ -16,11 +16,13 @@ mod journal;
 mod latest;
 mod opening;
 mod ownership;
+mod recovery;
 mod registers;
 mod replica;
 mod rule;
 mod saved;
 mod scan;
+mod vote_damage;
 mod young;
 
 pub use bound::Bound;
@@ -33,12 +35,14 @@ pub use inspect::{Fault, Inspection, Item, Size, inspect};
 pub use journal::{Journals, Offset};
 pub use opening::{StoreOpenError, StoreOptions};
 pub use ownership::Dropped;
+pub use recovery::Recovery;
 pub use registers::{RegisterBatch, RegisterPage, RegisterTables};
 pub use saved::Scrubbed;
 pub use scan::StatePage;
+pub use vote_damage::Integrity;
 
 use crate::backup::{BackupCursor, BackupPage, backup_page};
-use crate::engine::{Batch, CloseError, Commit, Engine, ReadError, Refusal};
+use crate::engine::{Batch, CloseError, Commit, Engine, ReadError, Refusal, Table};
 use crate::key::StoreKey;
 use crate::version::{Actor, Causal, Dot, Draft, KeyState, Stamp, TreeClocks};
 use bytes::Bytes;
@@ -111,8 +115,7 @@ pub enum Change {
 /// What happened to this store since it was opened, counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Records found damaged, and how often batches were missing in the log when it was opened. Each record was treated as absent;
-    /// the other replicas can fill it in again.
+    /// Corrupt records and files that were found. The other replicas refill the records that were lost with them.
     pub bad_records: u64,
     /// Dots met with two contents: evidence of a directory used twice. Nothing was lost; a person should look.
     pub skewed_dots: u64,
@@ -142,7 +145,9 @@ impl From<ReadError> for WriteError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Refused(refusal) => Self::Refused(refusal),
-            ReadError::Damaged { .. } | ReadError::Io { .. } => Self::Read(error),
+            ReadError::Damaged { .. } | ReadError::Salvaging { .. } | ReadError::Io { .. } => {
+                Self::Read(error)
+            }
         }
     }
 }
@@ -301,20 +306,39 @@ impl Store {
         self.engine.admit()
     }
 
-    /// The same for what is small or makes room, and may take from the reserve of a full disk.
+    /// Like [`admit`](Self::admit), for changes that free space and may therefore use the reserve of a full disk.
     fn admit_from_reserve(&self) -> Result<(), Refusal> {
+        admit_from_reserve(&*self.engine)
+    }
+
+    /// Like [`admit`](Self::admit), for metadata. Metadata changes are small and rare, and callers cannot postpone them,
+    /// so they are queued even while the disk is full, busy or stalled.
+    fn admit_metadata(&self) -> Result<(), Refusal> {
         match self.engine.admit() {
-            Err(Refusal::NoSpace { .. }) => Ok(()),
-            admitted => admitted,
+            Ok(()) | Err(Refusal::NoSpace { .. } | Refusal::Busy | Refusal::Hangs { .. }) => Ok(()),
+            Err(refusal @ (Refusal::Poisoned | Refusal::Closed)) => Err(refusal),
         }
     }
 
     /// A page of everything that is stored, for a backup.
     ///
     /// # Errors
-    /// See [`ReadError`].
+    /// See [`ReadError`]. If records were lost since the first page, the backup must be started again: its replica clocks
+    /// would cover writes that it lacks.
     pub fn backup_page(&self, cursor: Option<&BackupCursor>) -> Result<BackupPage, ReadError> {
-        backup_page(&*self.engine, cursor)
+        let recoveries = || {
+            let replica = self.lock();
+            (!replica.is_recovery_unfinished).then_some(replica.recoveries)
+        };
+        let interrupted = || ReadError::Salvaging {
+            table: Table::Keys,
+            reason: "it was found while this backup was being read".to_owned(),
+        };
+        let current = recoveries().ok_or_else(interrupted)?;
+        let cursor = cursor.map(|cursor| cursor.without_tag(current).ok_or_else(interrupted)).transpose()?;
+        let mut page = backup_page(&*self.engine, cursor.as_ref())?;
+        page.next = page.next.map(|next| next.with_tag(current));
+        if recoveries() == Some(current) { Ok(page) } else { Err(interrupted()) }
     }
 
     /// The tree that accounts for a key.
@@ -356,12 +380,12 @@ impl Store {
     /// commit resolves when they survive a loss of power.
     ///
     /// A note whose name begins with `own/` holds for this directory alone: it is not restored from a backup, and
-    /// goes when the log or the tables are found damaged.
+    /// is dropped if both copies of the metadata are damaged.
     ///
     /// # Errors
-    /// See [`WriteError`].
+    /// Only if the engine is closed or has failed. A full, busy or stalled disk delays the commit.
     pub fn put_note(&self, name: &str, note: &[u8]) -> Result<Commit, WriteError> {
-        self.admit_from_reserve()?;
+        self.admit_metadata()?;
         let mut batch = Batch::default();
         identity::put_note(&mut batch, name, note);
         Ok(self.engine.commit(batch.synced()))
@@ -409,6 +433,13 @@ impl Store {
 
     fn lock(&self) -> MutexGuard<'_, Replica> {
         self.replica.lock().expect("no code panics while it holds the replica")
+    }
+}
+
+fn admit_from_reserve(engine: &dyn Engine) -> Result<(), Refusal> {
+    match engine.admit() {
+        Err(Refusal::NoSpace { .. }) => Ok(()),
+        admitted => admitted,
     }
 }
 

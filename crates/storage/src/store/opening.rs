@@ -8,12 +8,12 @@ use super::contents::Contents;
 use super::graves::Graves;
 use super::hints::Backlogs;
 use super::identity::{Identity, put_identity};
-use super::index;
 use super::journal::Journals;
-use super::replica::Replica;
+use super::replica::{Found, Replica};
 use super::saved::Walk;
 use super::scan::Records;
-use crate::engine::{Batch, CommitError, Engine, ReadError, Table};
+use super::vote_damage::{self, VoteDamage};
+use crate::engine::{Batch, CommitError, Engine, Losses, ReadError, Table};
 use crate::format::{self, BadRecord, IDENTITY, IdentityBody};
 use crate::key::Layout;
 use crate::version::{Actor, Causal, StampClock};
@@ -48,6 +48,9 @@ pub struct StoreOptions {
     /// Tells the time in buckets that keep the latest version. Without one the last of several writes is the one that knew
     /// the others, and no version is from too far ahead.
     pub stamps: Option<Arc<dyn StampClock>>,
+    /// Tells from the encoded record of a register whether the register holds a value. The store needs that to rebuild
+    /// its index. Default: every register does.
+    pub register_has_value: fn(&[u8]) -> bool,
 }
 
 impl StoreOptions {
@@ -64,6 +67,7 @@ impl StoreOptions {
             cache_bytes: 16 << 20,
             hint_bytes_max: 256 << 20,
             stamps: None,
+            register_has_value: |_| true,
         }
     }
 }
@@ -100,12 +104,33 @@ pub enum StoreOpenError {
     Commit(#[from] CommitError),
 }
 
-/// Opens or founds the replica on `engine`.
+/// Opens or founds the replica on `engine`. Starts again after each corrupt file that the engine salvages.
 pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<Replica, StoreOpenError> {
+    let mut losses = engine.take_losses();
+    loop {
+        match open_with(engine, options, &losses) {
+            Err(error @ StoreOpenError::Read(ReadError::Salvaging { .. })) => {
+                engine.salvage()?;
+                let before = std::mem::replace(&mut losses, engine.take_losses());
+                if losses == before {
+                    return Err(error);
+                }
+            }
+            opened => return opened.inspect(|_| engine.forget_losses(&losses)),
+        }
+    }
+}
+
+fn open_with(
+    engine: &Arc<dyn Engine>,
+    options: &StoreOptions,
+    losses: &Losses,
+) -> Result<Replica, StoreOpenError> {
     let stored = read_identity(&**engine)?;
     let bound = Bound::of(&**engine)?;
-    // Records stay in the trees that they were written for.
-    let (n, own_n) = match stored.as_ref().filter(|_| bound.to_founding) {
+    // Records stay in the trees that they were written for. A directory that has just lost all its records needs those
+    // trees too, to mark them as damaged.
+    let (n, own_n) = match stored.as_ref().filter(|_| bound.to_founding || !losses.is_empty()) {
         Some(stored) => (stored.n, stored.own_n.clone()),
         None => (options.n, SortedMap::new()),
     };
@@ -121,7 +146,6 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
     let generation = past.saturating_add(1).max(options.first_generation);
     let mut rng = StdRng::seed_from_u64(SipHasher24::new_with_keys(options.seed, generation).hash(b"ids"));
     let directory = stored.as_ref().map_or_else(|| rng.next_u64(), |stored| stored.directory);
-    index::ensure(&**engine, &layout)?;
     let term = SipHasher24::new_with_keys(options.seed, generation).hash(b"term");
     let mut replica = Replica {
         journals: Arc::new(Journals::open(engine.clone(), term)?),
@@ -138,20 +162,20 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
         graves: Graves::default(),
         backlogs: Backlogs::new(options.hint_bytes_max),
         bad: SortedSet::new(),
-        counters: Counters { bad_records: engine.left_behind(), ..Counters::default() },
+        counters: Counters::default(),
+        last_corruption: None,
+        recoveries: 0,
+        is_recovery_unfinished: false,
+        votes: Arc::new(VoteDamage::new(Arc::clone(engine))),
+        index_rebuild: None,
+        register_has_value: options.register_has_value,
         hot: HotStates::new(options.cache_bytes, rng.next_u64()),
         rng,
         stamps: options.stamps.clone(),
         #[cfg(test)]
         without: None,
     };
-    replica.recover_filled()?;
-    let lost = replica.recover_clocks()?;
-    for bucket in buckets_of_keys(&**engine)? {
-        replica.contents.add_bucket(bucket);
-    }
-    replica.recover_trees(&lost)?;
-    replica.recover_hints()?;
+    replica.load_state(losses)?;
     replica.identity.actor = replica.draw_actor();
     let mut batch = Batch::default();
     put_identity(&mut batch, &replica.identity, replica.contents.layout());
@@ -165,6 +189,26 @@ fn read_identity(engine: &dyn Engine) -> Result<Option<IdentityBody>, StoreOpenE
 }
 
 impl Replica {
+    /// Reads the state that is kept in memory, responds to `losses`, and completes the index. Blocks.
+    fn load_state(&mut self, losses: &Losses) -> Result<(), StoreOpenError> {
+        self.recover_filled()?;
+        match self.read::<Bytes>(Table::Meta, &format::note_key(vote_damage::NOTE))? {
+            Found::Nothing => {}
+            Found::Bad => self.votes.load(None, self.contents.layout()),
+            Found::Record { body, .. } => self.votes.load(Some(&body), self.contents.layout()),
+        }
+        let lost = self.recover_clocks()?;
+        for bucket in buckets_of_keys(&*self.engine)? {
+            self.contents.add_bucket(bucket);
+        }
+        self.recover_trees(&lost)?;
+        self.recover_hints()?;
+        if !losses.is_empty() {
+            drop(self.recover(losses)?);
+        }
+        self.complete_index()
+    }
+
     /// Reads all clocks. What is lost of one is learned again when its keys are scanned.
     /// Returns the trees of such clocks.
     fn recover_clocks(&mut self) -> Result<SortedSet<TreeId>, ReadError> {
@@ -184,7 +228,8 @@ impl Replica {
         Ok(lost)
     }
 
-    fn recover_hints(&mut self) -> Result<(), ReadError> {
+    pub(super) fn recover_hints(&mut self) -> Result<(), ReadError> {
+        self.backlogs.clear();
         let mut records = Records::new(Table::Hints, Bytes::new(), None);
         let mut bad = Vec::new();
         while let Some((place, record)) = records.next(&*self.engine)? {

@@ -33,7 +33,7 @@ impl Store {
     /// # Errors
     /// See [`WriteError`].
     pub fn set_filled(&self, trees: &[(TreeId, Option<u64>)]) -> Result<(), WriteError> {
-        self.admit_from_reserve()?;
+        self.admit_metadata()?;
         self.lock().set_filled(trees);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl Store {
     pub fn set_own_n(&self, mut own_n: SortedMap<BucketId, u8>) -> Result<(), WriteError> {
         let mut replica = self.lock();
         if *replica.contents.layout().own_n() != own_n {
-            self.admit_from_reserve()?;
+            self.admit_metadata()?;
             for bucket in self.bound()?.to_buckets {
                 match replica.contents.layout().own_n().get(&bucket) {
                     Some(&n) => own_n.insert(bucket, n),

@@ -1,7 +1,8 @@
 //! Owns where votes on registers rest: apart from key states, as a promise cannot be merged, and in no hash tree. Refuses to know
 //! what a vote says, and to take a damaged one for none.
 
-use super::{Journals, Store, WriteError, index};
+use super::vote_damage::{Integrity, VoteDamage};
+use super::{Journals, Store, WriteError, admit_from_reserve, index};
 use crate::engine::{Batch, Commit, Engine, Page, ReadError, Table};
 use crate::format;
 use crate::key::RegisterKey;
@@ -21,11 +22,13 @@ const SCAN_RECORDS: usize = 16;
 /// by what it has read sees to it that nobody comes between.
 ///
 /// # Errors
-/// Of all methods: see [`ReadError`] and [`WriteError`]. A record that is not what was written is `Damaged`.
+/// Of all methods: see [`ReadError`] and [`WriteError`]. A record that is not what was written is `Damaged`, and
+/// reading it marks its replica group as [damaged](Self::is_damaged).
 #[derive(Debug)]
 pub struct RegisterTables {
     engine: Arc<dyn Engine>,
     journals: Arc<Journals>,
+    damage: Arc<VoteDamage>,
 }
 
 /// Some of one tree's registers, in order.
@@ -51,7 +54,12 @@ impl Store {
     /// Its registers.
     #[must_use]
     pub fn registers(&self) -> RegisterTables {
-        RegisterTables { engine: self.engine.clone(), journals: self.journals() }
+        let replica = self.lock();
+        RegisterTables {
+            engine: self.engine.clone(),
+            journals: replica.journals.clone(),
+            damage: replica.votes.clone(),
+        }
     }
 }
 
@@ -88,17 +96,22 @@ impl RegisterBatch {
 impl RegisterTables {
     /// A register's record.
     pub fn get<T: DeserializeOwned>(&self, key: &RegisterKey) -> Result<Option<T>, ReadError> {
-        self.read(&key.0)
+        self.read(key.tree(), &key.0)
     }
 
     /// A tree's floor.
     pub fn floor<T: DeserializeOwned>(&self, tree: TreeId) -> Result<Option<T>, ReadError> {
-        self.read(&RegisterKey::prefix(tree))
+        self.read(tree, &RegisterKey::prefix(tree))
     }
 
     /// Submits a batch. The commit resolves once it survives a loss of power, whatever durability the engine has.
     pub fn commit(&self, RegisterBatch { batch, changed }: RegisterBatch) -> Result<Commit, WriteError> {
-        self.engine.admit()?;
+        if batch.changes().all(|(.., record)| record.is_none()) {
+            admit_from_reserve(&*self.engine)?;
+        } else {
+            self.engine.admit()?;
+        }
+        let _changing = self.damage.lock_records();
         Ok(self.journals.commit(batch.synced(), changed.iter().map(|it| (it.bucket(), it.key()))))
     }
 
@@ -114,6 +127,42 @@ impl RegisterTables {
         after: Option<Bytes>,
     ) -> Result<RegisterPage<T>, ReadError> {
         self.page(Table::Registers, tree, after)
+    }
+
+    /// Like [`records`](Self::records), but the page ends where the integrity of the votes changes. The group's floor is
+    /// part of the first page's range.
+    pub fn votes<T: DeserializeOwned>(
+        &self,
+        tree: TreeId,
+        after: Option<Bytes>,
+    ) -> Result<(RegisterPage<T>, Integrity), ReadError> {
+        let mut page = self.records(tree, after.clone())?;
+        let (integrity, last) = self.damage.extent(tree, after.as_ref());
+        if let Some(last) = last.filter(|last| page.next.as_ref().is_none_or(|next| last < next)) {
+            page.records.retain(|(key, _)| key.0 <= last);
+            page.next = Some(last);
+        }
+        page.is_damaged = integrity != Integrity::Intact;
+        Ok((page, integrity))
+    }
+
+    /// True if votes of this replica group may be lost. The node must not vote there until it has copied the group from
+    /// other acceptors and has called [`mark_repaired`](Self::mark_repaired). The mark survives restarts.
+    #[must_use]
+    pub fn is_damaged(&self, tree: TreeId) -> bool {
+        self.damage.is_damaged(tree)
+    }
+
+    /// How often damage to votes was found since the store was opened. A copy is complete only if the count has not
+    /// changed since the copy began.
+    #[must_use]
+    pub fn damage_count(&self) -> u64 {
+        self.damage.additions()
+    }
+
+    /// Removes the damage mark of each replica group for which `is_repaired` is true.
+    pub fn mark_repaired(&self, is_repaired: impl Fn(TreeId) -> bool) {
+        self.damage.clear(is_repaired);
     }
 
     /// Likewise the registers that hold no value, and since when.
@@ -143,6 +192,7 @@ impl RegisterTables {
         until: Option<&Bytes>,
         only_damaged: bool,
     ) -> Result<(Option<Bytes>, Commit), ReadError> {
+        let _changing = self.damage.lock_records();
         let ((page, next), mut batch) = (self.scan(Table::Registers, tree, after)?, Batch::default());
         let is_within = |place: &Bytes| until.is_none_or(|it| place <= it);
         for (place, record) in page.into_iter().filter(|(place, _)| is_within(place)) {
@@ -163,10 +213,13 @@ impl RegisterTables {
         self.engine.reclaim(removed)
     }
 
-    fn read<T: DeserializeOwned>(&self, place: &[u8]) -> Result<Option<T>, ReadError> {
+    fn read<T: DeserializeOwned>(&self, tree: TreeId, place: &[u8]) -> Result<Option<T>, ReadError> {
         let table = Table::Registers;
         let body = self.engine.get(table, place)?.map(|record| format::open(table, place, &record));
-        body.transpose().map_err(|bad| ReadError::Damaged { table, reason: bad.to_string() })
+        body.transpose().map_err(|bad| {
+            self.damage.mark_corrupt(tree, place);
+            ReadError::Damaged { table, reason: bad.to_string() }
+        })
     }
 
     fn page<T: DeserializeOwned>(
@@ -177,7 +230,11 @@ impl RegisterTables {
     ) -> Result<RegisterPage<T>, ReadError> {
         let (page, next) = self.scan(table, tree, after)?;
         let open = |(place, record): &(Bytes, Bytes)| {
-            Some((place.clone().try_into().ok()?, format::open(table, place, record).ok()?))
+            let opened = place.clone().try_into().ok().zip(format::open(table, place, record).ok());
+            if opened.is_none() && table == Table::Registers {
+                self.damage.mark_corrupt(tree, place);
+            }
+            opened
         };
         let records: Vec<_> = page.iter().filter_map(open).collect();
         Ok(RegisterPage { is_damaged: records.len() < page.len(), records, next })

@@ -19,14 +19,16 @@ use super::cache::HotStates;
 use super::contents::Contents;
 use super::graves::Graves;
 use super::hints::Backlogs;
+use super::index::IndexRebuild;
 use super::journal::Journals;
 use super::rule::Rule;
 use super::saved::Walk;
 use super::scan::element_of;
+use super::vote_damage::VoteDamage;
 use super::young::Young;
 use super::{Change, Counters, Identity, Merged, WriteError, Written};
 use crate::engine::{Batch, Commit, Engine, ReadError, Table};
-use crate::format::{self, BadRecord};
+use crate::format;
 use crate::key::StoreKey;
 use crate::version::{Actor, Causal, Dot, Draft, KeyState, Sibling, StampClock};
 use bytes::Bytes;
@@ -65,6 +67,17 @@ pub(super) struct Replica {
     /// Records known to be bad, so that each is counted and reported once.
     pub(super) bad: SortedSet<(Table, Bytes)>,
     pub(super) counters: Counters,
+    /// See [`Store::last_corruption`](super::Store::last_corruption).
+    pub(super) last_corruption: Option<String>,
+    /// How often the store has begun to respond to losses since it was opened.
+    pub(super) recoveries: u64,
+    /// True if an error has interrupted the response to losses.
+    pub(super) is_recovery_unfinished: bool,
+    pub(super) votes: Arc<VoteDamage>,
+    /// The progress of the index rebuild. `None` while the index is complete.
+    pub(super) index_rebuild: Option<IndexRebuild>,
+    /// See [`StoreOptions::register_has_value`](super::StoreOptions::register_has_value).
+    pub(super) register_has_value: fn(&[u8]) -> bool,
     pub(super) hot: HotStates,
     pub(super) rng: StdRng,
     pub(super) stamps: Option<Arc<dyn StampClock>>,
@@ -363,17 +376,14 @@ impl Replica {
         table: Table,
         place: &Bytes,
     ) -> Result<Found<T>, ReadError> {
-        let bad = match self.engine.get(table, place) {
-            Ok(None) => return Ok(Found::Nothing),
-            Ok(Some(record)) => match format::open(table, place, &record) {
-                Ok(body) => return Ok(Found::Record { body, record }),
-                Err(bad) => bad,
-            },
-            Err(ReadError::Damaged { reason, .. }) => BadRecord::Engine(reason),
-            Err(error @ (ReadError::Io { .. } | ReadError::Refused(_))) => return Err(error),
-        };
-        self.report_bad(table, place, &bad);
-        Ok(Found::Bad)
+        let Some(record) = self.engine.get(table, place)? else { return Ok(Found::Nothing) };
+        match format::open(table, place, &record) {
+            Ok(body) => Ok(Found::Record { body, record }),
+            Err(bad) => {
+                self.report_bad(table, place, &bad);
+                Ok(Found::Bad)
+            }
+        }
     }
 
     pub(super) fn note(&mut self, name: &str) -> Result<Option<Bytes>, ReadError> {

@@ -31,6 +31,12 @@ impl Cluster {
     pub(crate) async fn vote(&self, after: &Version, ask: Ask<Value>) -> MemberResponse {
         let (answer, commit) = {
             let mut ledger = self.chain.ledger.lock();
+            if ledger.configuration.voters().count() > 1 && !self.chain.rollback.is_ruled_out() {
+                return MemberResponse::Failed(
+                    "it has yet to check its data directory for a rollback".to_owned(),
+                );
+            }
+            self.chain.rollback.due.notify_one();
             match ledger.vote(self.me, after, ask) {
                 None => return MemberResponse::OtherEpoch,
                 Some(Reply::AtOnce(answer)) => return MemberResponse::Voted(answer),
@@ -49,6 +55,13 @@ impl Cluster {
     /// Has what `wish` makes of the newest configuration decided, and tells everybody. If another's is decided first, `wish` is
     /// asked again about that one.
     pub(crate) async fn decide(&self, wish: &mut Wish<'_>) -> Result<(), Refusal> {
+        let decided = self.ambient.unless_stopped(self.propose_until_decided(wish)).await;
+        decided.unwrap_or_else(|| {
+            Err(Refusal::unknown("the node stopped before the voters decided: ask another"))
+        })
+    }
+
+    async fn propose_until_decided(&self, wish: &mut Wish<'_>) -> Result<(), Refusal> {
         let (deadline, mut proposed) = (Instant::now() + DECISION_TIMEOUT, None);
         while Instant::now() < deadline {
             let (view, reports) = self.poll_all().await;

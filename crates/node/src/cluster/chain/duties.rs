@@ -125,14 +125,15 @@ async fn is_newest(cluster: &Cluster) -> bool {
     false
 }
 
-/// Lets a member that is gone end, once it holds nothing ; false while it waits for that.
+/// Lets a member that is gone end, once it holds no keys, hints or registers; false while it waits for that.
 fn take_leave(cluster: &Cluster) -> bool {
     let identity = cluster.chain.ledger.lock().identity;
     if cluster.dismissed.is_cancelled() || !cluster.view().configuration.has_dismissed(cluster.me, identity) {
         return true;
     }
     let report = cluster.own_report();
-    if report.to_hand_over == 0 && report.hints == 0 {
+    let has_no_registers = cluster.store.registers().trees().is_ok_and(|trees| trees.is_empty());
+    if report.to_hand_over == 0 && report.hints == 0 && has_no_registers {
         cluster.dismissed.cancel();
     }
     cluster.dismissed.is_cancelled()

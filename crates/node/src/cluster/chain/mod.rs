@@ -76,7 +76,7 @@ impl Chain {
             catching_up: Mutex::default(),
             foreigners: Mutex::default(),
             trouble: Mutex::default(),
-            seating: Seating::default(),
+            seating: Seating::new(store),
             rollback: Rollback::new(store),
             news: Notify::new(),
             duties: Notify::new(),
@@ -141,17 +141,27 @@ impl Cluster {
             weight: share.weight,
             joins_manually: share.joins_manually,
             to_fill: self.to_fill(&view),
-            seats: self.seats(&ledger).cloned(),
+            seats: self.reported_seats(&ledger),
             to_hand_over: self.to_hand_over(&view).len() as u64,
             keys: self.store.len(),
             hints: self.store.backlogs().iter().map(|it| it.hints).sum(),
-            trouble: self
-                .store
-                .admit()
-                .err()
-                .map(|it| it.to_string())
-                .or_else(|| self.chain.trouble.lock().clone()),
+            trouble: self.trouble(),
         }
+    }
+
+    /// See [`Report::trouble`].
+    fn trouble(&self) -> Option<String> {
+        let corruption = self.store.last_corruption().map(|last| {
+            let count = self.store.counters().bad_records;
+            format!(
+                "found corrupt data on its disk ({count} so far; most recently: {last}). Any lost records are \
+                 copied from other replicas automatically. Check the disk"
+            )
+        });
+        let obstacle =
+            self.store.admit().err().map(|it| it.to_string()).or_else(|| self.chain.trouble.lock().clone());
+        let obstacle = obstacle.map(|reason| format!("holds moves up: {reason}"));
+        corruption.into_iter().chain(obstacle).reduce(|first, second| format!("{first}. It also {second}"))
     }
 
     /// Notes for its reports why this member gets no further with a move, or that it does.

@@ -9,7 +9,7 @@ use crate::buckets::{Bucket, DEFAULT};
 use crate::cluster::view::buckets_of;
 use crate::config::Config;
 use crate::notes;
-use crate::place::tree_of;
+use crate::place::{slot_of, tree_of};
 
 /// Writes the ledger of a member that went by `before`, and what follows from it for its trees.
 pub(crate) fn note(
@@ -32,6 +32,8 @@ pub(crate) fn note(
     if !now.members().is_empty() {
         store.set_own_n(buckets_of(now).own_n())?;
     }
+    // A replica group that had no registers had no votes to lose.
+    store.registers().mark_repaired(|tree| !before.has_registers(slot_of(tree)));
     // Before the ledger: under an earlier configuration these seats allow no more than the earlier ones did.
     drop(store.put_note(notes::SEATS, &notes::encode(&ledger.seats))?);
     drop(store.put_note(notes::LEDGER, &notes::encode(ledger))?);

@@ -1,4 +1,5 @@
-//! Notices that this member's directory was put back to an earlier state, and has forgotten votes on registers.
+//! Notices that this member's directory was put back to an earlier state, and has forgotten votes on registers or on
+//! the configuration.
 //!
 //! Nothing in a directory tells a copy from its original, so the others remember: soon after it has voted a member raises its
 //! [`Mark`] and tells them. Before its first vote it asks what they remember. A rollback that takes back no mark, or whose
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Identity, Rule, Seats};
+use chinwag_membership::chain::{Configuration, Identity, Rule, Seats};
 use chinwag_sorted::SortedMap;
 use chinwag_storage::{Store, WriteError};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -55,10 +56,18 @@ impl Rollback {
     }
 }
 
-/// Compares marks for ever, once there are registers.
+/// The nodes that vote on anything, and so remember each other's marks: all if there are registers, else the voters.
+fn witnesses(configuration: &Configuration) -> Vec<NodeId> {
+    match configuration.register_placements().next() {
+        Some(_) => configuration.present().collect(),
+        None => configuration.voters().collect(),
+    }
+}
+
+/// Compares marks for ever, once this node votes on anything.
 pub(super) async fn watch(cluster: &Cluster) {
     let rollback = &cluster.chain.rollback;
-    while cluster.view().configuration.register_placements().next().is_none() {
+    while !witnesses(&cluster.view().configuration).contains(&cluster.me) {
         rollback.due.notified().await;
     }
     let found = rollback.marks.lock().get(&cluster.me).map_or_else(Mark::default, |(_, mark)| *mark);
@@ -80,7 +89,7 @@ pub(super) async fn watch(cluster: &Cluster) {
 async fn compare(cluster: &Cluster, found: Mark, mark: Mark) -> bool {
     let (view, identity) = (cluster.view(), cluster.chain.ledger.lock().identity);
     let request = MemberRequest::Mark { member: cluster.me, identity, found, mark };
-    let others: Vec<_> = view.configuration.present().filter(|&it| it != cluster.me).collect();
+    let others: Vec<_> = witnesses(&view.configuration).into_iter().filter(|&it| it != cluster.me).collect();
     let asked = others.iter().filter_map(|&it| cluster.way_to(&view, it));
     let mut answers: FuturesUnordered<_> =
         asked.map(|it| timeout(PATIENCE, cluster.call(it, &request))).collect();
@@ -106,6 +115,11 @@ async fn compare(cluster: &Cluster, found: Mark, mark: Mark) -> bool {
 }
 
 impl Cluster {
+    /// True if this node is to vote on anything, and has yet to ask the others whether its directory was rolled back.
+    pub(crate) fn is_checking_for_rollback(&self) -> bool {
+        !self.chain.rollback.is_ruled_out() && witnesses(&self.view().configuration).contains(&self.me)
+    }
+
     /// Whether another member's directory was known to be further. If not its mark is remembered; if so the evidence stays.
     pub(crate) fn hear_mark(&self, member: NodeId, identity: Identity, found: Mark, mark: Mark) -> bool {
         let known = self.chain.rollback.marks.lock().get(&member).copied();

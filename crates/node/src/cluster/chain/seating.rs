@@ -5,11 +5,11 @@ use chinwag_membership::chain::{Change, Fence, Reports, Rule, Seat, Seats, Slot}
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::Refusal;
 use chinwag_sorted::SortedSet;
+use chinwag_storage::{Recovery, RegisterTables, Store, WriteError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Ledger;
-use crate::ambient::Failure;
 use crate::cluster::Cluster;
 use crate::cluster::view::View;
 use crate::cluster::wire::MemberResponse;
@@ -17,8 +17,10 @@ use crate::notes;
 use crate::place::{slot_of, tree_of};
 
 /// What is known of the seats that this member has yet to take.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Seating {
+    /// Knows which replica groups have damaged votes.
+    registers: RegisterTables,
     /// There may be some, or others than before.
     pub(super) due: Notify,
     /// Those that a proposer has asked for.
@@ -29,12 +31,35 @@ pub(super) struct Seating {
     pub(super) renewed: Mutex<SortedSet<Slot>>,
 }
 
+impl Seating {
+    pub(super) fn new(store: &Store) -> Self {
+        Self {
+            registers: store.registers(),
+            due: Notify::new(),
+            wanted: Mutex::default(),
+            salvaged: Mutex::default(),
+            renewed: Mutex::default(),
+        }
+    }
+
+    /// The seat that the ledger gives this node, or [`Seat::Vacant`] if the disk may have lost votes that it rests on.
+    fn seat(&self, ledger: &Ledger, slot: Slot) -> Seat {
+        match ledger.seats.of(&ledger.configuration, slot) {
+            Seat::Voting | Seat::Former if self.registers.is_damaged(tree_of(slot)) => Seat::Vacant,
+            seat => seat,
+        }
+    }
+}
+
 /// A seat that this member has yet to take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unseated {
     pub(crate) tree: TreeId,
     pub(crate) fence: Fence,
+    /// The seat in the ledger, which disregards disk damage.
     pub(crate) seat: Seat,
+    /// See [`RegisterTables::damage_count`].
+    damage_count: u64,
     /// Whether [`Cluster::renew`] must come first.
     pub(crate) needs_epoch: bool,
     /// Whether any copy will do.
@@ -59,10 +84,21 @@ impl From<NoVote> for MemberResponse {
 
 impl Cluster {
     /// Its seats, once it is sure to be the directory that the cluster knows.
-    pub(super) fn seats<'a>(&self, ledger: &'a Ledger) -> Option<&'a Seats> {
+    fn seats<'a>(&self, ledger: &'a Ledger) -> Option<&'a Seats> {
         let is_sure =
             ledger.configuration.names(self.me, ledger.identity) && self.chain.rollback.is_ruled_out();
         is_sure.then_some(&ledger.seats)
+    }
+
+    /// The seats that this node reports to others. A replica group with damaged votes is reported as vacant.
+    pub(super) fn reported_seats(&self, ledger: &Ledger) -> Option<Seats> {
+        let mut seats = self.seats(ledger)?.clone();
+        for (slot, _) in ledger.configuration.register_placements() {
+            if self.chain.seating.seat(ledger, slot) == Seat::Vacant {
+                seats.vacate(slot);
+            }
+        }
+        Some(seats)
     }
 
     /// Calls `vote` if this member is an acceptor of `tree` under `fence`; returns its number among them, too.
@@ -81,7 +117,8 @@ impl Cluster {
             .zip(newest.placement(slot).readers().iter())
             .find(|(_, it)| **it == self.me)
             .ok_or(NoVote::NoSeat)?;
-        if self.seats(&ledger).ok_or(NoVote::NoSeat)?.of(newest, slot) != Seat::Voting {
+        self.seats(&ledger).ok_or(NoVote::NoSeat)?;
+        if self.chain.seating.seat(&ledger, slot) != Seat::Voting {
             self.chain.seating.wanted.lock().insert(slot);
             return Err(NoVote::NoSeat);
         }
@@ -89,7 +126,7 @@ impl Cluster {
         Ok((number, vote()))
     }
 
-    /// Calls `read` for one that copies `tree` under `fence`; returns what the copy is good for, too.
+    /// Calls `read` for one that copies `tree` under `fence`; returns the seat in the ledger, too.
     pub(crate) fn as_source<T>(
         &self,
         tree: TreeId,
@@ -101,6 +138,12 @@ impl Cluster {
             return Err(NoVote::OtherEpoch);
         }
         Ok((self.seats(&ledger).ok_or(NoVote::NoSeat)?.of(&ledger.configuration, slot), read()))
+    }
+
+    /// True if this node votes on `tree` under `fence`, and its disk has lost none of the votes.
+    pub(crate) fn has_all_votes(&self, tree: TreeId, fence: Fence) -> bool {
+        let is_intact = || !self.chain.seating.registers.is_damaged(tree);
+        matches!(self.as_source(tree, fence, is_intact), Ok((Seat::Voting, true)))
     }
 
     /// Waits until there may be seats to take.
@@ -118,14 +161,17 @@ impl Cluster {
             .collect()
     }
 
-    fn unseated_at(&self, Ledger { configuration, seats, .. }: &Ledger, slot: Slot) -> Option<Unseated> {
-        let (seat, seating) = (seats.of(configuration, slot), &self.chain.seating);
+    fn unseated_at(&self, ledger: &Ledger, slot: Slot) -> Option<Unseated> {
+        let Ledger { configuration, seats, .. } = ledger;
+        let seating = &self.chain.seating;
+        let seat = seating.seat(ledger, slot);
         let is_acceptor =
             configuration.is_present(self.me) && configuration.placement(slot).readers().contains(&self.me);
         (is_acceptor && seat != Seat::Voting).then(|| Unseated {
             tree: tree_of(slot),
             fence: configuration.fence(slot),
-            seat,
+            seat: seats.of(configuration, slot),
+            damage_count: seating.registers.damage_count(),
             needs_epoch: seat == Seat::Vacant && !seating.renewed.lock().contains(&slot),
             is_salvaged: seating.salvaged.lock().contains(&slot),
         })
@@ -153,7 +199,7 @@ impl Cluster {
 
     /// Votes on trees that it has copied, unless anything about them has changed meanwhile.
     pub(crate) fn take_seats(&self, copied: &[Unseated]) {
-        let (ledger, Seating { wanted, salvaged, renewed, .. }) =
+        let (ledger, Seating { registers, wanted, salvaged, renewed, .. }) =
             (&mut *self.chain.ledger.lock(), &self.chain.seating);
         let mut seats = ledger.seats.clone();
         let slots = copied.iter().filter(|it| self.unseated_at(ledger, slot_of(it.tree)) == Some(**it));
@@ -161,24 +207,24 @@ impl Cluster {
         slots.iter().for_each(|&slot| seats.take(&ledger.configuration, slot));
         if !slots.is_empty() && self.store.put_note(notes::SEATS, &notes::encode(&seats)).is_ok() {
             ledger.seats = seats;
+            registers.mark_repaired(|tree| slots.contains(&slot_of(tree)));
             [wanted, salvaged, renewed].iter().for_each(|set| set.lock().retain(|it| !slots.contains(it)));
         }
     }
 
-    /// Stops voting on a tree of which a record is damaged.
-    pub(crate) fn vacate(&self, tree: TreeId) {
-        let (ledger, slot) = (&mut *self.chain.ledger.lock(), slot_of(tree));
-        if matches!(ledger.seats.of(&ledger.configuration, slot), Seat::Voting | Seat::Former) {
-            tracing::error!(
-                tree.partition,
-                "a register is damaged: this member does not vote on its partition until it is refilled"
-            );
-            ledger.seats.vacate(slot);
-            if let Err(error) = self.store.put_note(notes::SEATS, &notes::encode(&ledger.seats)) {
-                self.ambient.fail(Failure::Store(error.to_string()));
-            }
-            self.chain.seating.due.notify_one();
+    /// Has this node look for replica groups whose votes it must copy again.
+    pub(crate) fn votes_may_be_damaged(&self) {
+        self.chain.seating.due.notify_one();
+    }
+
+    /// Has the store respond to newly found disk damage, while no vote is given or copied. See [`Store::recover`].
+    pub(crate) fn recover_store(&self) -> Result<Option<Recovery>, WriteError> {
+        let _no_votes_meanwhile = self.chain.ledger.lock();
+        let recovery = self.store.recover();
+        if !matches!(recovery, Ok(None)) {
+            self.votes_may_be_damaged();
         }
+        recovery
     }
 
     /// Takes in that an operator lets these slots go on from whatever is left of them.

@@ -36,10 +36,10 @@ fn copy(me: u64) -> Exchanges {
     let tree_key = TreeKey::new([7; 16]);
     let options = StoreOptions { partitions: 1, ..StoreOptions::new(tree_key.clone(), me, 1) };
     let store = Arc::new(Store::open(Arc::new(MemoryEngine::new()), &options).unwrap());
-    let tasks = Tasks::new(Arc::new(quinn::TokioRuntime));
     let (failed, _) = mpsc::channel(1);
     let rng = StdRng::seed_from_u64(me);
-    let ambient = Arc::new(Ambient::new(tasks, Arc::new(Noon), clocks, rng, failed));
+    let tasks = Tasks::new(Arc::new(quinn::TokioRuntime), failed);
+    let ambient = Arc::new(Ambient::new(tasks, Arc::new(Noon), clocks, rng));
     let replica = Replica::new(NodeId(me), ambient.clone(), store.clone(), stamps, None);
     Exchanges::new(NodeId(me), ambient, Arc::new(replica), store, Arc::default(), tree_key, 1 << 30)
 }

@@ -8,11 +8,12 @@ mod thread;
 
 pub use appender::Appender;
 pub(super) use space::Reserve;
+pub(super) use thread::{Step, Stepper};
 
 use super::commit::Progress;
 use super::log::Batches;
 use super::recent::Recent;
-use super::{Batch, CloseError, Commit, CommitError, Health, Refusal, Table};
+use super::{Batch, CloseError, Commit, CommitError, Health, Metadata, Refusal, Table};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use queue::Shared;
@@ -49,17 +50,24 @@ pub(super) trait Sink: Send + 'static {
     fn write(&mut self, batches: &Batches) -> Result<(), Arc<str>>;
     /// Makes everything written survive a loss of power.
     fn sync(&mut self) -> Result<(), Arc<str>>;
+    /// Records a clean shutdown, after the last sync.
+    fn close(&mut self) -> Result<(), Arc<str>>;
     /// Bytes that are free where it writes to; `None` if nobody can say.
     fn free(&mut self) -> Option<u64>;
     /// Whether the tables are to be given what was written, of which so many bytes are kept in memory.
     fn is_due(&self, recent_bytes: usize) -> bool;
-    /// Has the tables given all that was written, the last batch of which has this number. `done` is called once they have it.
-    fn hand_over(
-        &mut self,
-        recent: Arc<Recent>,
-        last: u64,
-        done: Box<dyn FnOnce() + Send>,
-    ) -> Result<(), Arc<str>>;
+    /// Starts the flush of a memtable that holds all batches written so far. `done` is called once it is flushed.
+    fn hand_over(&mut self, frozen: Frozen, done: Box<dyn FnOnce() + Send>) -> Result<(), Arc<str>>;
+}
+
+/// A memtable that takes no more writes.
+#[derive(Debug)]
+pub(super) struct Frozen {
+    pub(super) recent: Arc<Recent>,
+    /// All metadata after the memtable's last batch.
+    pub(super) metadata: Metadata,
+    /// The number of that batch.
+    pub(super) last: u64,
 }
 
 /// When the writer syncs.
@@ -77,6 +85,7 @@ pub(super) enum SyncPolicy {
 #[derive(Debug, Default)]
 pub(super) struct Start {
     pub(super) recent: Recent,
+    pub(super) metadata: Metadata,
     /// The number of the last batch.
     pub(super) last: u64,
 }
@@ -114,25 +123,32 @@ impl Watch {
 }
 
 impl Writer {
-    /// Starts the thread.
-    pub(super) fn start(
+    /// Creates a writer. Nothing is written until the returned stepper is called, or given to [`spawn`](Self::spawn).
+    pub(super) fn new(
         sink: impl Sink,
         policy: SyncPolicy,
         patience: Patience,
         reserve: Reserve,
         start: Start,
-    ) -> std::io::Result<Self> {
+    ) -> (Self, Stepper) {
         let shared = Arc::new(Shared::new(start));
         let directory = Arc::clone(&reserve.directory);
         let mut writing = Writing::new(Arc::clone(&shared), Box::new(sink), policy, Space::new(reserve));
         // Before anything is admitted.
         writing.look();
         let writing = Arc::new(Mutex::new(writing));
-        let (lent, named) =
-            (Arc::downgrade(&writing), std::thread::Builder::new().name("chinwag-writer".to_owned()));
-        let thread = named.spawn(move || thread::run(&writing))?;
-        shared.progress.written_by(thread.thread().clone());
-        Ok(Self { shared, writing: lent, directory, thread: Mutex::new(Some(thread)), patience })
+        let lent = Arc::downgrade(&writing);
+        shared.progress.stepped_writer.get_or_init(|| lent.clone());
+        (Self { shared, writing: lent, directory, thread: Mutex::new(None), patience }, Stepper(writing))
+    }
+
+    /// Starts the writing thread.
+    pub(super) fn spawn(&self, stepper: Stepper) -> std::io::Result<()> {
+        let named = std::thread::Builder::new().name("chinwag-writer".to_owned());
+        let thread = named.spawn(move || stepper.run())?;
+        self.shared.progress.written_by(thread.thread().clone());
+        *self.thread.lock() = Some(thread);
+        Ok(())
     }
 
     pub(super) fn appender(&self) -> Appender {
@@ -168,6 +184,24 @@ impl Writer {
         let number = state.submit(batch);
         drop(state);
         Progress::commit(Arc::clone(&self.shared.progress), number)
+    }
+
+    /// The metadata record at `key`.
+    pub(super) fn metadata(&self, key: &[u8]) -> Result<Option<Bytes>, Refusal> {
+        let state = self.shared.state.lock();
+        state.refuse_if_over()?;
+        Ok(state.metadata.get(key).cloned())
+    }
+
+    /// Writes all metadata again, after the SSTables have lost some of it.
+    pub(super) fn rewrite_metadata(&self) {
+        let mut state = self.shared.state.lock();
+        if state.refuse_if_over().is_ok() {
+            let mut batch = Batch::default();
+            state.metadata.iter().for_each(|(key, record)| batch.put(Table::Meta, key, record.clone()));
+            state.submit(batch);
+            self.shared.progress.rouse_thread();
+        }
     }
 
     /// What was written lately of a key: `None` if nothing, `Some(None)` if its removal.
@@ -240,9 +274,10 @@ impl Writer {
 
     /// Lets the thread finish what is queued, sync and end. A thread that does not end within the bound is left behind.
     pub(super) fn close(&self) -> Result<(), CloseError> {
-        let mut state = self.shared.state.lock();
-        state.closing = true;
+        self.shared.state.lock().closing = true;
         self.shared.progress.rouse_thread();
+        self.shared.progress.run_stepped_writer();
+        let mut state = self.shared.state.lock();
         while !state.ended {
             let finished = state.finished;
             self.shared.end.wait_for(&mut state, self.patience.stall_bound);

@@ -1,10 +1,11 @@
 //! Owns what was submitted and is not finished, and what was written lately. Refuses to write.
 
-use super::{Start, Watch};
+use super::{Frozen, Start, Watch};
 use crate::engine::commit::Progress;
 use crate::engine::log::Batches;
 use crate::engine::recent::{Growing, Recent};
-use crate::engine::{Batch, Refusal};
+use crate::engine::{Batch, Metadata, Refusal, Table};
+use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
@@ -29,6 +30,8 @@ pub(super) struct State {
     last: u64,
     /// What was written since the tables were last handed anything.
     pub(super) recent: Growing,
+    /// All metadata, for its second copy in the sync log.
+    pub(super) metadata: Metadata,
     /// What they were handed and do not have yet.
     pub(super) handed_over: Option<Arc<Recent>>,
     /// Numbers of the last batches that were submitted and that are durable, empty ones included.
@@ -51,13 +54,13 @@ pub(super) struct Group {
     pub(super) sync: bool,
     /// The number of the last.
     pub(super) submitted: u64,
-    /// What the tables are to be handed after it, and the number of the last batch in it.
-    pub(super) for_tables: Option<(Arc<Recent>, u64)>,
+    /// What the tables are to be handed after it.
+    pub(super) for_tables: Option<Frozen>,
 }
 
 impl Shared {
-    pub(super) fn new(Start { recent, last }: Start) -> Self {
-        let state = State { recent: Growing::new(recent), last, ..State::default() };
+    pub(super) fn new(Start { recent, metadata, last }: Start) -> Self {
+        let state = State { recent: Growing::new(recent), metadata, last, ..State::default() };
         Self { state: Mutex::new(state), progress: Arc::default(), end: Condvar::new() }
     }
 
@@ -95,9 +98,21 @@ impl State {
         if !batch.is_empty() {
             self.last += 1;
             self.batches.append(self.last, &batch);
+            self.apply_to_metadata(&batch);
             self.recent.apply(batch);
         }
         self.submitted
+    }
+
+    fn apply_to_metadata(&mut self, batch: &Batch) {
+        for (_, key, record) in batch.changes().filter(|(table, ..)| *table == Table::Meta) {
+            // Recovery relies on this: a metadata change that was acknowledged is in the sync log.
+            self.sync_asked = true;
+            match record {
+                Some(record) => self.metadata.insert(Bytes::copy_from_slice(key), record.clone()),
+                None => self.metadata.remove(key),
+            };
+        }
     }
 
     /// Takes all that waits, leaving `spare` to gather more in. If the tables are due, what was written so far is theirs.
@@ -109,7 +124,7 @@ impl State {
             self.flush_asked = false;
             let recent = Arc::new(std::mem::take(self.recent.entered()));
             self.handed_over = Some(Arc::clone(&recent));
-            (recent, self.last)
+            Frozen { recent, metadata: self.metadata.clone(), last: self.last }
         });
         Group { batches, sync: std::mem::take(&mut self.sync_asked), submitted: self.submitted, for_tables }
     }

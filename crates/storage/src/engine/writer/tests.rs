@@ -39,6 +39,9 @@ impl Sink for Scripted {
     fn sync(&mut self) -> Result<(), Arc<str>> {
         self.call(Call::Sync)
     }
+    fn close(&mut self) -> Result<(), Arc<str>> {
+        Ok(())
+    }
     fn free(&mut self) -> Option<u64> {
         Some(self.free.load(Ordering::Relaxed))
     }
@@ -47,8 +50,7 @@ impl Sink for Scripted {
     }
     fn hand_over(
         &mut self,
-        _recent: Arc<Recent>,
-        last: u64,
+        Frozen { last, .. }: Frozen,
         done: Box<dyn FnOnce() + Send>,
     ) -> Result<(), Arc<str>> {
         self.is_due.store(false, Ordering::Relaxed);
@@ -93,7 +95,8 @@ fn script_on(policy: SyncPolicy, stall_bound: Duration, free: u64) -> Script {
         is_due: Arc::clone(&is_due),
         handed_over: handing,
     };
-    let writer = Writer::start(sink, policy, patience(stall_bound), reserve(), Start::default()).unwrap();
+    let (writer, stepper) = Writer::new(sink, policy, patience(stall_bound), reserve(), Start::default());
+    writer.spawn(stepper).unwrap();
     Script { writer, calls: seen, verdicts, free, is_due, handed_over }
 }
 
@@ -223,12 +226,16 @@ fn a_sink_that_panics_leaves_nobody_waiting() {
         fn is_due(&self, _: usize) -> bool {
             false
         }
-        fn hand_over(&mut self, _: Arc<Recent>, _: u64, _: Box<dyn FnOnce() + Send>) -> Result<(), Arc<str>> {
+        fn close(&mut self) -> Result<(), Arc<str>> {
+            Ok(())
+        }
+        fn hand_over(&mut self, _: Frozen, _: Box<dyn FnOnce() + Send>) -> Result<(), Arc<str>> {
             Ok(())
         }
     }
-    let writer =
-        Writer::start(Panics, SyncPolicy::OnRequest, patience(BOUND), reserve(), Start::default()).unwrap();
+    let (writer, stepper) =
+        Writer::new(Panics, SyncPolicy::OnRequest, patience(BOUND), reserve(), Start::default());
+    writer.spawn(stepper).unwrap();
     assert_eq!(writer.commit(put("a", "1")).wait(), Err(CommitError::Poisoned));
     assert!(matches!(writer.close(), Err(CloseError::Poisoned { .. })));
 }

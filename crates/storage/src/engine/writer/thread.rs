@@ -3,8 +3,10 @@
 use super::queue::{Group, Shared, State};
 use super::space::Space;
 use super::{Sink, SyncPolicy};
+use crate::engine::commit::{Progress, SteppedWriter};
 use crate::engine::log::Batches;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +30,15 @@ pub(super) struct Writing {
     space: Space,
     /// What the next batches are gathered in.
     spare: Batches,
+    /// A group that is written but not yet synced or acknowledged.
+    written: Option<Group>,
 }
 
 /// What the thread does next.
 enum Turn {
     Write(Group),
+    /// Sync a written group if it needs that, and acknowledge it.
+    Complete(Group),
     Sync,
     /// Ask how much of the disk is free.
     Look,
@@ -41,34 +47,101 @@ enum Turn {
     End,
 }
 
-pub(super) fn run(writing: &Mutex<Writing>) {
-    let mut writing = writing.lock();
-    loop {
-        match writing.next_turn() {
-            Turn::Write(group) => {
-                if let Some(number) = writing.write(group) {
-                    writing.shared.progress.finish(number);
-                }
+/// The result of one step of the writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::engine) enum Step {
+    /// The writer has used the disk, and may have more to do.
+    Worked,
+    /// The writer has nothing to do until it is woken, or until this much time has passed.
+    Idle(Option<Duration>),
+    /// The writer is closed or poisoned.
+    Ended,
+}
+
+/// Runs the writer, on its own thread or step by step. Dropping it ends the writer without writing anything more.
+pub(in crate::engine) struct Stepper(pub(super) Arc<Mutex<Writing>>);
+
+impl Stepper {
+    /// Takes one step. A write and its sync are separate steps, so that a simulated crash can come between them.
+    pub(in crate::engine) fn step(&self) -> Step {
+        self.0.lock().step()
+    }
+
+    /// Resolves when the writer may have more to do.
+    pub(in crate::engine) fn woken(&self) -> impl Future<Output = ()> + use<> {
+        let progress: Arc<Progress> = Arc::clone(&self.0.lock().shared.progress);
+        async move { progress.appender.notified().await }
+    }
+
+    /// Fails all pending and future commits with `reason`.
+    pub(in crate::engine) fn poison(&self, reason: &str) {
+        self.0.lock().shared.poison(0, reason.into());
+    }
+
+    pub(super) fn run(self) {
+        loop {
+            match self.step() {
+                Step::Worked => {}
+                // Whoever rouses this thread before it sleeps has it not sleep.
+                Step::Idle(time) => time.map_or_else(std::thread::park, std::thread::park_timeout),
+                Step::Ended => break,
             }
-            Turn::Sync => {
-                if let Err(reason) = writing.sync() {
-                    let finished = writing.shared.state.lock().finished;
-                    writing.shared.poison(finished, reason);
-                }
-            }
-            Turn::Look => writing.look(),
-            // Whoever rouses this thread before it sleeps has it not sleep.
-            Turn::Rest(time) => MutexGuard::unlocked(&mut writing, || {
-                time.map_or_else(std::thread::park, std::thread::park_timeout)
-            }),
-            Turn::End => break,
         }
+    }
+}
+
+impl fmt::Debug for Stepper {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Stepper").finish_non_exhaustive()
+    }
+}
+
+impl SteppedWriter for Mutex<Writing> {
+    fn run_until_idle(&self) {
+        while self.lock().step() == Step::Worked {}
     }
 }
 
 impl Writing {
     pub(super) fn new(shared: Arc<Shared>, sink: Box<dyn Sink>, policy: SyncPolicy, space: Space) -> Self {
-        Self { shared, sink: Some(sink), policy, unsynced_since: None, space, spare: Batches::default() }
+        let spare = Batches::default();
+        Self { shared, sink: Some(sink), policy, unsynced_since: None, space, spare, written: None }
+    }
+
+    fn step(&mut self) -> Step {
+        match self.next_turn() {
+            Turn::Write(group) => self.written = self.write(group),
+            Turn::Complete(group) => {
+                if let Some(number) = self.complete(group) {
+                    self.shared.progress.finish(number);
+                }
+            }
+            Turn::Sync => self.poison_on_error(Self::sync),
+            Turn::Look => self.look(),
+            Turn::Rest(time) => return Step::Idle(time),
+            Turn::End => {
+                if self.sink.is_some() && self.shared.state.lock().poisoned.is_none() {
+                    self.poison_on_error(|writing| writing.sink().close());
+                }
+                self.end();
+                return Step::Ended;
+            }
+        }
+        Step::Worked
+    }
+
+    fn poison_on_error(&mut self, operation: impl FnOnce(&mut Self) -> Result<(), Arc<str>>) {
+        if let Err(reason) = operation(self) {
+            let finished = self.shared.state.lock().finished;
+            self.shared.poison(finished, reason);
+        }
+    }
+
+    fn end(&mut self) {
+        // What works behind it ends first, and lets go of the directory.
+        drop(self.sink.take());
+        self.shared.state.lock().ended = true;
+        self.shared.end.notify_all();
     }
 
     /// Writes what waits if that takes one short append and nothing else; returns the number of its last batch.
@@ -81,6 +154,7 @@ impl Writing {
             SyncPolicy::Always => true,
         };
         let needs_more = needs_sync
+            || self.written.is_some()
             || state.sync_asked
             || self.are_tables_due(&state)
             || state.flush_asked
@@ -91,7 +165,7 @@ impl Writing {
         let group = state.take_group(std::mem::take(&mut self.spare), |_| false);
         drop(state);
         // The group is lost then, and the thread would resolve its commits with the next.
-        catch_unwind(AssertUnwindSafe(|| self.write(group)))
+        catch_unwind(AssertUnwindSafe(|| self.write(group).and_then(|group| self.complete(group))))
             .map_err(|_panic| self.shared.poison(0, PANICKED.into()))
             .ok()?
     }
@@ -109,8 +183,11 @@ impl Writing {
 
     fn next_turn(&mut self) -> Turn {
         let mut state = self.shared.state.lock();
-        if state.poisoned.is_some() {
+        if state.poisoned.is_some() || state.ended {
             return Turn::End;
+        }
+        if let Some(group) = self.written.take() {
+            return Turn::Complete(group);
         }
         let due_in = self.sync_due_in();
         if due_in == Some(Duration::ZERO) {
@@ -134,8 +211,19 @@ impl Writing {
         Turn::Rest(due_in.into_iter().chain(look_in).min())
     }
 
+    /// Appends a group to the WAL. Returns the group, unless that failed.
+    fn write(&mut self, group: Group) -> Option<Group> {
+        if group.batches.len() > 0 {
+            self.space.wrote(group.batches.len());
+            self.unsynced_since.get_or_insert_with(Instant::now);
+            let written = self.sink().write(&group.batches);
+            written.map_err(|reason| self.shared.poison(group.submitted, reason)).ok()?;
+        }
+        Some(group)
+    }
+
     /// Returns the number of the last batch, unless it failed. Its commits are the caller's to resolve.
-    fn write(&mut self, mut group: Group) -> Option<u64> {
+    fn complete(&mut self, mut group: Group) -> Option<u64> {
         self.make_durable(&mut group).map_err(|reason| self.shared.poison(group.submitted, reason)).ok()?;
         self.shared.state.lock().finish(group.submitted);
         self.spare = group.batches.emptied(SPARE_BYTES_MAX);
@@ -143,24 +231,19 @@ impl Writing {
     }
 
     fn make_durable(&mut self, group: &mut Group) -> Result<(), Arc<str>> {
-        if group.batches.len() > 0 {
-            self.space.wrote(group.batches.len());
-            self.unsynced_since.get_or_insert_with(Instant::now);
-            self.sink().write(&group.batches)?;
-        }
         let for_tables = group.for_tables.take();
         // What was written before is in a file that nobody syncs later.
         let is_last_chance = for_tables.is_some() && !matches!(self.policy, SyncPolicy::OnRequest);
         if group.sync || is_last_chance || matches!(self.policy, SyncPolicy::Always) {
             self.sync()?;
         }
-        let Some((recent, last)) = for_tables else { return Ok(()) };
+        let Some(frozen) = for_tables else { return Ok(()) };
         let shared = Arc::clone(&self.shared);
         let done = move || {
             shared.state.lock().handed_over = None;
             shared.progress.rouse_thread();
         };
-        self.sink().hand_over(recent, last, Box::new(done))
+        self.sink().hand_over(frozen, Box::new(done))
     }
 
     fn sink(&mut self) -> &mut dyn Sink {
@@ -190,9 +273,6 @@ impl Drop for Writing {
         if std::thread::panicking() {
             self.shared.poison(0, PANICKED.into());
         }
-        // What works behind it ends first, and lets go of the directory.
-        drop(self.sink.take());
-        self.shared.state.lock().ended = true;
-        self.shared.end.notify_all();
+        self.end();
     }
 }

@@ -1,5 +1,5 @@
 //! Bits that flip on a real disk, below the records: the store opens, serves what is sound, has the rest given back by
-//! other replicas, and is whole after its next start.
+//! other replicas, and needs no restart for that.
 
 use super::*;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ fn spread(index: u32) -> StoreKey {
 fn open(directory: &TempDir) -> Store {
     let engine = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
     let store = Store::open(Arc::new(engine), &StoreOptions { cache_bytes: 0, ..options() }).unwrap();
-    look_through(&store);
+    mend(&store);
     store
 }
 
@@ -75,23 +75,15 @@ fn a_flipped_bit_in_any_file_is_survived_and_healed() {
 
 fn survive(directory: &TempDir, other: &Store, about: &str) -> usize {
     let options = StoreOptions { cache_bytes: 0, ..options() };
-    let opened = DiskEngine::open(directory.path(), DiskOptions::default()).map(Arc::new);
-    let store = match opened.as_ref().map(|engine| Store::open(engine.clone(), &options)) {
-        Ok(Ok(store)) => store,
-        // Where the directory no longer knows who it is, or which files it has, it says so and is not used.
-        Ok(Err(error)) => {
-            assert!(
-                matches!(error, StoreOpenError::Identity(_) | StoreOpenError::Read(_)),
-                "{about}: {error}"
-            );
-            return 0;
-        }
-        Err(error) => {
-            assert!(error.to_string().contains("cannot be opened"), "{about}: {error}");
-            return 0;
-        }
-    };
-    look_through(&store);
+    let engine = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
+    let store = Store::open(engine.clone(), &options).unwrap_or_else(|error| panic!("{about}: {error}"));
+    if store.scan(None, 9999).is_err() {
+        engine.salvage().unwrap();
+        let recovery = store.recover().unwrap().expect("the salvage has found something");
+        recovery.commit.wait().unwrap();
+        store.finish_recovery(&recovery.losses);
+    }
+    mend(&store);
     let lost = KEYS as usize - readable(&store);
     for index in 0..KEYS {
         let served = store.get(&spread(index)).unwrap();
@@ -99,18 +91,16 @@ fn survive(directory: &TempDir, other: &Store, about: &str) -> usize {
         assert!(served.is_none() || served == sound, "{about}: what is served is what was written");
     }
     assert_eq!(lost > 0, totals(&store) != totals(other), "{about}");
-    store.close().unwrap();
-    drop((store, opened));
+    assert!(lost < 100, "{about}: {lost} keys are more than one block");
 
-    // The next start leaves the damage behind. What it lost is given back.
-    let store = open(directory);
+    // The lost versions are taken back.
     for index in 0..KEYS {
         store.merge(&spread(index), &other.get(&spread(index)).unwrap().unwrap()).unwrap();
     }
     store.close().unwrap();
-    drop(store);
+    drop((store, engine));
     let store = open(directory);
-    assert_eq!((readable(&store), store.counters().bad_records), (KEYS as usize, 0), "{about}");
+    assert_eq!(readable(&store), KEYS as usize, "{about}");
     assert_eq!(totals(&store), totals(other), "{about}");
     lost
 }

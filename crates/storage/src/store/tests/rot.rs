@@ -11,7 +11,7 @@ struct Damaged(MemoryEngine, Bytes);
 impl Engine for Damaged {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         if key == self.1 {
-            return Err(ReadError::Damaged { table, reason: "a block".to_owned() });
+            return Err(ReadError::Salvaging { table, reason: "a block".to_owned() });
         }
         self.0.get(table, key)
     }
@@ -76,14 +76,12 @@ fn a_bad_record_is_absent_and_counted_once() {
 }
 
 #[test]
-fn damage_below_a_record_is_as_bad_as_in_it() {
+fn a_record_in_a_file_that_is_being_salvaged_is_not_taken_for_absent() {
     let engine = Damaged(MemoryEngine::new(), format::state_key(&key("bad")));
     let store = Store::open(Arc::new(engine), &options()).unwrap();
-    assert_eq!(store.get(&key("bad")).unwrap(), None);
-    assert_eq!(store.counters().bad_records, 1);
-    put(&store, &key("bad"), &blind(), "1");
-    assert_eq!(store.counters().actors_drawn, 1, "it may have held versions of ours");
-    assert_eq!(stored(&store, &key("bad")), [value("1")], "written anew");
+    assert!(matches!(store.get(&key("bad")), Err(ReadError::Salvaging { .. })));
+    let overwritten = store.put(&key("bad"), &blind(), value("1"), NOW);
+    assert!(overwritten.is_err(), "the record may be intact, and have siblings");
 }
 
 #[test]

@@ -65,6 +65,9 @@ struct Scene {
     other: Store,
 }
 
+/// The findings that a corrupt WAL causes without a sync log: the lost batches, and the metadata that they may have held.
+const FINDINGS: u64 = 2;
+
 impl Scene {
     /// Gives the tables what there is after so many writes.
     fn new(flushes: &[u32]) -> Self {
@@ -95,6 +98,8 @@ impl Scene {
         assert!(ends.len() >= least as usize, "a batch each");
         let length = *ends.last().unwrap_or(&0);
         image.log(file).resize(length + ZEROS, 0);
+        // As in a directory of version 0.1.1. The tests of `SimulatedDisk` damage directories that have a sync log.
+        image.0.retain(|file, _| !file.starts_with("sync"));
         Self { image, file, ends, other }
     }
 
@@ -227,7 +232,8 @@ fn a_flipped_bit_anywhere_in_a_batch_is_survived() {
             let about = format!("{} batches, number {batch}, {field}, bit {bit:#x}", scene.ends.len());
             let survived = scene.survive(&image, &about);
             assert!(survived.lost <= 2, "{about}: nearly all is kept, {} is lost", survived.lost);
-            assert_eq!(survived.bad_records, u64::from(batch < batches - 1), "{about}: a torn end is none");
+            let findings = if batch < batches - 1 { FINDINGS } else { 0 };
+            assert_eq!(survived.bad_records, findings, "{about}: a torn end is none");
         }
     }
 }
@@ -249,17 +255,19 @@ fn a_flipped_bit_after_the_data_loses_nothing() {
 #[test]
 fn a_file_that_is_gone_is_noticed_unless_it_was_the_last() {
     let scene = &SCENES[0];
-    for (file, bad_records) in [(scene.file, 1), (scene.file + 1, 0)] {
+    for (file, bad_records) in [(scene.file, FINDINGS), (scene.file + 1, 0)] {
         let mut image = scene.split();
         image.0.remove(&PathBuf::from(format!("log/{file}.log")));
         let survived = scene.survive(&image, &format!("without file {file}"));
         assert_eq!(survived.bad_records, bad_records);
         assert!(survived.clock != scene.clock(), "nothing claims what is gone");
     }
+    // Without a log and without SSTables, a directory is a new one. This scene has SSTables.
+    let scene = &SCENES[1];
     let mut image = scene.image.clone();
     image.0.retain(|file, _| !file.starts_with("log"));
     let survived = scene.survive(&image, "without any");
-    assert_eq!(survived.bad_records, 1);
+    assert_eq!(survived.bad_records, FINDINGS);
 }
 
 /// Parts of what was not synced reach the disk in any order; what was synced, and what was known by then, stays.
@@ -295,7 +303,7 @@ fn forgotten_clocks_are_on_disk_again_once_the_records_were_read() {
     let directory = image.restore();
     let engine = || Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
     let store = Store::open(engine(), &options()).unwrap();
-    assert_eq!(store.counters().bad_records, 1);
+    assert_eq!(store.counters().bad_records, FINDINGS);
     let clocks = |store: &Store| [0, 1, 2, 3].map(|partition| store.clock(tree(partition)));
     let forgotten = clocks(&store);
     mend(&store);

@@ -1,0 +1,26 @@
+#!/usr/bin/env bash
+# Runs the disk fault scenarios on every bucket kind: benches/disk-faults.sh BINARY [FAULT_SEEDS [OUTAGE_SEEDS]].
+# The seeds are divided among the kinds: half for registers, and a quarter each for siblings and last-writer-wins.
+set -euo pipefail
+binary=$(realpath "${1:?give the chinwag binary}")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+failed=0
+
+run() { # SCENARIO FIRST LAST FLAGS...
+  echo "== $1, seeds $2..$3, ${*:4}"
+  "$binary" observe "$1" --seeds "$2..$3" --records 100 --deletes 0.2 --no-shrink --out "$work/out" "${@:4}" |
+    grep --line-buffered -Ev '^(repairs|members):' || failed=1
+}
+
+run_all_kinds() { # SCENARIO SEEDS FLAGS...
+  local quarter=$(($2 / 4))
+  ((quarter > 0)) || return 0
+  run "$1" 1 $((2 * quarter)) "${@:3}" --workload registers
+  run "$1" $((2 * quarter + 1)) $((3 * quarter)) "${@:3}" --kind siblings --primaries
+  run "$1" $((3 * quarter + 1)) "$2" "${@:3}" --kind lww
+}
+
+run_all_kinds disk-outage "${3:-500}" --rate 60 --sessions 12
+run_all_kinds disk-faults "${2:-2000}" --rate 20 --sessions 6
+exit $failed

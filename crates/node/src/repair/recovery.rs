@@ -1,0 +1,52 @@
+//! Recovery from disk damage that is found while the node runs.
+//!
+//! The engine scrubs and salvages its files in the background. This task passes the resulting losses to the store, and
+//! rebuilds the index. The tasks in `handover` and `refill` then copy the lost keys and votes from other replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_storage::{Recovery, WriteError};
+use tokio::time::{Instant, sleep};
+
+use super::Repair;
+
+/// How often the engine is asked for new losses. Reads of a lost range fail until then.
+const POLL: Duration = Duration::from_millis(250);
+/// The pause between two steps of an index rebuild.
+const REBUILD_PAUSE: Duration = Duration::from_millis(5);
+/// The SSTable bytes that the scrubber may verify per [`POLL`]: 1 MiB per second.
+const SCRUB_BYTES: u64 = 256 << 10;
+/// The scrubber leaves the disk to the start-up for this long.
+const SCRUB_DELAY: Duration = Duration::from_secs(5);
+
+/// Runs until the node stops.
+pub(crate) async fn run(repair: Arc<Repair>) {
+    let started = Instant::now();
+    let recovering = async {
+        loop {
+            sleep(POLL).await;
+            if started.elapsed() >= SCRUB_DELAY {
+                repair.store.scrub_files(SCRUB_BYTES);
+            }
+            if let Err(error) = recover(&repair).await {
+                tracing::debug!(%error, "recovery from disk damage was interrupted; retrying");
+            }
+        }
+    };
+    repair.ambient.unless_stopped(recovering).await;
+}
+
+async fn recover(repair: &Repair) -> Result<(), WriteError> {
+    loop {
+        if let Some(Recovery { losses, commit }) = repair.cluster.recover_store()?
+            && commit.await.is_ok()
+        {
+            repair.store.finish_recovery(&losses);
+        }
+        if !repair.store.rebuild_index()? {
+            return Ok(());
+        }
+        sleep(REBUILD_PAUSE).await;
+    }
+}

@@ -1,0 +1,107 @@
+//! The supervisor of an experiment's nodes. Like a service manager, it restarts a node that has exited, and does no more.
+
+use std::time::Duration;
+
+use chinwag_fuzz_net::{DiskFault, Host as _, IoProblem};
+use chinwag_node::storage::DiskOptions;
+use chinwag_node::{Failure, Node};
+use chinwag_sorted::{SortedMap, SortedSet};
+use futures_util::FutureExt as _;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Cluster, ClusterError};
+
+/// How often the nodes are checked.
+const POLL: Duration = Duration::from_millis(100);
+/// The pause before each attempt to start a node that has exited.
+const RESTART_DELAY: Duration = Duration::from_millis(500);
+
+/// The exits of nodes that no scenario step has crashed.
+#[derive(Debug, Default)]
+pub(super) struct Supervisor {
+    /// The nodes that should be running and are not.
+    exited: SortedMap<String, Exited>,
+    /// The nodes whose disks were given a fault that a node may exit on.
+    excused: SortedSet<String>,
+    /// The exits that no injected fault explains, in words.
+    unexpected: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Exited {
+    reason: String,
+    next_start: Instant,
+}
+
+impl Supervisor {
+    /// Notes a fault that was injected into a node's disk.
+    pub(super) fn expect(&mut self, node: &str, fault: DiskFault) {
+        let may_exit = match fault {
+            DiskFault::Io { problem: IoProblem::WriteErrors | IoProblem::SyncErrors, .. } => true,
+            DiskFault::Io { problem: IoProblem::Stall, lasting } => {
+                lasting >= DiskOptions::default().stall_bound
+            }
+            DiskFault::Io { problem: IoProblem::Full | IoProblem::ReadErrors, .. }
+            | DiskFault::PowerLoss
+            | DiskFault::Damage { .. }
+            | DiskFault::Snapshot
+            | DiskFault::Rollback => false,
+        };
+        self.excused.extend(may_exit.then(|| node.to_owned()));
+    }
+
+    /// The reason why a running node cannot continue, if there is one. Each reason is returned once.
+    pub(super) fn check(&mut self, name: &str, node: &Node) -> Option<String> {
+        let failure = node.failure().now_or_never()?;
+        let is_expected = match failure {
+            Failure::Store(_) => self.excused.contains(name),
+            Failure::Refused(_) => return None,
+            Failure::Panicked(_) => false,
+        };
+        self.unexpected.extend((!is_expected).then(|| format!("{name} stopped: {failure}")));
+        Some(failure.to_string())
+    }
+
+    /// Has a node that exited, or did not start, started later.
+    pub(super) fn schedule_start(&mut self, node: &str, reason: String) {
+        tracing::debug!(node, reason, "a node will be restarted");
+        self.exited.insert(node.to_owned(), Exited { reason, next_start: Instant::now() + RESTART_DELAY });
+    }
+
+    /// Cancels the restart of a node. Returns false if none was scheduled.
+    pub(super) fn cancel_start(&mut self, node: &str) -> bool {
+        self.exited.remove(node).is_some()
+    }
+}
+
+impl Cluster {
+    /// Restarts the nodes that exit until `deadline`.
+    pub(super) async fn supervise_until(&mut self, deadline: Instant) -> Result<(), ClusterError> {
+        while Instant::now() < deadline {
+            sleep_until(deadline.min(Instant::now() + POLL)).await;
+            for (name, reason) in self.failed_nodes() {
+                self.ground.table().unplug(&name);
+                self.crash(&name).await?;
+                self.supervisor.schedule_start(&name, reason);
+            }
+            for (name, _) in self.supervisor.exited.take_if(|_, exited| exited.next_start <= Instant::now()) {
+                self.ground.table().plug(&name);
+                self.restart(&name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The unexpected exits of the run, and the nodes that should be running and are not, in words.
+    pub(in crate::lab) fn failures(&mut self) -> Vec<String> {
+        self.failed_nodes();
+        let down =
+            self.supervisor.exited.iter().map(|(name, it)| format!("{name} does not start: {}", it.reason));
+        self.supervisor.unexpected.iter().cloned().chain(down).collect()
+    }
+
+    fn failed_nodes(&mut self) -> Vec<(String, String)> {
+        let running = self.members.iter().filter_map(|(name, member)| Some((name, member.node.as_ref()?)));
+        running.filter_map(|(name, node)| Some((name.clone(), self.supervisor.check(name, node)?))).collect()
+    }
+}

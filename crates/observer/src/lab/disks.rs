@@ -1,0 +1,168 @@
+//! The disks of simulated nodes: in memory by default, or the real storage engine on a disk that can fail.
+
+use std::io;
+use std::sync::Arc;
+
+use chinwag_fuzz_net::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileDamage, IoProblem};
+use chinwag_node::storage::{
+    Damage, DamagedRecords, DiskOptions, Durability, Engine, FileKind, IoFault, MemoryEngine, OpenError,
+    SimulatedDisk,
+};
+use chinwag_sorted::SortedMap;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tempfile::TempDir;
+
+/// The disks of all nodes of a simulation.
+#[derive(Debug)]
+pub(super) enum Disks {
+    InMemory(SortedMap<String, Arc<MemoryEngine>>),
+    Faulty(Box<FaultyDisks>),
+}
+
+/// Simulated disks in a temporary directory.
+#[derive(Debug)]
+pub(super) struct FaultyDisks {
+    disks: SortedMap<String, SimulatedDisk>,
+    /// The replicated records that were destroyed so far, by node.
+    damaged: SortedMap<String, DamagedRecords>,
+    options: DiskOptions,
+    rng: StdRng,
+    /// Dropped last, after the engines have ended.
+    directory: TempDir,
+}
+
+impl Disks {
+    /// Simulated disks with `settings`, whose faults `seed` decides. In-memory engines without settings.
+    pub(super) fn new(settings: Option<DiskSettings>, seed: u64) -> io::Result<Self> {
+        let Some(settings) = settings else { return Ok(Self::InMemory(SortedMap::new())) };
+        let durability = match settings.durability {
+            DiskDurability::Buffered => Durability::Buffered,
+            DiskDurability::Fsync => Durability::Fsync,
+        };
+        Ok(Self::Faulty(Box::new(FaultyDisks {
+            disks: SortedMap::new(),
+            damaged: SortedMap::new(),
+            options: DiskOptions {
+                durability,
+                memtable_bytes: Some(settings.memtable_bytes),
+                ..DiskOptions::default()
+            },
+            rng: StdRng::seed_from_u64(seed),
+            directory: tempfile::Builder::new().prefix("chinwag-disks-").tempdir()?,
+        })))
+    }
+
+    /// Opens the engine of a node that starts. Its disk work runs on `runtime`, and so pauses with the node.
+    pub(super) fn open(
+        &mut self,
+        node: &str,
+        runtime: &dyn quinn::Runtime,
+    ) -> Result<Arc<dyn Engine>, OpenError> {
+        match self {
+            Self::InMemory(engines) => {
+                // What the last process wrote is there, and its handle writes no more.
+                let engine = Arc::new(engines.get(node).map_or_else(MemoryEngine::new, |it| it.reopen()));
+                engines.insert(node.to_owned(), engine.clone());
+                Ok(engine)
+            }
+            Self::Faulty(disks) => {
+                let options = disks.options;
+                let (engine, workers) = disks.of(node).open(&options)?;
+                runtime.spawn(Box::pin(workers));
+                Ok(engine)
+            }
+        }
+    }
+
+    /// The data directory of a node that has a simulated disk.
+    #[cfg(test)]
+    pub(super) fn data_directory(&mut self, node: &str) -> std::path::PathBuf {
+        let Self::Faulty(disks) = self else { panic!("an in-memory engine has no directory") };
+        disks.of(node).data()
+    }
+
+    /// Ends a node's engine at once, without writing what is queued.
+    pub(super) fn kill(&mut self, node: &str) {
+        if let Self::Faulty(disks) = self {
+            disks.of(node).kill();
+        }
+    }
+
+    /// Removes everything that a stopped node has stored.
+    pub(super) fn wipe(&mut self, node: &str) -> io::Result<()> {
+        match self {
+            Self::InMemory(engines) => drop(engines.remove(node)),
+            Self::Faulty(disks) => disks.of(node).wipe()?,
+        }
+        Ok(())
+    }
+}
+
+impl FaultyDisks {
+    /// Applies `fault` to a node's disk.
+    pub(super) fn apply(&mut self, node: &str, fault: DiskFault) -> io::Result<()> {
+        match fault {
+            DiskFault::PowerLoss => self.of(node).lose_power(),
+            DiskFault::Snapshot => self.of(node).snapshot(),
+            DiskFault::Rollback => self.of(node).roll_back(),
+            DiskFault::Damage { damage, file, distinct } => {
+                self.damage(node, damage_of(damage), kind_of(file), distinct)
+            }
+            DiskFault::Io { problem, lasting } => {
+                self.of(node).inject(fault_of(problem), lasting);
+                Ok(())
+            }
+        }
+    }
+
+    /// Damages a file. If no such file has a suitable place, a bit is flipped instead, so that the node is always damaged.
+    fn damage(&mut self, node: &str, damage: Damage, kind: FileKind, is_distinct: bool) -> io::Result<()> {
+        let mut spare = DamagedRecords::default();
+        for (_, records) in self.damaged.iter().filter(|(other, _)| is_distinct && *other != node) {
+            spare.extend(records);
+        }
+        let flips =
+            [kind, FileKind::SsTable, FileKind::Wal, FileKind::SyncLog].map(|kind| (Damage::FlipBit, kind));
+        for (damage, kind) in std::iter::once((damage, kind)).chain(flips) {
+            if let Some(records) = self.of(node).damage(damage, kind, &spare)? {
+                self.damaged.entry(node.to_owned()).or_default().extend(&records);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn of(&mut self, node: &str) -> &SimulatedDisk {
+        let new = || SimulatedDisk::new(&self.directory.path().join(node), self.rng.random());
+        self.disks.entry(node.to_owned()).or_insert_with(new)
+    }
+}
+
+const fn damage_of(damage: FileDamage) -> Damage {
+    match damage {
+        FileDamage::FlipBit => Damage::FlipBit,
+        FileDamage::ZeroPage => Damage::ZeroPage,
+        FileDamage::Truncate => Damage::Truncate,
+        FileDamage::Delete => Damage::Delete,
+    }
+}
+
+const fn kind_of(file: DiskFile) -> FileKind {
+    match file {
+        DiskFile::Wal => FileKind::Wal,
+        DiskFile::SyncLog => FileKind::SyncLog,
+        DiskFile::Sstable => FileKind::SsTable,
+        DiskFile::Manifest => FileKind::Manifest,
+    }
+}
+
+const fn fault_of(problem: IoProblem) -> IoFault {
+    match problem {
+        IoProblem::Full => IoFault::Full,
+        IoProblem::ReadErrors => IoFault::ReadErrors,
+        IoProblem::WriteErrors => IoFault::WriteErrors,
+        IoProblem::SyncErrors => IoFault::SyncErrors,
+        IoProblem::Stall => IoFault::Stall,
+    }
+}

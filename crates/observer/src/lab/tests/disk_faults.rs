@@ -1,0 +1,82 @@
+//! Random disk faults under the real storage engine: a few seeds of the runs that `benches/disk-faults.sh` makes.
+
+use super::*;
+
+const DISK_FAULTS: &str = include_str!("../../../../../scenarios/disk-faults.toml");
+const DISK_OUTAGE: &str = include_str!("../../../../../scenarios/disk-outage.toml");
+
+fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> Findings {
+    let shape = Shape::Members(5);
+    let names = shape.names().into_iter().map(|name| name.to_string());
+    let scenario = Scenario::parse(scenario).unwrap().with_nemesis(seed, names);
+    let keys: Vec<String> = (0..60).map(|index| format!("key{index}")).collect();
+    let workload = Workload {
+        sessions: 8,
+        rate: 30.0,
+        delete_share: 0.2,
+        primaries: true,
+        levels: vec![(Level::Quorum, 1.0)],
+        ..Workload::new(Keys::uniform(keys.clone()).unwrap(), seed)
+    };
+    let cluster = ClusterPlan { kind, ..ClusterPlan::new(shape) };
+    let configuration = serde_json::Value::Null;
+    Experiment { cluster, scenario, workload, keys, seed, configuration }.simulate(&mut |_| {}).unwrap()
+}
+
+fn assert_survived(scenario: &str) {
+    for (seed, kind) in (1..).zip([BucketKind::Siblings, BucketKind::Lww, BucketKind::Register]) {
+        let findings = simulate_disks(scenario, kind, seed);
+        assert_eq!(findings.violations, [], "{kind}");
+        let disk_faults =
+            findings.history.events.iter().filter(|event| event.what.starts_with("the disk of"));
+        assert!(disk_faults.count() >= 5, "{kind}");
+        assert!(
+            findings.history.operations.iter().filter(|it| it.is_acknowledged_write()).count() > 50,
+            "{kind}"
+        );
+    }
+}
+
+#[test]
+fn one_faulty_disk_breaks_no_invariant_in_any_bucket_kind() {
+    assert_survived(DISK_FAULTS);
+}
+
+#[test]
+fn damage_on_every_node_breaks_no_invariant_in_any_bucket_kind() {
+    assert_survived(DISK_OUTAGE);
+}
+
+#[test]
+fn a_run_with_disk_faults_is_reproducible() {
+    let [first, second] =
+        [(); 2].map(|()| simulate_disks(DISK_FAULTS, BucketKind::Register, 4).trace.unwrap());
+    assert_eq!(first, second);
+}
+
+#[test]
+fn a_node_that_cannot_start_again_is_a_violation() {
+    // Without the SSTables' manifest and its second copy, the order of the files is unknown.
+    let lose_manifest =
+        "[[step]]\nat = '5s'\ndisk = { node = 'node1', fault = 'delete', file = 'manifest' }\n";
+    let scenario = format!(
+        "name = 'no manifest'\nduration = '8s'\n[disk]\nmemtable_bytes = 1000\n[[step]]\nat = '5s'\ncrash = 'node1'\n{}\
+         [[step]]\nat = '6s'\nrestart = 'node1'",
+        lose_manifest.repeat(3)
+    );
+    let violations = simulate_disks(&scenario, BucketKind::Register, 1).violations;
+    let failure = violations.iter().find(|violation| violation.invariant == Invariant::NodesSurvive);
+    assert!(
+        failure.is_some_and(|failure| failure.what.starts_with("node1 does not start")),
+        "{violations:?}"
+    );
+}
+
+#[test]
+fn a_node_whose_disk_fails_during_a_network_partition_stops_all_its_tasks() {
+    let scenario = "name = 'isolated'\nduration = '14s'\n[disk]\n\
+        [[step]]\nat = '2s'\npartition = [['node0', 'node1', 'node2', 'node4'], ['node3']]\n\
+        [[step]]\nat = '7s'\ndisk = { node = 'node3', fault = 'sync_errors', for = '3s' }\n\
+        [[step]]\nat = '12s'\nheal = true";
+    assert_eq!(simulate_disks(scenario, BucketKind::Register, 1).violations, []);
+}

@@ -1,0 +1,486 @@
+//! Every operation on a node's data, tested against every kind of state that a node stores.
+//!
+//! Each test runs one [`Operation`] on a cluster with simulated disks, and then checks each [`State`]. Both are matched
+//! exhaustively, and [`state_of`] ties the states to the engine's tables, so a new table or bucket kind does not compile
+//! until it has a check here.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::admin::{BucketKind, BucketSettings, RingChange as AdminChange, Standing};
+use chinwag_client::wire::MemberState;
+use chinwag_client::{Client, Keys, Watch};
+use chinwag_fuzz_net::{
+    DiskFault, DiskFile, DiskSettings, FaultTable, FileDamage, Host as _, IoProblem, RingChange,
+};
+use chinwag_node::storage::{BackupPage, BackupWriter, Table, restore_backup};
+use chinwag_protocol::codec;
+use chinwag_sorted::{SortedMap, SortedSet};
+use tokio::time::{Instant, sleep};
+
+use crate::lab::cluster::{Cluster, ClusterPlan, Shape};
+use crate::lab::disks::Disks;
+use crate::lab::experiment::virtual_time;
+use crate::lab::ground::Ground;
+
+/// The node that the operation is applied to.
+const SUBJECT: &str = "node1";
+/// A node that misses writes, for which the subject keeps hints.
+const ABSENT: &str = "node2";
+/// The node that the checks ask.
+const COORDINATOR: &str = "node0";
+const KEYS: usize = 24;
+const KINDS: [BucketKind; 3] = [BucketKind::Siblings, BucketKind::Lww, BucketKind::Register];
+/// Virtual time after which a condition counts as never coming true.
+const DEADLINE: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Clone, Copy)]
+enum Operation {
+    Salvage(DiskFile),
+    BackupAndRestore,
+    Handoff,
+    Decommission,
+    Removal,
+    ReturnAfterRemoval,
+    Rollback,
+    FullDisk,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    /// The keys of the bucket kinds `siblings` and `lww`, with their replica clocks and Merkle trees.
+    Keys,
+    Hints,
+    /// The values of registers, and the right to vote on them.
+    Registers,
+    /// The configuration, and the right to vote on it.
+    Configuration,
+    Index,
+    ChangeLog,
+}
+
+const fn state_of(table: Table) -> State {
+    match table {
+        Table::Keys | Table::Clocks | Table::Sums | Table::Marks => State::Keys,
+        Table::Hints => State::Hints,
+        Table::Registers | Table::Absences => State::Registers,
+        Table::Meta => State::Configuration,
+        Table::Index => State::Index,
+        Table::Journal => State::ChangeLog,
+    }
+}
+
+const fn bucket_of(kind: BucketKind) -> &'static str {
+    match kind {
+        BucketKind::Siblings => "default",
+        BucketKind::Lww => "latest",
+        BucketKind::Register => "registers",
+    }
+}
+
+fn key(index: usize) -> Bytes {
+    format!("key {index:02}").into()
+}
+
+struct Fixture {
+    cluster: Cluster,
+    /// The subject's data directory.
+    data: PathBuf,
+    /// A watch of each bucket that began before the operation, and the values that it has reported.
+    watches: Vec<(Watch, SortedMap<Bytes, Vec<Bytes>>)>,
+}
+
+impl Fixture {
+    /// Five nodes without anti-entropy, so that only the operation itself and hints can restore a copy.
+    async fn new() -> Self {
+        let mut disks = Disks::new(Some(DiskSettings::default()), 1).unwrap();
+        let data = disks.data_directory(SUBJECT);
+        let plan =
+            ClusterPlan { anti_entropy: None, read_repair: false, ..ClusterPlan::new(Shape::Members(5)) };
+        let cluster =
+            Cluster::start(plan, Ground::simulated_with(FaultTable::new(1), disks), 1).await.unwrap();
+        Self { cluster, data, watches: Vec::new() }
+    }
+
+    fn client(&self, node: &str, kind: BucketKind) -> Client {
+        self.cluster.clients()[node].bucket(bucket_of(kind))
+    }
+
+    fn admin(&self) -> &Client {
+        &self.cluster.clients()[COORDINATOR]
+    }
+
+    async fn create_bucket(&self, name: &str, kind: BucketKind, n: Option<u8>) {
+        let settings =
+            BucketSettings { name: name.to_owned(), kind: Some(kind), n, ..BucketSettings::default() };
+        self.admin().create_bucket(settings).await.unwrap();
+    }
+
+    /// Replaces the value of every key in every bucket.
+    async fn write_all(&self, node: &str, value: &'static str) {
+        for (kind, index) in KINDS.into_iter().flat_map(|kind| (0..KEYS).map(move |index| (kind, index))) {
+            let client = self.client(node, kind);
+            match kind {
+                BucketKind::Register => drop(client.write(key(index), value).await.unwrap()),
+                BucketKind::Lww => drop(client.put(key(index), value).await.unwrap()),
+                BucketKind::Siblings => {
+                    let seen = client.get(key(index)).await.unwrap().context;
+                    client.put(key(index), value).context(seen).await.unwrap();
+                }
+            }
+        }
+    }
+
+    /// Leaves every key with the value "new", which [`ABSENT`] has missed. That node is down.
+    async fn fill(&mut self) {
+        for kind in [BucketKind::Lww, BucketKind::Register] {
+            self.create_bucket(bucket_of(kind), kind, None).await;
+        }
+        self.settle().await;
+        self.write_all(COORDINATOR, "old").await;
+        for kind in KINDS {
+            let mut watch = self.client(COORDINATOR, kind).watch(Keys::Prefix(Bytes::new()));
+            let listed = watch.next().await.unwrap().entries;
+            self.watches.push((watch, listed.into_iter().map(|entry| (entry.key, entry.values)).collect()));
+        }
+        self.fault(DiskFault::Snapshot);
+        self.stop(ABSENT).await;
+        self.write_all(SUBJECT, "new").await;
+        self.until("the subject keeps hints", async |it| it.hints(Some(SUBJECT)).await > 0).await;
+    }
+
+    fn fault(&mut self, fault: DiskFault) {
+        assert!(self.cluster.disk_fault(SUBJECT, fault).unwrap());
+    }
+
+    /// Crashes a node, and waits until the others have noticed.
+    async fn stop(&mut self, node: &str) {
+        self.cluster.crash(node).await.unwrap();
+        let is_gone = |state| matches!(state, MemberState::Down | MemberState::Left);
+        let is_down = async |it: &Self| {
+            let members = it.admin().members().await.unwrap();
+            members.iter().all(|member| member.name != node || is_gone(member.state))
+        };
+        self.until("the crash is noticed", is_down).await;
+    }
+
+    async fn start(&mut self, node: &str) {
+        self.cluster.restart(node).await.unwrap();
+    }
+
+    async fn until(&self, what: &str, is_true: impl AsyncFn(&Self) -> bool) {
+        let deadline = Instant::now() + DEADLINE;
+        while !is_true(self).await {
+            assert!(Instant::now() < deadline, "not in time: {what}; {:#?}", self.admin().status().await);
+            sleep(Duration::from_millis(250)).await;
+        }
+    }
+
+    async fn settle(&self) {
+        let is_settled = async |it: &Self| {
+            let is_whole =
+                it.admin().status().await.is_ok_and(|it| it.under_way.is_empty() && it.under_replicated == 0);
+            is_whole && it.cluster.replicas().unsettled().is_empty() && it.cluster.doubts().is_empty()
+        };
+        self.until("the cluster settles", is_settled).await;
+    }
+
+    /// The number of hints on one node, or on all.
+    async fn hints(&self, node: Option<&str>) -> u64 {
+        let members = self.admin().status().await.unwrap().members;
+        let members = members.iter().filter(|member| node.is_none_or(|node| node == member.name));
+        members.filter_map(|member| member.holds).map(|holds| holds.hints).sum()
+    }
+
+    async fn change_ring(&self, change: AdminChange) {
+        self.admin().change_ring(change).await.unwrap();
+    }
+
+    async fn apply(&mut self, operation: Operation) {
+        let subject = || vec![SUBJECT.to_owned()];
+        match operation {
+            Operation::Salvage(file) => {
+                self.start(ABSENT).await;
+                self.stop(SUBJECT).await;
+                self.fault(DiskFault::Damage { damage: FileDamage::Delete, file, distinct: false });
+                self.start(SUBJECT).await;
+                let is_reported = async |it: &Self| {
+                    let obstacles = it.admin().status().await.unwrap().obstacles;
+                    obstacles.iter().any(|obstacle| obstacle.starts_with("node1 found corrupt data"))
+                };
+                self.until("status reports the corruption", is_reported).await;
+            }
+            Operation::BackupAndRestore => {
+                let backup = self.back_up().await;
+                self.stop(SUBJECT).await;
+                self.cluster.lose_disk(SUBJECT).await.unwrap();
+                restore_backup(&backup[..], &self.data).unwrap();
+                self.start(SUBJECT).await;
+                self.until("the hints are restored", async |it| it.hints(Some(SUBJECT)).await > 0).await;
+                self.start(ABSENT).await;
+            }
+            Operation::Handoff | Operation::Decommission => {
+                self.change_ring(AdminChange { leave: subject(), ..AdminChange::default() }).await;
+                assert!(!self.cluster.is_dismissed(SUBJECT), "it has hints and partitions to hand over");
+                self.start(ABSENT).await;
+                self.until("the subject may stop", async |it| it.cluster.is_dismissed(SUBJECT)).await;
+                if matches!(operation, Operation::Handoff) {
+                    self.join_again().await;
+                } else {
+                    self.stop(SUBJECT).await;
+                }
+            }
+            Operation::Removal | Operation::ReturnAfterRemoval => {
+                self.stop(SUBJECT).await;
+                self.start(ABSENT).await;
+                let removal = AdminChange { remove: subject(), ..AdminChange::default() };
+                let is_removed = async |it: &Self| it.admin().change_ring(removal.clone()).await.is_ok();
+                self.until("the removal is accepted once the absent node votes again", is_removed).await;
+                if matches!(operation, Operation::ReturnAfterRemoval) {
+                    self.start(SUBJECT).await;
+                    self.until("the subject may stop", async |it| it.cluster.is_dismissed(SUBJECT)).await;
+                    self.stop(SUBJECT).await;
+                }
+            }
+            Operation::Rollback => {
+                self.start(ABSENT).await;
+                self.stop(SUBJECT).await;
+                self.fault(DiskFault::Rollback);
+                self.start(SUBJECT).await;
+            }
+            Operation::FullDisk => {
+                let lasting = Duration::from_secs(20);
+                let ends = Instant::now() + lasting;
+                self.start(ABSENT).await;
+                self.fault(DiskFault::Io { problem: IoProblem::Full, lasting });
+                self.until("the absent node is back", async |it| it.cluster.doubts().is_empty()).await;
+                self.write_all(COORDINATOR, "new").await;
+                self.cluster.wait_until(ends).await.unwrap();
+            }
+        }
+        self.settle().await;
+    }
+
+    async fn join_again(&mut self) {
+        let change = RingChange { join: vec![SUBJECT.to_owned()], ..RingChange::default() };
+        self.cluster.change_ring(&change).await.unwrap();
+        let is_member = async |it: &Self| it.standing().await == Some(Standing::Member);
+        self.until("the subject owns partitions again", is_member).await;
+    }
+
+    async fn standing(&self) -> Option<Standing> {
+        let members = self.admin().status().await.ok()?.members;
+        members.into_iter().find(|member| member.name == SUBJECT).map(|member| member.standing)
+    }
+
+    async fn back_up(&self) -> Vec<u8> {
+        let mut writer = BackupWriter::new(Vec::new()).unwrap();
+        let mut after = None;
+        loop {
+            let (page, next) = self.cluster.clients()[SUBJECT].backup(after).await.unwrap();
+            writer.add(codec::decode::<BackupPage>(&page).unwrap()).unwrap();
+            after = next;
+            if after.is_none() {
+                return writer.finish().unwrap().0;
+            }
+        }
+    }
+
+    /// The number of nodes that store the value "new", and no other, for each key.
+    async fn copies(&self) -> SortedMap<(String, Bytes), usize> {
+        let mut copies = SortedMap::new();
+        for (node, _) in self.cluster.replicas().members().into_iter().filter(|(_, is_running)| *is_running) {
+            let page = self.cluster.clients()[&node].dump(None).await.unwrap();
+            for entry in page.entries.into_iter().filter(|entry| entry.hint_for.is_none()) {
+                let is_new = entry.versions.iter().map(|(_, value)| value.as_deref()).eq([Some(&b"new"[..])]);
+                *copies.entry((entry.bucket, entry.key)).or_default() += usize::from(is_new);
+            }
+        }
+        copies
+    }
+
+    async fn check(&mut self, state: State, operation: Operation) {
+        match state {
+            State::Keys => {
+                // A node that dies or loses its WAL takes its hints with it. Anti-entropy delivers those writes.
+                if matches!(operation, Operation::Salvage(_) | Operation::Rollback | Operation::Removal) {
+                    self.cluster.clients()[ABSENT].repair().await.unwrap();
+                }
+                let is_replicated = async |it: &Self| it.copies().await.into_values().eq([3; 2 * KEYS]);
+                self.until("every key has three copies", is_replicated).await;
+            }
+            State::Hints => self.until("all hints are delivered", async |it| it.hints(None).await == 0).await,
+            State::Registers => {
+                // Without this node, the subject or its successor is needed for the majority of some registers.
+                self.stop("node3").await;
+                for index in 0..KEYS {
+                    let found =
+                        self.client(COORDINATOR, BucketKind::Register).read(key(index)).await.unwrap();
+                    assert_eq!(found.unwrap().value, "new");
+                }
+                self.start("node3").await;
+                self.settle().await;
+            }
+            State::Configuration => {
+                let status = self.admin().status().await.unwrap();
+                let voters: Vec<_> =
+                    status.members.into_iter().filter(|it| it.is_voter).map(|it| it.name).collect();
+                let others = voters.iter().filter(|name| ![SUBJECT, COORDINATOR].contains(&name.as_str()));
+                let minority: Vec<_> = others.take(voters.len() / 2).collect();
+                for node in &minority {
+                    self.stop(node).await;
+                }
+                self.create_bucket("decided-by-a-bare-majority", BucketKind::Lww, None).await;
+                for node in minority {
+                    self.start(node).await;
+                }
+                self.settle().await;
+                assert_eq!(self.admin().buckets().await.unwrap().len(), KINDS.len() + 1);
+            }
+            State::Index => {
+                for kind in KINDS {
+                    let page = self.client(COORDINATOR, kind).list("").await.unwrap();
+                    assert_eq!(
+                        (page.incomplete, page.keys),
+                        (None, (0..KEYS).map(key).collect()),
+                        "{kind:?}"
+                    );
+                }
+            }
+            State::ChangeLog => {
+                for (watch, mirror) in &mut self.watches {
+                    while !mirror.values().eq([&vec![Bytes::from("new")]; KEYS]) {
+                        let changes = watch.poll(DEADLINE).await.unwrap();
+                        assert!(
+                            changes.is_reset || !changes.entries.is_empty(),
+                            "the watch ends with {mirror:?}"
+                        );
+                        mirror.retain(|_, _| !changes.is_reset);
+                        mirror.extend(changes.entries.into_iter().map(|entry| (entry.key, entry.values)));
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn keeps_all_state(operation: Operation) {
+    virtual_time().block_on(async {
+        let mut fixture = Fixture::new().await;
+        fixture.fill().await;
+        fixture.apply(operation).await;
+        for state in Table::ALL.into_iter().map(state_of).collect::<SortedSet<_>>() {
+            fixture.check(state, operation).await;
+        }
+        assert_eq!(fixture.cluster.failures(), [""; 0]);
+    });
+}
+
+#[test]
+fn salvage_of_an_sstable_keeps_all_state() {
+    keeps_all_state(Operation::Salvage(DiskFile::Sstable));
+}
+
+#[test]
+fn recovery_of_a_lost_wal_keeps_all_state() {
+    keeps_all_state(Operation::Salvage(DiskFile::Wal));
+}
+
+#[test]
+fn backup_and_restore_keep_all_state() {
+    keeps_all_state(Operation::BackupAndRestore);
+}
+
+#[test]
+fn handoff_keeps_all_state() {
+    keeps_all_state(Operation::Handoff);
+}
+
+#[test]
+fn decommissioning_keeps_all_state() {
+    keeps_all_state(Operation::Decommission);
+}
+
+#[test]
+fn removal_needs_no_flag_and_keeps_all_state() {
+    keeps_all_state(Operation::Removal);
+}
+
+#[test]
+fn the_return_of_a_removed_node_keeps_all_state() {
+    keeps_all_state(Operation::ReturnAfterRemoval);
+}
+
+#[test]
+fn a_rollback_keeps_all_state() {
+    keeps_all_state(Operation::Rollback);
+}
+
+#[test]
+fn a_full_disk_keeps_all_state() {
+    keeps_all_state(Operation::FullDisk);
+}
+
+#[test]
+fn a_removed_node_with_the_last_copy_of_a_register_does_not_say_that_it_can_be_deleted() {
+    virtual_time().block_on(async {
+        let mut fixture = Fixture::new().await;
+        fixture.create_bucket(bucket_of(BucketKind::Register), BucketKind::Register, Some(1)).await;
+        fixture.settle().await;
+        for index in 0..KEYS {
+            fixture.client(COORDINATOR, BucketKind::Register).write(key(index), "only copy").await.unwrap();
+        }
+        fixture.stop(SUBJECT).await;
+        let removal = AdminChange { remove: vec![SUBJECT.to_owned()], ..AdminChange::default() };
+        assert!(fixture.admin().change_ring(removal.clone()).await.is_err());
+        fixture.change_ring(AdminChange { data_is_lost: true, ..removal }).await;
+        fixture.start(SUBJECT).await;
+        fixture.cluster.wait_until(Instant::now() + DEADLINE).await.unwrap();
+        assert!(!fixture.cluster.is_dismissed(SUBJECT));
+
+        fixture.admin().salvage_registers(false).await.unwrap();
+        fixture.until("the loss is accepted", async |it| it.cluster.is_dismissed(SUBJECT)).await;
+    });
+}
+
+#[test]
+fn a_listing_does_not_count_a_node_that_has_lost_votes() {
+    virtual_time().block_on(async {
+        let mut fixture = Fixture::new().await;
+        fixture.create_bucket(bucket_of(BucketKind::Register), BucketKind::Register, Some(1)).await;
+        fixture.settle().await;
+        let client = fixture.client(COORDINATOR, BucketKind::Register);
+        for index in 0..KEYS {
+            client.write(key(index), "only copy").await.unwrap();
+        }
+        fixture.stop(SUBJECT).await;
+        fixture.fault(DiskFault::Damage { damage: FileDamage::Delete, file: DiskFile::Wal, distinct: false });
+        fixture.start(SUBJECT).await;
+        fixture.cluster.wait_until(Instant::now() + Duration::from_secs(10)).await.unwrap();
+        let page = client.list("").await;
+        assert!(!page.as_ref().is_ok_and(|page| page.incomplete.is_none()), "{page:?}");
+    });
+}
+
+#[test]
+fn a_voter_that_was_rolled_back_takes_a_new_identity_although_there_are_no_registers() {
+    virtual_time().block_on(async {
+        let mut fixture = Fixture::new().await;
+        fixture.fault(DiskFault::Snapshot);
+        fixture.create_bucket("voted-on", BucketKind::Lww, None).await;
+        fixture.cluster.wait_until(Instant::now() + Duration::from_secs(3)).await.unwrap();
+        let epoch = async |it: &Fixture| it.admin().status().await.unwrap().epoch;
+        let before = epoch(&fixture).await;
+        fixture.stop(SUBJECT).await;
+        fixture.start(SUBJECT).await;
+        fixture.settle().await;
+        assert_eq!(epoch(&fixture).await, before, "a restart decides nothing");
+
+        fixture.stop(SUBJECT).await;
+        fixture.fault(DiskFault::Rollback);
+        fixture.start(SUBJECT).await;
+        fixture.until("the new identity is decided", async |it| epoch(it).await > before).await;
+        fixture.settle().await;
+    });
+}

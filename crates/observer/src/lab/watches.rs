@@ -1,0 +1,273 @@
+//! A watch and periodic listings that run beside an experiment's load, and the invariants that they must keep.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::{Client, Consistency, Cursor, Keys, RequestError};
+use chinwag_node::Kind as BucketKind;
+use chinwag_sorted::{SortedMap, SortedSet};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::course::nanos;
+use crate::history::{Kind, Level, Operation, Outcome};
+use crate::invariants::{Invariant, Violation};
+use crate::ledger::Ledger;
+
+/// The pause between two listings, and after a failed request.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The timeout of each request, and the longest wait of one poll of the watch.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that the watch and the listings have to show the final state.
+const CATCH_UP: Duration = Duration::from_secs(20);
+
+/// The values of each key that has any.
+type Contents = SortedMap<Bytes, SortedSet<Bytes>>;
+
+/// One watcher of all keys, and one client that lists them again and again. Both move to the next node after an error.
+#[derive(Debug)]
+pub(super) struct Watchers {
+    clients: Vec<Client>,
+    kind: BucketKind,
+    observed: Arc<Mutex<Observed>>,
+    tasks: JoinSet<()>,
+}
+
+#[derive(Debug, Default)]
+struct Observed {
+    /// The result of applying all answers of the watch in order.
+    mirror: Contents,
+    listings: Vec<Listing>,
+}
+
+/// A listing whose pages were all complete. Times are nanoseconds since the history began.
+#[derive(Debug)]
+struct Listing {
+    sent: u64,
+    done: u64,
+    keys: SortedSet<Bytes>,
+}
+
+impl Watchers {
+    /// Starts both, on a bucket of `kind`. The history began at `zero`.
+    pub(super) fn start(clients: &SortedMap<String, Client>, kind: BucketKind, zero: Instant) -> Self {
+        let at_quorum = |client: &Client| client.consistency(Consistency::Quorum).with_timeout(TIMEOUT);
+        let clients: Vec<Client> = clients.values().map(at_quorum).collect();
+        let observed = Arc::<Mutex<Observed>>::default();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(watch(clients.clone(), observed.clone()));
+        tasks.spawn(list_repeatedly(clients.clone(), observed.clone(), zero));
+        Self { clients, kind, observed, tasks }
+    }
+
+    /// Stops both once the load is over and the replicas agree, and returns the violations. `keys` are all keys of the
+    /// load. Writes count as visible to a quorum in listings that end by `strict_until`.
+    pub(super) async fn judge(
+        mut self,
+        keys: &[String],
+        ledger: &Ledger,
+        strict_until: u64,
+    ) -> Vec<Violation> {
+        let deadline = Instant::now() + CATCH_UP;
+        let mut violations = self.compare_final_state(keys).await;
+        while !violations.is_empty() && Instant::now() < deadline {
+            sleep(PAUSE).await;
+            violations = self.compare_final_state(keys).await;
+        }
+        self.tasks.shutdown().await;
+        let listings = std::mem::take(&mut self.observed.lock().listings);
+        for (key, operations) in ledger.by_key() {
+            let wrong = listings
+                .iter()
+                .find_map(|listing| listing.contradiction(key, &operations, self.kind, strict_until));
+            violations.extend(wrong);
+        }
+        violations
+    }
+
+    /// Compares the watch and a listing with the values that reads return.
+    async fn compare_final_state(&self, keys: &[String]) -> Vec<Violation> {
+        let mut failure = String::new();
+        for client in &self.clients {
+            let (contents, listed) = match (self.read_all(client, keys).await, list(client).await) {
+                (Ok(contents), Ok(listed)) => (contents, listed),
+                (Err(error), _) | (_, Err(error)) => {
+                    failure = error;
+                    continue;
+                }
+            };
+            let mirror = &self.observed.lock().mirror;
+            let mut violations = Vec::new();
+            for key in keys {
+                let values = contents.get(key.as_bytes());
+                if mirror.get(key.as_bytes()) != values {
+                    let what = "the watch has not reported the key's final state".to_owned();
+                    violations.push(violation(Invariant::WatchConverged, key, what));
+                }
+                if listed.contains(key.as_bytes()) != values.is_some() {
+                    let what = if values.is_some() {
+                        "omits a key that has a value"
+                    } else {
+                        "has a key without a value"
+                    };
+                    violations.push(violation(
+                        Invariant::ListingComplete,
+                        key,
+                        format!("the final listing {what}"),
+                    ));
+                }
+            }
+            return violations;
+        }
+        vec![violation(
+            Invariant::ListingComplete,
+            "",
+            format!("no node can list and read all keys: {failure}"),
+        )]
+    }
+
+    async fn read_all(&self, client: &Client, keys: &[String]) -> Result<Contents, String> {
+        let mut contents = Contents::new();
+        for key in keys {
+            let values: Result<SortedSet<Bytes>, RequestError> = match self.kind {
+                BucketKind::Register => {
+                    client.read(key.clone()).await.map(|found| found.map(|it| it.value).into_iter().collect())
+                }
+                BucketKind::Siblings | BucketKind::Lww => client
+                    .primaries(true)
+                    .get(key.clone())
+                    .await
+                    .map(|found| found.siblings.into_iter().map(|sibling| sibling.value).collect()),
+            };
+            let values = values.map_err(|error| error.to_string())?;
+            contents.extend((!values.is_empty()).then(|| (Bytes::from(key.clone()), values)));
+        }
+        Ok(contents)
+    }
+}
+
+impl Listing {
+    /// The violation, if the operations on `key` prove that this listing is wrong about it.
+    fn contradiction(
+        &self,
+        key: &str,
+        operations: &[Operation],
+        kind: BucketKind,
+        strict_until: u64,
+    ) -> Option<Violation> {
+        let may_have_applied = |kind| {
+            let is_applied =
+                move |op: &&Operation| op.kind == kind && !matches!(op.outcome, Outcome::Refused { .. });
+            operations.iter().filter(is_applied).filter(|op| op.sent < self.done)
+        };
+        if self.keys.contains(key.as_bytes()) {
+            let what = "a listing has a key that nobody had written".to_owned();
+            return may_have_applied(Kind::Put)
+                .next()
+                .is_none()
+                .then(|| violation(Invariant::ListingComplete, key, what));
+        }
+        let is_visible = |put: &&Operation| {
+            let is_at_quorum =
+                kind == BucketKind::Register || matches!(put.level, Level::Quorum | Level::All);
+            // With last-writer-wins, a delete from a clock that is ahead can win over a later put.
+            let is_earlier = |delete: &Operation| {
+                kind != BucketKind::Lww && delete.is_acknowledged_write() && delete.done < Some(put.sent)
+            };
+            let is_done = put.is_acknowledged_write() && put.done < Some(self.sent);
+            is_done && is_at_quorum && may_have_applied(Kind::Delete).all(is_earlier)
+        };
+        let put = may_have_applied(Kind::Put).find(is_visible).filter(|_| self.done <= strict_until)?;
+        let what = "a complete listing omits a key that a quorum had acknowledged before".to_owned();
+        Some(Violation { operations: vec![put.id], ..violation(Invariant::ListingComplete, key, what) })
+    }
+}
+
+fn violation(invariant: Invariant, key: &str, what: String) -> Violation {
+    Violation { invariant, key: key.to_owned(), operations: Vec::new(), what }
+}
+
+async fn watch(clients: Vec<Client>, observed: Arc<Mutex<Observed>>) {
+    let mut cursor = Cursor::default();
+    for client in clients.iter().cycle() {
+        let mut watch = client.watch(Keys::Prefix(Bytes::new())).after(cursor.clone());
+        while let Ok(changes) = watch.poll(TIMEOUT).await {
+            let mirror = &mut observed.lock().mirror;
+            if changes.is_reset {
+                mirror.clear();
+            }
+            for entry in changes.entries {
+                mirror.remove(&entry.key);
+                mirror.extend(
+                    (!entry.values.is_empty()).then(|| (entry.key, entry.values.into_iter().collect())),
+                );
+            }
+            cursor = changes.cursor;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn list_repeatedly(clients: Vec<Client>, observed: Arc<Mutex<Observed>>, zero: Instant) {
+    for client in clients.iter().cycle() {
+        let sent = nanos(zero.elapsed());
+        if let Ok(keys) = list(client).await {
+            observed.lock().listings.push(Listing { sent, done: nanos(zero.elapsed()), keys });
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// All keys, or the reason why a page failed or was incomplete.
+async fn list(client: &Client) -> Result<SortedSet<Bytes>, String> {
+    let mut keys = SortedSet::new();
+    let mut next = Some(Bytes::new());
+    while let Some(after) = next {
+        let page = client.list(Bytes::new()).after(after).await.map_err(|error| error.to_string())?;
+        if let Some(reason) = page.incomplete {
+            return Err(reason);
+        }
+        keys.extend(page.keys);
+        next = page.next;
+    }
+    Ok(keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(id: u64, kind: Kind, sent: u64) -> Operation {
+        Operation {
+            sent,
+            done: Some(sent + 5),
+            outcome: Outcome::Ok,
+            ..Operation::new(id, 0, "a", kind, Level::Quorum, "key")
+        }
+    }
+
+    fn is_contradicted(is_listed: bool, operations: &[Operation]) -> bool {
+        let listing = Listing {
+            sent: 100,
+            done: 110,
+            keys: is_listed.then(|| Bytes::from("key")).into_iter().collect(),
+        };
+        listing.contradiction("key", operations, BucketKind::Siblings, u64::MAX).is_some()
+    }
+
+    #[test]
+    fn a_listing_must_have_an_acknowledged_key_unless_it_may_be_deleted() {
+        assert!(is_contradicted(false, &[write(1, Kind::Put, 10)]));
+        assert!(is_contradicted(false, &[write(1, Kind::Delete, 10), write(2, Kind::Put, 20)]));
+        assert!(!is_contradicted(false, &[write(1, Kind::Put, 10), write(2, Kind::Delete, 108)]));
+        assert!(!is_contradicted(false, &[write(1, Kind::Put, 98)]), "the put was not acknowledged yet");
+    }
+
+    #[test]
+    fn a_listing_must_not_have_a_key_before_it_is_written() {
+        assert!(is_contradicted(true, &[write(1, Kind::Put, 120)]));
+        assert!(!is_contradicted(true, &[write(1, Kind::Put, 108)]));
+    }
+}

@@ -1,0 +1,49 @@
+//! The operations through which the write-ahead log (WAL) reaches its disk. A simulation replaces them to inject faults.
+
+use std::fmt::Debug;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+/// The disk under the WAL and the sync log.
+pub(super) trait Device: Send + Sync + Debug {
+    /// Reads a whole file.
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
+
+    /// Appends `bytes` to `file`, which was opened at `path`. The bytes survive the process, but not a power loss.
+    fn append(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()>;
+
+    /// Makes the contents of `file`, which was opened at `path`, survive a power loss.
+    fn sync(&self, file: &File, path: &Path) -> io::Result<()>;
+
+    /// The free space of the file system that holds `directory`, in bytes. `None` if the system does not report it.
+    fn free_bytes(&self, directory: &Path) -> Option<u64>;
+}
+
+/// The operating system's disk.
+#[derive(Debug)]
+pub(super) struct SystemDevice;
+
+impl Device for SystemDevice {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        fs::read(path)
+    }
+
+    fn append(&self, mut file: &File, _path: &Path, bytes: &[u8]) -> io::Result<()> {
+        file.write_all(bytes)
+    }
+
+    fn sync(&self, file: &File, _path: &Path) -> io::Result<()> {
+        file.sync_data()
+    }
+
+    fn free_bytes(&self, directory: &Path) -> Option<u64> {
+        match rustix::fs::statvfs(directory) {
+            Ok(disk) => Some(disk.f_bavail.saturating_mul(disk.f_frsize)),
+            Err(error) => {
+                tracing::debug!(path = %directory.display(), %error, "cannot read the disk's free space");
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The engine's report of data that a damaged disk has lost.
+//!
+//! The engine knows key ranges, not their meaning. The store decides what a loss means for replica clocks, Merkle trees,
+//! votes and indexes. The engine keeps each report in a file until the store has made those decisions durable.
+
+use super::Table;
+use crate::format;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// Damage that an engine has found, and the records that are lost with it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Losses {
+    /// One sentence for each corruption that was found, including corruption that the engine repaired without loss.
+    pub corruptions: Vec<String>,
+    /// The key ranges in which a record may be missing, or may have reverted to an older value.
+    pub ranges: Vec<LostRange>,
+    /// True if the write-ahead log is damaged after the last sync that is on record. A power loss does that to writes
+    /// that were never acknowledged, but so does corruption to writes that were.
+    pub is_tail_uncertain: bool,
+}
+
+impl Losses {
+    /// True if nothing is damaged.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// True if records of `table` may be lost.
+    #[must_use]
+    pub fn affects(&self, table: Table) -> bool {
+        self.ranges_of(table).next().is_some()
+    }
+
+    /// The lost ranges of one table.
+    pub(crate) fn ranges_of(&self, table: Table) -> impl Iterator<Item = &KeyRange> {
+        self.ranges.iter().filter(move |range| range.table == table).map(|range| &range.keys)
+    }
+
+    pub(super) fn append(&mut self, other: Self) {
+        self.corruptions.extend(other.corruptions);
+        self.ranges.extend(other.ranges);
+        self.is_tail_uncertain |= other.is_tail_uncertain;
+    }
+
+    /// Logs a corruption and adds it to the report.
+    pub(super) fn report(&mut self, corruption: String) {
+        tracing::error!("found corrupt data on disk: {corruption}");
+        self.corruptions.push(corruption);
+    }
+
+    /// Adds all keys of `table` to the lost ranges.
+    pub(super) fn lose_table(&mut self, table: Table) {
+        self.ranges.push(LostRange { table, keys: KeyRange::ALL });
+    }
+}
+
+/// The keys of one table whose records may be lost.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostRange {
+    /// The table.
+    pub table: Table,
+    /// The keys.
+    pub keys: KeyRange,
+}
+
+/// A half-open range of keys, in byte order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRange {
+    /// The lowest key in the range.
+    pub from: Bytes,
+    /// The lowest key above the range. `None` if the range has no upper bound.
+    pub to: Option<Bytes>,
+}
+
+impl KeyRange {
+    pub(crate) const ALL: Self = Self { from: Bytes::new(), to: None };
+
+    pub(crate) fn new(from: &[u8], to: Option<&[u8]>) -> Self {
+        Self { from: Bytes::copy_from_slice(from), to: to.map(Bytes::copy_from_slice) }
+    }
+
+    /// The range that contains only `key`.
+    pub(crate) fn single(key: &[u8]) -> Self {
+        Self { from: Bytes::copy_from_slice(key), to: Some(format::successor(key)) }
+    }
+
+    /// The range of all keys that begin with `prefix`.
+    pub(crate) fn prefixed(prefix: &[u8]) -> Self {
+        Self { from: Bytes::copy_from_slice(prefix), to: format::after_prefix(prefix) }
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        *self.from <= *key && self.to.as_deref().is_none_or(|to| key < to)
+    }
+
+    /// The keys that are in both ranges. `None` if there are no such keys.
+    pub(crate) fn intersection(&self, other: &Self) -> Option<Self> {
+        let from = self.from.clone().max(other.from.clone());
+        let to = self.to.iter().chain(&other.to).min().cloned();
+        to.as_ref().is_none_or(|to| from < *to).then_some(Self { from, to })
+    }
+
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.intersection(other).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    fn range() -> impl Strategy<Value = KeyRange> {
+        (vec(0..3_u8, 0..3), prop::option::of(vec(0..3_u8, 0..3)))
+            .prop_map(|(from, to)| KeyRange::new(&from, to.as_deref()))
+    }
+
+    proptest! {
+        #[test]
+        fn an_intersection_contains_the_keys_of_both_ranges(a in range(), b in range(), key in vec(0..3_u8, 0..4)) {
+            let is_in_intersection = a.intersection(&b).is_some_and(|both| both.contains(&key));
+            prop_assert_eq!(is_in_intersection, a.contains(&key) && b.contains(&key));
+        }
+    }
+}

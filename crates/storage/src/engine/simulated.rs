@@ -1,0 +1,409 @@
+//! A simulated disk under the real storage engine, for deterministic fault injection.
+//!
+//! The engine runs unchanged on real temporary files, but without threads: a task on the caller's runtime steps the WAL
+//! writer, flushes, compaction and salvage. The disk tracks which bytes of the WAL and the sync log are synced, so that
+//! a power loss can drop any of the other pages. The SSTable library has no such seam. Its files are durable once
+//! written, and are damaged like all others while the node is down.
+
+mod damage;
+#[cfg(test)]
+mod tests;
+
+pub use damage::{Damage, DamagedRecords, FileKind};
+
+use super::background::maintain;
+use super::device::Device;
+use super::disk::Workers;
+use super::files::if_present;
+use super::tables::in_words;
+use super::writer::Step;
+use super::{
+    Batch, CloseError, Commit, DiskEngine, DiskOptions, Engine, Health, Losses, OpenError, Page, ReadError,
+    Refusal, Table,
+};
+use bytes::Bytes;
+use chinwag_sorted::SortedMap;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The unit in which unsynced data reaches the disk, or does not.
+const PAGE_BYTES: usize = 4096;
+/// The time that each step of the WAL writer takes.
+const STEP_LATENCY: Duration = Duration::from_millis(1);
+/// How often an idle or stalled engine looks for background work.
+const POLL: Duration = Duration::from_millis(50);
+/// The free space of a disk that is not full.
+const FREE_BYTES: u64 = 1 << 30;
+/// The share of reads that fail during [`IoFault::ReadErrors`].
+const READ_ERROR_RATE: f64 = 0.25;
+
+/// A fault of a running disk, which lasts for some time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IoFault {
+    /// The disk reports no free space. Writes into the engine's reserve still succeed.
+    Full,
+    /// A quarter of all reads fail.
+    ReadErrors,
+    /// Each append fails after writing a part of its bytes.
+    WriteErrors,
+    /// Each sync fails. As on Linux, the unsynced bytes stay readable but no later sync writes them.
+    SyncErrors,
+    /// No write, sync or background work makes progress.
+    Stall,
+}
+
+/// One node's disk in a simulation. The disk outlives the engines that are opened on it.
+///
+/// The same seed and the same calls give the same files. The caller's tokio runtime should have a paused clock.
+///
+/// # Examples
+/// ```
+/// use chinwag_storage::{Batch, DiskOptions, SimulatedDisk, Table};
+///
+/// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
+/// let directory = tempfile::tempdir()?;
+/// let disk = SimulatedDisk::new(directory.path(), 7);
+/// let (engine, workers) = disk.open(&DiskOptions::default())?;
+/// tokio::spawn(workers);
+/// let mut batch = Batch::default();
+/// batch.put(Table::Keys, "key", "value");
+/// engine.commit(batch.synced()).await?;
+///
+/// disk.kill();
+/// disk.lose_power()?;
+/// let (engine, _workers) = disk.open(&DiskOptions::default())?;
+/// assert_eq!(engine.get(Table::Keys, b"key")?, Some("value".into()));
+/// # Ok::<_, Box<dyn std::error::Error>>(()) })?;
+/// # Ok::<_, Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct SimulatedDisk {
+    root: PathBuf,
+    device: Arc<SimulatedDevice>,
+    /// The engine that is open, if there is one.
+    process: Mutex<Option<Arc<Process>>>,
+}
+
+#[derive(Debug)]
+struct SimulatedDevice(Mutex<DeviceState>);
+
+#[derive(Debug)]
+struct DeviceState {
+    rng: StdRng,
+    /// The time at which each fault ends.
+    faults: SortedMap<IoFault, Instant>,
+    /// The bytes that a power loss may drop, by file.
+    volatile: SortedMap<PathBuf, Volatile>,
+}
+
+/// The bytes of one file that are only in the page cache.
+#[derive(Debug, Clone, Default)]
+struct Volatile {
+    /// The bytes that the next sync writes.
+    dirty: Option<Range<usize>>,
+    /// The bytes that a failed sync has marked as clean.
+    abandoned: Vec<Range<usize>>,
+}
+
+/// An open engine and its workers.
+#[derive(Debug)]
+struct Process {
+    engine: DiskEngine,
+    /// `None` once the engine has ended.
+    workers: Mutex<Option<Workers>>,
+    device: Arc<SimulatedDevice>,
+}
+
+impl SimulatedDisk {
+    /// A disk whose files are in `directory`, which must be empty or missing. `seed` decides all its faults' details.
+    #[must_use]
+    pub fn new(directory: &Path, seed: u64) -> Self {
+        let state = DeviceState {
+            rng: StdRng::seed_from_u64(seed),
+            faults: SortedMap::new(),
+            volatile: SortedMap::new(),
+        };
+        Self {
+            root: directory.to_owned(),
+            device: Arc::new(SimulatedDevice(Mutex::new(state))),
+            process: Mutex::default(),
+        }
+    }
+
+    /// Opens an engine, after killing the previous one. The caller must spawn the returned future, which does the engine's
+    /// disk work and ends with the engine.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open(
+        &self,
+        options: &DiskOptions,
+    ) -> Result<(Arc<dyn Engine>, impl Future<Output = ()> + Send + use<>), OpenError> {
+        self.kill();
+        let (engine, workers) = DiskEngine::open_stepped(&self.data(), options, self.device.clone())?;
+        let process =
+            Arc::new(Process { engine, workers: Mutex::new(Some(workers)), device: self.device.clone() });
+        *self.process.lock() = Some(process.clone());
+        Ok((process.clone(), process.work()))
+    }
+
+    /// Ends the open engine as `kill -9` would. Everything it has written stays in the page cache.
+    pub fn kill(&self) {
+        if let Some(process) = self.process.lock().take() {
+            process.kill("the process was killed");
+        }
+    }
+
+    /// Starts `fault`, which ends after `duration`.
+    pub fn inject(&self, fault: IoFault, duration: Duration) {
+        let ends = Instant::now() + duration;
+        let mut state = self.device.0.lock();
+        let current = state.faults.entry(fault).or_insert(ends);
+        *current = ends.max(*current);
+    }
+
+    /// Kills the engine and drops a random subset of the unsynced pages. Each file may also lose unsynced length.
+    ///
+    /// # Errors
+    /// The operating system's error for the temporary files.
+    pub fn lose_power(&self) -> io::Result<()> {
+        self.kill();
+        let DeviceState { rng, volatile, .. } = &mut *self.device.0.lock();
+        for (path, Volatile { dirty, abandoned }) in std::mem::take(volatile) {
+            let Some(mut bytes) = if_present(fs::read(&path))? else { continue };
+            for range in abandoned.iter().chain(&dirty) {
+                for page in
+                    (range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)).filter(|_| rng.random())
+                {
+                    let lost = range.start.max(page * PAGE_BYTES)..range.end.min((page + 1) * PAGE_BYTES);
+                    bytes.iter_mut().take(lost.end).skip(lost.start).for_each(|byte| *byte = 0);
+                }
+            }
+            if let Some(dirty) = dirty.filter(|_| rng.random()) {
+                bytes.truncate(rng.random_range(dirty));
+            }
+            fs::write(path, bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Copies the data directory as it is now, for [`roll_back`](Self::roll_back).
+    ///
+    /// # Errors
+    /// The operating system's error for the temporary files.
+    pub fn snapshot(&self) -> io::Result<()> {
+        replace_directory(&self.data(), &self.root.join("snapshot"))
+    }
+
+    /// Kills the engine and replaces the data directory with its last snapshot. Does nothing more if there is none.
+    ///
+    /// # Errors
+    /// The operating system's error for the temporary files.
+    pub fn roll_back(&self) -> io::Result<()> {
+        self.kill();
+        let snapshot = self.root.join("snapshot");
+        if snapshot.exists() {
+            self.device.0.lock().volatile.clear();
+            replace_directory(&snapshot, &self.data())?;
+        }
+        Ok(())
+    }
+
+    /// Kills the engine and removes the data directory and its snapshot.
+    ///
+    /// # Errors
+    /// The operating system's error for the temporary files.
+    pub fn wipe(&self) -> io::Result<()> {
+        self.kill();
+        self.device.0.lock().volatile.clear();
+        if_present(fs::remove_dir_all(&self.root)).map(drop)
+    }
+
+    /// The data directory.
+    #[must_use]
+    pub fn data(&self) -> PathBuf {
+        self.root.join("data")
+    }
+}
+
+impl Drop for SimulatedDisk {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+fn replace_directory(source: &Path, target: &Path) -> io::Result<()> {
+    if_present(fs::remove_dir_all(target))?;
+    fs::create_dir_all(target)?;
+    for entry in if_present(fs::read_dir(source))?.into_iter().flatten() {
+        let entry = entry?;
+        let copy = target.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            replace_directory(&entry.path(), &copy)?;
+        } else {
+            fs::copy(entry.path(), copy)?;
+        }
+    }
+    Ok(())
+}
+
+impl DeviceState {
+    fn has(&self, fault: IoFault) -> bool {
+        self.faults.get(&fault).is_some_and(|&ends| Instant::now() < ends)
+    }
+}
+
+impl SimulatedDevice {
+    fn check_read(&self) -> io::Result<()> {
+        let mut state = self.0.lock();
+        if state.has(IoFault::ReadErrors) && state.rng.random_bool(READ_ERROR_RATE) {
+            return Err(injected("read"));
+        }
+        Ok(())
+    }
+}
+
+fn injected(operation: &str) -> io::Error {
+    io::Error::other(format!("injected {operation} error"))
+}
+
+impl Device for SimulatedDevice {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.check_read()?;
+        fs::read(path)
+    }
+
+    fn append(&self, mut file: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.0.lock();
+        let fails = state.has(IoFault::WriteErrors);
+        let written = if fails { state.rng.random_range(0..=bytes.len()) } else { bytes.len() };
+        if written > 0 {
+            let start = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+            file.write_all(&bytes[..written])?;
+            let volatile = state.volatile.entry(path.to_owned()).or_default();
+            volatile.dirty.get_or_insert(start..start).end = start + written;
+        }
+        if fails { Err(injected("write")) } else { Ok(()) }
+    }
+
+    fn sync(&self, _file: &File, path: &Path) -> io::Result<()> {
+        let mut state = self.0.lock();
+        let fails = state.has(IoFault::SyncErrors);
+        if let Some(volatile) = state.volatile.get_mut(path) {
+            volatile.abandoned.extend(volatile.dirty.take().filter(|_| fails));
+        }
+        if fails { Err(injected("sync")) } else { Ok(()) }
+    }
+
+    fn free_bytes(&self, _directory: &Path) -> Option<u64> {
+        Some(if self.0.lock().has(IoFault::Full) { 0 } else { FREE_BYTES })
+    }
+}
+
+impl Process {
+    async fn work(self: Arc<Self>) {
+        let woken = || self.workers.lock().as_ref().map(|workers| workers.writer.woken());
+        while let Some(woken) = woken() {
+            if self.device.0.lock().has(IoFault::Stall) {
+                sleep(POLL).await;
+                continue;
+            }
+            match self.step() {
+                Ok(Step::Worked) => sleep(STEP_LATENCY).await,
+                Ok(Step::Idle(time)) => drop(timeout(time.map_or(POLL, |time| time.min(POLL)), woken).await),
+                Ok(Step::Ended) => drop(self.workers.lock().take()),
+                Err(error) => self.kill(&in_words(&error)),
+            }
+        }
+    }
+
+    /// Takes one step of each worker, and returns the writer's.
+    fn step(&self) -> lsm_tree::Result<Step> {
+        let workers = self.workers.lock();
+        let Some(Workers { writer, flusher, files }) = &*workers else { return Ok(Step::Ended) };
+        flusher.flush_waiting()?;
+        maintain(files)?;
+        Ok(writer.step())
+    }
+
+    fn kill(&self, reason: &str) {
+        if let Some(workers) = self.workers.lock().take() {
+            workers.writer.poison(reason);
+        }
+        // The poisoned engine writes nothing more. Closing it only releases the directory's lock.
+        self.engine.close().ok();
+    }
+
+    fn check_read(&self, table: Table) -> Result<(), ReadError> {
+        self.device.check_read().map_err(|error| ReadError::Io { table, reason: error.to_string() })
+    }
+}
+
+impl Engine for Process {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        // The engine serves metadata from memory.
+        if table != Table::Meta {
+            self.check_read(table)?;
+        }
+        self.engine.get(table, key)
+    }
+
+    fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError> {
+        self.check_read(table)?;
+        self.engine.scan(table, from, to, limit)
+    }
+
+    fn admit(&self) -> Result<(), Refusal> {
+        self.engine.admit()
+    }
+
+    fn commit(&self, batch: Batch) -> Commit {
+        self.engine.commit(batch)
+    }
+
+    fn has_new_losses(&self) -> bool {
+        self.engine.has_new_losses()
+    }
+
+    fn take_losses(&self) -> Losses {
+        self.engine.take_losses()
+    }
+
+    fn forget_losses(&self, handled: &Losses) {
+        self.engine.forget_losses(handled);
+    }
+
+    fn salvage(&self) -> Result<(), ReadError> {
+        self.engine.salvage()
+    }
+
+    fn scrub(&self, bytes: u64) {
+        self.engine.scrub(bytes);
+    }
+
+    fn reclaim(&self, removed: u64) -> bool {
+        self.engine.reclaim(removed)
+    }
+
+    fn give_back(&self) {
+        self.engine.give_back();
+    }
+
+    fn health(&self) -> Health {
+        self.engine.health()
+    }
+
+    fn close(&self) -> Result<(), CloseError> {
+        let closed = self.engine.close();
+        drop(self.workers.lock().take());
+        closed
+    }
+}

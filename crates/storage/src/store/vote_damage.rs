@@ -1,0 +1,157 @@
+//! The record of which votes on registers may be lost on this node.
+//!
+//! The record is kept by key range, so the intact votes of a replica group can still be copied by other acceptors. A
+//! group therefore recovers even if every acceptor has damage, as long as the damaged ranges differ.
+
+use super::identity::put_note;
+use crate::engine::{Batch, Engine, KeyRange, Losses, Table};
+use crate::format;
+use crate::key::{Layout, RegisterKey};
+use bytes::Bytes;
+use chinwag_merkle::TreeId;
+use chinwag_sorted::SortedMap;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The name of the metadata record.
+pub(super) const NOTE: &str = "own/lost-votes";
+
+/// How far a node's votes in a range of registers can be trusted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Integrity {
+    /// The node has every vote that it has acknowledged.
+    Intact,
+    /// The end of the write-ahead log was incomplete. Votes are missing only if that was corruption and not a power loss.
+    Uncertain,
+    /// Corruption may have destroyed votes, or uncovered older ones.
+    Lost,
+}
+
+/// The damage to the votes of one replica group.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct GroupDamage {
+    /// Ranges of [`Table::Registers`] within the group.
+    lost: Vec<KeyRange>,
+    is_uncertain: bool,
+}
+
+/// The damage to all votes of a store.
+#[derive(Debug)]
+pub(super) struct VoteDamage {
+    engine: Arc<dyn Engine>,
+    state: Mutex<DamageState>,
+    /// Held while register records are changed, and while the index is rebuilt from them.
+    changing: Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct DamageState {
+    groups: SortedMap<TreeId, GroupDamage>,
+    /// How often damage was added since the store was opened.
+    additions: u64,
+}
+
+impl VoteDamage {
+    pub(super) fn new(engine: Arc<dyn Engine>) -> Self {
+        Self { engine, state: Mutex::default(), changing: Mutex::default() }
+    }
+
+    /// Loads the stored record. `None` means that it is corrupt, and then all votes count as lost.
+    pub(super) fn load(&self, note: Option<&[u8]>, layout: &Layout) {
+        let all_lost = |tree| (tree, GroupDamage { lost: vec![keys_of(tree)], is_uncertain: false });
+        let stored = note.and_then(|bytes| postcard::from_bytes(bytes).ok());
+        self.state.lock().groups = stored.unwrap_or_else(|| layout.trees().map(all_lost).collect());
+    }
+
+    pub(super) fn lock_records(&self) -> MutexGuard<'_, ()> {
+        self.changing.lock()
+    }
+
+    /// Adds the damage that the engine has reported.
+    pub(super) fn mark_lost(&self, losses: &Losses, layout: &Layout) {
+        if !losses.is_tail_uncertain && !losses.affects(Table::Registers) {
+            return;
+        }
+        let mut state = self.state.lock();
+        for tree in layout.trees() {
+            let keys = keys_of(tree);
+            for range in losses.ranges_of(Table::Registers).filter_map(|range| range.intersection(&keys)) {
+                state.add(tree, range);
+            }
+            if losses.is_tail_uncertain {
+                state.groups.entry(tree).or_default().is_uncertain = true;
+            }
+        }
+        state.additions += 1;
+        self.store(&state);
+    }
+
+    /// Adds one record of `tree` that does not match its checksum.
+    pub(super) fn mark_corrupt(&self, tree: TreeId, key: &[u8]) {
+        let mut state = self.state.lock();
+        if state.add(tree, KeyRange::single(key)) {
+            tracing::error!(tree.partition, "found a corrupt vote on a register");
+            state.additions += 1;
+            self.store(&state);
+        }
+    }
+
+    /// Removes the damage of the groups for which `is_repaired` is true.
+    pub(super) fn clear(&self, is_repaired: impl Fn(TreeId) -> bool) {
+        let mut state = self.state.lock();
+        let before = state.groups.len();
+        state.groups.retain(|&tree, _| !is_repaired(tree));
+        if state.groups.len() < before {
+            self.store(&state);
+        }
+    }
+
+    pub(super) fn is_damaged(&self, tree: TreeId) -> bool {
+        self.state.lock().groups.contains_key(&tree)
+    }
+
+    pub(super) fn additions(&self) -> u64 {
+        self.state.lock().additions
+    }
+
+    /// The integrity of the first keys of `tree` beyond `after`, and the last key that has the same integrity. The key is
+    /// `None` if the rest of the group has it.
+    pub(super) fn extent(&self, tree: TreeId, after: Option<&Bytes>) -> (Integrity, Option<Bytes>) {
+        let state = self.state.lock();
+        let Some(damage) = state.groups.get(&tree) else { return (Integrity::Intact, None) };
+        let keys = keys_of(tree);
+        let start = after.map_or_else(|| keys.from.clone(), |after| format::next_possible_key(after));
+        let (integrity, end) = match damage.lost.iter().find(|range| range.contains(&start)) {
+            Some(range) => (Integrity::Lost, range.to.as_ref()),
+            None => {
+                let next_loss =
+                    damage.lost.iter().map(|range| &range.from).filter(|from| **from > start).min();
+                (if damage.is_uncertain { Integrity::Uncertain } else { Integrity::Intact }, next_loss)
+            }
+        };
+        let last = end.filter(|end| keys.contains(end)).map(|end| format::predecessor(end).max(start));
+        (integrity, last)
+    }
+
+    /// Batches become durable in order, so the record is on disk before anything that depends on it.
+    fn store(&self, state: &DamageState) {
+        let mut batch = Batch::default();
+        put_note(&mut batch, NOTE, &format::encode_between(0, &state.groups, 0));
+        drop(self.engine.commit(batch.synced()));
+    }
+}
+
+impl DamageState {
+    /// Returns false if the range was already marked.
+    fn add(&mut self, tree: TreeId, range: KeyRange) -> bool {
+        let lost = &mut self.groups.entry(tree).or_default().lost;
+        let is_new = !lost.contains(&range);
+        lost.extend(is_new.then_some(range));
+        is_new
+    }
+}
+
+fn keys_of(tree: TreeId) -> KeyRange {
+    KeyRange::prefixed(&RegisterKey::prefix(tree))
+}

@@ -1,0 +1,126 @@
+//! Damaged files under real processes: the nodes recover by themselves, and say what happened.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use chinwag_client::Consistency;
+
+use crate::cluster::Cluster;
+use crate::process::{Ran, chinwag, satisfied, wait_until};
+
+async fn with_registers(names: &[&str], flags: &[&str]) -> Cluster {
+    let cluster = Cluster::start(names, flags).await;
+    cluster.run("a", &["bucket", "create", "config", "--kind", "register"]).await.text();
+    cluster
+}
+
+/// Runs a command whose arguments have no spaces, in the bucket of registers.
+async fn ask(cluster: &Cluster, node: &str, line: &str) -> Ran {
+    cluster.run(node, &line.split(' ').chain(["--bucket", "config"]).collect::<Vec<_>>()).await
+}
+
+async fn wait_for_value(cluster: &Cluster, node: &str, value: &str) {
+    wait_until(&format!("{node} reads {value}"), async || {
+        let read = ask(cluster, node, "read x").await;
+        let text = String::from_utf8_lossy(&read.stdout);
+        assert!(read.code != Some(0) || text.contains(value), "{text}");
+        satisfied(read.code == Some(0), &read)
+    })
+    .await;
+}
+
+async fn check(cluster: &Cluster, node: &str) -> Ran {
+    Ran::to_end(chinwag().args(["store", "check", "--data"]).arg(cluster.data(node)), b"").await
+}
+
+fn largest_file(directory: &Path) -> PathBuf {
+    let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    files.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap()
+}
+
+fn edit(path: &Path, change: impl FnOnce(&mut [u8])) {
+    let mut bytes = fs::read(path).unwrap();
+    change(&mut bytes);
+    fs::write(path, bytes).unwrap();
+}
+
+#[tokio::test]
+async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
+    let mut cluster = with_registers(&["a"], &["--n", "1"]).await;
+    ask(&cluster, "a", "write x kept").await.text();
+    let client = cluster.client(&["a"]);
+    let puts = (0..2000).map(|index| (format!("key {index}"), format!("{index:0500}"), None));
+    assert!(client.put_many(puts).await.iter().all(Result::is_ok));
+    // A start flushes the WAL to an SSTable.
+    cluster.interrupt("a").await;
+    cluster.restart(&["a"]).await;
+    cluster.interrupt("a").await;
+    edit(&largest_file(&cluster.data("a").join("db/tables")), |bytes| bytes[bytes.len() / 3] ^= 1);
+    let checked = check(&cluster, "a").await;
+    assert_eq!(checked.code, Some(1), "{checked:?}");
+
+    cluster.restart(&["a"]).await;
+    let keys = cluster.dump("a").await.len();
+    assert!((1980..2000).contains(&keys), "{keys} keys");
+    let status = cluster.run("a", &["status"]).await;
+    assert!(
+        String::from_utf8_lossy(&status.stdout).contains("a found corrupt data on its disk"),
+        "{status:?}"
+    );
+    wait_for_value(&cluster, "a", "kept").await;
+    cluster.interrupt("a").await;
+    assert!(check(&cluster, "a").await.text().contains("0 faults"));
+}
+
+#[tokio::test]
+async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_again() {
+    let mut cluster = with_registers(&["a", "b", "c"], &[]).await;
+    ask(&cluster, "a", "write x old").await.text();
+    cluster.interrupt("c").await;
+    ask(&cluster, "a", "cas x fresh --if-value old").await.text();
+    cluster.interrupt("b").await;
+    edit(&largest_file(&cluster.data("b").join("log")), |bytes| {
+        bytes[bytes.windows(5).rposition(|window| window == b"fresh").unwrap()] ^= 1;
+    });
+    assert_eq!(check(&cluster, "b").await.code, Some(1));
+
+    cluster.interrupt("a").await;
+    cluster.restart(&["b", "c"]).await;
+    let second = ask(&cluster, "c", "cas x second --if-value old --timeout 2s").await;
+    assert!(matches!(second.code, Some(2 | 3)), "only the stopped node knows the value: {second:?}");
+    cluster.restart(&["a"]).await;
+    wait_for_value(&cluster, "c", "fresh").await;
+}
+
+#[tokio::test]
+async fn the_cluster_resumes_after_a_power_loss_has_left_holes_in_unsynced_data() {
+    let mut cluster = with_registers(&["a", "b", "c"], &[]).await;
+    ask(&cluster, "a", "write x before").await.text();
+    let read = |cluster: &Cluster, directory| {
+        ["a", "b"].map(|node| fs::read(largest_file(&cluster.data(node).join(directory))).unwrap())
+    };
+    // A metadata change syncs the WAL at any time, so the puts are repeated until none has followed them.
+    let synced = loop {
+        let sync_logs = read(&cluster, "sync");
+        let wals = read(&cluster, "log");
+        let client = cluster.client(&["a"]).consistency(Consistency::All);
+        let puts = (0..40).map(|index| (format!("key {index}"), vec![b'v'; 1000], None));
+        assert!(client.put_many(puts).await.iter().all(Result::is_ok));
+        ["a", "b", "c"].iter().for_each(|node| cluster.kill(node));
+        if read(&cluster, "sync") == sync_logs {
+            break wals.map(|wal| wal.len());
+        }
+        cluster.restart(&["a", "b", "c"]).await;
+        cluster.all_alive().await;
+    };
+    for (node, synced) in ["a", "b"].into_iter().zip(synced) {
+        let page = synced.next_multiple_of(4096) + 4096;
+        edit(&largest_file(&cluster.data(node).join("log")), |bytes| bytes[page..page + 4096].fill(0));
+    }
+
+    cluster.restart(&["a", "b", "c"]).await;
+    wait_for_value(&cluster, "c", "before").await;
+    cluster.run("a", &["bucket", "create", "decided-afterwards"]).await.text();
+    cluster.settled().await;
+    assert_eq!(cluster.dump("a").await.iter().filter(|entry| entry.hint_for.is_none()).count(), 40);
+}
