@@ -43,7 +43,7 @@ pub enum DiskFault {
     PowerLoss,
     /// A random file of a stopped node is damaged at a random place.
     Damage {
-        /// What happens to the file.
+        /// The kind of damage that is done to the file.
         damage: FileDamage,
         /// The kind of file.
         file: DiskFile,

@@ -74,7 +74,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         node: String,
         /// The time of the step.
         at: Duration,
-        /// What the host said.
+        /// The error that the host returned.
         source: E,
     },
     /// The host could not empty a crashed node's disk.
@@ -84,7 +84,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         node: String,
         /// The time of the step.
         at: Duration,
-        /// What the host said.
+        /// The error that the host returned.
         source: E,
     },
     /// The scenario has a disk fault, and the host cannot inject any.
@@ -97,7 +97,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         node: String,
         /// The time of the step.
         at: Duration,
-        /// What the host said.
+        /// The error that the host returned.
         source: E,
     },
     /// The host failed between two steps.
@@ -110,7 +110,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         node: String,
         /// The time of the step.
         at: Duration,
-        /// What the host said.
+        /// The error that the host returned.
         source: E,
     },
     /// The host could not start a node that is to join.
@@ -118,7 +118,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
     Ring {
         /// The time of the step.
         at: Duration,
-        /// What the host said.
+        /// The error that the host returned.
         source: E,
     },
     /// The host could not start a node; it stays down.
@@ -128,7 +128,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         node: String,
         /// The time of the step.
         at: Duration,
-        /// What the host said.
+        /// The error that the host returned.
         source: E,
     },
 }

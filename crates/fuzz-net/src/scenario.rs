@@ -150,7 +150,7 @@ pub enum Action {
     Disk {
         /// The node.
         node: String,
-        /// What happens.
+        /// The fault that is injected.
         fault: DiskFault,
     },
 }
@@ -331,8 +331,8 @@ impl Scenario {
         phases.filter(|phase| phase.begins < phase.ends).collect()
     }
 
-    /// When the network became whole for good: from when on, until the end, no link is cut, no node is down or paused,
-    /// and no disk misbehaves.
+    /// The time at which the last fault ends. From then until the end, no link is cut, no node is down or paused,
+    /// and no disk has a fault.
     /// Convergence is measured from here.
     ///
     /// `None` if nothing ever was, or if something still is at the end. Loss, latency and wrong clocks do not count.

@@ -61,7 +61,7 @@ impl Disks {
     ) -> Result<Arc<dyn Engine>, OpenError> {
         match self {
             Self::InMemory(engines) => {
-                // What the last process wrote is there, and its handle writes no more.
+                // The reopened engine keeps the data of the previous process, whose handle can no longer write.
                 let engine = Arc::new(engines.get(node).map_or_else(MemoryEngine::new, |it| it.reopen()));
                 engines.insert(node.to_owned(), engine.clone());
                 Ok(engine)

@@ -54,7 +54,7 @@ pub(super) struct Group {
     pub(super) sync: bool,
     /// The number of the last.
     pub(super) submitted: u64,
-    /// What the tables are to be handed after it.
+    /// The memtable to flush to the SSTables afterwards, if one is due.
     pub(super) for_tables: Option<Frozen>,
 }
 
