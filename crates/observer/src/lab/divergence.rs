@@ -32,6 +32,8 @@ struct Looked {
     configurations: SortedMap<Epoch, Arc<Configuration>>,
     /// Epochs of which two were seen.
     forks: SortedSet<Epoch>,
+    /// The number of times that any node was started.
+    starts: u64,
 }
 
 impl Looked {
@@ -118,17 +120,21 @@ impl Replicas {
         running.into_iter().filter(|(_, it)| !is_settled(it)).map(|(name, _)| name).collect()
     }
 
-    /// The current epoch, if `removed` is a single node and all other nodes are running and settled.
-    pub(super) fn settled_without(&self, removed: &[String]) -> Option<Epoch> {
+    /// The current epoch and the number of node starts so far, if `removed` is a single node and all other nodes are running
+    /// and settled. Two equal results mean that the ring did not change and that no node restarted between them.
+    pub(super) fn settled_without(&self, removed: &[String]) -> Option<(Epoch, u64)> {
         let is_rest_running =
             self.members().iter().all(|(name, is_running)| *is_running || removed == [name.clone()]);
         let epoch = self.0.lock().running().first()?.1.configuration().version().epoch();
-        (removed.len() == 1 && is_rest_running && self.unsettled().is_empty()).then_some(epoch)
+        let starts = self.0.lock().starts;
+        (removed.len() == 1 && is_rest_running && self.unsettled().is_empty()).then_some((epoch, starts))
     }
 
     /// A member was started.
     pub(super) fn up(&self, member: &str, node: &Arc<Node>) {
-        self.0.lock().members.insert(member.to_owned(), Replica::Running(Arc::downgrade(node)));
+        let mut looked = self.0.lock();
+        looked.starts += 1;
+        looked.members.insert(member.to_owned(), Replica::Running(Arc::downgrade(node)));
     }
 
     /// A member is about to crash: what it holds stays as it is until it is started again.
