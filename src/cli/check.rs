@@ -10,7 +10,7 @@ use chinwag_observer::check::{
     check_transactions, render,
 };
 use chinwag_observer::history::{History, Model, ReadError};
-use chinwag_observer::import::{self, ImportError, Log};
+use chinwag_observer::import::{self, ImportError, Interpretation, Log};
 use chinwag_observer::ledger::Ledger;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -37,6 +37,10 @@ pub(crate) struct CheckCommand {
     /// whatever is there). By default as the history says, and a register for those of other tools
     #[arg(long, value_enum)]
     model: Option<ModelName>,
+    /// The value that every register holds before its first write, in EDN: 0, or '"text"'. For other tools' histories [default:
+    /// nil]
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
+    initial: Option<String>,
     /// Only these metrics, by the names that are printed
     #[arg(long, value_name = "METRIC", value_delimiter = ',')]
     only: Vec<Metric>,
@@ -54,7 +58,7 @@ pub(crate) struct CheckCommand {
     #[arg(long)]
     json: bool,
     /// Check the checker instead: every metric against a second opinion, and against truth that is known
-    #[arg(long, conflicts_with_all = ["history", "model", "only", "clock_bound", "budget", "reads"])]
+    #[arg(long, conflicts_with_all = ["history", "model", "initial", "only", "clock_bound", "budget", "reads"])]
     self_test: bool,
 }
 
@@ -102,6 +106,11 @@ pub(crate) enum CheckError {
         #[source]
         source: io::Error,
     },
+    /// An initial value was given for a history of chinwag.
+    #[error(
+        "{0}: this history was written by chinwag, whose keys start without a value: leave out --initial"
+    )]
+    Initial(String),
     /// What was asked for is not said of transactions.
     #[error(
         "{0}: this is a history of transactions, which have anomalies of isolation only: leave out --only and --reads"
@@ -112,7 +121,7 @@ pub(crate) enum CheckError {
 /// What a check found: of operations on one key each, or of transactions.
 enum Found {
     Report(Box<Report>),
-    Isolation(Isolation),
+    Isolation(Box<Isolation>),
 }
 
 impl Explained for CheckError {
@@ -133,16 +142,19 @@ impl CheckCommand {
         if self.self_test {
             return self.self_test();
         }
-        let verdict = match self.judge()? {
+        let (verdict, interpretation) = match self.judge()? {
             Found::Report(report) => {
                 self.print(&*report, render)?;
-                report.verdict
+                (report.verdict, report.interpretation)
             }
             Found::Isolation(found) => {
-                self.print(&found, Isolation::render)?;
-                found.verdict
+                self.print(&*found, Isolation::render)?;
+                (found.verdict, Some(found.interpretation))
             }
         };
+        if let Some(hint) = interpretation.as_ref().and_then(Interpretation::hint) {
+            output::note(&format!("hint: {hint}"));
+        }
         Ok(match verdict {
             Verdict::Unasked | Verdict::NoAnomaly => Exit::Done,
             Verdict::Anomalies => Exit::Broken,
@@ -165,6 +177,9 @@ impl CheckCommand {
         let head = source.fill_buf().map_err(|source| CheckError::Read { path: name.clone(), source })?;
         let bound = u64::try_from(self.clock_bound.as_nanos()).unwrap_or(u64::MAX);
         if is_ours(head) {
+            if self.initial.is_some() {
+                return Err(CheckError::Initial(name));
+            }
             let mut ledger =
                 Ledger::read(source).map_err(|source| CheckError::History { path: name, source })?;
             ledger.widen(bound);
@@ -172,14 +187,14 @@ impl CheckCommand {
             self.write_reads(&ledger, &settings)?;
             return Ok(Found::Report(Box::new(check(&ledger, &settings))));
         }
-        let log =
-            match import::read(source).map_err(|source| CheckError::Import { path: name.clone(), source })? {
-                Log::Operations(log) => log.widened(bound),
-                Log::Transactions(_) if self.reads.is_some() || !self.only.is_empty() => {
-                    return Err(CheckError::Transactions(name));
-                }
-                Log::Transactions(log) => return Ok(Found::Isolation(check_transactions(&log))),
-            };
+        let imported = import::read_with_initial(source, self.initial.as_deref());
+        let log = match imported.map_err(|source| CheckError::Import { path: name.clone(), source })? {
+            Log::Operations(log) => log.widened(bound),
+            Log::Transactions(_) if self.reads.is_some() || !self.only.is_empty() => {
+                return Err(CheckError::Transactions(name));
+            }
+            Log::Transactions(log) => return Ok(Found::Isolation(Box::new(check_transactions(&log)))),
+        };
         let (ledger, settings) = (Ledger::of(&log.history()), log.settings(&self.settings(log.model)));
         self.write_reads(&ledger, &settings)?;
         Ok(Found::Report(Box::new(check_imported(&log, &ledger, &settings))))

@@ -6,6 +6,7 @@
 //! read that returned it had. A session asks one thing at a time; its operations are in order of the time sent.
 
 use crate::history::{Level, Model};
+use crate::import::Interpretation;
 use crate::ledger::Ledger;
 use crate::metrics::millis;
 use chinwag_sorted::SortedSet;
@@ -136,6 +137,9 @@ pub struct Report {
     pub duration_ms: f64,
     /// What the history does not tell.
     pub untold: Untold,
+    /// How the file was understood, if another tool wrote it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interpretation: Option<Interpretation>,
     /// The reads, by level.
     pub levels: Vec<LevelReport>,
     /// For how long acknowledged writes were missed.
@@ -174,6 +178,7 @@ impl Report {
             sessions: sessions.len() as u64,
             duration_ms: millis(ledger.end()),
             untold: settings.untold,
+            interpretation: None,
             levels: Vec::new(),
             windows: None,
             lost: None,

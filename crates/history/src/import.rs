@@ -14,12 +14,14 @@ mod edn;
 mod etcd;
 mod events;
 mod form;
+mod initial;
 mod json;
 mod log;
 mod transactions;
 
 use events::{Event, Events};
 use form::Form;
+use serde::{Deserialize, Serialize};
 pub use transactions::Transactions;
 
 /// The longest file read, in bytes.
@@ -76,6 +78,33 @@ pub enum Log {
     Transactions(Transactions),
 }
 
+/// How a file was understood. Other tools' histories do not describe themselves, so this is inferred from their contents.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interpretation {
+    /// The format, where keys are found, and what registers hold at first. For people.
+    pub read_as: Vec<String>,
+    /// The parts of the file that are left out of the check. For people.
+    pub not_judged: Vec<String>,
+    /// The number of keys that are left out, because they have an operation that cannot be judged.
+    pub keys_left_out: u64,
+    /// The value that all reads return which no write explains, if there are such reads and they agree. It is probably the
+    /// initial value of the registers.
+    pub suspected_initial: Option<Text>,
+}
+
+impl Interpretation {
+    /// The hint for a [suspected initial value](Self::suspected_initial).
+    #[must_use]
+    pub fn hint(&self) -> Option<String> {
+        let value = self.suspected_initial.as_ref()?;
+        let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte));
+        let argument = if is_plain { value.clone() } else { format!("'{value}'") };
+        Some(format!(
+            "every read of an unwritten value returned {value}. If registers start with that value, use --initial {argument}"
+        ))
+    }
+}
+
 /// What a log of operations tells.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Imported {
@@ -93,6 +122,10 @@ pub struct Imported {
     pub is_told: bool,
     /// Whether clocks are said to be apart, which cannot be allowed for without times.
     pub is_skewed: bool,
+    /// How many of the first [`calls`](Self::calls) are not in the file, and write the initial value of a key.
+    pub initial_writes: u64,
+    /// How the file was understood.
+    pub interpretation: Interpretation,
 }
 
 /// One operation.
@@ -142,18 +175,27 @@ pub enum Act {
     ReadAll(Vec<Text>),
 }
 
-/// Reads a log in whatever form it is.
+/// Reads a log in whatever form it is. Its registers start without a value.
 ///
 /// # Errors
 /// The first [`ImportError`] met.
 pub fn read(source: impl BufRead) -> Result<Log, ImportError> {
+    read_with_initial(source, None)
+}
+
+/// Reads a log whose registers hold `initial` before their first write. The value is written in EDN, such as `0` or `"a"`.
+///
+/// # Errors
+/// The first [`ImportError`] met. [`ImportError::Form`] if `initial` is not valid EDN, or if the log has no registers.
+pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<Log, ImportError> {
     let mut bytes = Vec::new();
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    parse(bytes)
+    parse(bytes, initial)
 }
 
 /// Not generic, so that it is compiled once, here.
-fn parse(bytes: Vec<u8>) -> Result<Log, ImportError> {
+fn parse(bytes: Vec<u8>, initial: Option<&str>) -> Result<Log, ImportError> {
+    let initial = initial.map(initial::parse).transpose()?.flatten();
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(ImportError::Form(
             "this is longer than 1 GiB, which other tools' histories may have".to_owned(),
@@ -169,17 +211,23 @@ fn parse(bytes: Vec<u8>) -> Result<Log, ImportError> {
         Form::Etcd => {
             let mut reports = etcd::Reports::default();
             json::read(&text, |line, object| reports.push(line, object))?;
-            return Ok(Log::Operations(reports.finish()));
+            return initial::apply(reports.finish(), initial.as_ref()).map(Log::Operations);
         }
     }
     let paired = events.finish();
     if paired.seen == 0 {
         return Err(ImportError::Form(form::UNKNOWN.to_owned()));
     }
+    let interpretation = Interpretation {
+        read_as: vec![form.description().to_owned()],
+        not_judged: paired.describe_other_processes().into_iter().collect(),
+        ..Interpretation::default()
+    };
     if calls::are_transactions(&paired.pairs) {
-        return transactions::transactions(&paired.pairs).map(Log::Transactions);
+        return transactions::transactions(paired.pairs, initial.as_ref(), interpretation)
+            .map(Log::Transactions);
     }
-    calls::calls(paired).map(Log::Operations)
+    initial::apply(calls::calls(paired, interpretation)?, initial.as_ref()).map(Log::Operations)
 }
 
 impl Imported {

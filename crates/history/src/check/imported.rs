@@ -1,7 +1,7 @@
 //! Checks of imported logs. They are judged as our own histories are; only whether a key is linearizable is asked of the
 //! operations as they were, since a compare-and-set is more than a write.
 
-use super::{Report, Settings, Untold, run};
+use super::{Report, Settings, Undecided, Untold, Verdict, run};
 use crate::atomicity::search::Texts;
 use crate::atomicity::{ABSENT, AFTER, Action, Call, Value};
 use crate::history::Model;
@@ -34,7 +34,19 @@ impl Imported {
 /// [`settings`](Imported::settings).
 #[must_use]
 pub fn check_imported(log: &Imported, ledger: &Ledger, settings: &Settings) -> Report {
-    run::run(ledger, settings, Some(&Registers::of(log)))
+    let mut report = run::run(ledger, settings, Some(&Registers::of(log)));
+    // The writes of initial values are not in the file.
+    report.operations -= log.initial_writes;
+    report.writes -= log.initial_writes;
+    report.sessions -= u64::from(log.initial_writes > 0);
+    if let keys @ 1.. = log.interpretation.keys_left_out
+        && report.verdict != Verdict::Unasked
+    {
+        report.undecided.push(Undecided::KeysLeftOut(keys));
+        report.verdict = Verdict::of(!report.anomalies.is_empty(), true);
+    }
+    report.interpretation = Some(log.interpretation.clone());
+    report
 }
 
 /// The operations of each key.

@@ -42,6 +42,10 @@ pub fn render(report: &Report) -> String {
         ),
     );
     line(&mut out, "model", model);
+    if let Some(interpretation) = &report.interpretation {
+        line(&mut out, "read as", &interpretation.read_as.join("; "));
+        interpretation.not_judged.iter().for_each(|part| line(&mut out, "not judged", part));
+    }
     if operations > 0 {
         let text = format!("{operations} operations such as leases, compactions and reads of old revisions");
         line(&mut out, "not judged", &text);

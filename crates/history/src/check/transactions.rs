@@ -2,7 +2,7 @@
 //! looked for is the strictest level, strict serializability.
 
 use super::Verdict;
-use crate::import::Transactions;
+use crate::import::{Interpretation, Transactions};
 use adya::{Opts, Valid, Workload};
 use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,8 @@ pub struct Isolation {
     pub transactions: u64,
     /// Whether keys are `lists` or `registers`.
     pub keys: String,
+    /// How the file was understood.
+    pub interpretation: Interpretation,
     /// What the check comes to.
     pub verdict: Verdict,
     /// Why not everything could be told.
@@ -83,6 +85,7 @@ pub fn check_transactions(log: &Transactions) -> Isolation {
     Isolation {
         transactions: log.count,
         keys: if log.are_lists { "lists" } else { "registers" }.to_owned(),
+        interpretation: log.interpretation.clone(),
         verdict: Verdict::of(!anomalies.is_empty(), !undecided.is_empty()),
         undecided,
         anomalies,
@@ -96,9 +99,15 @@ impl Isolation {
     #[must_use]
     pub fn render(&self) -> String {
         let mut out = format!(
-            "history      {} transactions on {}\nheld against strict serializability\n",
-            self.transactions, self.keys
+            "history      {} transactions on {}\nread as      {}\n",
+            self.transactions,
+            self.keys,
+            self.interpretation.read_as.join("; ")
         );
+        for part in &self.interpretation.not_judged {
+            writeln!(out, "not judged   {part}").ok();
+        }
+        out.push_str("held against strict serializability\n");
         for (name, all) in &self.anomalies {
             // Writing to a string cannot fail.
             writeln!(out, "\n{name}: {}", all.len()).ok();

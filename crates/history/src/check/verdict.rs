@@ -45,6 +45,8 @@ pub enum Undecided {
     Repeated(u64),
     /// So many keys are no registers, so they can be neither linearizable nor not.
     NoRegisters(u64),
+    /// This many keys have operations that cannot be judged.
+    KeysLeftOut(u64),
     /// There are too many sessions to look into causality.
     Causality,
     /// No key was read at rest, so that nothing can be called lost.
@@ -74,6 +76,7 @@ impl fmt::Display for Undecided {
                 write!(f, "{} lists with an element that was appended more than once", keys(n))
             }
             Self::NoRegisters(n) => write!(f, "{} no registers, as reads returned several values", keys(n)),
+            Self::KeysLeftOut(n) => write!(f, "{} left out because of operations that cannot be judged", keys(n)),
             Self::Causality => f.write_str("causality was not looked into, with more than 4096 sessions"),
             Self::NothingAtRest => f.write_str("no key was read at rest, so no write can be called lost"),
             Self::Clocks => f.write_str(

@@ -3,8 +3,9 @@
 
 use super::edn::Edn;
 use super::events::{Pair, Paired};
-use super::{Act, Ending, ImportError, Imported, ImportedCall, appends};
+use super::{Act, Ending, ImportError, Imported, ImportedCall, Interpretation, appends};
 use crate::history::Model;
+use chinwag_sorted::SortedSet;
 
 /// Workloads that are not judged, by the name of an operation that only they have.
 const NOT_JUDGED: [(&str, &str); 15] = [
@@ -40,33 +41,103 @@ pub(super) fn are_transactions(pairs: &[Pair]) -> bool {
     })
 }
 
-/// Says what each operation did.
-pub(super) fn calls(paired: Paired) -> Result<Imported, ImportError> {
-    let Paired { mut pairs, seen, is_timed } = paired;
-    if are_independent(&pairs) {
+/// Says what each operation did, and adds to `interpretation` how its keys were found.
+pub(super) fn calls(paired: Paired, mut interpretation: Interpretation) -> Result<Imported, ImportError> {
+    let Paired { mut pairs, seen, is_timed, .. } = paired;
+    let layout = key_layout(&pairs)?;
+    interpretation.read_as.push(layout.description().to_owned());
+    if layout == KeyLayout::InValue {
         pairs.iter_mut().try_for_each(take_key)?;
     }
+    drop_unjudgeable_keys(&mut pairs, &mut interpretation);
     let model = model(&pairs)?;
     let calls: Result<Vec<ImportedCall>, ImportError> =
         pairs.into_iter().map(|pair| call(pair, model)).collect();
     let mut calls = calls?;
     let is_told = appends::resolve(&mut calls);
-    Ok(Imported { calls, model, events: seen, left_out: 0, is_timed, is_told, is_skewed: false })
+    Ok(Imported {
+        calls,
+        model,
+        events: seen,
+        left_out: 0,
+        is_timed,
+        is_told,
+        is_skewed: false,
+        initial_writes: 0,
+        interpretation,
+    })
 }
 
-/// Whether each value stands with its key, as `[key value]`, which is what `jepsen.independent` makes of them. A written pair
-/// may be either; a read that is invoked with a key and nothing, or a compare-and-set with a key and a pair, tells.
-fn are_independent(pairs: &[Pair]) -> bool {
-    let tells = |pair: &Pair| match &pair.asked {
-        Edn::Sequence(both) if both.len() == 2 && pair.key.is_none() => match pair.f.as_deref() {
+/// Where a history has its keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyLayout {
+    /// There is only one key.
+    Single,
+    /// In the field `:key`.
+    Field,
+    /// In each value, as `[key value]`. That is what `jepsen.independent` writes.
+    InValue,
+}
+
+impl KeyLayout {
+    const ALL: [Self; 3] = [Self::Single, Self::Field, Self::InValue];
+
+    const fn description(self) -> &'static str {
+        match self {
+            Self::Single => "all operations are on one key",
+            Self::Field => "keys are in the field :key",
+            Self::InValue => "values are [key value] pairs",
+        }
+    }
+
+    /// What one operation looks like in this layout.
+    const fn shape(self) -> &'static str {
+        match self {
+            Self::Single => "no key",
+            Self::Field => "a :key field",
+            Self::InValue => "a [key value] pair as :value",
+        }
+    }
+
+    /// The layout that an operation shows. `None` if its pair may be a plain value as well.
+    fn shown_by(pair: &Pair) -> Option<Self> {
+        if pair.key.is_some() {
+            return Some(Self::Field);
+        }
+        let Edn::Sequence(items) = &pair.asked else { return Some(Self::Single) };
+        let [first, second] = &items[..] else { return Some(Self::Single) };
+        let is_pair = |form: &Edn| form.items().is_some_and(|items| items.len() == 2);
+        match pair.f.as_deref() {
+            Some("cas") if !is_pair(second) => Some(Self::Single),
+            // These compare pairs, or nothing, in a single register.
+            Some("cas") if *first == Edn::Nil || is_pair(first) => None,
+            Some("cas") => Some(Self::InValue),
             Some("write" | "put" | "add" | "append" | "broadcast") => None,
-            Some("cas") => Some(both[1].items().is_some_and(|pair| pair.len() == 2)),
-            _ => Some(both[1] == Edn::Nil),
-        },
-        _ => Some(false),
+            _ => (*second == Edn::Nil).then_some(Self::InValue),
+        }
+    }
+}
+
+/// The layout that all operations agree on. Otherwise the error names the first operation that differs from most.
+fn key_layout(pairs: &[Pair]) -> Result<KeyLayout, ImportError> {
+    let shown = || pairs.iter().filter_map(|pair| Some((pair, KeyLayout::shown_by(pair)?)));
+    let count = |layout| shown().filter(|(_, its)| *its == layout).count();
+    let ambiguous = pairs.len() - shown().count();
+    // Once any operation shows keys in values, the pairs that could be either do too.
+    let support = |layout| match count(layout) {
+        shown @ 1.. if layout == KeyLayout::InValue => shown + ambiguous,
+        shown => shown,
     };
-    let mut told = pairs.iter().filter_map(tells).peekable();
-    told.peek().is_some() && told.all(|is_key| is_key)
+    let usual =
+        KeyLayout::ALL.into_iter().rev().max_by_key(|&layout| support(layout)).unwrap_or(KeyLayout::Single);
+    let Some((odd, its)) = shown().find(|(_, its)| *its != usual) else { return Ok(usual) };
+    let what = format!(
+        "this operation has {}, but {} others have {}: correct or remove it",
+        its.shape(),
+        support(usual),
+        usual.shape()
+    );
+    Err(ImportError::new(odd.line, what))
 }
 
 /// Takes the key out of a pair's values.
@@ -79,10 +150,37 @@ fn take_key(pair: &mut Pair) -> Result<(), ImportError> {
         _ => None,
     };
     pair.key = apart(&mut pair.asked);
-    if pair.ending == Ending::Answered && apart(&mut pair.answer) != pair.key {
-        return Err(ImportError::new(pair.line, "the answer to this is on another key"));
-    }
-    Ok(())
+    let Some(told) = pair.told.filter(|_| pair.ending == Ending::Answered) else { return Ok(()) };
+    let what = match apart(&mut pair.answer) {
+        key if key == pair.key => return Ok(()),
+        Some(_) => "is on another key",
+        None => "has no [key value] pair as :value",
+    };
+    Err(ImportError::new(told.line, format!("this response to the invocation on line {} {what}", pair.line)))
+}
+
+fn is_judged(f: &str) -> bool {
+    matches!(
+        f,
+        "read" | "get" | "write" | "put" | "cas" | "append" | "acquire" | "release" | "add" | "broadcast"
+    )
+}
+
+/// Leaves out every key with an operation of unknown meaning, which may have changed it. Does nothing if no key would be left.
+fn drop_unjudgeable_keys(pairs: &mut Vec<Pair>, interpretation: &mut Interpretation) {
+    let unknown = || pairs.iter().filter(|pair| !is_judged(pair.f.as_deref().unwrap_or_default()));
+    let keys: SortedSet<Option<Edn>> = unknown().map(|pair| pair.key.clone()).collect();
+    let Some(first) = unknown().next().filter(|_| pairs.iter().any(|pair| !keys.contains(&pair.key))) else {
+        return;
+    };
+    interpretation.keys_left_out = keys.len() as u64;
+    interpretation.not_judged.push(format!(
+        "{} keys with operations such as `:{}` (line {})",
+        keys.len(),
+        first.f.as_deref().unwrap_or_default(),
+        first.line
+    ));
+    pairs.retain(|pair| !keys.contains(&pair.key));
 }
 
 /// What keys hold, by the names of operations and by what reads return.
@@ -93,8 +191,8 @@ fn model(pairs: &[Pair]) -> Result<Model, ImportError> {
     for pair in pairs {
         let f = pair.f.as_deref().unwrap_or_default();
         match f {
-            "read" | "get" | "write" | "put" | "cas" | "append" | "acquire" | "release" => {}
             "add" | "broadcast" => model = Model::Set,
+            _ if is_judged(f) => {}
             _ => {
                 let known = NOT_JUDGED.iter().find(|(name, _)| *name == f);
                 let what = known.map_or_else(|| format!("`:{f}`"), |(_, what)| format!("{what} (`:{f}`)"));

@@ -156,6 +156,16 @@ pub(super) fn first(text: &str, line: usize) -> Result<Edn, ImportError> {
     if reader.skip_blank(0)? { reader.form(0) } else { Ok(Edn::Nil) }
 }
 
+/// The only form in `text`; `None` if it is invalid, or if there is none or more than one.
+pub(super) fn only(text: &str) -> Option<Edn> {
+    let mut reader = Reader { rest: text, line: 1 };
+    if !reader.skip_blank(0).ok()? {
+        return None;
+    }
+    let form = reader.form(0).ok()?;
+    (!reader.skip_blank(0).ok()?).then_some(form)
+}
+
 /// Reads forms one after another, or all in one vector or list, and hands each over with its line.
 pub(super) fn read(
     text: &str,

@@ -3,7 +3,8 @@
 //! Other requests about leases, compactions and reads of the past are counted and left out.
 
 use super::edn::Edn;
-use super::{Act, Ending, ImportError, Imported, ImportedCall, Value};
+use super::form::Form;
+use super::{Act, Ending, ImportError, Imported, ImportedCall, Interpretation, Value};
 use crate::history::Model;
 use chinwag_sorted::SortedMap;
 use serde::Deserialize;
@@ -229,6 +230,11 @@ impl Reports {
             is_timed: true,
             is_told: true,
             is_skewed: false,
+            initial_writes: 0,
+            interpretation: Interpretation {
+                read_as: vec![Form::Etcd.description().to_owned()],
+                ..Interpretation::default()
+            },
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct Pair {
 /// The event that ended an operation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Told {
-    line: usize,
+    pub(super) line: usize,
     /// Its line or number, like the operation's.
     pub(super) id: u64,
     /// Its place in time.
@@ -63,6 +63,8 @@ pub(super) struct Events {
     processes: SortedMap<Edn, u32>,
     /// Events of any process, those of the nemesis included.
     seen: u64,
+    /// The number of events of each process that is not a client.
+    other_processes: SortedMap<Edn, u64>,
     /// Client events that tell their time.
     timed: u64,
     clients: u64,
@@ -80,6 +82,19 @@ pub(super) struct Paired {
     pub(super) pairs: Vec<Pair>,
     pub(super) seen: u64,
     pub(super) is_timed: bool,
+    other_processes: SortedMap<Edn, u64>,
+}
+
+impl Paired {
+    /// Says which events were skipped because their process is not a number. `None` if there are none.
+    pub(super) fn describe_other_processes(&self) -> Option<String> {
+        const NAMED_MAX: usize = 3;
+        let events: u64 = self.other_processes.values().sum();
+        let mut names: Vec<_> = self.other_processes.keys().take(NAMED_MAX).map(Edn::to_string).collect();
+        names.extend((self.other_processes.len() > NAMED_MAX).then(|| "and others".to_owned()));
+        (events > 0)
+            .then(|| format!("{events} events of processes that are not numbered: {}", names.join(", ")))
+    }
 }
 
 impl Event {
@@ -143,6 +158,7 @@ impl Events {
         self.seen += 1;
         self.shares_lines |= event.line == std::mem::replace(&mut self.line, event.line);
         if !event.is_of_client() {
+            *self.other_processes.entry(event.process).or_default() += 1;
             return Ok(());
         }
         let id = event.index.unwrap_or(self.seen);
@@ -224,6 +240,7 @@ impl Events {
                 pair.told = pair.told.map(|told| Told { id: told.line as u64, ..told });
             }
         }
-        Paired { pairs: self.pairs, seen: self.seen, is_timed: self.timed > 0 && self.timed == self.clients }
+        let is_timed = self.timed > 0 && self.timed == self.clients;
+        Paired { pairs: self.pairs, seen: self.seen, is_timed, other_processes: self.other_processes }
     }
 }

@@ -38,6 +38,16 @@ const NOT_READ: [(&[u8], &str); 7] = [
 ];
 
 impl Form {
+    /// What the report calls the form.
+    pub(super) const fn description(self) -> &'static str {
+        match self {
+            Self::Edn => "Jepsen events in EDN",
+            Self::Columns => "Jepsen events in columns",
+            Self::Json => "Jepsen events in JSON",
+            Self::Etcd => "a report of etcd's robustness tests",
+        }
+    }
+
     /// Tells the form.
     ///
     /// # Errors

@@ -1,7 +1,9 @@
 //! Logs of other tools, by hand: what is read of them, and how they are refused.
 
-use super::{Act, Ending, ImportError, Imported, Log, read};
+use super::{Act, Ending, ImportError, Imported, Log, read, read_with_initial};
+use crate::check::{Report, Settings, Verdict, check_imported, check_transactions};
 use crate::history::Model;
+use crate::ledger::Ledger;
 use proptest::prelude::proptest;
 
 fn log(text: &str) -> Imported {
@@ -257,6 +259,105 @@ fn refusals_name_their_line() {
     assert_eq!(line("{\"type\":\"invoke\",\"process\":0,\"f\":\"read\"}\n\n{\"type\":"), 3);
     assert!(refused("{:valid? true}").contains("history.edn"));
     assert!(refused("what is this\n").starts_with("no operation found"));
+}
+
+/// A history in which one process runs operations in turn. Each is its `:f`, and its `:value` in the invocation and the response.
+fn sequence(operations: &[(&str, &str, &str)]) -> String {
+    let event = |kind, f, value| format!("{{:process 0 :type :{kind} :f :{f} :value {value}}}\n");
+    operations.iter().map(|(f, asked, answer)| event("invoke", f, asked) + &event("ok", f, answer)).collect()
+}
+
+fn checked(text: &str, initial: Option<&str>) -> Report {
+    let Log::Operations(log) = read_with_initial(text.as_bytes(), initial).unwrap() else { panic!("{text}") };
+    check_imported(&log, &Ledger::of(&log.history()), &log.settings(&Settings::new(log.model)))
+}
+
+#[test]
+fn an_operation_without_the_key_that_the_others_have_is_named() {
+    let keyed =
+        sequence(&[("write", "[x 1]", "[x 1]"), ("write", "[y 2]", "[y 2]"), ("read", "[x nil]", "[x 1]")]);
+    assert_eq!(
+        log(&keyed).interpretation.read_as[..2],
+        ["Jepsen events in EDN", "values are [key value] pairs"]
+    );
+    for (odd, expected) in [
+        (("read", "nil", "[x 1]"), "line 7: this operation has no key, but 3 others have a [key value] pair"),
+        (("write", "nil", "[x 1]"), "line 7: this operation has no key"),
+        (
+            ("read", "[x nil]", "nil"),
+            "line 8: this response to the invocation on line 7 has no [key value] pair",
+        ),
+    ] {
+        let error = refused(&(keyed.clone() + &sequence(&[odd])));
+        assert!(error.starts_with(expected), "{error}");
+    }
+    let fields = sequence(&[("put", "1 :key x", "1"), ("get", "nil", "1"), ("get", "nil :key x", "1")]);
+    assert!(
+        refused(&fields).starts_with("line 3: this operation has no key, but 2 others have a :key field")
+    );
+}
+
+#[test]
+fn pairs_that_are_compared_in_one_register_are_values() {
+    let text = sequence(&[("cas", "[nil [1 2]]", "[nil [1 2]]"), ("read", "nil", "[1 2]")]);
+    assert_eq!(checked(&text, None).verdict, Verdict::NoAnomaly);
+}
+
+#[test]
+fn an_initial_value_explains_early_reads_and_no_others() {
+    let early =
+        [("read", "[x nil]", "[x 0]"), ("cas", "[y [0 1]]", "[y [0 1]]"), ("write", "[x 0]", "[x 0]")];
+    let without = checked(&sequence(&early), None);
+    assert_eq!(without.verdict, Verdict::Anomalies);
+    assert!(without.interpretation.unwrap().hint().unwrap().ends_with("--initial 0"));
+    let with = checked(&sequence(&early), Some("0"));
+    assert_eq!((with.verdict, with.operations, with.sessions), (Verdict::NoAnomaly, 3, 1));
+    for late in ["[y 0]", "[y nil]", "[y 7]"] {
+        let text = sequence(&early) + &sequence(&[("read", "[y nil]", late)]);
+        assert_eq!(checked(&text, Some("0")).verdict, Verdict::Anomalies, "{late}");
+    }
+    for invalid in ["", "0 1", "[0"] {
+        assert!(read_with_initial(sequence(&early).as_bytes(), Some(invalid)).is_err(), "{invalid}");
+    }
+    let differing = sequence(&[("read", "nil", "0"), ("read", "nil", "1")]);
+    assert_eq!(log(&differing).interpretation.hint(), None);
+    assert!(read_with_initial(sequence(&[("add", "1", "1")]).as_bytes(), Some("0")).is_err());
+}
+
+#[test]
+fn transactions_take_an_initial_value_too() {
+    let text = sequence(&[
+        ("txn", "[[:r x nil] [:w x 1]]", "[[:r x 0] [:w x 1]]"),
+        ("txn", "[[:r x nil]]", "[[:r x 1]]"),
+    ]);
+    let check = |initial| match read_with_initial(text.as_bytes(), initial).unwrap() {
+        Log::Transactions(log) => check_transactions(&log),
+        Log::Operations(log) => panic!("{log:?}"),
+    };
+    assert_eq!(check(None).interpretation.suspected_initial, some("0"));
+    assert_eq!(check(Some("0")).verdict, Verdict::NoAnomaly);
+}
+
+#[test]
+fn what_is_left_out_is_reported_and_the_rest_is_judged() {
+    let text = sequence(&[
+        ("write", "[x 1]", "[x 1]"),
+        ("delete", "[y nil]", "[y nil]"),
+        ("read", "[x nil]", "[x 1]"),
+    ]) + "{:process \"1\" :type :invoke :f :read}";
+    let report = checked(&text, None);
+    assert_eq!((report.verdict, report.keys), (Verdict::Undecided, 1));
+    assert_eq!(
+        report.interpretation.unwrap().not_judged,
+        [
+            "1 events of processes that are not numbered: \"1\"",
+            "1 keys with operations such as `:delete` (line 3)"
+        ]
+    );
+    assert_eq!(
+        checked(&text.replace(":read :value [x 1]", ":read :value [x 2]"), None).verdict,
+        Verdict::Anomalies
+    );
 }
 
 proptest! {

@@ -3,7 +3,7 @@
 
 use super::edn::Edn;
 use super::events::Pair;
-use super::{Ending, ImportError};
+use super::{Ending, ImportError, Interpretation, initial};
 use adya::History;
 use adya::history::{Id, Interner, Mop, Op, OpType, ReadValue, Scalar};
 use chinwag_sorted::SortedSet;
@@ -20,13 +20,27 @@ pub struct Transactions {
     pub(crate) unclear: u64,
     /// Whether an answered one read any other key.
     pub(crate) has_reads: bool,
+    /// How the file was understood.
+    pub(crate) interpretation: Interpretation,
 }
 
 /// Tells the transactions as events again, in their order.
-pub(super) fn transactions(pairs: &[Pair]) -> Result<Transactions, ImportError> {
+pub(super) fn transactions(
+    mut pairs: Vec<Pair>,
+    initial: Option<&Edn>,
+    mut interpretation: Interpretation,
+) -> Result<Transactions, ImportError> {
+    let unwritten = unwritten_reads(&mut pairs);
+    match initial {
+        // The checker's registers start with nil.
+        Some(initial) => unwritten.filter(|value| *value == initial).for_each(|value| *value = Edn::Nil),
+        None => {
+            interpretation.suspected_initial = initial::only_value(unwritten.map(|value| value.to_string()))
+        }
+    }
     let mut interner = Interner::default();
     let mut events = Vec::with_capacity(2 * pairs.len());
-    for pair in pairs {
+    for pair in &pairs {
         let mut op = |kind, index: u64, form: &Edn| -> Result<Op, ImportError> {
             let parts = form.items().unwrap_or_default();
             let value: Result<_, _> =
@@ -54,7 +68,12 @@ pub(super) fn transactions(pairs: &[Pair]) -> Result<Transactions, ImportError> 
             what: "a history whose transactions both write and append".to_owned(),
         });
     }
-    let unclear = unclear(&ops, are_lists);
+    if !are_lists {
+        interpretation.read_as.push(initial::describe(initial));
+    } else if initial.is_some() {
+        return Err(initial::without_registers());
+    }
+    let unclear = unclear(&ops, are_lists, initial.map(|value| interner.intern(scalar(value))));
     for op in &mut ops {
         op.value.retain(|part| !unclear.contains(&part.key()));
     }
@@ -65,16 +84,37 @@ pub(super) fn transactions(pairs: &[Pair]) -> Result<Transactions, ImportError> 
         are_lists,
         count: pairs.len() as u64,
         unclear: unclear.len() as u64,
+        interpretation,
+    })
+}
+
+/// The values that reads of registers returned, and that no transaction writes to their key.
+fn unwritten_reads(pairs: &mut [Pair]) -> impl Iterator<Item = &mut Edn> {
+    let written = pairs.iter().flat_map(|pair| pair.asked.items().unwrap_or_default()).filter_map(|part| {
+        let [name, key, value] = part.items()? else { return None };
+        (name.keyword() == Some("w")).then(|| (key.clone(), value.clone()))
+    });
+    let written: SortedSet<(Edn, Edn)> = written.collect();
+    let parts = pairs.iter_mut().flat_map(|pair| match &mut pair.answer {
+        Edn::Sequence(parts) => &mut parts[..],
+        _ => &mut [],
+    });
+    parts.filter_map(move |part| {
+        let Edn::Sequence(words) = part else { return None };
+        let [name, key, value] = &mut words[..] else { return None };
+        let is_scalar_read = name.keyword() == Some("r") && !matches!(value, Edn::Nil | Edn::Sequence(_));
+        (is_scalar_read && !written.contains(&(key.clone(), value.clone()))).then_some(value)
     })
 }
 
 /// The keys to which a value was written more than once, or of which a read returned a list where others hold none, or the other
-/// way round. For a single one of them the crate would say of all keys that nothing is wrong.
-fn unclear(ops: &[Op], are_lists: bool) -> SortedSet<Id> {
+/// way round. For a single one of them the crate would say of all keys that nothing is wrong. The `initial` value
+/// counts as written.
+fn unclear(ops: &[Op], are_lists: bool, initial: Option<Id>) -> SortedSet<Id> {
     let mut written = SortedSet::new();
     let mut is_clear = |op: &Op, part: &Mop| match part {
         Mop::Append { key, value } | Mop::Write { key, value } => {
-            op.kind != OpType::Invoke || written.insert((*key, *value))
+            op.kind != OpType::Invoke || Some(*value) != initial && written.insert((*key, *value))
         }
         Mop::Read { value: ReadValue::Nil, .. } => true,
         Mop::Read { value, .. } => are_lists == matches!(value, ReadValue::List(_)),

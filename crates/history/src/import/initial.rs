@@ -1,0 +1,85 @@
+//! The value that registers hold before their first write. A history does not record it.
+
+use super::edn::{self, Edn};
+use super::{Act, Ending, ImportError, Imported, ImportedCall, Text};
+use crate::history::Model;
+use chinwag_sorted::{SortedMap, SortedSet};
+
+/// Parses an initial value. Returns `None` for `nil`, which is the default.
+pub(super) fn parse(text: &str) -> Result<Option<Edn>, ImportError> {
+    let invalid =
+        || ImportError::Form(format!("the initial value `{text}` is not one EDN value, such as 0 or \"a\""));
+    Ok(Some(edn::only(text).ok_or_else(invalid)?).filter(|value| *value != Edn::Nil))
+}
+
+/// The error for an initial value in a history that has no registers.
+pub(super) fn without_registers() -> ImportError {
+    ImportError::Form("this history has sets or lists, which start empty: leave out --initial".to_owned())
+}
+
+/// What the report says about the initial value.
+pub(super) fn describe(initial: Option<&Edn>) -> String {
+    initial.map_or_else(
+        || "registers start without a value".to_owned(),
+        |value| format!("registers start with {value}"),
+    )
+}
+
+/// The only value in `values`, if there is exactly one.
+pub(super) fn only_value(values: impl Iterator<Item = Text>) -> Option<Text> {
+    let mut distinct: SortedSet<Text> = values.collect();
+    distinct.pop_first().filter(|_| distinct.is_empty())
+}
+
+/// Begins each key of `log` with a write of `initial`. Without one, looks for signs that there should be one.
+pub(super) fn apply(mut log: Imported, initial: Option<&Edn>) -> Result<Imported, ImportError> {
+    if log.model != Model::Register {
+        return if initial.is_some() { Err(without_registers()) } else { Ok(log) };
+    }
+    log.interpretation.read_as.push(describe(initial));
+    match initial {
+        Some(value) => prepend_writes(&mut log, value),
+        None if log.is_told => {
+            log.interpretation.suspected_initial = only_value(unwritten_values(&log.calls))
+        }
+        None => {}
+    }
+    Ok(log)
+}
+
+/// The writes come from a process of their own, one after another, and have the id 0.
+fn prepend_writes(log: &mut Imported, value: &Edn) {
+    let keys: SortedSet<Text> = log.calls.iter().map(|call| call.key.clone()).collect();
+    let process = log.calls.iter().map(|call| call.process.saturating_add(1)).max().unwrap_or(0);
+    log.initial_writes = keys.len() as u64;
+    let shift = 2 * log.initial_writes;
+    for call in &mut log.calls {
+        call.start = call.start.saturating_add(shift);
+        call.end = call.end.map(|end| end.saturating_add(shift));
+    }
+    let write = |(start, key)| ImportedCall {
+        id: 0,
+        process,
+        key,
+        start,
+        end: Some(start + 1),
+        ending: Ending::Answered,
+        act: Act::Write(Some(value.to_string())),
+    };
+    log.calls.splice(..0, (0..).step_by(2).zip(keys).map(write));
+}
+
+/// The values that a read returned, or a successful compare-and-set found, before any write of them had begun.
+fn unwritten_values(calls: &[ImportedCall]) -> impl Iterator<Item = Text> {
+    let mut first_written = SortedMap::new();
+    for call in calls.iter().filter(|call| call.ending != Ending::Failed) {
+        if let Some(Some(value)) = call.act.written() {
+            first_written.entry((&call.key, value)).or_insert(call.start);
+        }
+    }
+    calls.iter().filter(|call| call.ending == Ending::Answered).filter_map(move |call| {
+        let (Act::Read(Some(value)) | Act::CompareAndSet(Some(value), _)) = &call.act else { return None };
+        let is_written = first_written.get(&(&call.key, value)).is_some_and(|&start| Some(start) <= call.end);
+        (!is_written).then(|| value.clone())
+    })
+}
