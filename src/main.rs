@@ -43,6 +43,7 @@ fn run(command: Command) -> anyhow::Result<Exit> {
         Command::Cas(command) => finish(Box::pin(command.run()))?,
         Command::Resolve(command) => finish(Box::pin(command.run()))?,
         Command::Lock(command) => finish(Box::pin(command.run()))?,
+        Command::LockHelper(command) => command.run()?,
         Command::Status(command) => finish(Box::pin(command.run()))?,
         Command::Join(command) => finish(Box::pin(command.run()))?,
         Command::Leave(command) => finish(Box::pin(command.run()))?,

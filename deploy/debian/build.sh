@@ -23,7 +23,7 @@ gzip -9n <CHANGELOG.md | put usr/share/doc/chinwag/changelog.gz
 "$binary" man --out "$root/usr/share/man/man1"
 gzip -9n "$root"/usr/share/man/man1/*
 
-version=$("$binary" --version | cut -d' ' -f2) architecture=$(dpkg --print-architecture)
+version=$("$binary" --version | cut -d' ' -f2 | tr - '~') architecture=$(dpkg --print-architecture)
 libraries=$(cd "$work" && touch debian/control && dpkg-shlibdeps -O "$root/usr/bin/chinwag" | cut -d= -f2-)
 put DEBIAN/control <<END
 Package: chinwag

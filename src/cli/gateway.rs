@@ -33,6 +33,11 @@ pub(crate) struct GatewayCommand {
     #[arg(long, env = "CHINWAG_HTTP_KEY", value_name = "FILE", requires = "http_cert")]
     http_key: Option<PathBuf>,
 
+    /// A name in the Host header that is served without a token, besides localhost and loopback addresses. For a proxy in front of
+    /// a gateway without TLS; may be given several times
+    #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
+    http_allow_host: Vec<String>,
+
     /// What is logged: a level, or levels of modules with commas between them [default: info]
     #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
     log: Option<String>,
@@ -81,19 +86,16 @@ fn parse_life(text: &str) -> Result<Duration, &'static str> {
         .ok_or("give a time from 1s to 100y, such as 30d")
 }
 
-/// Serves HTTP through a client, by this machine's clock.
-pub(crate) fn serve(
-    listener: Listener,
-    client: Client,
-    is_in_member: bool,
-    secret: &ClusterSecret,
-) -> Gateway {
-    listener.serve(Settings {
+/// The settings of a gateway that is no node, sends all requests through `client`, and goes by this machine's clock.
+pub(crate) fn settings(client: Client, secret: &ClusterSecret, allowed_hosts: Vec<String>) -> Settings {
+    Settings {
+        register_client: client.clone(),
         client,
-        is_in_member,
+        allowed_hosts,
+        is_in_member: false,
         tokens: TokenKey::new(secret),
         now: || SystemClock.now(),
-    })
+    }
 }
 
 /// Has a gateway show the certificate that is in its files now, and go by a secret that has changed.
@@ -119,7 +121,7 @@ impl GatewayCommand {
             Listener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
         let (client, url, mut orders) =
             (self.connection.client()?, listener.url(), Orders::new().map_err(NoSignals)?);
-        let gateway = serve(listener, client.clone(), false, &followed.secret);
+        let gateway = listener.serve(settings(client.clone(), &followed.secret, self.http_allow_host));
         output::print(&format!("gateway serves {url}\n"))?;
         if let Err(error) = client.ready().await {
             tracing::warn!(%error, "the cluster does not serve yet; each request tries anew");

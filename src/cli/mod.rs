@@ -147,6 +147,8 @@ pub(crate) enum Command {
     Cas(register::CasCommand),
     Resolve(register::ResolveCommand),
     Lock(lock::LockCommand),
+    #[command(hide = true)]
+    LockHelper(lock::HelperCommand),
     Status(status::StatusCommand),
     Join(change::JoinCommand),
     Leave(change::LeaveCommand),

@@ -7,7 +7,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::output;
 
-/// Where nobody watches a bar, progress is a line this often.
+/// Where nobody watches a bar, progress is a line: the first after this time, and further ones at the interval.
+const FIRST_LINE: Duration = Duration::from_secs(2);
 const LINE_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the bar's clock moves by itself.
 const TICK: Duration = Duration::from_secs(1);
@@ -16,7 +17,7 @@ const TICK: Duration = Duration::from_secs(1);
 pub(crate) struct Progress {
     bar: ProgressBar,
     started: Instant,
-    line: Cell<Instant>,
+    next_line: Cell<Instant>,
 }
 
 impl Progress {
@@ -27,7 +28,7 @@ impl Progress {
             ProgressBar::new(whole.max(1)).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         bar.enable_steady_tick(TICK);
         let now = Instant::now();
-        Self { bar, started: now, line: now.into() }
+        Self { bar, started: now, next_line: (now + FIRST_LINE).into() }
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
@@ -38,8 +39,8 @@ impl Progress {
     pub(crate) fn show(&self, done: u64, text: &str) {
         self.bar.set_position(done);
         self.bar.set_message(text.to_owned());
-        if self.bar.is_hidden() && self.line.get().elapsed() >= LINE_INTERVAL {
-            self.line.set(Instant::now());
+        if self.bar.is_hidden() && Instant::now() >= self.next_line.get() {
+            self.next_line.set(Instant::now() + LINE_INTERVAL);
             output::note(text);
         }
     }

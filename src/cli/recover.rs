@@ -7,13 +7,14 @@ use super::{output, status};
 
 const WHAT_ENDS: &str = "\
 Recovering makes this member the only voter; members, partitions and keys stay as they are. These guarantees end:
-  - What only the lost voters knew to be decided is forgotten. A member that knows of it does not follow, and must be emptied.
+  - What only the lost voters knew to be decided is forgotten. A node that knows of it cannot rejoin with its data directory.
   - If the lost voters run after all, beyond a cut, there are two clusters from now on, and quorums of the two need not meet.
 Run it on one member only. Afterwards `chinwag remove` those that will not come back.";
 
 const WHAT_REGISTERS_LOSE: &str = "\
-Each goes on from the newest copy that any of its owners has. Acknowledged writes may be undone, deleted values may be back, and
-versions may be given a second time: stop whoever holds a lock or a fencing token first.";
+Each register continues from the newest copy that any of its replicas has. Acknowledged writes may be undone, and deleted values
+may be back. A lock may be free although it has a holder, so stop all lock holders first. Every version and fencing token is raised
+to the current time in microseconds, which is above all that were issued.";
 
 /// Let a cluster decide again that has lost a majority of its voters for good
 ///
@@ -65,6 +66,7 @@ impl RecoverCommand {
 
     fn exit(&self) -> Exit {
         if self.yes {
+            output::note("recovery has started: `chinwag status --wait` waits for its end");
             return Exit::Done;
         }
         output::note("nothing was changed: --yes does it");

@@ -1,12 +1,16 @@
 //! `chinwag repair`: one round of anti-entropy on demand, and what it did.
 
+use std::cell::Cell;
+
 use chinwag_client::wire::{NotCompared, RepairReport, RepairScope};
 use chinwag_client::{Client, RequestError};
-use indicatif::{ProgressBar, ProgressStyle};
+use chinwag_sorted::SortedSet;
+use futures_util::future::try_join_all;
 use serde_json::{Value as Json, json};
 
 use super::connection::{Connection, Output};
 use super::failure::{Exit, Failure};
+use super::progress::Progress;
 use super::request::read_failed;
 use super::table::{Align, table};
 use super::{output, text};
@@ -60,33 +64,74 @@ impl RepairCommand {
 }
 
 impl RepairCommand {
-    /// Repairs a few partitions after the other.
+    /// Repairs with all peers concurrently.
     async fn repair(&self, client: &Client) -> Result<RepairReport, RequestError> {
         let last = client.ring().await?.owners.len().saturating_sub(1);
         let last = u16::try_from(last).unwrap_or(u16::MAX);
-        let (mut first, end) = self.partition.map_or((0, last), |it| (it, it));
-        // Shows itself on a terminal only.
-        let bar = ProgressBar::new(u64::from(end.saturating_sub(first)) + 1).with_style(style());
-        let mut all = RepairReport::default();
-        loop {
-            let to = end.min(first.saturating_add(PARTITIONS_AT_ONCE - 1)).max(first);
-            let scope = RepairScope { with: self.with.clone(), partitions: Some((first, to)) };
-            let report = client.repair_within(scope).await?;
-            add(&mut all, report);
-            bar.inc(u64::from(to - first) + 1);
-            match to.checked_add(1).filter(|&next| next <= end) {
-                Some(next) => first = next,
-                None => break,
-            }
+        let (first, last) = self.partition.map_or((0, last), |partition| (partition, partition));
+        let peers: SortedSet<String> = match &self.with {
+            Some(peer) => [peer.clone()].into(),
+            None => client.anti_entropy(self.partition).await?.into_iter().map(|pair| pair.member).collect(),
+        };
+        if peers.is_empty() {
+            // The node says whether that is in order.
+            return client.repair_within(RepairScope { with: None, partitions: Some((first, last)) }).await;
         }
-        bar.finish_and_clear();
+        let total = (u64::from(last - first) + 1) * peers.len() as u64;
+        let run =
+            RepairRun { client, first, last, total, done: Cell::new(0), progress: Progress::new(total) };
+        let reports = try_join_all(peers.iter().map(|peer| run.repair_with(peer))).await;
+        run.progress.clear();
+        let mut all = RepairReport::default();
+        for report in reports? {
+            let exchanges = all.exchanges + report.exchanges;
+            add(&mut all, report);
+            all.exchanges = exchanges;
+        }
         Ok(all)
     }
 }
 
-fn style() -> ProgressStyle {
-    ProgressStyle::with_template("{bar:40} {pos} of {len} partitions, {eta} left")
-        .expect("the template is well formed")
+/// A repair of the partitions `first..=last` that is in progress.
+struct RepairRun<'a> {
+    client: &'a Client,
+    first: u16,
+    last: u16,
+    /// The number of partitions times the number of peers, and how many of those are finished.
+    total: u64,
+    done: Cell<u64>,
+    progress: Progress,
+}
+
+impl RepairRun<'_> {
+    /// Repairs with one peer, a few partitions at a time.
+    async fn repair_with(&self, peer: &str) -> Result<RepairReport, RequestError> {
+        let mut all = RepairReport::default();
+        let mut is_unreachable = false;
+        let mut from = self.first;
+        loop {
+            // An unreachable peer gets one more attempt, for all remaining partitions.
+            let to = if is_unreachable {
+                self.last
+            } else {
+                self.last.min(from.saturating_add(PARTITIONS_AT_ONCE - 1))
+            };
+            let scope = RepairScope { with: Some(peer.to_owned()), partitions: Some((from, to)) };
+            let report = self.client.repair_within(scope).await?;
+            if let Some(failed) = report.failed.first().filter(|_| all.failed.is_empty()) {
+                self.progress.note(&format!("warning: cannot repair with {peer}: {}", failed.reason));
+            }
+            is_unreachable = report.exchanges == 0 && !report.failed.is_empty();
+            add(&mut all, report);
+            let done = self.done.get() + u64::from(to - from) + 1;
+            self.done.set(done);
+            self.progress.show(done, &format!("{} % of the repair is done", 100 * done / self.total));
+            if to == self.last {
+                return Ok(all);
+            }
+            from = to + 1;
+        }
+    }
 }
 
 /// Adds what was done for other partitions. Of each member the first reason is kept.

@@ -95,7 +95,7 @@ fn has_terminal() -> bool {
 
 /// Whether this process ignores a signal, as the kernel says in the field `SigIgn` of proc(5)'s `status`. Where there is no such
 /// file it is taken to heed it.
-fn is_ignored(kind: SignalKind) -> bool {
+pub(crate) fn is_ignored(kind: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     ignores(&status, kind.as_raw_value())
 }

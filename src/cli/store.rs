@@ -202,8 +202,7 @@ fn faults_json(found: &Inspection) -> Json {
 }
 
 /// The remedy for a data directory that cannot be opened.
-pub(super) const START_EMPTY: &str =
-    "move the directory away, keep it, and start the node on an empty one: the other replicas fill it";
+pub(super) const START_EMPTY: &str = "move the directory away, keep it, and start the node on an empty one: other replicas, if there are any, fill it";
 
 /// What a person can do about faults.
 fn what_to_do(found: &Inspection) -> &'static str {

@@ -85,6 +85,11 @@ impl Cluster {
         self.launch(vec![(name.to_owned(), Member::new(address, flags))]).await;
     }
 
+    /// Replaces the flags with which a member is restarted.
+    pub(crate) fn set_flags(&mut self, name: &str, flags: &[&str]) {
+        self.member(name).flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+    }
+
     /// Starts members again, all at once, each on its directory and its port and with the flags it had.
     pub(crate) async fn restart(&mut self, names: &[&str]) {
         let stopped = |&name: &&str| {

@@ -1,7 +1,7 @@
 //! The gateway, as curl, Prometheus and schemathesis find it.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -46,8 +46,47 @@ fn is_like(text: &str, pattern: &str) -> bool {
         .is_some_and(|text| (0..=text.len()).filter_map(|at| text.get(at..)).any(|it| is_like(it, rest)))
 }
 
+/// A proxy with the shipped configuration in front of one node. It stops when this is dropped.
+struct Proxy {
+    launcher: Process,
+    url: String,
+}
+
+impl Proxy {
+    async fn start(program: &str, node_url: &str) -> Self {
+        let mut python = Command::new("python3");
+        python.args(["clients/python/tests/proxies.py", program, node_url]).stdin(Stdio::piped());
+        let (launcher, url) = Process::saying(&mut python, "serves ").await;
+        Self { launcher, url }
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        self.launcher.close_input_and_wait();
+    }
+}
+
 #[tokio::test]
 async fn the_walk_through_runs_as_it_is_written() {
+    walk_through(None).await;
+}
+
+#[tokio::test]
+async fn the_walk_through_runs_through_nginx() {
+    if is_installed("nginx") && is_installed("python3") {
+        walk_through(Some("nginx")).await;
+    }
+}
+
+#[tokio::test]
+async fn the_walk_through_runs_through_haproxy() {
+    if is_installed("haproxy") && is_installed("python3") {
+        walk_through(Some("haproxy")).await;
+    }
+}
+
+async fn walk_through(proxy: Option<&str>) {
     let blocks = include_str!("../../docs/http.md")
         .split("```console")
         .skip(1)
@@ -57,12 +96,19 @@ async fn the_walk_through_runs_as_it_is_written() {
         .map(|it| it.split_once('\n').unwrap_or((it, "")))
         .collect();
     let script: String = steps.iter().map(|(command, _)| format!("{command}\nprintf '\\0'\n")).collect();
-    let (cluster, mut shell) = (Cluster::start(&["a", "b", "c"], &HTTP).await, Command::new("sh"));
+    let cluster =
+        Cluster::start(&["a", "b", "c"], &[&HTTP[..], &["--http-allow-host", "chinwag"]].concat()).await;
+    let mut shell = Command::new("sh");
     let binaries = Path::new(env!("CARGO_BIN_EXE_chinwag")).parent().unwrap();
     shell.args(["-ec", &format!("PATH=\"$0:$PATH\"\n{script}")]).arg(binaries).current_dir(cluster.path(""));
     shell.env("CHINWAG_CONNECT", cluster.address("a").to_string()).env("no_proxy", "*");
+    let mut proxies = Vec::new();
     for name in cluster.names() {
-        shell.env(name.to_uppercase(), cluster.url(&name)).env(&name, cluster.pid(&name).to_string());
+        if let Some(program) = proxy {
+            proxies.push(Proxy::start(program, &cluster.url(&name)).await);
+        }
+        let url = proxies.last().map_or_else(|| cluster.url(&name), |proxy| proxy.url.clone());
+        shell.env(name.to_uppercase(), url).env(&name, cluster.pid(&name).to_string());
     }
     let ran = Ran::to_end(&mut shell, b"").await;
     assert!(steps.len() > 20 && ran.text().matches('\0').count() == steps.len());
@@ -171,8 +217,13 @@ async fn prometheus_takes_the_metrics_and_all_that_is_shipped_names_some() {
 async fn schemathesis_finds_nothing() {
     if is_installed("schemathesis") {
         let (cluster, mut command) = (alone(&[]).await, Command::new("schemathesis"));
-        // It sends back the cursors that it gets, and would wait out each long poll.
-        std::fs::write(cluster.path("schemathesis.toml"), "parameters = { 'query.wait' = '10ms' }").unwrap();
+        // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it would also expect
+        // an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
+        let settings = "parameters = { 'query.wait' = '10ms' }
+            [[operations]]
+            include-method = ['PUT', 'DELETE']
+            generation.allow-extra-parameters = false";
+        std::fs::write(cluster.path("schemathesis.toml"), settings).unwrap();
         command.args([
             "run",
             &format!("{}/v1/openapi.json", cluster.url("a")),

@@ -12,6 +12,7 @@ mod cluster;
 mod console;
 mod corruption;
 mod dashboard;
+mod disaster;
 mod edges;
 mod four_node;
 mod fuzz;
@@ -20,6 +21,8 @@ mod joining;
 mod killed_replica;
 mod kills;
 mod listing;
+#[cfg(target_os = "linux")]
+mod locks;
 #[cfg(target_os = "linux")]
 mod memory;
 mod outcomes;

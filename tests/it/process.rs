@@ -81,6 +81,12 @@ impl Process {
         self.0.wait().expect("a killed process ends");
     }
 
+    /// Closes its standard input, and waits for its end.
+    pub(crate) fn close_input_and_wait(&mut self) {
+        drop(self.0.stdin.take());
+        self.0.wait().expect("a child process can be waited for");
+    }
+
     /// Waits for its end; panics if it takes longer than `limit`.
     pub(crate) async fn end(&mut self, limit: Duration) -> ExitStatus {
         let started = Instant::now();

@@ -53,7 +53,10 @@ async fn holders_of_a_lock_take_turns_with_growing_tokens_also_after_one_has_die
         "mkdir {0}.held && echo $CHINWAG_FENCING_TOKEN >> {0} && rmdir {0}.held && exit 7",
         log.display()
     );
-    let died = cluster.run("a", &["lock", "job", "--lease", "2s", "--", "sh", "-c", "kill -9 $PPID"]).await;
+    let kill_holder = r#"kill -9 $("$0" read job --bucket locks | sed -n 's/.*process \([0-9]*\) .*/\1/p')"#;
+    let dying =
+        ["lock", "job", "--lease", "2s", "--", "sh", "-c", kill_holder, env!("CARGO_BIN_EXE_chinwag")];
+    let died = cluster.run("a", &dying).await;
     assert_eq!(died.code, None, "{died:?}");
     cluster
         .run("b", &["lock", "job", "--wait", "0s", "--", "true"])

@@ -209,6 +209,18 @@ impl Client {
         }
     }
 
+    /// Presents `credential` in all later handshakes of this client and its clones. Open connections stay open. A client from
+    /// [`Client::new`] needs this call before its certificate expires, and when the cluster's secret changes.
+    ///
+    /// # Errors
+    /// [`CredentialError`] if the credential cannot be used. The client then keeps its previous credential.
+    pub fn set_credential(&self, credential: &Credential) -> Result<(), CredentialError> {
+        if let Way::Quic(connections) = &self.way {
+            connections.set_config(quic_config(credential)?);
+        }
+        Ok(())
+    }
+
     /// The same client with another timeout for requests that set none of their own, [`Client::repair`] excepted.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {

@@ -161,6 +161,11 @@ impl Connections {
         }
     }
 
+    /// Uses `config` for all later handshakes.
+    pub(crate) fn set_config(&self, config: quinn::ClientConfig) {
+        *self.config.lock() = config;
+    }
+
     /// With a new certificate if one can be minted, and else with the last: a pipe gives its secret once.
     fn config(&self) -> quinn::ClientConfig {
         let mut config = self.config.lock();

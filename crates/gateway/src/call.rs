@@ -51,15 +51,10 @@ impl Call {
     pub(crate) fn authorize(&self, access: Access) -> Result<(), Problem> {
         let refused = |code, why: &str| Err(Problem::new(code, why));
         let Some(header) = self.head.headers.get(AUTHORIZATION) else {
-            // A page from elsewhere can have its own name lead to this machine (DNS rebinding), but not send another name.
-            let is_local = !self.shared.needs_token
-                && self.head.uri.authority().is_none_or(is_loopback)
-                && self
-                    .head
-                    .headers
-                    .get(HOST)
-                    .is_none_or(|it| it.as_bytes().try_into().is_ok_and(|it| is_loopback(&it)));
-            return if is_local { Ok(()) } else { refused(Code::Unauthorized, "there is no token") };
+            if self.shared.needs_token {
+                return refused(Code::Unauthorized, "there is no token");
+            }
+            return self.check_host();
         };
         let token = header
             .to_str()
@@ -83,6 +78,26 @@ impl Call {
                 &format!("the token is for the keys of {} alone", grant.buckets.join(", ")),
             )
         }
+    }
+
+    /// Rejects a request that is addressed to an unknown name. A web page can make its own name resolve to this machine (DNS
+    /// rebinding), but it cannot send another name.
+    fn check_host(&self) -> Result<(), Problem> {
+        let is_allowed = |authority: Authority| {
+            let allowed = self.shared.settings.allowed_hosts.iter();
+            let mut allowed = allowed.filter_map(|name| name.parse::<Authority>().ok());
+            is_loopback(&authority) || allowed.any(|name| name.host().eq_ignore_ascii_case(authority.host()))
+        };
+        let in_target = self.head.uri.authority().map(|authority| authority.as_str().as_bytes());
+        let in_header = self.head.headers.get(HOST).map(|header| header.as_bytes());
+        let mut hosts = in_target.into_iter().chain(in_header);
+        let Some(host) = hosts.find(|&host| !host.try_into().is_ok_and(is_allowed)) else { return Ok(()) };
+        let detail = format!(
+            "the Host header is {:?}, and a request without a token must be addressed to localhost, a loopback address, or \
+             a name that the node or gateway was given with --http-allow-host",
+            String::from_utf8_lossy(host)
+        );
+        Err(Problem::new(Code::Unauthorized, detail))
     }
 
     /// A misspelt parameter would otherwise be a silent change of consistency.
@@ -134,9 +149,11 @@ impl Call {
         percent_decode(self.segments().nth(3).unwrap_or_default()).decode_utf8_lossy()
     }
 
-    /// Of `/v1/buckets/BUCKET/keys/KEY`: any bytes.
-    pub(crate) fn key(&self) -> Bytes {
-        Bytes::copy_from_slice(&Cow::from(percent_decode(self.segments().nth(5).unwrap_or_default())))
+    /// The key of `/v1/buckets/BUCKET/keys/KEY` or of `/v1/buckets/BUCKET/key?key=KEY`: any bytes.
+    pub(crate) fn key(&self) -> Result<Bytes, Problem> {
+        let in_path = self.segments().nth(5).map(|key| percent_decode(key).collect());
+        let key = in_path.or_else(|| self.query_bytes("key"));
+        key.ok_or_else(|| Problem::new(Code::Invalid, "the parameter `key` is missing"))
     }
 
     fn segments(&self) -> impl Iterator<Item = &[u8]> {

@@ -11,7 +11,9 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::wire::WireDot;
-use chinwag_client::{Client, Context, Expect, RegisterError, Session, TIMEOUT_DEFAULT, Value, Version};
+use chinwag_client::{
+    Client, Context, Expect, OperationId, RegisterError, Session, TIMEOUT_DEFAULT, Value, Version,
+};
 use hyper::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ring::digest;
@@ -24,6 +26,8 @@ use crate::problem::{Code, Problem};
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
 const OPERATION: HeaderName = HeaderName::from_static("chinwag-operation");
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const RETRY_AGE: HeaderName = HeaderName::from_static("chinwag-retry-age");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
 const DOT: HeaderName = HeaderName::from_static("chinwag-dot");
 /// A longer timeout is taken for this.
@@ -57,13 +61,14 @@ struct Asking {
     is_register: bool,
 }
 
-/// A register's version in quotes.
+/// A register's version in quotes. A proxy that compresses a response marks its ETag as weak with `W/`, which is ignored.
 struct Tag(Version);
 
 impl FromStr for Tag {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = text.strip_prefix("W/").unwrap_or(text);
         let version = text.strip_prefix('"').and_then(|it| it.strip_suffix('"')?.parse().ok());
         version.map(Self).ok_or(())
     }
@@ -82,22 +87,25 @@ impl FromStr for Timeout {
     }
 }
 
-/// A client of the request's bucket, with the options of its query.
-pub(crate) fn client_for(call: &Call) -> Result<Client, Problem> {
+/// A client of the request's bucket with the options of its query, and the kind of that bucket.
+pub(crate) async fn client_for(call: &Call) -> Result<(Client, BucketKind), Problem> {
     let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |Timeout(it)| it);
-    let mut client = call.shared.settings.client.bucket(call.bucket()).with_timeout(timeout);
-    if let Some(consistency) = call.query("consistency")? {
-        client = client.consistency(consistency);
-    }
-    if let Some(primaries) = call.query("primaries")? {
-        client = client.primaries(primaries);
-    }
-    Ok(client)
+    let consistency = call.query("consistency")?.unwrap_or_default();
+    let primaries = call.flag("primaries")?;
+    let settings = &call.shared.settings;
+    let for_bucket = |client: &Client| client.bucket(call.bucket()).with_timeout(timeout);
+    let client = for_bucket(&settings.client);
+    let kind = call.shared.kind_of(&call.bucket(), &client).await?;
+    let client = match kind {
+        BucketKind::Siblings | BucketKind::Lww => client,
+        BucketKind::Register => for_bucket(&settings.register_client),
+    };
+    Ok((client.consistency(consistency).primaries(primaries), kind))
 }
 
 impl Asking {
     async fn of(call: &Call) -> Result<Self, Problem> {
-        let client = client_for(call)?;
+        let (client, kind) = client_for(call).await?;
         let session = call.header::<String>(&SESSION)?.map(|text| {
             let begun = text.parse().map(|guarantees| client.session(guarantees));
             let session = begun.or_else(|_no_guarantee| text.parse().map(|token| client.resume(token)));
@@ -108,9 +116,7 @@ impl Asking {
                 )
             })
         });
-        let session = session.transpose()?;
-        let is_register = call.shared.kind_of(&call.bucket(), &client).await? == BucketKind::Register;
-        Ok(Self { client, session, is_register })
+        Ok(Self { session: session.transpose()?, client, is_register: kind == BucketKind::Register })
     }
 
     fn with_session(&self, mut response: Response) -> Response {
@@ -128,8 +134,8 @@ pub(crate) async fn get(call: &Call) -> Answer {
         return Box::pin(read_register(call, asking)).await;
     }
     let get = match &mut asking.session {
-        Some(session) => session.get(call.key()),
-        None => asking.client.get(call.key()),
+        Some(session) => session.get(call.key()?),
+        None => asking.client.get(call.key()?),
     };
     let mut value = get.local(local).staleness(staleness).await.map_err(Problem::of_read)?;
     let mut response = match &mut value.siblings[..] {
@@ -150,13 +156,11 @@ pub(crate) async fn get(call: &Call) -> Answer {
 
 async fn read_register(call: &Call, mut asking: Asking) -> Answer {
     let held = match &mut asking.session {
-        Some(session) => session.read(call.key()).await,
-        None => asking.client.read(call.key()).await,
+        Some(session) => session.read(call.key()?).await,
+        None => asking.client.read(call.key()?).await,
     };
     let Some(held) = held.map_err(Problem::of_read)? else { return Ok(asking.with_session(no_value())) };
-    let is_it = |tag: &str| {
-        tag == "*" || tag.trim_start_matches("W/").parse().is_ok_and(|Tag(it)| it == held.version)
-    };
+    let is_it = |tag: &str| tag == "*" || tag.parse().is_ok_and(|Tag(it)| it == held.version);
     let response = if call.list(IF_NONE_MATCH).any(is_it) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
@@ -176,48 +180,135 @@ pub(crate) async fn write(call: Call, deletes: bool) -> Answer {
         }
         (_, Some(_)) => return Err(Problem::new(Code::Invalid, "If-None-Match is `*` in a write")),
     };
-    let (context, operation) = (opaque::<Context>(&call, &CONTEXT)?, opaque(&call, &OPERATION)?);
-    let mut asking = Asking::of(&call).await.map_err(|it| it.repeating(operation))?;
-    let (key, value) = (call.key(), call.body.clone());
-    if if asking.is_register { context.is_some() } else { expect.is_some() || operation.is_some() } {
+    let context = opaque::<Context>(&call, &CONTEXT)?;
+    let value = (!deletes).then(|| call.body.clone());
+    let write = WriteRequest { key: call.key()?, value, expect, retry: Retry::of(&call)? };
+    let has_register_headers = write.expect.is_some() || matches!(write.retry, Retry::Operation(_));
+    let mut asking = match Asking::of(&call).await {
+        Err(problem) if has_register_headers => return Err(write.in_doubt(&call, problem)),
+        asking => asking?,
+    };
+    if if asking.is_register { context.is_some() } else { has_register_headers } {
         return Err(Problem::new(
             Code::WrongKind,
             format!("the bucket {} is of another kind than these headers", call.bucket()),
         ));
     }
     let response = if asking.is_register {
-        let change = match (&mut asking.session, deletes) {
-            (Some(session), false) => session.write(key, value),
-            (Some(session), true) => session.delete_register(key),
-            (None, false) => asking.client.write(key, value),
-            (None, true) => asking.client.delete_register(key),
-        };
-        let change = if let Some(expect) = expect { change.expecting(expect) } else { change };
-        match if let Some(id) = operation { change.repeating(id) } else { change }.await {
-            Ok(version) => with_tag(StatusCode::NO_CONTENT.into_response(), (!deletes).then_some(version)),
-            Err(ref error @ RegisterError::Mismatch { ref current }) => with_tag(
-                Problem::new(Code::Mismatch, error.to_string()).into_response(),
-                current.as_ref().map(|it| it.version),
-            ),
-            // Its id is spent: it is no use to try again.
-            Err(RegisterError::NotApplied(error)) if operation.is_some() => {
-                return Err(Problem::new(Code::Refused, error.to_string()));
-            }
-            Err(RegisterError::NotApplied(error)) => return Err(Problem::of_read(error)),
-            Err(RegisterError::Unknown { id, reason }) => return Err(Problem::in_doubt(id, reason)),
-        }
+        write.change_register(&call, &mut asking).await?
     } else {
-        let put = match (&mut asking.session, deletes) {
-            (Some(session), false) => session.put(key, value),
-            (Some(session), true) => session.delete(key, None),
-            (None, false) => asking.client.put(key, value),
-            (None, true) => asking.client.delete(key, None),
+        let WriteRequest { key, value, .. } = write;
+        let put = match (&mut asking.session, value) {
+            (Some(session), Some(value)) => session.put(key, value),
+            (Some(session), None) => session.delete(key, None),
+            (None, Some(value)) => asking.client.put(key, value),
+            (None, None) => asking.client.delete(key, None),
         };
         let put = if let Some(context) = context { put.context(context) } else { put };
         let receipt = put.await.map_err(Problem::of_write)?;
         with_context(StatusCode::NO_CONTENT.into_response(), &receipt.context)
     };
     Ok(asking.with_session(response))
+}
+
+/// A put or a delete.
+struct WriteRequest {
+    key: Bytes,
+    /// `None` for a delete.
+    value: Option<Bytes>,
+    expect: Option<Expect>,
+    retry: Retry,
+}
+
+impl WriteRequest {
+    async fn change_register(&self, call: &Call, asking: &mut Asking) -> Answer {
+        let key = self.key.clone();
+        let change = match (&mut asking.session, self.value.clone()) {
+            (Some(session), Some(value)) => session.write(key, value),
+            (Some(session), None) => session.delete_register(key),
+            (None, Some(value)) => asking.client.write(key, value),
+            (None, None) => asking.client.delete_register(key),
+        };
+        let change = match &self.retry {
+            Retry::None => change,
+            Retry::Operation(id) => change.repeating(*id),
+            Retry::Keyed { key, age } => change.idempotency_key(self.fingerprint(key), *age),
+        };
+        let change = if let Some(expect) = self.expect.clone() { change.expecting(expect) } else { change };
+        match change.await {
+            Ok(version) => {
+                Ok(with_tag(StatusCode::NO_CONTENT.into_response(), self.value.is_some().then_some(version)))
+            }
+            Err(ref error @ RegisterError::Mismatch { ref current }) => Ok(with_tag(
+                Problem::new(Code::Mismatch, error.to_string()).into_response(),
+                current.as_ref().map(|it| it.version),
+            )),
+            // Its id is spent: it is no use to try again.
+            Err(RegisterError::NotApplied(error)) if matches!(self.retry, Retry::Operation(_)) => {
+                Err(Problem::new(Code::Refused, error.to_string()))
+            }
+            Err(RegisterError::NotApplied(error)) => Err(self.in_doubt(call, Problem::of_read(error))),
+            Err(RegisterError::Unknown { id, reason }) => Err(Problem::in_doubt(id, reason)),
+        }
+    }
+
+    /// Turns "unavailable" into "outcome unknown" if an earlier attempt at this change of a register may have been applied.
+    fn in_doubt(&self, call: &Call, problem: Problem) -> Problem {
+        let id = match &self.retry {
+            _ if problem.code != Code::Unavailable => return problem,
+            Retry::None => return problem,
+            Retry::Operation(id) => *id,
+            Retry::Keyed { key, age } => {
+                let first_sent = (call.shared.settings.now)().saturating_sub(age.unwrap_or_default());
+                OperationId {
+                    born: first_sent.as_micros().try_into().unwrap_or(0),
+                    client: self.fingerprint(key),
+                }
+            }
+        };
+        Problem::in_doubt(id, problem.detail)
+    }
+
+    /// The hash by which a register recognises this change. A key that is reused for another change gives another hash.
+    fn fingerprint(&self, idempotency_key: &str) -> u64 {
+        let condition = match &self.expect {
+            None => Vec::new(),
+            Some(Expect::Absent) => b"absent".to_vec(),
+            Some(Expect::Version(version)) => format!("version {version}").into_bytes(),
+            Some(Expect::Value(value)) => [b"value ", &value[..]].concat(),
+        };
+        let mut hash = digest::Context::new(&digest::SHA256);
+        for part in [idempotency_key.as_bytes(), &condition].into_iter().chain(self.value.as_deref()) {
+            hash.update(&(part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+        u64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    }
+}
+
+/// How a write identifies earlier attempts at itself. Only registers recognise them.
+enum Retry {
+    None,
+    /// The `operation` of an earlier response.
+    Operation(OperationId),
+    /// An `Idempotency-Key`, and the time since the first attempt if the client knows of one. A proxy may have made attempts
+    /// that the client does not know of.
+    Keyed {
+        key: String,
+        age: Option<Duration>,
+    },
+}
+
+impl Retry {
+    fn of(call: &Call) -> Result<Self, Problem> {
+        let age = call.header::<u32>(&RETRY_AGE)?.map(|millis| Duration::from_millis(millis.into()));
+        let key = call.header::<String>(&IDEMPOTENCY_KEY)?.filter(|key| !key.is_empty());
+        Ok(match (key, opaque(call, &OPERATION)?) {
+            (Some(key), _) => Self::Keyed { key, age },
+            (None, Some(id)) => Self::Operation(id),
+            (None, None) => Self::None,
+        })
+    }
 }
 
 /// A header that a member has made. Whether it is torn or was made for something else is all the same to its sender.

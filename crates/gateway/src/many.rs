@@ -22,6 +22,8 @@ use crate::routes::Access;
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// Tells nginx, and proxies that imitate it, to forward each event at once.
+const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// How long a watch waits before it says that nothing has changed: less than proxies usually wait.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const BATCH_KEYS_MAX: usize = 1000;
@@ -154,8 +156,7 @@ async fn client(call: &Call) -> Result<Client, Problem> {
     if call.header::<String>(&SESSION)?.is_some() {
         return Err(Problem::new(Code::Refused, "a session asks for one key at a time"));
     }
-    let client = client_for(call)?;
-    call.shared.kind_of(&call.bucket(), &client).await?;
+    let (client, _kind) = client_for(call).await?;
     Ok(client)
 }
 
@@ -249,7 +250,7 @@ pub(crate) async fn watch(call: Call) -> Answer {
         Some((event(&changes), changes.is_ok().then_some((call, watch))))
     });
     let events = stream::iter([event(&first)]).chain(rest).map(Ok::<_, Infallible>);
-    Ok(([(CONTENT_TYPE, EVENT_STREAM)], Body::from_stream(events)).into_response())
+    Ok(([(CONTENT_TYPE, EVENT_STREAM), (ACCEL_BUFFERING, "no")], Body::from_stream(events)).into_response())
 }
 
 async fn poll(call: &Call, watch: &mut Watch, wait: Duration) -> Result<Changes, Problem> {

@@ -8,9 +8,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Value as Json, json};
 
 use crate::problem::{Code, MEDIA_TYPE, Problem};
-use crate::routes::{
-    Access, CONTEXT, ETAG, Media, Parameter, Place, ROUTES, Reply, Route, SESSION, STALENESS,
-};
+use crate::routes::{Access, CONTEXT, ETAG, Media, Parameter, ROUTES, Reply, Route, SESSION, STALENESS};
 
 pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
     let settings = SchemaSettings::draft2020_12()
@@ -35,7 +33,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
     let parameter = |it: &Parameter| {
         let mut object = header(it);
         (object["name"], object["in"], object["required"]) =
-            (json!(it.name), json!(it.place), json!(it.place == Place::Path));
+            (json!(it.name), json!(it.place), json!(it.is_required));
         object
     };
     let parameters: Json = route.parameters.iter().map(parameter).collect();

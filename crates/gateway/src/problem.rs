@@ -78,7 +78,8 @@ impl Code {
             }
             Self::Unknown => (
                 StatusCode::GATEWAY_TIMEOUT,
-                "Repeat a register's change with its `operation` as Chinwag-Operation; get any other key before you repeat.",
+                "Repeat a register's change with its Idempotency-Key, or with its `operation` as Chinwag-Operation. Read any \
+                 other key before you repeat the write.",
             ),
         }
     }
@@ -92,7 +93,7 @@ pub(crate) struct Problem {
     status: u16,
     pub(crate) code: Code,
     /// What happened.
-    detail: String,
+    pub(crate) detail: String,
     /// What to do.
     hint: &'static str,
     outcome: Outcome,
@@ -119,14 +120,6 @@ impl Problem {
 
     pub(crate) fn in_doubt(id: OperationId, reason: String) -> Self {
         Self { operation: Some(id.to_string()), ..Self::new(Code::Unknown, reason) }
-    }
-
-    /// An operation that is repeated stays in doubt while the cluster cannot be asked.
-    pub(crate) fn repeating(self, operation: Option<OperationId>) -> Self {
-        match operation {
-            Some(id) if self.code == Code::Unavailable => Self::in_doubt(id, self.detail),
-            _ => self,
-        }
     }
 
     /// Of a request that changes nothing, and so has no outcome that could be unknown.

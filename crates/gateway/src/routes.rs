@@ -57,12 +57,14 @@ pub(crate) enum Place {
 }
 
 /// Of a request, or a header of an answer.
+#[derive(Clone, Copy)]
 pub(crate) struct Parameter {
     pub(crate) place: Place,
     pub(crate) name: &'static str,
     /// A JSON schema.
     pub(crate) schema: &'static str,
     pub(crate) description: &'static str,
+    pub(crate) is_required: bool,
 }
 
 /// A media type, with its schema if it is JSON.
@@ -82,7 +84,7 @@ const fn parameter(
     schema: &'static str,
     description: &'static str,
 ) -> Parameter {
-    Parameter { place, name, schema, description }
+    Parameter { place, name, schema, description, is_required: matches!(place, Place::Path) }
 }
 
 const fn json_of<T: JsonSchema>() -> Media {
@@ -107,6 +109,11 @@ const KEY: Parameter = parameter(
     r#"{"type": "string", "minLength": 1, "examples": ["cart"]}"#,
     "Up to 4,096 bytes of any kind, percent-encoded.",
 );
+const KEY_IN_QUERY: Parameter = Parameter {
+    place: Place::Query,
+    description: "Up to 4,096 bytes of any kind, percent-encoded. Proxies do not normalise a query as they do a path.",
+    ..KEY
+};
 const CONSISTENCY: Parameter = parameter(
     Place::Query,
     "consistency",
@@ -142,15 +149,10 @@ pub(crate) const STALENESS: Parameter = parameter(
 );
 const DOT: Parameter = parameter(Place::Header, "Chinwag-Dot", TEXT, "The value's name on every replica.");
 
-const PUT: Route = Route {
-    id: "put",
-    summary: "Write a value. Without a context it becomes a sibling of what is there",
-    method: "PUT",
-    path: "/v1/buckets/{bucket}/keys/{*key}",
-    access: Access::Write,
-    parameters: &[
+const fn write_parameters(key: Parameter) -> [Parameter; 12] {
+    [
         BUCKET,
-        KEY,
+        key,
         CONSISTENCY,
         TIMEOUT,
         PRIMARIES,
@@ -169,7 +171,54 @@ const PUT: Route = Route {
             TEXT,
             "Repeat the change of a register that ended in 504 with this `operation`: it is applied once in all.",
         ),
-    ],
+        parameter(
+            Place::Header,
+            "Idempotency-Key",
+            TEXT,
+            "A unique text, such as a UUID, sent with every attempt. A register applies the change once, and gives each attempt \
+             the first result. Other kinds of buckets ignore it.",
+        ),
+        parameter(
+            Place::Header,
+            "Chinwag-Retry-Age",
+            r#"{"type": "integer", "minimum": 0, "maximum": 4294967295}"#,
+            "Milliseconds since the first attempt with this Idempotency-Key. With it, a change that the register may have \
+             forgotten ends in 504 and is not applied again.",
+        ),
+    ]
+}
+
+const fn read_parameters(key: Parameter) -> [Parameter; 9] {
+    [
+        BUCKET,
+        key,
+        CONSISTENCY,
+        TIMEOUT,
+        PRIMARIES,
+        SESSION,
+        parameter(
+            Place::Query,
+            "local",
+            FLAG,
+            "What the member itself holds: it asks nobody. Not for registers.",
+        ),
+        parameter(
+            Place::Query,
+            "staleness",
+            FLAG,
+            "Wait for all owners, and say in Chinwag-Staleness whether the answer is stale.",
+        ),
+        parameter(Place::Header, "If-None-Match", TEXT, "Versions of a register that the client has."),
+    ]
+}
+
+const PUT: Route = Route {
+    id: "put",
+    summary: "Write a value. Without a context it becomes a sibling of what is there",
+    method: "PUT",
+    path: "/v1/buckets/{bucket}/keys/{*key}",
+    access: Access::Write,
+    parameters: &write_parameters(KEY),
     body: Some(RAW),
     answers: &[Reply(204, "Done.", &[], &[CONTEXT, SESSION, ETAG])],
     problems: &[
@@ -190,27 +239,7 @@ const GET: Route = Route {
     method: "GET",
     path: PUT.path,
     access: Access::Read,
-    parameters: &[
-        BUCKET,
-        KEY,
-        CONSISTENCY,
-        TIMEOUT,
-        PRIMARIES,
-        SESSION,
-        parameter(
-            Place::Query,
-            "local",
-            FLAG,
-            "What the member itself holds: it asks nobody. Not for registers.",
-        ),
-        parameter(
-            Place::Query,
-            "staleness",
-            FLAG,
-            "Wait for all owners, and say in Chinwag-Staleness whether the answer is stale.",
-        ),
-        parameter(Place::Header, "If-None-Match", TEXT, "Versions of a register that the client has."),
-    ],
+    parameters: &read_parameters(KEY),
     body: None,
     answers: &[
         Reply(200, "The one value.", &[RAW], &[CONTEXT, SESSION, ETAG, STALENESS, DOT]),
@@ -233,6 +262,18 @@ const GET: Route = Route {
     ],
     handler: |call| Box::pin(async move { keys::get(&call).await }),
 };
+
+const DELETE: Route = Route {
+    id: "delete",
+    summary: "Delete what was seen of a key",
+    method: "DELETE",
+    body: None,
+    handler: |call| Box::pin(keys::write(call, true)),
+    ..PUT
+};
+
+/// The path of the routes that take their key from the query.
+const BY_QUERY: &str = "/v1/buckets/{bucket}/key";
 
 const PREFIX: Parameter =
     parameter(Place::Query, "prefix", TEXT, "What the keys begin with: any bytes, percent-encoded.");
@@ -350,14 +391,10 @@ const fn about(
 pub(crate) static ROUTES: &[Route] = &[
     GET,
     PUT,
-    Route {
-        id: "delete",
-        summary: "Delete what was seen of a key",
-        method: "DELETE",
-        body: None,
-        handler: |call| Box::pin(keys::write(call, true)),
-        ..PUT
-    },
+    DELETE,
+    Route { id: "get_by_query", path: BY_QUERY, parameters: &read_parameters(KEY_IN_QUERY), ..GET },
+    Route { id: "put_by_query", path: BY_QUERY, parameters: &write_parameters(KEY_IN_QUERY), ..PUT },
+    Route { id: "delete_by_query", path: BY_QUERY, parameters: &write_parameters(KEY_IN_QUERY), ..DELETE },
     LIST,
     WATCH,
     BATCH_GET,
@@ -377,7 +414,7 @@ pub(crate) static ROUTES: &[Route] = &[
         |call| Box::pin(cluster::members(call)),
     ),
     Route {
-        parameters: &[Parameter { place: Place::Query, ..BUCKET }],
+        parameters: &[Parameter { place: Place::Query, is_required: false, ..BUCKET }],
         problems: &[Code::NoBucket, Code::Unavailable],
         ..about(
             "ring",

@@ -35,7 +35,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct Settings {
     /// Whom it asks.
     pub client: Client,
-    /// Whether that is one member alone, whose metrics it is to serve with its own.
+    /// The client for register buckets. It should send each register's operations to the same replica as other clients do,
+    /// because proposers on several nodes keep aborting each other's rounds.
+    pub register_client: Client,
+    /// Names in the `Host` header that are served without a token on a listener without TLS, besides loopback addresses and
+    /// `localhost`. They are compared without regard to case or port.
+    pub allowed_hosts: Vec<String>,
+    /// Whether `client` is one member alone, whose metrics it is to serve with its own.
     pub is_in_member: bool,
     /// Checks tokens, until [`Gateway::set_tokens`].
     pub tokens: TokenKey,

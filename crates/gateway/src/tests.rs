@@ -54,6 +54,9 @@ impl Ask for Silent {
                 tokio::spawn(async move { answer.closed().await });
                 return answered;
             }
+            Request::Register(request) if request.key == "down" => {
+                Response::Refused(Refusal::unavailable("no majority"))
+            }
             _ => Response::Refused(Refusal::unknown("the member's reason")),
         };
         answer.send(response).unwrap();
@@ -68,7 +71,14 @@ fn key(secret: u8) -> TokenKey {
 fn gateway(needs_token: bool) -> Arc<Shared> {
     let client = Client::in_process(Arc::new(Silent));
     Shared::new(
-        Settings { client, is_in_member: false, tokens: key(1), now: || Duration::from_secs(100) },
+        Settings {
+            register_client: client.clone(),
+            client,
+            allowed_hosts: vec!["kv.example".to_owned(), "with-port.example:8080".to_owned()],
+            is_in_member: false,
+            tokens: key(1),
+            now: || Duration::from_secs(100),
+        },
         needs_token,
     )
 }
@@ -112,13 +122,16 @@ async fn who_may_do_what() {
         (true, token(1, 101, false, &["bb", ""]), [403, 403, 403]),
         (false, "Host: 127.0.0.1:8001".to_owned(), [IN, IN, IN]),
         (false, "Host: [::1]:8001".to_owned(), [IN, IN, IN]),
+        (false, "Host: KV.example:8080".to_owned(), [IN, IN, IN]),
+        (false, "Host: with-port.example:8080".to_owned(), [IN, IN, IN]),
+        (true, "Host: kv.example".to_owned(), [401, 401, 401]),
         (false, "Host: elsewhere.example".to_owned(), [401, 401, 401]),
         (false, token(1, 101, true, &[]), [IN, 403, IN]),
         (false, token(1, 100, false, &[]), [401, 401, 401]),
     ];
     for (needs_token, header, [read, write, cluster]) in table {
         for route in ROUTES {
-            let expected = match route.id {
+            let expected = match route.id.trim_end_matches("_by_query") {
                 "live" | "ready" | "openapi" => IN,
                 "get" | "list" | "watch" | "batch_get" => read,
                 "put" | "delete" | "batch_put" => write,
@@ -160,7 +173,13 @@ async fn errors_say_whether_anything_may_have_changed() {
         ("GET /v1/buckets//keys/k", "A: a", 404, "no-route"),
         ("GET /v1/buckets/b/keys/", "A: a", 404, "no-route"),
         ("GET /v1/buckets/b/watch/k", "A: a", 404, "no-route"),
-        ("GET http://elsewhere.example/v1/members", "A: a", 401, "no token"),
+        ("GET http://elsewhere.example/v1/members", "A: a", 401, "--http-allow-host"),
+        ("GET /v1/members", "Host: other.example", 401, r#"the Host header is \"other.example\""#),
+        ("GET /v1/buckets/b/key", "A: a", 400, "`key` is missing"),
+        ("GET /v1/buckets/b/watch?timeout=1ms", "Accept: text/event-stream", 200, "x-accel-buffering: no"),
+        ("PUT /v1/buckets/r/key?key=k", "If-Match: W/\"7\"", 504, r#""outcome":"unknown""#),
+        ("PUT /v1/buckets/r/key?key=down", "A: a", 503, "not-applied"),
+        ("PUT /v1/buckets/r/key?key=down", "Idempotency-Key: 1", 504, r#""outcome":"unknown""#),
         ("HEAD /health/live", "A: a", 200, "content-length: 5\r\n"),
         ("GET /health/ready", "A: a", 503, "\r\n\r\nnot ready\n"),
         ("GET /health/live", &format!("A: {}", "a".repeat(2 * HEAD_BYTES_MAX)), 431, ""),

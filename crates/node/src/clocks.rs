@@ -5,6 +5,9 @@
 //! wall clock is wrong does not: so a member asks the others, and from then on goes by the time they told and the machine's
 //! steady clock, whatever its wall clock does. Members that are the first to meet take the time that most of their
 //! clocks show. Those that come later take it from them.
+//!
+//! A comparison over the network is only as exact as half its round trip. A node whose wall clock agrees with its peers' wall
+//! clocks within that error therefore follows its own, so that cluster time is never worse than synchronised clocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +26,12 @@ use crate::parts::WallClock;
 /// How far clocks may differ that are right.
 pub(crate) const APART_MAX: Duration = Duration::from_secs(1);
 /// A time that was agreed on is moved if most others are off by more than this.
-const DRIFT_MAX: i64 = 250;
+const DRIFT_MAX: Duration = Duration::from_millis(250);
+/// The most by which cluster time is moved to follow synchronised wall clocks: the largest error of a comparison. Wall clocks
+/// that jump further together are not followed.
+const CORRECTION_MAX: Duration = Duration::from_millis(500);
+/// The resolution of the times in [`Told`].
+const RESOLUTION: Duration = Duration::from_millis(1);
 /// An answer that takes longer says too little of what time it is.
 pub(crate) const ASK_TIMEOUT: Duration = APART_MAX;
 /// How often the others are asked, once the time is known, and at first before.
@@ -49,11 +57,13 @@ pub(crate) struct Told {
     pub(crate) members: usize,
 }
 
-/// The same, with the times as what is to be added to this member's steady clock: milliseconds.
+/// The same, with the times as what is to be added to this member's steady clock: microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Heard {
     wall: i64,
     agreed: Option<i64>,
+    /// How far both times may be off.
+    error: Duration,
     members: usize,
 }
 
@@ -143,11 +153,20 @@ impl Clocks {
 
     /// The time in milliseconds since 1970: the cluster's, or this member's own until that is known.
     pub(crate) fn now(&self) -> u64 {
-        self.agreed().unwrap_or_else(|| self.wall())
+        self.now_us() / 1000
     }
 
-    /// The cluster's time, if it is known.
+    /// [`now`](Self::now) in microseconds.
+    pub(crate) fn now_us(&self) -> u64 {
+        self.agreed_us().unwrap_or_else(|| micros(self.wall.now()).unsigned_abs())
+    }
+
+    /// The cluster's time in milliseconds since 1970, if it is known.
     pub(crate) fn agreed(&self) -> Option<u64> {
+        Some(self.agreed_us()? / 1000)
+    }
+
+    fn agreed_us(&self) -> Option<u64> {
         let agreed = self.known.lock().agreed?;
         Some(self.steady().saturating_add(agreed).try_into().unwrap_or(0))
     }
@@ -176,16 +195,25 @@ impl Clocks {
         let known = self.known.lock();
         let right = known.agreed.unwrap_or(own);
         let all = known.heard.iter().map(|(&who, it)| (who, it.wall)).chain([(me, own)]);
-        all.map(|(who, wall)| (who, wall.saturating_sub(right))).collect()
+        all.map(|(who, wall)| (who, wall.saturating_sub(right) / 1000)).collect()
+    }
+
+    /// The [`offsets`](Self::offsets) of the clocks that are wrong. Empty while this node may still be told the time.
+    pub(crate) fn wrong_offsets(&self, me: NodeId) -> SortedMap<NodeId, i64> {
+        if self.agreed().is_none() && self.origin.elapsed() < ALONE_AFTER {
+            return SortedMap::new();
+        }
+        self.offsets(me).into_iter().filter(|(_, offset_ms)| is_wrong(*offset_ms)).collect()
     }
 
     /// What a member said, in answer to a question sent then.
     pub(crate) fn heard(&self, asked: Instant, told: Told) -> Heard {
         // It was read half way between question and answer, give or take as much.
-        let way = i64::try_from(asked.elapsed().as_millis()).unwrap_or(i64::MAX) / 2;
-        let steady = self.steady() - way;
-        let offset = |time: u64| i64::try_from(time).unwrap_or(i64::MAX).saturating_sub(steady);
-        Heard { wall: offset(told.wall), agreed: told.agreed.map(offset), members: told.members }
+        let way = asked.elapsed() / 2;
+        let steady = self.steady() - micros(way);
+        let offset = |time_ms: u64| micros(Duration::from_millis(time_ms)).saturating_sub(steady);
+        let error = way + RESOLUTION;
+        Heard { wall: offset(told.wall), agreed: told.agreed.map(offset), error, members: told.members }
     }
 
     /// How long to wait before the others are asked again, after a pause of `last`.
@@ -213,6 +241,10 @@ impl Clocks {
             }
             None => majority(told.iter().copied(), 0),
         };
+        let is_close = known.agreed.is_some_and(|agreed| distance(agreed, own) <= CORRECTION_MAX);
+        if is_close && is_synchronised(own, answers) {
+            known.agreed = Some(own);
+        }
         known.heard.extend(answers.clone());
         if matches!(known.doubt, Doubt::Since(since) if began >= since) && !answers.is_empty() {
             known.doubt = Doubt::Settled(Instant::now());
@@ -232,15 +264,9 @@ impl Clocks {
         self.known.lock().heard.retain(|who, _| others.contains(who));
     }
 
-    /// Clocks that are newly found wrong, and by how many milliseconds they are ahead. Who may still be told the time
-    /// judges none.
+    /// Clocks that are newly found wrong, and by how many milliseconds they are ahead.
     pub(crate) fn newly_wrong(&self, me: NodeId) -> Vec<(NodeId, i64)> {
-        if self.agreed().is_none() && self.origin.elapsed() < ALONE_AFTER {
-            return Vec::new();
-        }
-        let is_wrong = |offset: i64| u128::from(offset.unsigned_abs()) > APART_MAX.as_millis();
-        let wrong: SortedMap<NodeId, i64> =
-            self.offsets(me).into_iter().filter(|(_, offset)| is_wrong(*offset)).collect();
+        let wrong = self.wrong_offsets(me);
         let before = std::mem::replace(&mut self.known.lock().wrong, wrong.clone());
         let is_news = |who: &NodeId, offset: i64| {
             before.get(who).is_none_or(|was| is_wrong(offset.saturating_sub(*was)))
@@ -254,23 +280,43 @@ impl Clocks {
 
     /// What this member's own wall clock shows, less its steady one.
     fn own(&self) -> i64 {
-        i64::try_from(self.wall()).unwrap_or(i64::MAX).saturating_sub(self.steady())
+        micros(self.wall.now()).saturating_sub(self.steady())
     }
 
-    /// Milliseconds since the start, by a clock that nobody sets.
+    /// Microseconds since the start, by a clock that nobody sets.
     fn steady(&self) -> i64 {
         let slept = self.wall.slept().saturating_sub(self.slept);
-        i64::try_from((self.origin.elapsed() + slept).as_millis()).unwrap_or(i64::MAX)
+        micros(self.origin.elapsed() + slept)
     }
+}
+
+fn micros(duration: Duration) -> i64 {
+    duration.as_micros().try_into().unwrap_or(i64::MAX)
+}
+
+/// The time between two offsets in microseconds.
+fn distance(one: i64, other: i64) -> Duration {
+    Duration::from_micros(one.abs_diff(other))
+}
+
+fn is_wrong(offset_ms: i64) -> bool {
+    Duration::from_millis(offset_ms.unsigned_abs()) > APART_MAX
+}
+
+/// Whether the wall clock with the offset `own` agrees, as exactly as can be measured, with most of the wall clocks that were
+/// compared, its own included.
+fn is_synchronised(own: i64, answers: &SortedMap<NodeId, Heard>) -> bool {
+    let agreeing = answers.values().filter(|heard| distance(heard.wall, own) <= heard.error).count();
+    agreeing > 0 && 2 * (agreeing + 1) > answers.len() + 1
 }
 
 /// The time that a member goes by who knew one and is told others: that of most members, if that is another. If there is none,
 /// and as many contradict as agree, nobody knows.
 fn keep_or_mend(agreed: i64, told: &[i64], members: usize) -> Option<i64> {
     if let Some(most) = majority(told.iter().copied().chain([agreed]), members) {
-        return Some(if most.abs_diff(agreed) > DRIFT_MAX.unsigned_abs() { most } else { agreed });
+        return Some(if distance(most, agreed) > DRIFT_MAX { most } else { agreed });
     }
-    let contradicts = |it: &&i64| u128::from(it.abs_diff(agreed)) > APART_MAX.as_millis();
+    let contradicts = |it: &&i64| distance(**it, agreed) > APART_MAX;
     let against = told.iter().filter(contradicts).count();
     (against < told.len() - against + 1).then_some(agreed)
 }
@@ -284,7 +330,7 @@ fn majority(offsets: impl IntoIterator<Item = i64>, clocks: usize) -> Option<i64
     let spread =
         |close: &&[i64]| close.last().zip(close.first()).map_or(0, |(last, first)| last.abs_diff(*first));
     let closest = offsets.windows(needed).min_by_key(spread)?;
-    (u128::from(spread(&closest)) <= APART_MAX.as_millis()).then(|| closest[(needed - 1) / 2])
+    (Duration::from_micros(spread(&closest)) <= APART_MAX).then(|| closest[(needed - 1) / 2])
 }
 
 #[cfg(test)]
@@ -328,10 +374,10 @@ mod tests {
 
     #[test]
     fn most_clocks_decide_and_half_of_them_do_not() {
-        assert_eq!(majority([0, 3_600_000, 400], 3), Some(0));
-        assert_eq!(majority([0, 3_600_000], 2), None);
-        assert_eq!(majority([0, 400], 5), None, "of the others nothing was heard");
-        assert_eq!(majority([0, 1001, 2002], 3), None);
+        assert_eq!(majority([0, 3_600_000_000, 400_000], 3), Some(0));
+        assert_eq!(majority([0, 3_600_000_000], 2), None);
+        assert_eq!(majority([0, 400_000], 5), None, "of the others nothing was heard");
+        assert_eq!(majority([0, 1_000_001, 2_000_002], 3), None);
         assert_eq!(majority([7], 0), Some(7));
         assert_eq!(majority([], 0), None);
     }
@@ -395,6 +441,21 @@ mod tests {
         assert!(clocks.is_confirmed());
         tokio::time::advance(CONFIRMED_FOR).await;
         assert!(!clocks.is_confirmed(), "it may have stood still since");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_comparison_does_not_move_a_synchronised_clock() {
+        for (peer_is_ahead_by, expected) in [(0, HOUR + 80), (300, HOUR + 420)] {
+            let (wall, clocks) = clocks(HOUR);
+            let asked = Instant::now();
+            // The request waits 80 ms for a handshake, and the response takes no time.
+            tokio::time::advance(Duration::from_millis(80)).await;
+            wall.0.store(HOUR + 80, Relaxed);
+            let time = HOUR + 80 + peer_is_ahead_by;
+            let told = Told { by: who("b"), wall: time, agreed: Some(time), members: 3 };
+            clocks.conclude(asked, &SortedMap::from([(told.by, clocks.heard(asked, told))]), 3);
+            assert_eq!(clocks.agreed(), Some(expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Instrument;
 
 use crate::ambient::{Ambient, Failure, Tasks};
+use crate::cluster::chain::survivors;
 use crate::cluster::gossip::{self, GossipTask};
 use crate::cluster::view::View;
 use crate::cluster::{Cluster, chain, time};
@@ -290,7 +291,9 @@ fn run(
     let (datagrams, received) = mpsc::channel(gossip::DATAGRAMS_MAX);
     let [data, gossip] = endpoints.clone();
     let links = Links::new(data.clone(), ambient.tasks.clone(), ambient.queues.clone());
-    let view = View::new(ledger.configuration.clone()).believing(&machine);
+    let survivors = survivors::remaining(survivors::load(&store), &ledger.configuration);
+    let view =
+        View::new(ledger.configuration.clone()).believing(&machine).with_survivors(Arc::new(survivors));
     let cluster = Cluster::new(config.clone(), ambient.clone(), store.clone(), links, inputs, view, ledger);
     let cluster = Arc::new(cluster);
     let witness = parts.witness.clone();
@@ -372,6 +375,7 @@ fn start_tasks(
             .instrument(span.clone()),
     );
     tasks.spawn(member.clone().tell_of_changes().instrument(span.clone()));
+    tasks.spawn(member.clone().record_expiries().instrument(span.clone()));
     tasks.spawn(keep_certified(member.clone()).instrument(span));
 }
 

@@ -18,6 +18,8 @@ pub(crate) const IDENTITY: &str = "own/identity";
 pub(crate) const SEATS: &str = "own/seats";
 /// How far this directory has come in voting on registers, and how far the others had.
 pub(crate) const MARKS: &str = "own/marks";
+/// The nodes that hold data of an earlier cluster to which this node belonged.
+pub(crate) const SURVIVORS: &str = "own/survivors";
 /// What sessions depended on, was lost, and is waited for no more.
 pub(crate) const GIVEN_UP: &str = "given-up";
 

@@ -1,5 +1,6 @@
 //! `chinwag node`: starts a member. `settings` is what it is told, `running` what happens until it stops.
 
+mod http;
 mod memory;
 mod running;
 mod settings;
@@ -7,11 +8,12 @@ mod threads;
 mod urgent;
 
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use chinwag_client::{Client, Tls};
+use chinwag_client::Tls;
 use chinwag_gateway::Listener;
 use chinwag_node::membership::{
     CopiesError, Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError,
@@ -30,7 +32,8 @@ use super::connection::AddressError;
 use super::failure::{Exit, Explained, Failure, NoRandomness};
 use super::log::Log;
 use super::signals::Orders;
-use super::{gateway, panics, secret, store};
+use super::{panics, secret, store};
+use http::NodeGateway;
 use running::Running;
 use settings::Settings;
 pub(crate) use settings::Switch;
@@ -218,8 +221,11 @@ impl NodeCommand {
         note_address(&directory, node.address());
         note_addresses(&directory, &started, settings.advertise, &node);
         announce(&started.name, &node, listener.as_ref(), &directory, is_new);
-        let gateway = listener
-            .map(|it| gateway::serve(it, Client::in_process(node.in_process()), true, &followed.secret));
+        let address = listen_address(&started, &node);
+        let serve = |listener| {
+            NodeGateway::start(listener, &node, address, &followed.secret, settings.http_allow_host)
+        };
+        let gateway = listener.map(serve).transpose()?;
         tell_if_alone(&started, &node);
         let memory = memory::Limit::new(started.limits.memory);
         let running = Running { command: self, given, log, followed, names, node, gateway, memory };
@@ -227,11 +233,18 @@ impl NodeCommand {
     }
 }
 
+/// The address on which the node listens for clients and peers. The system may have chosen the port.
+fn listen_address(started: &Config, node: &Node) -> SocketAddr {
+    if started.advertise.is_none() { node.address() } else { started.listen }
+}
+
 /// Says in a member's directory which addresses it has, for a restart that is told none.
 fn note_addresses(directory: &Path, started: &Config, advertise: Option<String>, node: &Node) {
-    // The system may have chosen the port.
-    let listen = if started.advertise.is_none() { node.address() } else { started.listen };
-    let addresses = Addresses { listen: Some(listen), advertise, gossip_listen: started.gossip_listen };
+    let addresses = Addresses {
+        listen: Some(listen_address(started, node)),
+        advertise,
+        gossip_listen: started.gossip_listen,
+    };
     if let Err(error) = addresses.write(directory) {
         tracing::warn!(%error, "the addresses could not be noted: give --listen at the next start, too");
     }

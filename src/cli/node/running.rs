@@ -1,17 +1,17 @@
 //! A member between its start and its end: follows its names and files, and tells systemd how it stands.
 
-use chinwag_gateway::Gateway;
 use chinwag_node::{Failure as NodeFailure, Node};
 use sd_notify::NotifyState;
 
+use super::http::NodeGateway;
 use super::memory::Limit;
 use super::settings::Settings;
 use super::{NodeCommand, NodeError};
 use crate::cli::failure::{Exit, Failure};
 use crate::cli::log::Log;
 use crate::cli::names::Names;
+use crate::cli::secret;
 use crate::cli::signals::{Order, Orders};
-use crate::cli::{gateway, secret};
 
 pub(super) struct Running {
     pub(super) command: NodeCommand,
@@ -21,7 +21,7 @@ pub(super) struct Running {
     pub(super) followed: secret::Followed,
     pub(super) names: Names,
     pub(super) node: Node,
-    pub(super) gateway: Option<Gateway>,
+    pub(super) gateway: Option<NodeGateway>,
     pub(super) memory: Limit,
 }
 
@@ -85,7 +85,7 @@ impl Running {
         if let Some(Err(error)) = secret.map(|it| self.node.set_secret(it)) {
             tracing::error!(%error, "handshakes go by the secret as it was");
         }
-        self.gateway.as_ref().inspect(|it| gateway::refresh(it, secret));
+        self.gateway.as_ref().inspect(|gateway| gateway.refresh(&self.followed.secret));
     }
 
     fn reload(&mut self) {

@@ -54,6 +54,10 @@ pub(super) struct Settings {
     /// A PEM file with that certificate's key
     #[arg(long, env = "CHINWAG_HTTP_KEY", value_name = "FILE")]
     http_key: Option<PathBuf>,
+    /// A name in the Host header that is served without a token, besides localhost and loopback addresses. For a proxy in front of
+    /// a node without TLS; may be given several times
+    #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
+    pub(super) http_allow_host: Vec<String>,
     /// A member to join through, HOST or HOST:PORT; may be given several times
     #[arg(long, env = "CHINWAG_SEED", value_name = "ADDR", value_delimiter = ',')]
     #[serde(alias = "seeds")]
@@ -163,6 +167,11 @@ impl Settings {
             http: self.http.or(file.http),
             http_cert: self.http_cert.or(file.http_cert),
             http_key: self.http_key.or(file.http_key),
+            http_allow_host: if self.http_allow_host.is_empty() {
+                file.http_allow_host
+            } else {
+                self.http_allow_host
+            },
             seed: if self.seed.is_empty() { file.seed } else { self.seed },
             preset: self.preset.or(file.preset),
             replicas: self.replicas.or(file.replicas),

@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// Lets the registers that have lost too many copies go on from the newest that is left, or with `dry_run` only finds them. Returns
-    /// their partitions. Acknowledged writes to these may be undone, and their versions given again.
+    /// their partitions. Acknowledged writes to these may be undone. Their versions are raised above all that were issued.
     ///
     /// # Errors
     /// [`RequestError`]; ask again.

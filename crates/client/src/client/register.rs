@@ -26,6 +26,8 @@ const PATIENCE: Duration = Duration::from_millis(750);
 /// So many attempts follow each other at once; the rest after a pause.
 const ATTEMPTS_AT_ONCE: usize = 3;
 const PAUSE: Duration = Duration::from_millis(50);
+/// How far the clocks of two nodes may differ. An earlier attempt is taken to be older by this much.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 const FORGOTTEN: &str =
     "it will not be applied from now on, and the register no longer remembers whether it was";
 
@@ -60,8 +62,19 @@ pub struct RegisterChange<'a> {
     key: Bytes,
     value: Option<Bytes>,
     expect: Option<Expect>,
-    repeats: Option<OperationId>,
+    identity: ChangeIdentity,
     session: Option<&'a mut WireToken>,
+}
+
+/// How a register recognises a change that was sent before.
+#[derive(Debug, Clone, Copy)]
+enum ChangeIdentity {
+    /// The change has never been sent, and gets a new id.
+    New,
+    /// See [`RegisterChange::repeating`].
+    Repeated(OperationId),
+    /// See [`RegisterChange::idempotency_key`].
+    Keyed { key: u64, age: Option<Duration> },
 }
 
 /// The attempts at one operation.
@@ -120,7 +133,7 @@ impl Client {
             key: key.into(),
             value: None,
             expect: None,
-            repeats: None,
+            identity: ChangeIdentity::New,
             session: None,
         }
     }
@@ -164,7 +177,18 @@ impl<'a> RegisterChange<'a> {
     /// Makes it the very change that ended as [`RegisterError::Unknown`] with this id: if that was applied its version is
     /// returned, and otherwise it is carried out, once. Key, value and expectation must be the same.
     pub fn repeating(self, id: OperationId) -> Self {
-        Self { repeats: Some(id), ..self }
+        Self { identity: ChangeIdentity::Repeated(id), ..self }
+    }
+
+    /// Identifies the change by a key that the caller chose before its first attempt. Every attempt with that key, through any
+    /// client and node, gets the first attempt's result for as long as the register remembers it. The key must be random, or a
+    /// hash, and must never be used for another change of the register.
+    ///
+    /// `age` is the time since the first attempt was sent, if the caller knows of one. With it, a change that the register may have
+    /// forgotten ends as [`RegisterError::Unknown`]. Without it, such a change is carried out again, and
+    /// [`RegisterError::NotApplied`] describes this attempt only.
+    pub fn idempotency_key(self, key: u64, age: Option<Duration>) -> Self {
+        Self { identity: ChangeIdentity::Keyed { key, age }, ..self }
     }
 
     pub(super) fn within(self, session: Option<&'a mut WireToken>) -> Self {
@@ -174,15 +198,8 @@ impl<'a> RegisterChange<'a> {
     async fn send(self) -> Result<Version, RegisterError> {
         let (mut attempts, mut born_after) = (Attempts::new(self.client, self.key, self.session), 0);
         loop {
-            let (id, settled, issued) = match self.repeats {
-                Some(id) => (id, 0, None),
-                None => attempts
-                    .new_id(born_after)
-                    .await
-                    .map(|it| (it.id, it.settled, Some(it)))
-                    .map_err(RegisterError::NotApplied)?,
-            };
-            attempts.is_in_doubt = self.repeats.is_some();
+            let (id, settled, issued) =
+                attempts.identify(self.identity, born_after).await.map_err(RegisterError::NotApplied)?;
             let change = Change {
                 id,
                 settled,
@@ -199,7 +216,12 @@ impl<'a> RegisterChange<'a> {
                     if let Outcome::Forgotten(until) = outcome {
                         born_after = until;
                     }
-                    if issued.is_some() && attempts.has_time() {
+                    let can_renew_id = match self.identity {
+                        ChangeIdentity::New => true,
+                        ChangeIdentity::Repeated(_) => false,
+                        ChangeIdentity::Keyed { .. } => outcome != Outcome::Cancelled,
+                    };
+                    if can_renew_id && attempts.has_time() {
                         continue;
                     }
                     let reason =
@@ -240,6 +262,29 @@ impl<'a> Attempts<'a> {
     /// Whether another attempt could do more than leave a doubt.
     fn has_time(&self) -> bool {
         self.left() > 2 * PAUSE
+    }
+
+    /// Begins a series of attempts. Returns their id, their [`Change::settled`], and the client's claim on the id if it has one.
+    async fn identify(
+        &mut self,
+        identity: ChangeIdentity,
+        born_after: u64,
+    ) -> Result<(OperationId, u64, Option<Issued<'a>>), RequestError> {
+        let (identified, was_sent_before) = match identity {
+            ChangeIdentity::New => {
+                let issued = self.new_id(born_after).await?;
+                ((issued.id, issued.settled, Some(issued)), false)
+            }
+            ChangeIdentity::Repeated(id) => ((id, 0, None), true),
+            ChangeIdentity::Keyed { key, age } => {
+                let now_us = self.new_id(born_after).await?.id.born;
+                let age_us = age.map_or(0, |age| age.saturating_add(CLOCK_SKEW_MAX).as_micros());
+                let born = now_us.saturating_sub(age_us.try_into().unwrap_or(u64::MAX));
+                ((OperationId { born, client: key }, Change::KEYED, None), age.is_some())
+            }
+        };
+        self.is_in_doubt = was_sent_before;
+        Ok(identified)
     }
 
     async fn new_id(&mut self, born_after: u64) -> Result<Issued<'a>, RequestError> {

@@ -20,6 +20,9 @@ use super::{Client, Entry, RequestError, unexpected, whole_milliseconds};
 
 /// No more keys are read for one answer once their values have so many bytes.
 const ANSWER_BYTES: usize = 1 << 20;
+/// The longest wait that one request asks for. A node that accepts the request and never responds is noticed after this
+/// time plus the client's timeout.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The first byte of a cursor.
 const CURSOR_VERSION: u8 = 1;
 
@@ -119,7 +122,8 @@ impl Watch {
     async fn step(&self, patience: Duration) -> Result<Changes, RequestError> {
         let Self { client, keys, cursor } = self;
         // The journals are followed during a listing too: a long one would leave them too far ahead.
-        let patience_ms = if cursor.is_listing() { 0 } else { whole_milliseconds(patience) };
+        let patience_ms =
+            if cursor.is_listing() { 0 } else { whole_milliseconds(patience.min(REQUEST_WAIT_MAX)) };
         let request = ChangesRequest {
             coverage: client.coverage(),
             keys: keys.clone(),

@@ -20,6 +20,11 @@ pub struct Floor {
 }
 
 impl Floor {
+    /// A floor under which new registers start above `version`.
+    pub fn of_version(version: Version) -> Self {
+        Self { version, ..Self::default() }
+    }
+
     /// Has it stand for what `other` does as well.
     pub fn raise(&mut self, other: Self) {
         self.promised = self.promised.max(other.promised);
@@ -105,6 +110,18 @@ fn vote(record: &mut Option<Record>, floor: Floor, ask: crate::Ask<Arc<State>>) 
 pub fn copy(own: Option<&Record>, other: Record) -> Option<Record> {
     let accepted = |it: &Record| it.accepted.as_ref().map(|(at, _)| *at);
     (accepted(&other) > own.and_then(accepted)).then_some(other)
+}
+
+/// The record with its version raised to `version`, for an acceptor that continues after votes were lost. Returns `None` if
+/// the version is already that high, or if the record was accepted in the current `epoch`, which is after the loss.
+///
+/// The caller must have merged the copies of all acceptors. The result has the next ballot, so that it prevails over a copy
+/// that was not raised. Acceptors may use different versions: a record of an earlier epoch is never read without a
+/// full round, which chooses one of them.
+pub fn raise_version(record: &Record, version: Version, epoch: u64) -> Option<Record> {
+    let (ballot, state) = record.accepted.as_ref().filter(|(ballot, _)| ballot.epoch < epoch)?;
+    let accepted = Some((ballot.next(), Arc::new(state.raised_to(version)?)));
+    Some(Vote { promised: record.promised.max(ballot.next()), accepted })
 }
 
 /// Whether a record holds no value, so that a [sweep](super::Operation::Sweep) is due one day.

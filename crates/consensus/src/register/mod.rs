@@ -15,7 +15,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use acceptor::{Answer, Ask, Effect, Floor, Record, answer, copy, is_absent, value};
+pub use acceptor::{Answer, Ask, Effect, Floor, Record, answer, copy, is_absent, raise_version, value};
 pub use operation::{Change, Expect, IdError, Operation, OperationId, Outcome, Version, Versioned};
 pub use proposer::{Acceptors, Ended, Proposer, Surroundings};
 pub use state::State;

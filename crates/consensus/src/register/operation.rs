@@ -48,6 +48,7 @@ pub struct Change {
     /// The same each time it is sent.
     pub id: OperationId,
     /// Its client has the answers to all its changes that were born before this, and will not ask for them again.
+    /// [`Change::KEYED`] for a change with an idempotency key.
     pub settled: u64,
     /// `None` if anything will do.
     pub expect: Option<Expect>,
@@ -55,6 +56,12 @@ pub struct Change {
     pub value: Option<Bytes>,
     /// What the writer's session had seen. Kept with the value, and not looked into.
     pub dependencies: Bytes,
+}
+
+impl Change {
+    /// The value of [`settled`](Self::settled) that marks `id.client` as an idempotency key. All attempts with that key are
+    /// one change, whatever their `id.born`, for as long as the register remembers the first attempt.
+    pub const KEYED: u64 = u64::MAX;
 }
 
 /// What came of an operation.

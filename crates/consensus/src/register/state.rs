@@ -46,6 +46,11 @@ impl State {
         Floor { version: self.version, born, ..Floor::default() }
     }
 
+    /// This state with `version`, or `None` if its version is already that high.
+    pub(super) fn raised_to(&self, version: Version) -> Option<Self> {
+        (self.version < version).then(|| Self { version, ..self.clone() })
+    }
+
     pub(super) const fn is_absent(&self) -> bool {
         self.value.is_none()
     }
@@ -69,7 +74,7 @@ impl State {
         match operation {
             Operation::Read | Operation::Sweep => Outcome::Found(self.current()),
             Operation::Change(change) => self.change(change),
-            &Operation::Resolve(id) => self.recall(id).unwrap_or_else(|| {
+            &Operation::Resolve(id) => self.recall(id, false).unwrap_or_else(|| {
                 self.remember(Remembered { id, settled: 0, applied: None });
                 Outcome::Cancelled
             }),
@@ -83,8 +88,12 @@ impl State {
             Some(Expect::Value(value)) => self.value.as_ref() == Some(value),
             Some(Expect::Version(version)) => !self.is_absent() && self.version == *version,
         };
-        match self.recall(change.id) {
-            Some(Outcome::Cancelled) if !fits => return Outcome::Mismatch(self.current()),
+        let is_keyed = change.settled == Change::KEYED;
+        match self.recall(change.id, is_keyed) {
+            // A keyed attempt gets the first attempt's result, even if its condition holds by now.
+            Some(Outcome::Cancelled) if !fits || is_keyed && change.expect.is_some() => {
+                return Outcome::Mismatch(self.current());
+            }
             Some(outcome) => return outcome,
             None => {}
         }
@@ -94,14 +103,19 @@ impl State {
         }
         let (id, applied) = (change.id, fits.then_some(self.version));
         if fits || !Rule::RecordMiss.is_off() {
-            self.remember(Remembered { id, settled: change.settled.min(id.born), applied });
+            let settled = if is_keyed { Change::KEYED } else { change.settled.min(id.born) };
+            self.remember(Remembered { id, settled, applied });
         }
         applied.map_or_else(|| Outcome::Mismatch(self.current()), Outcome::Applied)
     }
 
     /// What came of a change; `None` if it surely is new.
-    fn recall(&self, id: OperationId) -> Option<Outcome> {
-        if let Some(known) = self.remembered.iter().find(|it| it.id == id && !Rule::Dedup.is_off()) {
+    fn recall(&self, id: OperationId, is_keyed: bool) -> Option<Outcome> {
+        let is_same_change = |known: &&Remembered| {
+            let ignores_time = is_keyed || known.settled == Change::KEYED;
+            known.id.client == id.client && (ignores_time || known.id.born == id.born)
+        };
+        if let Some(known) = self.remembered.iter().find(is_same_change).filter(|_| !Rule::Dedup.is_off()) {
             return Some(known.applied.map_or(Outcome::Cancelled, Outcome::Applied));
         }
         let is_settled = self.remembered.iter().any(|it| it.stands_for(id)) && !Rule::Settled.is_off();
@@ -123,5 +137,52 @@ impl State {
 impl Remembered {
     const fn stands_for(&self, id: OperationId) -> bool {
         id.client == self.id.client && id.born < self.settled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: u64 = 7;
+
+    fn keyed(key: u64, born: u64, expect: Expect) -> Operation {
+        Operation::Change(Change {
+            id: OperationId { born, client: key },
+            settled: Change::KEYED,
+            expect: Some(expect),
+            value: Some(Bytes::from_static(b"value")),
+            dependencies: Bytes::new(),
+        })
+    }
+
+    #[test]
+    fn attempts_with_one_idempotency_key_are_one_change() {
+        let mut state = State::default();
+        for born in [100, 200, 50] {
+            assert_eq!(state.apply(&keyed(KEY, born, Expect::Absent)), Outcome::Applied(1));
+        }
+        let resolve = Operation::Resolve(OperationId { born: 300, client: KEY });
+        assert_eq!(state.apply(&resolve), Outcome::Applied(1));
+    }
+
+    #[test]
+    fn a_keyed_change_that_met_a_mismatch_or_was_resolved_is_never_applied() {
+        let mut state = State::default();
+        assert_eq!(state.apply(&keyed(KEY, 100, Expect::Version(1))), Outcome::Mismatch(None));
+        assert_eq!(state.apply(&keyed(KEY + 1, 150, Expect::Absent)), Outcome::Applied(1));
+        assert_eq!(state.apply(&keyed(KEY, 200, Expect::Version(1))), Outcome::Mismatch(state.current()));
+        state.apply(&Operation::Resolve(OperationId { born: 300, client: KEY + 2 }));
+        state.apply(&keyed(KEY + 2, 400, Expect::Version(1)));
+        assert_eq!(state.version, 1);
+    }
+
+    #[test]
+    fn a_keyed_attempt_that_is_older_than_the_remembered_changes_is_not_applied() {
+        let mut state = State::default();
+        for key in 1..=REMEMBERED_MIN as u64 + 1 {
+            state.apply(&keyed(key, 2 * key * YOUNG, Expect::Version(9)));
+        }
+        assert!(matches!(state.apply(&keyed(1, YOUNG, Expect::Absent)), Outcome::Forgotten(_)));
     }
 }

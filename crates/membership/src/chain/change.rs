@@ -52,6 +52,8 @@ pub struct Change {
     pub leave: Vec<Name>,
     /// To be given up.
     pub remove: Vec<Name>,
+    /// Nodes that were never members and that hold an earlier cluster's data. They are recorded as removed.
+    pub abandon: Vec<Name>,
     /// Remove them even if acknowledged writes may go with them.
     pub data_is_lost: bool,
     /// To be made, or to take the place of the one with its name.
@@ -71,7 +73,8 @@ pub enum ChangeError {
     NotWaiting(Name),
     /// One that is to join was here before.
     #[error(
-        "{0} has left or was removed: it can join again on an empty data directory, once its partitions have moved"
+        "{0} has left or was removed: let it run until it has handed over its data and exits. After that it can join \
+         again with a new data directory"
     )]
     Dismissed(Name),
     /// One that is to leave does not report.
@@ -108,6 +111,10 @@ impl Configuration {
         let mut next = self.successor();
         next.admit(&change.join, &reports)?;
         next.dismiss(change, &reports)?;
+        for name in &change.abandon {
+            let removed = || Member { role: Role::Removed, ..Member::new(name.clone(), Tokens::default()) };
+            next.members.entry(name.id()).or_insert_with(removed);
+        }
         // The reports were made under this configuration, so only this one can interpret them.
         let endangered = self.endangered(&change.remove, &reports);
         if !endangered.is_empty() && !change.data_is_lost {
@@ -186,7 +193,20 @@ impl Configuration {
 
     /// Whether one that reports so will become a member without anybody asking.
     pub fn awaits_admission(&self, member: NodeId, report: &Report) -> bool {
-        !self.is_present(member) && !report.joins_manually && !self.has_dismissed(member, report.identity)
+        !self.is_present(member)
+            && !report.joins_manually
+            && !self.has_dismissed(member, report.identity)
+            && !self.has_zone_mismatch(report)
+    }
+
+    /// Whether a newcomer has no zone among members that have one, or the reverse. Nodes without a zone count as one zone, so
+    /// the newcomer may get a replica of every partition.
+    pub fn has_zone_mismatch(&self, report: &Report) -> bool {
+        let uses_zones = self.active().any(|(_, member)| member.zone.is_some());
+        match report.zone {
+            None => uses_zones,
+            Some(_) => !uses_zones && self.active().count() >= usize::from(self.founding.n.get()).max(2),
+        }
     }
 
     /// Whether one that is not a member could be made one.

@@ -226,6 +226,12 @@ impl Configuration {
         self.members.get(&member).is_some_and(|it| it.is_gone() && it.identity == Some(identity))
     }
 
+    /// Whether `member` is present in this configuration with a data directory other than `identity`.
+    pub fn has_other_directory(&self, member: NodeId, identity: Identity) -> bool {
+        let known = self.members.get(&member).filter(|known| !known.is_gone());
+        known.and_then(|known| known.identity).is_some_and(|known| known != identity)
+    }
+
     /// The buckets, in the order in which they were made.
     pub fn buckets(&self) -> &[Bucket] {
         &self.buckets

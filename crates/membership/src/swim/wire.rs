@@ -225,7 +225,7 @@ pub(super) enum Response {
 }
 
 /// Which process it is that answers: no two that run at a time have all of this in common.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Identification {
     pub(super) id: NodeId,
     pub(super) directory: u64,

@@ -18,7 +18,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
 
-use super::wire::{Clocks, Fetched, ForwardedPut, MemberRequest, MemberResponse, Scan, Scanned, Sizes};
+use super::wire::{
+    Clocks, Fetched, ForwardedPut, MemberRequest, MemberResponse, Scan, Scanned, Settings, Sizes,
+};
 use crate::clocks::Told;
 use crate::transport::data::{Asker, CONNECT_PATIENCE, LinkError};
 
@@ -65,6 +67,7 @@ impl AskError {
             | MemberResponse::Voted(_)
             | MemberResponse::Sizes(_)
             | MemberResponse::NeedsAll
+            | MemberResponse::Settings(_)
             | MemberResponse::Same
             | MemberResponse::Vouched(..)
             | MemberResponse::Clocks(_)
@@ -216,6 +219,22 @@ impl Cluster {
         timeout_at(Instant::now() + MEMBER_TIMEOUT, self.ask(reader, &MemberRequest::JournalGrew(bucket)))
             .await
             .ok();
+    }
+
+    /// Another node's settings.
+    pub(crate) async fn settings(&self, member: NodeId) -> Result<Settings, AskError> {
+        if self.view().runs(member, &["0.0.0", "0.1.0", "0.1.1"]) {
+            return Err(AskError::NotSent("its version does not report settings".to_owned()));
+        }
+        match self.ask(member, &MemberRequest::Settings).await? {
+            MemberResponse::Settings(settings) => Ok(settings),
+            other => Err(AskError::instead(other)),
+        }
+    }
+
+    /// Succeeds once another node has responded to a request that does not wait for its disk.
+    pub(crate) async fn ping(&self, member: NodeId) -> Result<(), AskError> {
+        self.ask_time(self.address(member)?).await.map(drop)
     }
 
     /// How much another member holds.

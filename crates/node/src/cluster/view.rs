@@ -15,6 +15,7 @@ use chinwag_storage::StoreKey;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::chain::survivors::{self, Survivors};
 use crate::buckets::Buckets;
 use crate::place::{Place, slot_of};
 
@@ -39,6 +40,8 @@ pub(crate) struct View {
     /// All that gossip knows of, admitted or not.
     pub(crate) members: SortedMap<NodeId, KnownMember>,
     pub(crate) configuration: Arc<Configuration>,
+    /// The nodes that hold data of an earlier cluster. This node serves no request while there are any.
+    pub(crate) survivors: Arc<Survivors>,
     /// The configuration's.
     buckets: Buckets,
     /// The order in which members stand in.
@@ -98,6 +101,7 @@ impl View {
         Self {
             members: SortedMap::new(),
             configuration,
+            survivors: Arc::default(),
             buckets,
             ring,
             trusting_until: Instant::now() + TRUSTING,
@@ -109,6 +113,7 @@ impl View {
         Self {
             members: self.members.clone(),
             trusting_until: self.trusting_until,
+            survivors: Arc::new(survivors::remaining(Survivors::clone(&self.survivors), &configuration)),
             ..Self::new(configuration)
         }
     }
@@ -139,14 +144,36 @@ impl View {
         Self { members, ..self.clone() }
     }
 
-    /// The cluster's buckets; refused if no cluster is known.
+    /// This view with other survivors.
+    pub(crate) fn with_survivors(&self, survivors: Arc<Survivors>) -> Self {
+        Self { survivors, ..self.clone() }
+    }
+
+    /// The cluster's buckets. Every request for data starts here, and is rejected if this node cannot serve any.
     pub(crate) fn buckets(&self) -> Result<&Buckets, Refusal> {
+        self.check_has_cluster()?;
+        self.check_no_survivors()?;
+        Ok(&self.buckets)
+    }
+
+    /// Fails if this node knows of no cluster.
+    pub(crate) fn check_has_cluster(&self) -> Result<(), Refusal> {
         if self.configuration.members().is_empty() {
             return Err(Refusal::unavailable(
                 "this member waits to be admitted, and has not heard from a cluster yet: ask another, or see that its --seed runs",
             ));
         }
-        Ok(&self.buckets)
+        Ok(())
+    }
+
+    /// Fails if another node holds data of an earlier cluster to which this node belonged.
+    pub(crate) fn check_no_survivors(&self) -> Result<(), Refusal> {
+        let Some(survivor) = self.survivors.values().next() else { return Ok(()) };
+        Err(Refusal::unavailable(format!(
+            "this node serves no requests, because {} holds data of another cluster to which this node belonged before it lost \
+             its data directory. Delete nothing: `chinwag status` compares both clusters",
+            survivor.name
+        )))
     }
 
     /// The name of a key's bucket.

@@ -11,6 +11,7 @@ use chinwag_protocol::listing::{Excerpt, Keys, Offset};
 use chinwag_protocol::session::WireToken;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
+use chinwag_sorted::SortedMap;
 use chinwag_storage::{
     Actor, BucketId, Causal, Delta, IndexPage, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks,
 };
@@ -62,6 +63,8 @@ pub(crate) enum MemberRequest {
     JournalGrew(BucketId),
     /// As a `Write` to an owner, without the siblings that you should have already.
     Add { key: StoreKey, fence: Fence, delta: Box<Delta>, trace: Option<u64> },
+    /// Requests the node's [`Settings`]. Since version 0.2.0.
+    Settings,
 }
 
 impl MemberRequest {
@@ -200,7 +203,12 @@ pub(crate) enum MemberResponse {
     Scanned(Box<Scanned>, Vec<u16>),
     /// To `Add`: this member lacks some of the other siblings. Nothing was changed.
     NeedsAll,
+    /// To `Settings`.
+    Settings(Settings),
 }
+
+/// The settings that should be equal on all nodes: the name of each flag, and its value as text.
+pub(crate) type Settings = SortedMap<String, String>;
 
 impl MemberResponse {
     pub(crate) fn failed(why: &str) -> Self {

@@ -13,6 +13,7 @@ use chinwag_membership::chain::{Fence, Rule};
 use chinwag_merkle::{Cut, ROOTS_MAX, Roots, Sum, TreeId, element};
 use chinwag_protocol::wire::{MemberState, NotCompared, Refusal, RepairReport, RepairScope};
 use chinwag_storage::{Causal, Life, WriteError};
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -31,6 +32,9 @@ pub(crate) const EXCHANGES_AT_ONCE: usize = 8;
 /// A member that is in another round is asked again after this long, for a while.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 const BUSY_RETRIES: u32 = 50;
+
+/// How long an operator's repair waits for a sign of life from a peer.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A version that is younger may still be on its way to some replica: no write and no hint that is not late takes longer.
 const GRACE_MILLIS: u64 = 5_000;
@@ -98,18 +102,17 @@ pub(crate) async fn repair(repair: &Repair, scope: &RepairScope) -> Result<Repai
     if let Err(error) = tending::mend(repair).await {
         return Err(Refusal::internal(error.to_string()));
     }
+    let in_scope =
+        |tree: &TreeId| scope.partitions.is_none_or(|(first, last)| (first..=last).contains(&tree.partition));
+    let shared = |other| (other, Vec::from_iter(shared_trees(repair, other).into_iter().filter(in_scope)));
+    let peers: Vec<_> = others.into_iter().map(shared).filter(|(_, trees)| !trees.is_empty()).collect();
+    // Rounds run one at a time, so an unreachable peer must not get one.
+    let pings = join_all(peers.iter().map(|(other, _)| check_reachable(repair, *other))).await;
     let mut report = RepairReport::default();
-    for other in others {
-        let mut trees = shared_trees(repair, other);
-        trees.retain(|tree| {
-            scope.partitions.is_none_or(|(first, last)| (first..=last).contains(&tree.partition))
-        });
-        if trees.is_empty() {
-            continue;
-        }
-        let compared = match why_unreachable(&repair.cluster.view(), other) {
-            Some(reason) => Err(reason.to_owned()),
-            None => round(repair, other, Cut::NONE, &trees, &mut report).await,
+    for ((other, trees), ping) in peers.into_iter().zip(pings) {
+        let compared = match ping {
+            Ok(()) => round(repair, other, Cut::NONE, &trees, &mut report).await,
+            Err(reason) => Err(reason),
         };
         if let Err(reason) = compared {
             let partitions: SortedSet<u16> = trees.iter().map(|tree| tree.partition).collect();
@@ -119,6 +122,17 @@ pub(crate) async fn repair(repair: &Repair, scope: &RepairScope) -> Result<Repai
     }
     purge(repair).await;
     Ok(report)
+}
+
+/// Fails with the reason if `peer` is down, or if it does not respond to this node.
+async fn check_reachable(repair: &Repair, peer: NodeId) -> Result<(), String> {
+    if let Some(reason) = why_unreachable(&repair.cluster.view(), peer) {
+        return Err(reason.to_owned());
+    }
+    match timeout(PING_TIMEOUT, repair.cluster.ping(peer)).await {
+        Ok(response) => response.map_err(|error| error.to_string()),
+        Err(_elapsed) => Err(format!("it did not respond to this node within {} s", PING_TIMEOUT.as_secs())),
+    }
 }
 
 fn why_unreachable(view: &View, member: NodeId) -> Option<&'static str> {

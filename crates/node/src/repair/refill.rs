@@ -188,9 +188,15 @@ async fn copy(repair: &Repair, unseated: Unseated, sources: &[NodeId]) -> Result
         commit.await.ok();
         after = until;
         if after.is_none() {
-            return Ok(());
+            break;
         }
     }
+    if is_salvaged {
+        // The lost votes may have had any version that was issued. No register changes as often as once per microsecond.
+        let version = repair.ambient.clocks.now().saturating_mul(1000);
+        registers.raise_versions(tree, version, view.placement(tree).changed(), repair.ambient.now()).await?;
+    }
+    Ok(())
 }
 
 async fn fetch(

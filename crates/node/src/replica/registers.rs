@@ -2,7 +2,7 @@
 //! does holds that still for the time of a call.
 
 use bytes::Bytes;
-use chinwag_consensus::register::{self, Answer, Ask, Floor, Record, is_absent};
+use chinwag_consensus::register::{self, Answer, Ask, Floor, Record, Version, is_absent};
 use chinwag_merkle::TreeId;
 use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{
@@ -86,6 +86,29 @@ impl Registers {
         }
         floor.raise(unless_damaged(self.floor(tree))?);
         self.commit_with_floor(batch, tree, floor)
+    }
+
+    /// Raises the versions of all registers of `tree`, present and future, to at least `version`. See
+    /// [`register::raise_version`]. This node must not be voting on `tree`.
+    pub(crate) async fn raise_versions(
+        &self,
+        tree: TreeId,
+        version: Version,
+        epoch: u64,
+        now_ms: u64,
+    ) -> Result<(), WriteError> {
+        let mut after = None;
+        loop {
+            let (page, ..) = self.page(tree, after)?;
+            let raise = |(key, record)| Some((key, register::raise_version(&record, version, epoch)?));
+            let raised = page.records.into_iter().filter_map(raise).collect();
+            // After a failed commit the store rejects every later write, including the one that lets this node vote.
+            self.copy(tree, raised, Floor::of_version(version), now_ms)?.await.ok();
+            after = page.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Drops the registers beyond `after` and up to `until`, or only the damaged ones, of a tree that this member does not vote on.

@@ -32,11 +32,13 @@ impl Stamps {
 
 impl StampClock for Stamps {
     fn least(&self) -> Stamp {
-        let now = self.clocks.now();
+        let now_us = self.clocks.now_us();
+        let now = now_us / 1000;
         let latest = *self.latest.lock();
         // If the clock was set back, what was given before is from too far ahead now.
         let next = latest.map(Stamp::next).filter(|next| *next <= limit(now));
-        next.map_or_else(|| Stamp::at(now), |next| next.max(Stamp::at(now)))
+        let current = Stamp::at_micros(now_us);
+        next.map_or(current, |next| next.max(current))
     }
 
     fn last(&self) -> Option<Stamp> {

@@ -135,6 +135,7 @@ impl Requests {
         let SessionRead { mut session, waiting, .. } = read;
         // A clock that is ahead of the cluster's would end values for this session at all members.
         let now = self.ambient.now().min(self.ambient.clocks.now());
+        seen.unite(&session.superseded(place.tree, state, self.replica.last_stamp()));
         let now = session.read(place.tree, state, now, self.replica.last_stamp());
         let session = self.tokens.seal(&mut session);
         check_size(session.len())?;

@@ -250,7 +250,11 @@ impl Requests {
         if let Some(stamp) = session.past.stamp() {
             self.replica.write_after(stamp);
         }
-        let written = self.replica.put(place, context, put.value, session.dependencies())?;
+        let dependencies = match place.bucket.kind {
+            Kind::Lww => session.lww_dependencies(place.tree),
+            Kind::Siblings | Kind::Register => session.dependencies(),
+        };
+        let written = self.replica.put(place, context, put.value, dependencies)?;
         for version in written.state.siblings().iter().filter(|it| it.dot == written.dot) {
             session.wrote(place.tree, version, self.replica.last_stamp());
         }

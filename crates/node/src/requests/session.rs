@@ -57,6 +57,26 @@ impl Session {
         if self.has_dependencies() { self.past.before_writes.encode() } else { Bytes::new() }
     }
 
+    /// What is stored with its next write to `tree` in a last-writer-wins bucket. The versions that its reads need in that tree
+    /// are included, so that the write is known to [supersede](Self::superseded) those of its own key.
+    pub(super) fn lww_dependencies(&self, tree: TreeId) -> Bytes {
+        let mut floors = self.past.before_writes.clone();
+        floors.unite_in(tree, &self.past.before_reads);
+        floors.encode()
+    }
+
+    /// Versions in `tree` that are older than the last-writer-wins version in `state`. A read of that key need not wait for them:
+    /// each belongs to another key, or loses. Empty for siblings. `last` is the last stamp that can have been given.
+    pub(super) fn superseded(&self, tree: TreeId, state: &KeyState, last: Option<Stamp>) -> Causal {
+        let (Some(stamp), [version]) = (state.stamp(), state.siblings()) else { return Causal::default() };
+        let mut superseded = Floors::decode(&version.dependencies).unwrap_or_default().of(tree);
+        let is_trusted = last.is_some() && !stamp.is_ahead_of(last);
+        if is_trusted && Some(stamp.time()) >= self.past.stamp() {
+            superseded.unite(&self.past.before_reads.of(tree));
+        }
+        superseded
+    }
+
     /// Takes in its own write. `last` is the last stamp that can have been given.
     pub(super) fn wrote(&mut self, tree: TreeId, version: &Sibling, last: Option<Stamp>) {
         let floors = self.floors(Guarantees::READ_YOUR_WRITES, Guarantees::MONOTONIC_WRITES);
@@ -109,6 +129,7 @@ impl SessionRead {
         state: &KeyState,
         seen: &Causal,
         epoch: Epoch,
+        last: Option<Stamp>,
     ) -> Result<Option<Missing>, Refusal> {
         let mut inherited = Floors::default();
         for version in state.siblings() {
@@ -118,7 +139,9 @@ impl SessionRead {
         let mut versions = past.before_reads.of(tree);
         versions.unite(&inherited.of(tree));
         // What the context covers is of another key, or this state holds or has replaced it.
-        for known in [seen, state.context()].into_iter().chain(self.given_up.versions.get(&tree)) {
+        let superseded = self.session.superseded(tree, state, last);
+        for known in [seen, state.context(), &superseded].into_iter().chain(self.given_up.versions.get(&tree))
+        {
             versions.subtract(known);
         }
         let needed = past.before_reads.epoch.max(inherited.epoch);

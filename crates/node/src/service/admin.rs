@@ -22,7 +22,7 @@ impl Member {
     pub(super) async fn change_ring(&self, asked: &RingChange) -> Result<Plan, Refusal> {
         let mut planned = None;
         let mut wish = |view: &View, reports: &Reports| {
-            view.buckets()?;
+            view.check_has_cluster()?;
             let (newest, change) = (&view.configuration, change_of(view, asked)?);
             let next = newest.after(&change, reports).map_err(invalid)?;
             let endangered = newest.endangered(&change.remove, reports).into_iter().collect();
@@ -126,10 +126,22 @@ fn change_of(view: &View, asked: &RingChange) -> Result<Change, Refusal> {
         Some(known) => Ok((name, known.record.tokens.clone())),
         None => Err(invalid(ChangeError::NotWaiting(name))),
     };
+    let remove = names(&asked.remove)?;
+    let is_survivor = |name: &&Name| view.survivors.contains_key(&name.id());
+    if let Some(name) = remove.iter().find(is_survivor).filter(|_| !asked.data_is_lost) {
+        return Err(Refusal::invalid(format!(
+            "{name} holds data of an earlier cluster that this one does not have: `chinwag status` says how to return to it. \
+             --data-is-lost continues without that data"
+        )));
+    }
+    let (abandon, remove) = remove
+        .into_iter()
+        .partition(|name| is_survivor(&name) && view.configuration.role(name.id()).is_none());
     Ok(Change {
         join: names(&asked.join)?.into_iter().map(with_tokens).collect::<Result<_, _>>()?,
         leave: names(&asked.leave)?,
-        remove: names(&asked.remove)?,
+        remove,
+        abandon,
         data_is_lost: asked.data_is_lost,
         ..Change::default()
     })

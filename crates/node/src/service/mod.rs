@@ -297,6 +297,7 @@ impl Member {
             MemberRequest::Staleness => {
                 MemberResponse::Staleness(self.requests.staleness(StalenessCounts::reads))
             }
+            MemberRequest::Settings => MemberResponse::Settings(self.settings()),
             MemberRequest::Sizes => MemberResponse::Sizes(self.sizes()),
             MemberRequest::Read { .. }
             | MemberRequest::Write { .. }
@@ -377,15 +378,7 @@ impl Member {
                     fallbacks: view.fallbacks(place.tree).map(|it| view.name(it)).collect(),
                 }))
             }
-            Request::Ready
-                if self.cluster.is_confirmed()
-                    && self.cluster.view().configuration.is_present(self.cluster.me) =>
-            {
-                Ok(Response::Ready)
-            }
-            Request::Ready => Err(Refusal::unavailable(
-                "this member is not admitted, or has not met the voters since its start",
-            )),
+            Request::Ready => self.check_ready().map(|()| Response::Ready),
             Request::List(request) => self.list(request).await.map(Response::Listed),
             Request::Status => Ok(self.status().await),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
@@ -420,6 +413,16 @@ impl Member {
                 Ok(Response::Watched(watched))
             }
         }
+    }
+
+    /// Fails unless this node is a member, knows the newest configuration, and serves requests.
+    fn check_ready(&self) -> Result<(), Refusal> {
+        let view = self.cluster.view();
+        view.check_no_survivors()?;
+        if self.cluster.is_confirmed() && view.configuration.is_present(self.cluster.me) {
+            return Ok(());
+        }
+        Err(Refusal::unavailable("this member is not admitted, or has not met the voters since its start"))
     }
 
     /// Whom reads ask for the keys of a bucket.

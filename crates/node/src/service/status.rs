@@ -1,5 +1,7 @@
 //! How the cluster stands, from what all members report. One that does not answer counts as holding nothing.
 
+mod warnings;
+
 use std::num::NonZeroU16;
 use std::time::Duration;
 
@@ -9,15 +11,17 @@ use chinwag_protocol::admin::{Holdings, MemberStatus, Standing, Status};
 use chinwag_protocol::staleness::{StaleReads, Verdicts};
 use chinwag_protocol::wire::Response;
 use chinwag_sorted::{SortedMap, SortedSet};
+use chinwag_storage::Durability;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::Member;
-use crate::cluster::chain::{is_foreign, no_majority};
+use crate::cluster::chain::is_foreign;
 use crate::cluster::view::View;
+use crate::cluster::wire::Settings;
 use crate::requests::StalenessCounts;
 
-/// How long a member that has just reported may take to tell how stale it was.
+/// How long a member that has just reported may take to tell how stale it was, and its settings.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 impl Member {
@@ -26,10 +30,41 @@ impl Member {
         let newest = &*view.configuration;
         let (foreign, reports) =
             reports.into_iter().partition(|(_, it)| is_foreign(newest.version(), &it.version));
-        let staleness = self.staleness(&reports).await;
-        Response::Status(Box::new(
-            Survey { view: &view, newest, reports, foreign }.status(self.cluster.me, staleness),
-        ))
+        let (staleness, settings) =
+            tokio::join!(biased; self.staleness(&reports), self.settings_of(&reports));
+        let clock_offsets_ms = self.ambient.clocks.wrong_offsets(self.cluster.me);
+        let survey = Survey { view: &view, newest, reports, foreign, settings, clock_offsets_ms };
+        Response::Status(Box::new(survey.status(self.cluster.me, staleness)))
+    }
+
+    /// This node's settings that should be equal on all nodes.
+    pub(super) fn settings(&self) -> Settings {
+        let repairs = &self.config.repairs;
+        let switch = |is_on| if is_on { "on" } else { "off" }.to_owned();
+        let durability = self.store.durability().map(|durability| match durability {
+            Durability::Buffered => "buffered".to_owned(),
+            Durability::Interval(interval) => format!("{interval:?}"),
+            Durability::Fsync => "fsync".to_owned(),
+        });
+        let always = [
+            ("value-limit", self.config.limits.value_bytes.to_string()),
+            ("read-repair", switch(repairs.read_repair)),
+            ("hinted-handoff", switch(repairs.hinted_handoff)),
+            ("anti-entropy", switch(repairs.anti_entropy.is_some())),
+        ];
+        let settings = always.into_iter().chain(durability.map(|value| ("durability", value)));
+        settings.map(|(flag, value)| (flag.to_owned(), value)).collect()
+    }
+
+    /// The settings of each node in `reports` that tells them in time.
+    async fn settings_of(&self, reports: &Reports) -> SortedMap<NodeId, Settings> {
+        let requests = reports.keys().map(|&node| async move {
+            if node == self.cluster.me {
+                return Some((node, self.settings()));
+            }
+            Some((node, timeout(PATIENCE, self.cluster.settings(node)).await.ok()?.ok()?))
+        });
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Sums up how stale the answers of these members were.
@@ -56,6 +91,9 @@ struct Survey<'a> {
     reports: Reports,
     /// Of those that follow another chain.
     foreign: Reports,
+    settings: SortedMap<NodeId, Settings>,
+    /// The nodes whose wall clocks are wrong, and how far each is ahead.
+    clock_offsets_ms: SortedMap<NodeId, i64>,
 }
 
 impl Survey<'_> {
@@ -84,7 +122,7 @@ impl Survey<'_> {
             under_replicated: self
                 .partitions(|slot, it| self.holders(slot, it).count() < usize::from(slot.n)),
             under_way: self.under_way(),
-            obstacles: self.obstacles(),
+            obstacles: self.warnings(),
             unsafe_to_stop: self.unsafe_to_stop(me),
             staleness,
         }
@@ -169,43 +207,6 @@ impl Survey<'_> {
             under_way.push("a decision is due".to_owned());
         }
         under_way
-    }
-
-    fn obstacles(&self) -> Vec<String> {
-        if self.newest.members().is_empty() {
-            let how = "a member founds a cluster if it has no --seed, or is the first of its seeds and most of them answer";
-            return vec![format!("none of its seeds has told it of one: {how}")];
-        }
-        let mut obstacles = Vec::from_iter(no_majority(self.view, &self.reports));
-        let is_silent = |it: &NodeId| !self.reports.contains_key(it) && !self.foreign.contains_key(it);
-        for name in self.newest.present().filter(is_silent).map(|it| self.view.name(it)) {
-            obstacles.push(format!(
-                "{name} does not answer, and no partition of its own can move: \
-                 start it, or `chinwag remove {name}`"
-            ));
-        }
-        if let count @ 1.. = self.newest.lost_registers(&self.reports).len() {
-            obstacles.push(format!(
-                "the registers of {count} partitions have too few complete copies, and do not answer until the nodes have \
-                 combined the partial ones. If this message stays, their latest writes may be lost: \
-                 `chinwag recover --registers` goes on from what is left"
-            ));
-        }
-        let troubles =
-            self.reports.iter().filter_map(|(&id, it)| Some((self.view.name(id), it.trouble.as_ref()?)));
-        obstacles.extend(troubles.map(|(name, trouble)| format!("{name} {trouble}")));
-        for name in self.strangers().filter(is_silent).map(|it| self.view.name(it)) {
-            obstacles.push(format!(
-                "{name} cannot be admitted, as it does not answer: if it runs, check its --advertise"
-            ));
-        }
-        for name in self.foreign.keys().map(|&it| self.view.name(it)) {
-            obstacles.push(format!(
-                "{name} follows another cluster, recovery or list of founders: \
-                 to have it here, start it like the others on an empty data directory"
-            ));
-        }
-        obstacles
     }
 
     fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {

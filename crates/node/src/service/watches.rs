@@ -9,7 +9,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{Changed, ChangesRequest, Excerpt, Keys, Offset};
 use chinwag_protocol::wire::Refusal;
 use chinwag_sorted::SortedMap;
-use chinwag_storage::{BucketId, Journals, ReadError};
+use chinwag_storage::{BucketId, Journals, ReadError, WriteError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -30,6 +30,11 @@ const LINGER_MAX: Duration = Duration::from_millis(160);
 /// Most entries that are looked at for one excerpt, and bytes of keys after which it ends.
 const EXCERPT_ENTRIES_MAX: u64 = 1024;
 const EXCERPT_BYTES: usize = 64 << 10;
+
+/// How often expired values are added to the change logs.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+/// An expiry is logged this many milliseconds late. The watcher then reads the key through a node whose clock may be behind.
+const EXPIRY_DELAY_MS: u64 = 1000;
 
 /// Who waits for changes at this member.
 #[derive(Debug)]
@@ -117,6 +122,33 @@ impl Member {
                 }
             }
         }
+    }
+
+    /// Adds expired values to the change logs, until the node stops.
+    pub(crate) async fn record_expiries(self: Arc<Self>) {
+        let recording = async {
+            loop {
+                match self.record_some_expiries() {
+                    Ok(true) => tokio::task::yield_now().await,
+                    Ok(false) => sleep(EXPIRY_INTERVAL).await,
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot add expired values to the change log; retrying");
+                        sleep(EXPIRY_INTERVAL).await;
+                    }
+                }
+            }
+        };
+        self.ambient.unless_stopped(recording).await;
+    }
+
+    /// Returns true if there is more to do at once.
+    fn record_some_expiries(&self) -> Result<bool, WriteError> {
+        let mut has_more = self.store.record_expiries(self.ambient.now().saturating_sub(EXPIRY_DELAY_MS))?;
+        for bucket in self.cluster.view().configuration.buckets().iter().filter(|bucket| bucket.ttl.is_some())
+        {
+            has_more |= self.store.schedule_stored_expiries(BucketId::of(&bucket.name))?;
+        }
+        Ok(has_more)
     }
 
     /// Answers once there is something to tell, the client's patience is over, or the member closes.

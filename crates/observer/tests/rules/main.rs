@@ -4,6 +4,7 @@
 // Helpers of tests are tests to the lints.
 #![cfg(test)]
 
+mod guarantees;
 mod registers;
 mod sessions;
 mod stage;

@@ -241,6 +241,27 @@ fn without_a_majority_of_copies_nothing_is_answered_until_an_operator_accepts_th
 }
 
 #[test]
+fn recovery_raises_versions_above_those_that_the_surviving_copy_has_missed() {
+    play(async |s| {
+        s.write_without("").await;
+        s.cut_only("f", "c").await;
+        let f = s.registers('f');
+        let issued = [f.write("key", "lost").await.unwrap(), f.write("lost key", "lost").await.unwrap()];
+        s.wipe("ab").await;
+        s.cut_only("", "").await;
+        s.client('1').salvage_registers(false).await.unwrap();
+        s.cut_only("b", ALL).await;
+        let c = s.registers('c');
+        let survivor = c.read("key").await.unwrap().unwrap();
+        assert!(survivor.value == "value" && survivor.version > issued[0], "{survivor:?}");
+        assert!(c.write("lost key", "new").await.unwrap() > issued[1]);
+        s.cut_only("", "").await;
+        s.cut_only("a", ALL).await;
+        assert_eq!(s.registers('b').read("key").await.unwrap(), Some(survivor));
+    });
+}
+
+#[test]
 fn a_change_in_doubt_is_applied_once_however_often_it_is_repeated() {
     play(async |s| {
         let (id, b) = (s.write_in_doubt().await, s.registers('b'));

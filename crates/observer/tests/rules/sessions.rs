@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chinwag_client::Consistency::{All, One};
-use chinwag_client::admin::BucketSettings;
+use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, Guarantees, RequestError, Session, Token};
 use tokio::time::sleep;
 
@@ -67,6 +67,41 @@ async fn who_moves_across_a_cut_gets_an_error_and_after_the_heal_its_value() {
     assert!(s.is_stale('b', "key").await, "a local read has asked nobody");
     let value = s.resume('b', &token).get("key").consistency(One).await.unwrap();
     assert!(value.siblings.len() == 1 && value.waited.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_last_writer_wins_read_does_not_wait_for_versions_that_have_lost() {
+    let s = Stage::new(false).await;
+    s.create_bucket(BucketKind::Lww, None).await;
+    s.cut_only("a", ALL).await;
+    let [a, b] = ['a', 'b'].map(|node| s.plain(node).bucket("bucket").consistency(One));
+    for guarantees in [Guarantees::CAUSAL, Guarantees::READ_YOUR_WRITES] {
+        let mut session = a.session(guarantees);
+        session.put("key", "at a").await.unwrap();
+        session.put("only at a", "value").await.unwrap();
+        let mut session = b.resume(session.token());
+        session.put("key", "at b").await.unwrap();
+        session.put("later", "value").await.unwrap();
+        for mut reader in [b.resume(session.token()), b.session(Guarantees::CAUSAL)] {
+            assert_eq!(reader.get("key").await.unwrap().siblings[0].value, "at b");
+            assert_not_met(&reader.get("only at a").await, &["a: it cannot be reached"]);
+        }
+        b.put("key", "by another client").await.unwrap();
+        assert_eq!(session.get("key").await.unwrap().siblings[0].value, "by another client");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_last_writer_wins_read_waits_for_a_later_version() {
+    let s = Stage::new(false).await;
+    s.create_bucket(BucketKind::Lww, None).await;
+    s.cut_only("a", ALL).await;
+    let [a, b] = ['a', 'b'].map(|node| s.plain(node).bucket("bucket").consistency(One));
+    let mut session = b.session(Guarantees::CAUSAL);
+    session.put("key", "at b").await.unwrap();
+    let mut session = a.resume(session.token());
+    session.put("key", "at a").await.unwrap();
+    assert_not_met(&b.resume(session.token()).get("key").await, &["a: it cannot be reached"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -83,6 +83,7 @@ impl Default for DiskOptions {
 /// Key states in a directory on disk, which it locks.
 pub struct DiskEngine {
     writer: Writer,
+    durability: Durability,
     /// Gone once closed, so that the directory can be opened again while handles to this engine linger.
     files: Mutex<Option<Arc<Files>>>,
 }
@@ -237,7 +238,7 @@ impl Opened {
         let disk = Disk { log, background, files: Arc::clone(&files), recent_bytes_due };
         let patience = Patience { stall_bound: options.stall_bound, bytes: memory - memory / 8 };
         let (writer, stepper) = Writer::new(disk, policy, patience, reserve, start);
-        (DiskEngine { writer, files: Mutex::new(Some(files)) }, stepper)
+        (DiskEngine { writer, durability: options.durability, files: Mutex::new(Some(files)) }, stepper)
     }
 }
 
@@ -333,6 +334,10 @@ impl Engine for DiskEngine {
         if self.writer.recent_bytes() >= IDLE_BYTES_MAX {
             self.writer.begin_flush();
         }
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.durability)
     }
 
     fn health(&self) -> Health {

@@ -188,6 +188,11 @@ pub trait Engine: Send + Sync + Debug {
     /// Begins to give back memory that it keeps for the sake of speed.
     fn give_back(&self) {}
 
+    /// When a commit counts as done. `None` for an engine without a disk.
+    fn durability(&self) -> Option<Durability> {
+        None
+    }
+
     /// Whether commits get through. To be asked every few seconds.
     fn health(&self) -> Health;
 

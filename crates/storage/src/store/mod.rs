@@ -7,6 +7,7 @@ mod cache;
 mod contents;
 mod damage;
 mod exchange;
+mod expiry;
 mod graves;
 mod hints;
 mod identity;
@@ -296,6 +297,12 @@ impl Store {
     pub fn merge(&self, key: &StoreKey, state: &KeyState) -> Result<Merged, WriteError> {
         self.engine.admit()?;
         self.lock().merge(key, state, &Causal::EMPTY)
+    }
+
+    /// See [`Engine::durability`].
+    #[must_use]
+    pub fn durability(&self) -> Option<crate::Durability> {
+        self.engine.durability()
     }
 
     /// Whether changes would be taken now, without making one.

@@ -5,6 +5,7 @@ use super::bound::{Bound, buckets_of_keys};
 use super::by_tree::ByTree;
 use super::cache::HotStates;
 use super::contents::Contents;
+use super::expiry::ExpirySchedule;
 use super::graves::Graves;
 use super::hints::Backlogs;
 use super::identity::{Identity, put_identity};
@@ -160,6 +161,7 @@ fn open_with(
         young: ByTree::new(),
         walk: Walk::new(),
         graves: Graves::default(),
+        expiries: ExpirySchedule::default(),
         backlogs: Backlogs::new(options.hint_bytes_max),
         bad: SortedSet::new(),
         counters: Counters::default(),

@@ -17,6 +17,7 @@
 use super::by_tree::ByTree;
 use super::cache::HotStates;
 use super::contents::Contents;
+use super::expiry::ExpirySchedule;
 use super::graves::Graves;
 use super::hints::Backlogs;
 use super::index::IndexRebuild;
@@ -63,6 +64,7 @@ pub(super) struct Replica {
     pub(super) young: ByTree<Young>,
     pub(super) walk: Walk,
     pub(super) graves: Graves,
+    pub(super) expiries: ExpirySchedule,
     pub(super) backlogs: Backlogs,
     /// Records known to be bad, so that each is counted and reported once.
     pub(super) bad: SortedSet<(Table, Bytes)>,
@@ -468,6 +470,9 @@ impl Replica {
             self.bad.remove(&(Table::Keys, format::state_key(key)));
         }
         self.graves.note(self.tree_of(key), key, old.state.as_ref(), state);
+        if self.journals.head(key.bucket).is_some() {
+            self.expiries.update(key, old.state.as_ref(), state);
+        }
         // Nobody waits for the time of a stamp that is from too far ahead.
         let is_ahead =
             state.and_then(KeyState::stamp).is_some_and(|stamp| stamp.is_ahead_of(self.last_stamp()));

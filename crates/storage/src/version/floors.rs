@@ -113,6 +113,12 @@ impl Floors {
         floor
     }
 
+    /// Adds the versions that `other` has in `tree`.
+    pub fn unite_in(&mut self, tree: TreeId, other: &Self) {
+        let runs = other.runs.iter().filter(|run| run.tree == tree).copied().collect();
+        self.unite(&Self { runs, ..Self::default() });
+    }
+
     /// Each tree that has a floor, with each actor in it, in order.
     pub fn actors(&self) -> impl ExactSizeIterator<Item = (TreeId, Actor)> {
         self.runs.iter().map(Run::place)

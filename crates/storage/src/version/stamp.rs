@@ -29,6 +29,12 @@ impl Stamp {
         Self(if millis < last { millis } else { last } << COUNTER_BITS)
     }
 
+    /// The first stamp of a microsecond since 1970, in the first epoch. The microsecond is kept in the upper bits of the counter.
+    #[must_use]
+    pub const fn at_micros(micros: u64) -> Self {
+        Self(Self::at(micros / 1000).0 + micros % 1000 * ((1 << COUNTER_BITS) / 1000))
+    }
+
     /// Its wall time, in milliseconds since 1970.
     #[must_use]
     pub const fn millis(self) -> u64 {

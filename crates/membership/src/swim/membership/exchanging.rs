@@ -16,7 +16,9 @@ use crate::swim::record::{Edition, MemberRecord};
 use crate::swim::time::Time;
 use crate::swim::timers::Timer;
 use crate::swim::update::Update;
-use crate::swim::wire::{Knowledge, ProbeNumber, Refusal, Request, Response, SyncRequest, WireError};
+use crate::swim::wire::{
+    Identification, Knowledge, ProbeNumber, Refusal, Request, Response, SyncRequest, WireError,
+};
 
 /// Most exchanges that wait for an answer; further ones fail at once.
 const EXCHANGES_MAX: usize = 256;
@@ -40,8 +42,8 @@ pub(super) enum Purpose {
     Probe { seq: ProbeNumber, target: NodeId },
     /// To get the records of these members.
     Fetch(Vec<NodeId>),
-    /// To see whether the member whose name a newcomer claims still answers.
-    Claim(NodeId),
+    /// To see whether the member whose name this process claims still answers.
+    Claim(Identification),
     /// To see whether the one that has this member's own name answers, and which edition of it was heard of.
     Rival(Edition),
 }
@@ -144,7 +146,7 @@ impl Membership {
             (Purpose::Probe { seq, target }, Ok(Response::Pong(pong))) if pong.id == target => {
                 self.acked(now, seq)
             }
-            (Purpose::Claim(subject), Ok(Response::Pong(pong))) => self.claim_answered(now, subject, pong),
+            (Purpose::Claim(claimant), Ok(Response::Pong(pong))) => self.claim_answered(now, claimant, pong),
             (Purpose::Rival(edition), Ok(Response::Pong(pong))) => {
                 self.rival_answered(now, edition, from, pong);
             }
@@ -264,7 +266,7 @@ impl Membership {
             Purpose::Contact(address) => self.contact_failed(now, address),
             Purpose::Fetch(members) => self.not_fetched(now, members),
             Purpose::Rival(edition) => self.outbid(now, edition, State::Alive),
-            Purpose::Claim(subject) => self.claim_unanswered(now, subject),
+            Purpose::Claim(claimant) => self.claim_unanswered(now, claimant),
             Purpose::Compare | Purpose::Sync | Purpose::Probe { .. } => {}
         }
     }

@@ -14,7 +14,6 @@ use chinwag_sorted::SortedMap;
 
 use super::Membership;
 use super::exchanging::Purpose;
-use crate::identity::NodeId;
 use crate::swim::event::{Event, Refused};
 use crate::swim::member::{Member, State};
 use crate::swim::record::{Edition, MemberRecord};
@@ -26,9 +25,12 @@ use crate::swim::wire::{Identification, Refusal, Request, SyncRequest};
 /// asks again.
 const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Members whose names were claimed. Bounded by their number and by [`EVIDENCE_AGE_MAX`].
+/// The evidence that was gathered for each process that claimed a live member's name. Bounded by [`EVIDENCE_AGE_MAX`].
+///
+/// Evidence counts only for the claimant that caused it. The member may have stopped since, and a later claimant may be its
+/// own next start.
 #[derive(Debug, Default)]
-pub(super) struct Claims(SortedMap<NodeId, Evidence>);
+pub(super) struct Claims(SortedMap<Identification, Evidence>);
 
 /// Whether an edition of a member was there when it was asked.
 #[derive(Debug)]
@@ -54,7 +56,8 @@ impl Membership {
         }
         let successor = known.record.directory == sync.record.directory;
         self.claims.0.retain(|_, evidence| now.since(evidence.at) <= EVIDENCE_AGE_MAX);
-        match self.claims.0.get(&subject).filter(|evidence| evidence.edition == edition) {
+        let claimant = sync.record.identification();
+        match self.claims.0.get(&claimant).filter(|evidence| evidence.edition == edition) {
             Some(Evidence { answers: true, .. }) => {
                 self.counters.refused += 1;
                 Some(Refusal::NameInUse { address })
@@ -62,10 +65,13 @@ impl Membership {
             Some(Evidence { answers: false, .. }) if successor => None,
             Some(Evidence { answers: false, .. }) => Some(Refusal::NameInDoubt),
             None => {
-                if !self.exchanges.any(|purpose| matches!(purpose, Purpose::Claim(id) if *id == subject)) {
+                if !self
+                    .exchanges
+                    .any(|purpose| matches!(purpose, Purpose::Claim(known) if *known == claimant))
+                {
                     let request = Request::Ping { founding: self.founding_digest, target: subject };
                     let timeout = self.config.exchange_timeout;
-                    self.open_exchange(now, address, Purpose::Claim(subject), &request, timeout);
+                    self.open_exchange(now, address, Purpose::Claim(claimant), &request, timeout);
                 }
                 Some(Refusal::NameInDoubt)
             }
@@ -73,16 +79,16 @@ impl Membership {
     }
 
     /// Somebody answers where the member whose name is claimed was last known to be.
-    pub(super) fn claim_answered(&mut self, now: Time, subject: NodeId, pong: Identification) {
-        if let Some(known) = self.view.member(subject) {
+    pub(super) fn claim_answered(&mut self, now: Time, claimant: Identification, pong: Identification) {
+        if let Some(known) = self.view.member(claimant.id) {
             let (edition, answers) = (known.edition(), pong == known.record.identification());
-            self.claims.0.insert(subject, Evidence { edition, at: now, answers });
+            self.claims.0.insert(claimant, Evidence { edition, at: now, answers });
         }
     }
 
-    pub(super) fn claim_unanswered(&mut self, now: Time, subject: NodeId) {
-        if let Some(edition) = self.view.member(subject).map(Member::edition) {
-            self.claims.0.insert(subject, Evidence { edition, at: now, answers: false });
+    pub(super) fn claim_unanswered(&mut self, now: Time, claimant: Identification) {
+        if let Some(edition) = self.view.member(claimant.id).map(Member::edition) {
+            self.claims.0.insert(claimant, Evidence { edition, at: now, answers: false });
         }
     }
 

@@ -95,6 +95,23 @@ fn a_member_that_moves_to_another_address_is_its_own_successor() {
 }
 
 #[test]
+fn a_rejected_impostor_does_not_keep_the_real_member_from_moving() {
+    let mut cluster = grown(4, 1);
+    let impostor = claim_name(&mut cluster, 9);
+    cluster.start(impostor, &[2]);
+    cluster.run_until(SECOND * 5, |cluster| refused(cluster, impostor));
+    cluster.crash(impostor);
+    cluster.crash(0);
+    cluster.hosts[0].disk.clear();
+    cluster.hosts[0].record.address.set_port(7_777);
+    cluster.restart(0, &[2]);
+    cluster.run(SECOND * 8);
+    assert!(!refused(&cluster, 0));
+    let moved = cluster.runs(0).me().record().clone();
+    assert_eq!(cluster.runs(2).member(moved.id()).unwrap().record(), &moved);
+}
+
+#[test]
 fn a_copy_of_a_running_members_directory_is_refused() {
     let mut cluster = grown(4, 1);
     let claimant = claim_name(&mut cluster, 2);

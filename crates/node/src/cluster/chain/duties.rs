@@ -10,8 +10,8 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout};
 
-use super::PATIENCE;
 use super::steward::Steward;
+use super::{PATIENCE, rollback, survivors};
 use crate::cluster::Cluster;
 
 /// The pause between two looks at the duties: it doubles from the first to the longest while something is awaited.
@@ -24,8 +24,9 @@ const VISIT_DUE: Duration = Duration::from_secs(10);
 
 /// Sees to it all until the member stops.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let duties =
-        async { tokio::join!(biased; spread(&cluster), attend(&cluster), super::rollback::watch(&cluster)) };
+    let duties = async {
+        tokio::join!(biased; spread(&cluster), attend(&cluster), rollback::watch(&cluster), survivors::watch(&cluster))
+    };
     cluster.ambient.unless_stopped(duties).await;
 }
 
@@ -64,6 +65,7 @@ async fn attend(cluster: &Cluster) {
         };
         if visit_due.take_if(|due| *due <= Instant::now()).is_some() {
             warn_if_unreachable(cluster);
+            warn_of_zone_mismatch(cluster);
         }
         let woken = timeout(if is_done { PAUSE_IDLE } else { pause }, cluster.chain.duties.notified()).await;
         pause = if woken.is_ok() { PAUSE_FIRST } else { PAUSE_MAX.min(pause * 2) };
@@ -146,6 +148,15 @@ fn warn_if_unreachable(cluster: &Cluster) {
     {
         tracing::warn!(
             "this member reaches others, and none has reached it at {address} (UDP): give an address that they can with --advertise"
+        );
+    }
+}
+
+fn warn_of_zone_mismatch(cluster: &Cluster) {
+    let configuration = &cluster.view().configuration;
+    if configuration.role(cluster.me).is_none() && configuration.has_zone_mismatch(&cluster.own_report()) {
+        tracing::warn!(
+            "this node is not admitted automatically, because either all nodes or none should have a --zone: see `chinwag status`"
         );
     }
 }

@@ -4,7 +4,8 @@
 //! order, so whatever is acknowledged or reported under it waits for it.
 //!
 //! Reading order: `ledger` (the rules of voting), this file, `deciding`, `duties` (what each member does unasked), `steward`.
-//! For registers: `seating` (when this member may vote on them) and `rollback`.
+//! For registers: `seating` (when this member may vote on them) and `rollback`. For a cluster that was bootstrapped
+//! twice: `survivors`.
 
 mod deciding;
 mod duties;
@@ -13,6 +14,7 @@ mod noting;
 mod rollback;
 mod seating;
 mod steward;
+pub(crate) mod survivors;
 
 pub(crate) use deciding::no_majority;
 pub(crate) use duties::run;
@@ -62,6 +64,8 @@ pub(super) struct Chain {
     trouble: Mutex<Option<String>>,
     seating: Seating,
     rollback: Rollback,
+    /// Notified when a peer turns out to follow another cluster.
+    other_cluster_seen: Notify,
     news: Notify,
     duties: Notify,
 }
@@ -78,6 +82,7 @@ impl Chain {
             trouble: Mutex::default(),
             seating: Seating::new(store),
             rollback: Rollback::new(store),
+            other_cluster_seen: Notify::new(),
             news: Notify::new(),
             duties: Notify::new(),
         }
@@ -104,6 +109,7 @@ impl Cluster {
 
     /// Whether what this member holds of a tree is all that a read expects of it, or why a strict read is refused.
     pub(crate) fn is_complete(&self, view: &View, tree: TreeId, is_strict: bool) -> Result<bool, String> {
+        view.check_no_survivors().map_err(|refusal| refusal.message)?;
         if is_strict && !self.is_confirmed() && !Rule::Confirm.is_off() {
             return Err("it has not reached a majority of the voters since its start".to_owned());
         }
@@ -198,6 +204,7 @@ impl Cluster {
         if let Some(Err(error)) = configuration.map(|it| self.learn(&it)) {
             return MemberResponse::Failed(error.to_string());
         }
+        self.notice_other_cluster(theirs);
         let (report, own) = (Box::new(self.own_report()), self.view().configuration.clone());
         let configuration = Some(own).filter(|own| may_be_news(own.version(), theirs));
         let durable = if Rule::SyncReport.is_off() { Ok(()) } else { self.store.barrier().await };
@@ -215,7 +222,8 @@ impl Cluster {
             let answer =
                 self.call(address, &MemberRequest::Greet { version, configuration: offer }).await.ok()?;
             let MemberResponse::Greeted { member, report, configuration } = answer else { return None };
-            configuration.map(|it| self.learn(&it)).transpose().ok()?;
+            configuration.as_ref().map(|it| self.learn(it)).transpose().ok()?;
+            self.check_for_survivor(member, &report, configuration.as_deref());
             let own = self.view().configuration.clone();
             if is_last || !may_be_news(own.version(), &report.version) {
                 if is_foreign(own.version(), &report.version) && self.chain.foreigners.lock().insert(member) {

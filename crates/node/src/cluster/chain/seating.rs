@@ -142,8 +142,11 @@ impl Cluster {
 
     /// True if this node votes on `tree` under `fence`, and its disk has lost none of the votes.
     pub(crate) fn has_all_votes(&self, tree: TreeId, fence: Fence) -> bool {
-        let is_intact = || !self.chain.seating.registers.is_damaged(tree);
-        matches!(self.as_source(tree, fence, is_intact), Ok((Seat::Voting, true)))
+        let ledger = self.chain.ledger.lock();
+        let slot = slot_of(tree);
+        ledger.configuration.fence(slot) == fence
+            && self.seats(&ledger).is_some()
+            && self.chain.seating.seat(&ledger, slot) == Seat::Voting
     }
 
     /// Waits until there may be seats to take.

@@ -206,8 +206,9 @@ impl<A> Row<A> {
         let missing = if held.counted() < *needed {
             Ok(Some(Missing::default()))
         } else {
-            let known = held.seen(held.known((around.last_stamp)(place)));
-            read.admit(place.tree, &known, &held.clock, view.configuration.version().epoch())
+            let last = (around.last_stamp)(place);
+            let known = held.seen(held.known(last));
+            read.admit(place.tree, &known, &held.clock, view.configuration.version().epoch(), last)
         };
         match missing {
             Ok(None) => false,

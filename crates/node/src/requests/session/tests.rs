@@ -36,7 +36,7 @@ fn each_guarantee_keeps_what_it_needs_and_no_more() {
     let kept = |guarantees| {
         let (mut it, state) = (reading(guarantees), state(Content::Tombstone, inherited));
         it.session.wrote(written, &state.siblings()[0], None);
-        assert_eq!(it.admit(read, &state, &Causal::EMPTY, 1), Ok(None));
+        assert_eq!(it.admit(read, &state, &Causal::EMPTY, 1, None), Ok(None));
         it.session.read(read, &state, 0, None);
         let passed_on = Floors::decode(&it.session.dependencies()).unwrap();
         [it.session.past.before_reads, passed_on]
@@ -52,10 +52,10 @@ fn each_guarantee_keeps_what_it_needs_and_no_more() {
 #[test]
 fn a_version_is_not_shown_without_what_may_be_its_sibling() {
     let (mut it, state) = (reading(Guarantees::CAUSAL), state(Content::Tombstone, tree(0)));
-    let missing = it.admit(tree(0), &state, &Causal::EMPTY, 1).unwrap().unwrap();
+    let missing = it.admit(tree(0), &state, &Causal::EMPTY, 1, None).unwrap().unwrap();
     assert_eq!(missing.in_words(), "version 0000000000000007:5");
     assert_eq!(it.session.past, SessionPast::default(), "what was not shown leaves no trace");
-    assert_eq!(it.admit(tree(0), &state, &[DOT].into_iter().collect(), 1), Ok(None));
+    assert_eq!(it.admit(tree(0), &state, &[DOT].into_iter().collect(), 1, None), Ok(None));
 }
 
 #[test]

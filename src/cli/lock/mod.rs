@@ -3,25 +3,28 @@
 //! No two clocks are compared. The holder counts its time from before it sent a write; a rival counts as long from after it saw
 //! that write, and takes over only if there was no other since.
 
+mod job;
+mod processes;
+mod supervisor;
+
+pub(crate) use supervisor::HelperCommand;
+
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
-use std::os::unix::process::ExitStatusExt;
-use std::pin::pin;
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, Expect, RegisterError, RequestError, Version, Versioned};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::connection::Connection;
-use super::failure::{Exit, Explained, Failure, NoRandomness, NoSignals};
+use super::failure::{Exit, Explained, Failure, NoRandomness};
 use super::output;
 use super::request::{decision_failed, read_failed};
-use super::signals::Ending;
 use super::text::readable;
+use job::Job;
 
 const BUCKET: &str = "locks";
 /// How often one who waits looks at the lock.
@@ -31,9 +34,12 @@ const DRIFT: f64 = 1.02;
 
 /// Run a command while holding a lock
 ///
-/// Waits for the lock, runs the command with a fencing token in CHINWAG_FENCING_TOKEN, and exits with the command's code. The lock
-/// is a lease: if it cannot be renewed the command is ended, and the exit code is 3. If this process stands still or is killed, the command can outlive its
-/// lease, so whatever the lock guards should refuse a token that is lower than one it has seen.
+/// Waits for the lock, runs the command with a fencing token in CHINWAG_FENCING_TOKEN, and exits with the command's code. Signals
+/// are forwarded to the command. On Linux the lock is held until all of the command's descendants have ended too, and they are killed
+/// if this process is.
+///
+/// The lock is a lease: if it cannot be renewed the command is ended, and the exit code is 3. If this process is paused, the command
+/// can outlive its lease, so whatever the lock guards should reject a token that is lower than one it has seen.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LockCommand {
     /// The lock: the key of a register
@@ -132,43 +138,24 @@ impl LockCommand {
     /// Runs the command for as long as the lease is renewed.
     async fn supervise(&self, lease: &Lease, token: Version, since: Instant) -> Result<Exit, Failure> {
         let cannot_run = |error| LockError::Run(self.command[0].clone(), error);
-        let mut command = tokio::process::Command::new(&self.command[0]);
-        command.args(&self.command[1..]).env("CHINWAG_FENCING_TOKEN", token.to_string());
-        // In a group of its own its children end with it, but it could not read from a terminal.
-        let has_group = !io::stdin().is_terminal();
-        if has_group {
-            command.process_group(0);
-        }
-        let (mut ending, mut child) =
-            (Ending::new().map_err(NoSignals)?, command.spawn().map_err(cannot_run)?);
-        let pid = child.id().and_then(|it| Pid::from_raw(it.try_into().ok()?));
-        let send = |signal| {
-            pid.map(|it| if has_group { kill_process_group(it, signal) } else { kill_process(it, signal) })
+        let mut job = Job::start(&self.command, token).map_err(cannot_run)?;
+        let (why, lease_end) = tokio::select! {
+            biased;
+            lost = lease.keep(since) => lost,
+            exit = job.wait() => return Ok(exit.map_err(cannot_run)?),
         };
-        let (mut keeping, mut is_ending) = (pin!(lease.keep(since)), false);
-        let (why, until) = loop {
-            tokio::select! {
-                biased;
-                lost = &mut keeping => break lost,
-                status = child.wait() => {
-                    // A shell ends before what it has started.
-                    if is_ending && has_group {
-                        send(Signal::KILL);
-                    }
-                    let status = status.map_err(cannot_run)?;
-                    let code = status.code().or_else(|| Some(128 + status.signal()?));
-                    return Ok(code.and_then(|it| it.try_into().ok()).map_or(Exit::Failed, Exit::As));
-                }
-                () = ending.asked() => is_ending = send(Signal::TERM).is_some(),
-            }
-        };
-        send(Signal::TERM);
-        if timeout_at(until, child.wait()).await.is_err() || has_group {
-            send(Signal::KILL);
+        job.terminate();
+        if timeout_at(lease_end, job.wait()).await.is_err() {
+            job.kill().await;
         }
-        child.wait().await.ok();
         Err(LockError::Lost(why).into())
     }
+}
+
+/// The exit code that a shell reports for a process that exited with `code` or died of `signal`.
+fn exit_of(code: Option<i32>, signal: Option<i32>) -> Exit {
+    let code = code.or_else(|| Some(128 + signal?));
+    code.and_then(|code| code.try_into().ok()).map_or(Exit::Failed, Exit::As)
 }
 
 async fn make_bucket(client: &Client) -> Result<(), Failure> {

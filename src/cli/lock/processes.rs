@@ -1,0 +1,114 @@
+//! The process tree below a lock, and the signals that are passed down it. Processes are found through `/proc` (proc(5)), so
+//! on other systems than Linux no descendant is known.
+
+use std::ffi::c_int;
+use std::fs;
+
+use chinwag_sorted::SortedMap;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::SignalKind;
+
+use crate::cli::signals::is_ignored;
+
+/// Signals that cannot be caught, or that report a fault or a child of this very process.
+const NOT_FORWARDED: [Signal; 7] =
+    [Signal::KILL, Signal::STOP, Signal::CHILD, Signal::ILL, Signal::FPE, Signal::SEGV, Signal::BUS];
+/// No system has a higher signal number.
+const SIGNAL_MAX: c_int = 127;
+
+/// The numbers of all signals that are forwarded. A signal that this process ignores, as under `nohup`, is left out, so that the
+/// command inherits that setting.
+pub(super) fn forwarded_signals() -> Vec<c_int> {
+    let signals = (1..=SIGNAL_MAX).filter_map(signal_of).filter(|signal| !NOT_FORWARDED.contains(signal));
+    signals.map(Signal::as_raw).filter(|&number| !is_ignored(SignalKind::from_raw(number))).collect()
+}
+
+/// The signal with this number, including real-time signals.
+#[cfg(target_os = "linux")]
+pub(super) fn signal_of(number: c_int) -> Option<Signal> {
+    rustix_libc_wrappers::process::SignalExt::from_raw(number)
+}
+
+/// The signal with this number.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn signal_of(number: c_int) -> Option<Signal> {
+    Signal::from_named_raw(number)
+}
+
+/// Sends `signal` to each process. A process may have ended already, or belong to another user.
+pub(super) fn send(processes: &[Pid], signal: Signal) {
+    for &process in processes {
+        kill_process(process, signal).ok();
+    }
+}
+
+/// A snapshot of the running processes.
+pub(super) struct ProcessTable {
+    children: SortedMap<i32, Vec<Pid>>,
+}
+
+impl ProcessTable {
+    pub(super) fn read() -> Self {
+        let mut children = SortedMap::<_, Vec<_>>::new();
+        for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+            let pid = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
+            let parent = pid.and_then(|_| parent_if_running(&fs::read(entry.path().join("stat")).ok()?));
+            if let Some((pid, parent)) = pid.zip(parent) {
+                children.entry(parent).or_default().push(pid);
+            }
+        }
+        Self { children }
+    }
+
+    pub(super) fn children(&self, parent: Pid) -> &[Pid] {
+        self.children.get(&parent.as_raw_pid()).map_or(&[], Vec::as_slice)
+    }
+
+    /// `roots` and all their descendants.
+    pub(super) fn with_descendants(mut self, mut roots: Vec<Pid>) -> Vec<Pid> {
+        let mut visited = 0;
+        while let Some(parent) = roots.get(visited) {
+            roots.extend(self.children.remove(&parent.as_raw_pid()).unwrap_or_default());
+            visited += 1;
+        }
+        roots
+    }
+}
+
+/// The parent's pid in the text of `/proc/PID/stat`. Returns `None` for a zombie whose threads have all ended.
+fn parent_if_running(stat: &[u8]) -> Option<i32> {
+    // The program's name comes first, in parentheses, and may contain any bytes.
+    let after_name = stat.rsplit(|&byte| byte == b')').next()?;
+    let fields: Vec<_> = str::from_utf8(after_name).ok()?.split_whitespace().collect();
+    let (state, parent, threads) = (*fields.first()?, fields.get(1)?, *fields.get(17)?);
+    parent.parse().ok().filter(|_| state != "Z" || threads != "1")
+}
+
+/// Makes this process the parent of every descendant that loses its own (`PR_SET_CHILD_SUBREAPER`).
+pub(super) fn adopt_orphans() -> rustix::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+    Ok(())
+}
+
+/// Has the kernel send `signal` to this process when its parent ends (`PR_SET_PDEATHSIG`).
+pub(super) fn signal_on_parent_death(signal: Signal) -> rustix::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(signal))?;
+    #[cfg(not(target_os = "linux"))]
+    let _unsupported = signal;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parent_is_found_behind_any_program_name() {
+        let stat = |state, threads| format!("7 (a) R 1 (b) {state} 42 {}{threads} 0", "0 ".repeat(15));
+        let parents =
+            [stat("S", 1), stat("Z", 1), stat("Z", 2)].map(|text| parent_if_running(text.as_bytes()));
+        assert_eq!(parents, [Some(42), None, Some(42)]);
+    }
+}

@@ -1,0 +1,177 @@
+//! The two helper stages between `chinwag lock` and its command, on Linux.
+//!
+//! ```text
+//! chinwag lock ─► chinwag lock-helper supervise ─► chinwag lock-helper exec, which becomes the command
+//! ```
+//!
+//! The supervisor exists because a killed `lock` cannot end anything. It adopts the command's orphans, exits only after the last
+//! of them, and kills them all if `lock` dies. The second stage makes the command die if the supervisor is killed too.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, setpgid, wait};
+use signal_hook::iterator::Signals;
+
+use super::processes::{self, ProcessTable};
+use super::{LockError, exit_of};
+use crate::cli::failure::{Exit, Failure};
+use crate::cli::output;
+
+/// The time between SIGTERM and SIGKILL for the processes that an interrupted command leaves behind.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The pause between two attempts to kill all descendants, which may have forked meanwhile.
+pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
+/// Requests to end. They go to all descendants, as they would from a terminal. Other signals go to the command alone.
+const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+
+/// A helper process of `chinwag lock`
+#[derive(Debug, clap::Args)]
+pub(crate) struct HelperCommand {
+    stage: Stage,
+    /// The pid of the process that started this one
+    parent: i32,
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Stage {
+    Supervise,
+    Exec,
+}
+
+/// A command that runs `command` under a supervisor, or directly on other systems than Linux.
+pub(super) fn supervised(command: &[OsString]) -> Command {
+    if cfg!(target_os = "linux") { helper("supervise", command) } else { direct(command) }
+}
+
+fn helper(stage: &str, command: &[OsString]) -> Command {
+    // This path stays valid when an upgrade replaces the binary.
+    let mut helper = Command::new("/proc/self/exe");
+    helper.arg0("chinwag").args(["lock-helper", stage, &std::process::id().to_string(), "--"]).args(command);
+    helper
+}
+
+fn direct(command: &[OsString]) -> Command {
+    let mut direct = Command::new(&command[0]);
+    direct.args(&command[1..]);
+    direct
+}
+
+impl HelperCommand {
+    pub(crate) fn run(self) -> Result<Exit, Failure> {
+        let outcome = match self.stage {
+            Stage::Supervise => self.supervise(),
+            Stage::Exec => self.exec(),
+        };
+        outcome.map_err(|error| LockError::Run(self.command[0].clone(), error).into())
+    }
+
+    fn is_orphan(&self) -> bool {
+        Pid::as_raw(getppid()) != self.parent
+    }
+
+    fn exec(&self) -> io::Result<Exit> {
+        processes::signal_on_parent_death(Signal::KILL)?;
+        if self.is_orphan() { Ok(Exit::Failed) } else { Err(direct(&self.command).exec()) }
+    }
+
+    fn supervise(&self) -> io::Result<Exit> {
+        let always = [Signal::CHILD, Signal::CONT, Signal::TERM].map(Signal::as_raw);
+        let mut signals = Signals::new(processes::forwarded_signals().into_iter().chain(always))?;
+        processes::adopt_orphans()?;
+        // This signal also wakes a supervisor that is stopped.
+        processes::signal_on_parent_death(Signal::CONT)?;
+        if self.is_orphan() {
+            return Ok(Exit::Failed);
+        }
+        let mut tree = Tree {
+            command: Pid::from_child(&helper("exec", &self.command).spawn()?),
+            status: None,
+            is_interrupted: false,
+            is_ending: false,
+        };
+        // The command stays in the process group of `lock`, with its terminal. The supervisor must survive a kill of that group.
+        setpgid(None, None).ok();
+        loop {
+            for signal in signals.wait().filter_map(processes::signal_of) {
+                if self.is_orphan() {
+                    kill_descendants();
+                } else if signal != Signal::CHILD {
+                    tree.forward(signal);
+                }
+            }
+            if let Some(status) = tree.reap() {
+                return Ok(exit_of(status.exit_status(), status.terminating_signal()));
+            }
+        }
+    }
+}
+
+/// The command and its descendants.
+struct Tree {
+    command: Pid,
+    /// How the command ended, once it has.
+    status: Option<WaitStatus>,
+    /// Whether the command was asked to end, or died of a signal.
+    is_interrupted: bool,
+    /// Whether the remaining processes were told to end.
+    is_ending: bool,
+}
+
+impl Tree {
+    fn forward(&mut self, signal: Signal) {
+        let is_terminating = TERMINATING.contains(&signal);
+        self.is_interrupted |= is_terminating;
+        let is_for_all = is_terminating || self.status.is_some();
+        processes::send(&if is_for_all { descendants() } else { vec![self.command] }, signal);
+    }
+
+    /// Collects the children that have ended. Returns the command's status once no descendant is left.
+    fn reap(&mut self) -> Option<WaitStatus> {
+        let was_running = self.status.is_none();
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((child, status))) if child == self.command => {
+                    self.is_interrupted |= status.signaled();
+                    self.status = Some(status);
+                }
+                Ok(Some(_)) | Err(Errno::INTR) => {}
+                Ok(None) => break,
+                Err(_no_child) => return self.status,
+            }
+        }
+        if self.status.is_some() && self.is_interrupted && !self.is_ending {
+            self.is_ending = true;
+            processes::send(&descendants(), Signal::TERM);
+            thread::spawn(|| {
+                thread::sleep(GRACE_PERIOD);
+                kill_descendants();
+            });
+        } else if self.status.is_some() && was_running {
+            output::note(
+                "the command has ended; the lock is held until its background processes have ended too",
+            );
+        }
+        None
+    }
+}
+
+fn descendants() -> Vec<Pid> {
+    let table = ProcessTable::read();
+    let children = table.children(getpid()).to_vec();
+    table.with_descendants(children)
+}
+
+fn kill_descendants() {
+    while let running @ [_, ..] = &descendants()[..] {
+        processes::send(running, Signal::KILL);
+        thread::sleep(KILL_INTERVAL);
+    }
+}
