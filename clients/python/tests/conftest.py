@@ -1,4 +1,4 @@
-"""Three real members, from `cargo build` or else from the PATH."""
+"""Three real nodes, from `cargo build` or else from the PATH, reached directly and through each proxy."""
 
 import os
 import re
@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from proxies import proxy
 
 import chinwag
 
@@ -15,10 +16,30 @@ os.environ["PATH"] = f"{Path(__file__).parents[3] / 'target/debug'}:{os.environ[
 os.environ["no_proxy"] = "*"
 
 
+@pytest.fixture(scope="session", params=["direct", "nginx", "haproxy"])
+def route(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
 @pytest.fixture(scope="session")
-def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+def urls(route: str, nodes: list[str], tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+    if route == "direct":
+        yield nodes
+    else:
+        with proxy(route, nodes, tmp_path_factory.mktemp(route)) as url:
+            yield [url] * len(nodes)
+
+
+@pytest.fixture(scope="session")
+def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+    """A new cluster for each route."""
     folder, urls = tmp_path_factory.mktemp("cluster"), []
-    env = {"PATH": os.environ["PATH"], "CHINWAG_LISTEN": "127.0.0.1:0", "CHINWAG_HTTP": "127.0.0.1:0"}
+    env = {
+        "PATH": os.environ["PATH"],
+        "CHINWAG_LISTEN": "127.0.0.1:0",
+        "CHINWAG_HTTP": "127.0.0.1:0",
+        "CHINWAG_HTTP_ALLOW_HOST": "chinwag",
+    }
 
     def run(line: str) -> None:
         subprocess.run(["chinwag", *line.split()], cwd=folder, env=env, check=True, timeout=60)

@@ -31,7 +31,7 @@ def test_the_readme_runs_as_it_is_written(urls: list[str]) -> None:
 
 
 @pytest.mark.parametrize("bucket", ["default", "lww", "register"])
-@pytest.mark.parametrize("key", [b"..", b"a b+c/?&=%41#", b"\xff\x00"])
+@pytest.mark.parametrize("key", [b"..", b"a b+c/?&=%41#", b"\xff\x00", b"https://a//b/../c"])
 def test_any_key_is_read_listed_and_watched_at_any_member(
     client: Client, urls: list[str], bucket: str, key: bytes
 ) -> None:
@@ -73,12 +73,63 @@ def test_a_write_whose_answer_is_lost_is_repeated_only_if_it_counts_once(client:
         if answer.request.method == "PUT" and losses and losses.pop():
             raise httpx.ReadError("lost")
 
-    client._http.event_hooks["response"].append(lose)
+    client._pools.get().http.event_hooks["response"].append(lose)
     with pytest.raises(UnknownOutcome):
         client.put("lost/put", "v")
     client.update("lost/update", INCREMENT)
     siblings = client.get("lost/update").values
     assert (client.get("lost/put").values, len(siblings), Counter.of(siblings).value) == ([b"v"], 2, 1)
+
+
+@pytest.mark.parametrize("bucket", ["default", "lww", "register"])
+def test_the_largest_keys_and_values_pass(client: Client, bucket: str) -> None:
+    key, value = b"\xfe" * 4096, bytes(2**20)
+    written = client.bucket(bucket).put(key, value)
+    read = client.bucket(bucket).get(key)
+    assert (read.value, read.version) == (value, written.version)
+
+
+def test_a_resent_change_of_a_register_gets_the_first_result(client: Client, urls: list[str]) -> None:
+    statuses = []
+
+    def resend(request: httpx.Request) -> None:
+        """Sends each write twice more, like a proxy whose upstream has failed."""
+        if request.method == "PUT":
+            for url in urls[1:]:
+                target = str(request.url).replace(urls[0], url)
+                statuses.append(
+                    httpx.put(target, headers=request.headers, content=request.content).status_code
+                )
+
+    client._pools.get().http.event_hooks["request"].append(resend)
+    registers = client.bucket("register")
+    first = registers.cas("resent", None, "1")
+    registers.update("resent", lambda held: held[0] + b"2")
+    assert first.version and registers.put("resent", "3").version == first.version + 2
+    with pytest.raises(Mismatch):
+        registers.cas("resent", first.version, "4")
+    assert statuses == [204] * 6 + [412] * 2
+
+
+def test_a_change_of_a_register_whose_response_is_lost_is_retried(client: Client) -> None:
+    losses = [True]
+
+    def lose(answer: httpx.Response) -> None:
+        if losses and losses.pop():
+            raise httpx.ReadError("lost")
+
+    client._pools.get().http.event_hooks["response"].append(lose)
+    written = client.bucket("register").cas("retried", None, "v")
+    assert not losses and client.bucket("register").get("retried").version == written.version
+
+
+def test_events_are_not_held_back(client: Client, urls: list[str]) -> None:
+    target, accept = f"{urls[0]}/v1/buckets/default/watch?key=events", {"Accept": "text/event-stream"}
+    with httpx.stream("GET", target, headers=accept, timeout=20) as stream:
+        events = (line for line in stream.iter_lines() if line.startswith("data:"))
+        assert '"reset":true' in next(events)
+        client.put("events", "hello")
+        assert "hello" in next(events)
 
 
 def test_errors_say_what_happened(client: Client, urls: list[str]) -> None:

@@ -1,7 +1,7 @@
 """A client of a chinwag cluster, over HTTP.
 
 `_operations` says what to send and what an answer means, without doing either; `_clients` carries that out,
-blocking or with asyncio.
+blocking or with asyncio, on the connections of `_pools`.
 """
 
 from ._clients import AsyncClient, Client

@@ -10,10 +10,13 @@ from typing import Any, Concatenate, ParamSpec, Self, cast
 import httpx
 
 from . import _operations as operations
-from ._operations import Base, Changes, Data, Operation, T
+from ._operations import Base, Changes, Data, LongPoll, Operation, T
+from ._pools import AsyncPool, BlockingPool, Pools
 
 P = ParamSpec("P")
 _URL = "http://127.0.0.1:8001"
+# Seconds that one request of `watch` waits. A gateway that hangs is noticed only after that time.
+_WATCH_WAIT = 5.0
 
 
 def _blocking(
@@ -21,20 +24,24 @@ def _blocking(
 ) -> Callable[Concatenate["Client", P], T]:
     @functools.wraps(operation)
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        pool = self._pools.get()
         steps = operation(self, *args, **kwargs)
         outcome: object = None
-        while True:
-            try:
-                step = steps.send(outcome)
-            except StopIteration as end:
-                return cast(T, end.value)
-            try:
-                if isinstance(step, httpx.Request):
-                    outcome = self._http.send(step)
-                else:
-                    time.sleep(step)
-            except httpx.TransportError as error:
-                outcome = error
+        with pool.turn_of(self._session):
+            while True:
+                try:
+                    step = steps.send(outcome)
+                except StopIteration as end:
+                    return cast(T, end.value)
+                try:
+                    if isinstance(step, httpx.Request):
+                        outcome = pool.send(step)
+                    elif isinstance(step, LongPoll):
+                        outcome = pool.long_poll(step.request)
+                    else:
+                        time.sleep(step)
+                except httpx.RequestError as error:
+                    outcome = error
 
     return method
 
@@ -43,7 +50,9 @@ class Client(Base):
     """A client of the cluster behind `urls`: one or more gateways, of which the next is asked when one fails.
 
     `token` is from `chinwag token new`. `timeout` is how many seconds the cluster may take, and for how many
-    more what has failed is tried again. `verify` names the authorities of https. Threads may share a client.
+    more what has failed is tried again. `verify` names the authorities of https.
+
+    Threads may share a client. After a fork, or after pickling, the client opens connections of its own.
     """
 
     def __init__(
@@ -55,7 +64,7 @@ class Client(Base):
         verify: ssl.SSLContext | bool = True,
     ) -> None:
         super().__init__(urls, token, timeout)
-        self._http = httpx.Client(verify=verify)
+        self._pools = Pools(BlockingPool, verify)
 
     get = _blocking(operations.get)
     put = _blocking(operations.put)
@@ -85,13 +94,14 @@ class Client(Base):
         an error, or in another process, go on with the last `cursor`.
         """
         while True:
-            changes = self.poll(key, prefix=prefix, cursor=cursor)
+            changes = self.poll(key, prefix=prefix, cursor=cursor, wait=_WATCH_WAIT)
             yield changes
             cursor = changes.cursor
 
     def close(self) -> None:
         """Ends the connections, also of the clients that were made from this one."""
-        self._http.close()
+        if pool := self._pools.remove():
+            pool.http.close()
 
     def __enter__(self) -> Self:
         return self
@@ -105,26 +115,30 @@ def _awaitable(
 ) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
     async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        pool = self._pools.get(asyncio.get_running_loop())
         steps = operation(self, *args, **kwargs)
         outcome: object = None
-        while True:
-            try:
-                step = steps.send(outcome)
-            except StopIteration as end:
-                return cast(T, end.value)
-            try:
-                if isinstance(step, httpx.Request):
-                    outcome = await self._http.send(step)
-                else:
-                    await asyncio.sleep(step)
-            except httpx.TransportError as error:
-                outcome = error
+        async with pool.turn_of(self._session):
+            while True:
+                try:
+                    step = steps.send(outcome)
+                except StopIteration as end:
+                    return cast(T, end.value)
+                try:
+                    if isinstance(step, httpx.Request):
+                        outcome = await pool.send(step)
+                    elif isinstance(step, LongPoll):
+                        outcome = await pool.long_poll(step.request)
+                    else:
+                        await asyncio.sleep(step)
+                except httpx.RequestError as error:
+                    outcome = error
 
     return method
 
 
 class AsyncClient(Base):
-    """As `Client`, for asyncio."""
+    """As `Client`, for asyncio. Any operation may be cancelled; a cancelled write may still be applied."""
 
     def __init__(
         self,
@@ -135,7 +149,7 @@ class AsyncClient(Base):
         verify: ssl.SSLContext | bool = True,
     ) -> None:
         super().__init__(urls, token, timeout)
-        self._http = httpx.AsyncClient(verify=verify)
+        self._pools = Pools(AsyncPool, verify)
 
     get = _awaitable(operations.get)
     put = _awaitable(operations.put)
@@ -162,13 +176,14 @@ class AsyncClient(Base):
     ) -> AsyncIterator[Changes]:
         """As `Client.watch`."""
         while True:
-            changes = await self.poll(key, prefix=prefix, cursor=cursor)
+            changes = await self.poll(key, prefix=prefix, cursor=cursor, wait=_WATCH_WAIT)
             yield changes
             cursor = changes.cursor
 
     async def close(self) -> None:
         """Ends the connections, also of the clients that were made from this one."""
-        await self._http.aclose()
+        if pool := self._pools.remove(asyncio.get_running_loop()):
+            await pool.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -6,6 +6,7 @@ import copy
 import json
 import random
 import time
+import uuid
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, Self, TypeVar
@@ -16,7 +17,6 @@ import httpx
 from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome, of_problem
 
 T = TypeVar("T")
-Operation = Generator[httpx.Request | float, Any, T]
 Data = str | bytes
 Consistency = Literal["one", "quorum", "all"] | int
 
@@ -25,6 +25,22 @@ _BATCH_KEYS, _BATCH_BYTES = 1000, 2 << 20
 # Seconds for a connection, and for an answer beyond the cluster's own timeout.
 _GRACE = 1.0
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
+# Seconds between two short polls, which take the place of a long poll when too many are open.
+_SHORT_POLL_INTERVAL = 0.5
+
+
+@dataclass(frozen=True)
+class LongPoll:
+    """A request that may stay open for long. Its outcome is None if no connection was free for it."""
+
+    request: httpx.Request
+
+
+Operation = Generator[httpx.Request | LongPoll | float, Any, T]
+
+
+class _NoConnection(Exception):
+    """Too many long polls are open."""
 
 
 @dataclass(frozen=True)
@@ -85,7 +101,7 @@ class _Gateways:
     current: int = 0
 
 
-@dataclass
+@dataclass(eq=False)
 class _Session:
     token: str
 
@@ -104,6 +120,8 @@ class Base:
         self._consistency: Consistency = "quorum"
         self._primaries = False
         self._session: _Session | None = None
+        # The buckets that are known to hold registers. A bucket never changes its kind.
+        self._register_buckets: set[str] = set()
 
     def bucket(self, name: str) -> Self:
         """The same client, on the same connections and in the same session, for the keys of a bucket."""
@@ -120,7 +138,7 @@ class Base:
     def session(self, guarantee_or_token: str = "causal") -> Self:
         """Likewise one that never sees less than it has seen or written, whichever member it asks.
 
-        It asks for one key at a time: give each thread or task its own.
+        Its operations run one at a time, so give each thread or task its own.
         """
         other = copy.copy(self)
         other._session = _Session(guarantee_or_token)
@@ -165,27 +183,36 @@ def _ask(
     body: bytes | None = None,
     repeats: int = 0,
     wait: float = 0,
+    is_long_poll: bool = False,
 ) -> Operation[httpx.Response]:
     """Asks one gateway after the other. A write that may have been applied is sent again only `repeats`
-    times, unless it has an id under which it is applied once."""
+    times, unless it changes a register, which recognises its Idempotency-Key."""
     query = {**query, "consistency": client._consistency, "timeout": _milliseconds(client._timeout)}
     if client._primaries and path not in ("keys", "watch"):
         query["primaries"] = "true"
-    target = f"/v1/buckets/{_segment(client._bucket)}/{path}?{urlencode(_given(query))}"
+    target = f"/v1/buckets/{_segment(client._bucket)}/{path}?{urlencode(_given(query), quote_via=quote)}"
     sent = _given({**headers, "Authorization": client._token and f"Bearer {client._token.strip()}"})
     if client._session:
         sent["Chinwag-Session"] = client._session.token
     timeouts = httpx.Timeout(wait + client._timeout + _GRACE, connect=_GRACE).as_dict()
     gateways, retries, doubt = client._gateways, _Retries(client), None
+    began = time.monotonic()
     while True:
         asked = gateways.current
         url = gateways.urls[asked]
-        answer = yield httpx.Request(
+        if doubt:
+            sent["Chinwag-Retry-Age"] = str(round(1000 * (time.monotonic() - began)))
+        request = httpx.Request(
             method, url + target, headers=sent, content=body, extensions={"timeout": timeouts}
         )
+        answer = yield LongPoll(request) if is_long_poll else request
+        if answer is None:
+            raise _NoConnection
         if isinstance(answer, httpx.Response):
             if client._session:
                 client._session.token = answer.headers.get("Chinwag-Session", client._session.token)
+            if "ETag" in answer.headers:
+                client._register_buckets.add(client._bucket)
             if (error := _failure(answer)) is None:
                 return answer
         else:
@@ -197,12 +224,18 @@ def _ask(
         gateways.current = (asked + 1) % len(gateways.urls)
         if method == "GET" or path == "batch/get":
             error = error if isinstance(error, Unavailable) else Unavailable(*error.args)
-        elif isinstance(error, UnknownOutcome) and "Chinwag-Operation" not in sent:
-            if (repeats := repeats - 1) < 0 and not error.operation:
+        elif isinstance(error, UnknownOutcome):
+            repeats -= 1
+            if repeats < 0 and not _is_register_change(client, sent, error):
                 raise error
             doubt = error
-            sent |= _given({"Chinwag-Operation": error.operation})
         yield retries.after(doubt or error)
+
+
+def _is_register_change(client: Base, headers: Mapping[str, str], error: UnknownOutcome) -> bool:
+    is_conditional = "If-Match" in headers or "If-None-Match" in headers
+    is_register = is_conditional or error.operation is not None or client._bucket in client._register_buckets
+    return is_register and "Idempotency-Key" in headers
 
 
 def _failure(answer: httpx.Response) -> Error | None:
@@ -212,14 +245,15 @@ def _failure(answer: httpx.Response) -> Error | None:
     if answer.status_code in (200, 204, 300):
         return None
     # From a proxy, or for a request that could not be read.
-    return (UnknownOutcome if answer.is_server_error else Refused)(
-        f"{answer.url.host}: {answer.status_code} {answer.reason_phrase}"
-    )
+    message = f"{answer.url.host}: {answer.status_code} {answer.reason_phrase}"
+    if answer.is_server_error:
+        return UnknownOutcome(message)
+    return Unavailable(message) if answer.status_code in (408, 429) else Refused(message)
 
 
 def get(self: Base, key: Data) -> Operation[Entry]:
     """Reads a key, or a register."""
-    answer = yield from _ask(self, "GET", f"keys/{_segment(key)}")
+    answer = yield from _ask(self, "GET", "key", query={"key": key})
     values = [answer.content] if answer.status_code == 200 else []
     if answer.status_code == 300:
         values = [
@@ -252,8 +286,13 @@ def cas(self: Base, key: Data, version: int | None, value: Data | None) -> Opera
 def _write(
     client: Base, key: Data, value: bytes | None, headers: Mapping[str, str | None], repeats: int = 0
 ) -> Operation[Receipt]:
-    method, path = "DELETE" if value is None else "PUT", f"keys/{_segment(key)}"
-    return _receipt((yield from _ask(client, method, path, headers=headers, body=value, repeats=repeats)))
+    method = "DELETE" if value is None else "PUT"
+    # A proxy may send the first attempt twice.
+    headers = {**headers, "Idempotency-Key": f'"{uuid.uuid4()}"'}
+    answer = yield from _ask(
+        client, method, "key", query={"key": key}, headers=headers, body=value, repeats=repeats
+    )
+    return _receipt(answer)
 
 
 def update(self: Base, key: Data, merge: Callable[[Sequence[bytes]], Data]) -> Operation[bytes]:
@@ -358,8 +397,26 @@ def poll(
     wait: float = 30,
 ) -> Operation[Changes]:
     """One step of `watch`. After `wait` seconds, a minute at most, it answers that nothing has changed."""
+    deadline = time.monotonic() + min(wait, 60)
+    while True:
+        try:
+            return (yield from _poll_once(self, key, prefix, cursor, max(0, deadline - time.monotonic())))
+        except _NoConnection:
+            changes = yield from _poll_once(self, key, prefix, cursor, 0)
+        if changes.reset or changes.listing or changes.entries or time.monotonic() >= deadline:
+            return changes
+        cursor = changes.cursor
+        yield min(_SHORT_POLL_INTERVAL, max(0, deadline - time.monotonic()))
+
+
+def _poll_once(
+    client: Base, key: Data | None, prefix: Data | None, cursor: str | None, wait: float
+) -> Operation[Changes]:
     query = {"key": key, "prefix": prefix, "cursor": cursor, "wait": _milliseconds(wait)}
-    found = (yield from _ask(self, "GET", "watch", query=query, wait=wait + self._timeout)).json()
+    answer = yield from _ask(
+        client, "GET", "watch", query=query, wait=wait + client._timeout, is_long_poll=wait > 0
+    )
+    found = answer.json()
     return Changes(found["reset"], found["listing"], [_entry(it) for it in found["entries"]], found["cursor"])
 
 
@@ -395,5 +452,6 @@ def _entry(it: dict[str, Any]) -> Entry:
 
 
 def _receipt(answer: httpx.Response) -> Receipt:
+    # A proxy that compresses the response marks the tag as weak.
     tag = answer.headers.get("ETag")
-    return Receipt(answer.headers.get("Chinwag-Context"), tag and int(tag.strip('"')))
+    return Receipt(answer.headers.get("Chinwag-Context"), tag and int(tag.removeprefix("W/").strip('"')))
