@@ -53,8 +53,8 @@ class BlockingPool:
 class AsyncPool:
     """The connections of one event loop.
 
-    httpx can lose a connection for good when a request is cancelled. Each request therefore runs to its end
-    in a task of its own, and a cancellation only stops the caller from waiting for that task.
+    httpx can leak a connection permanently when a request is cancelled. Each request therefore runs to
+    completion in its own task, and a cancellation only stops the caller from waiting for that task.
     """
 
     def __init__(self, verify: Verify) -> None:

@@ -90,7 +90,7 @@ impl KeyLayout {
         }
     }
 
-    /// What one operation looks like in this layout.
+    /// The shape of one operation in this layout.
     const fn shape(self) -> &'static str {
         match self {
             Self::Single => "no key",

@@ -38,7 +38,7 @@ const NOT_READ: [(&[u8], &str); 7] = [
 ];
 
 impl Form {
-    /// What the report calls the form.
+    /// The name of this file format in the report.
     pub(super) const fn description(self) -> &'static str {
         match self {
             Self::Edn => "Jepsen events in EDN",

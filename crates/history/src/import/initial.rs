@@ -17,7 +17,7 @@ pub(super) fn without_registers() -> ImportError {
     ImportError::Form("this history has sets or lists, which start empty: leave out --initial".to_owned())
 }
 
-/// What the report says about the initial value.
+/// The report's description of the initial value.
 pub(super) fn describe(initial: Option<&Edn>) -> String {
     initial.map_or_else(
         || "registers start without a value".to_owned(),

@@ -57,8 +57,8 @@ impl Session {
         if self.has_dependencies() { self.past.before_writes.encode() } else { Bytes::new() }
     }
 
-    /// What is stored with its next write to `tree` in a last-writer-wins bucket. The versions that its reads need in that tree
-    /// are included, so that the write is known to [supersede](Self::superseded) those of its own key.
+    /// The encoded dependencies of this session's next write to `tree` in a last-writer-wins bucket. They include the versions
+    /// that the session's reads need in that tree, so that the write is known to [supersede](Self::superseded) those of its key.
     pub(super) fn lww_dependencies(&self, tree: TreeId) -> Bytes {
         let mut floors = self.past.before_writes.clone();
         floors.unite_in(tree, &self.past.before_reads);

@@ -62,7 +62,7 @@ pub enum IoFault {
 
 /// One node's disk in a simulation. The disk outlives the engines that are opened on it.
 ///
-/// The same seed and the same calls give the same files. The caller's tokio runtime should have a paused clock.
+/// The files depend only on the seed and on the sequence of calls. The caller's tokio runtime should have a paused clock.
 ///
 /// # Examples
 /// ```
