@@ -102,6 +102,10 @@ impl Membership {
     ) {
         let mine = self.me.edition();
         if update.edition < mine {
+            // The accuser has missed this node's current record, and an acknowledged probe does not end a suspicion.
+            if matches!(update.claim, Claim::Suspect { .. } | Claim::Down) {
+                self.enqueue(now, self.me.update);
+            }
             return;
         }
         if update.edition > mine {

@@ -188,6 +188,24 @@ fn who_was_dismissed_and_runs_after_all_is_told_so_when_it_probes() {
 }
 
 #[test]
+fn a_node_that_suspects_an_earlier_generation_is_told_of_the_current_one() {
+    let mut lone = Lone::new(5, 6);
+    let earlier = lone.members[0].update;
+    lone.hear(1, Message::Gossip, &[Update { claim: Claim::Left, ..earlier }]);
+    let suspicion = Update { claim: Claim::Suspect { by: lone.members[3].id() }, ..earlier };
+
+    // There are more probes than retransmissions of the new generation's first announcement.
+    for _ in 0..100 {
+        while lone.machine.poll().is_some() {}
+        lone.hear(3, Message::Ping { seq: THEIRS, target: lone.machine.id().into() }, &[suspicion]);
+        let Some(Output::Datagram { bytes, .. }) = lone.machine.poll() else { panic!("no response") };
+        let told = Datagram::read(&bytes, lone.founding()).unwrap().updates;
+        let is_current = |it: &Update| it.subject == earlier.subject && it.edition > earlier.edition;
+        assert!(told.iter().any(is_current), "{told:?}");
+    }
+}
+
+#[test]
 fn a_helper_passes_the_answer_on() {
     let mut lone = Lone::new(5, 6);
     let seq = relay(&mut lone);
