@@ -115,6 +115,33 @@ impl Table {
     pub(crate) fn index(self) -> usize {
         usize::from(self.number())
     }
+
+    /// How a change to this table is restored if the WAL loses it.
+    pub(crate) const fn recovery_source(self) -> RecoverySource {
+        match self {
+            Self::Meta => RecoverySource::SyncLog,
+            Self::Registers => RecoverySource::Acceptors,
+            Self::Keys
+            | Self::Hints
+            | Self::Clocks
+            | Self::Sums
+            | Self::Marks
+            | Self::Absences
+            | Self::Index
+            | Self::Journal => RecoverySource::Repair,
+        }
+    }
+}
+
+/// The source from which recovery restores a change that the WAL has lost.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RecoverySource {
+    /// The sync log holds a second copy of the change.
+    SyncLog,
+    /// The sync log holds the key, and the other acceptors hold the value.
+    Acceptors,
+    /// The key is unknown. The whole table is rebuilt locally or repaired from other replicas.
+    Repair,
 }
 
 /// Where key states rest.

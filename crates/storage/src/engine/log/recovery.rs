@@ -13,7 +13,7 @@ use super::{Frame, HEADER_BYTES, LogDirectories, files_of, next_frame, read_chan
 use crate::engine::device::Device;
 use crate::engine::losses::{KeyRange, Losses, LostRange};
 use crate::engine::recent::Recent;
-use crate::engine::{Metadata, Table};
+use crate::engine::{Metadata, RecoverySource, Table};
 use crate::format;
 use bytes::Bytes;
 use chinwag_sorted::SortedSet;
@@ -187,17 +187,10 @@ impl Replay {
         self.recover_metadata(flushed);
         let losses = &mut self.found.losses;
         for table in Table::ALL {
-            let is_lost = match table {
-                Table::Meta => false,
-                Table::Registers => self.has_lost_everything,
-                Table::Keys
-                | Table::Hints
-                | Table::Clocks
-                | Table::Sums
-                | Table::Marks
-                | Table::Absences
-                | Table::Index
-                | Table::Journal => self.has_lost_batch,
+            let is_lost = match table.recovery_source() {
+                RecoverySource::SyncLog => false,
+                RecoverySource::Acceptors => self.has_lost_everything,
+                RecoverySource::Repair => self.has_lost_batch,
             };
             if is_lost {
                 losses.lose_table(table);

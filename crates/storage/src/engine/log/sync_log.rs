@@ -13,7 +13,7 @@
 //! it has every metadata change that was acknowledged.
 
 use super::{frame_at, next_frame};
-use crate::engine::{Change, Metadata, Table};
+use crate::engine::{Change, Metadata, RecoverySource};
 use bytes::Bytes;
 use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
@@ -48,17 +48,10 @@ impl TrackedChange {
     /// The sync log's record of `change`. `None` if other replicas can restore the table without knowing the key.
     pub(super) fn of(change: &Change) -> Option<Self> {
         let key = || Bytes::copy_from_slice(&change.key);
-        match change.table {
-            Table::Meta => Some(Self::Metadata { key: key(), record: change.record.clone() }),
-            Table::Registers => Some(Self::Vote { key: key() }),
-            Table::Keys
-            | Table::Hints
-            | Table::Clocks
-            | Table::Sums
-            | Table::Marks
-            | Table::Absences
-            | Table::Index
-            | Table::Journal => None,
+        match change.table.recovery_source() {
+            RecoverySource::SyncLog => Some(Self::Metadata { key: key(), record: change.record.clone() }),
+            RecoverySource::Acceptors => Some(Self::Vote { key: key() }),
+            RecoverySource::Repair => None,
         }
     }
 }
