@@ -1,10 +1,10 @@
 //! Requests at a constant rate, whatever becomes of them, and what became of each. Knows nothing of what is measured.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::{Client, Consistency, Context, RequestError};
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -32,7 +32,7 @@ pub(crate) struct Load {
 struct Log {
     answers: Vec<Answer>,
     /// When requests were due that have no answer yet.
-    under_way: SortedMap<u64, Instant>,
+    under_way: BTreeMap<u64, Instant>,
     contexts: Contexts,
 }
 

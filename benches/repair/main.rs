@@ -5,13 +5,13 @@
 //! is started again; and, as a control, stopped and started with its directory, for as long as the filling took. Nothing
 //! fails for being slow: it prints ratios. Latency counts from when a request was due.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use chinwag_client::Client;
-use chinwag_sorted::SortedSet;
 use clap::Parser;
 use tokio::time::{Instant, sleep};
 
@@ -204,7 +204,7 @@ async fn keys(member: &Client) -> Result<u64, Failed> {
 }
 
 /// The partitions of a member, each with another that it was found equal to since its start.
-async fn equal_pairs(member: &Client) -> Result<SortedSet<(u16, String)>, Failed> {
+async fn equal_pairs(member: &Client) -> Result<BTreeSet<(u16, String)>, Failed> {
     let pairs = member.anti_entropy(None).await?;
     let equal = pairs.into_iter().filter(|it| it.clean_ago_ms.is_some());
     Ok(equal.map(|it| (it.partition, it.member)).collect())

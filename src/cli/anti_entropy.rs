@@ -1,9 +1,9 @@
 //! `chinwag anti-entropy status`: when a member's partitions were last equal to those of others, and what repair has cost.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chinwag_client::wire::PairStatus;
-use chinwag_sorted::SortedMap;
 use serde_json::{Value as Json, json};
 
 use super::connection::{Connection, Output};
@@ -92,7 +92,7 @@ fn each(pairs: &[PairStatus]) -> String {
 }
 
 fn summary(pairs: &[PairStatus]) -> String {
-    let mut members: SortedMap<&str, (usize, PairStatus)> = SortedMap::new();
+    let mut members: BTreeMap<&str, (usize, PairStatus)> = BTreeMap::new();
     for pair in pairs {
         match members.get_mut(pair.member.as_str()) {
             None => drop(members.insert(&pair.member, (1, pair.clone()))),

@@ -1,9 +1,10 @@
 //! The `[buckets.NAME]` tables of a member's configuration file: what can be set of a bucket, and how it is written.
 
+use std::collections::BTreeMap;
+
 use chinwag_node::buckets::DEFAULT;
 use chinwag_node::membership::{Copies, CopiesError};
 use chinwag_node::{Bucket, Buckets, BucketsError, Kind};
-use chinwag_sorted::SortedMap;
 use serde::Deserialize;
 
 /// What one table can say.
@@ -36,7 +37,7 @@ pub(crate) enum BucketSettingsError {
 
 /// The buckets that the tables stand for.
 pub(crate) fn buckets(
-    tables: &SortedMap<String, toml::Table>,
+    tables: &BTreeMap<String, toml::Table>,
     last_write_wins: bool,
 ) -> Result<Buckets, BucketSettingsError> {
     let mut tables = tables.clone();
@@ -90,7 +91,7 @@ mod tests {
 
     #[derive(Debug, Deserialize)]
     struct File {
-        buckets: SortedMap<String, toml::Table>,
+        buckets: BTreeMap<String, toml::Table>,
     }
 
     fn read(toml: &str) -> Result<Buckets, String> {

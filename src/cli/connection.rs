@@ -1,5 +1,6 @@
 //! The flags every client command shares, and the client they make: whom to ask, with which secret, for how long.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,6 @@ use std::time::Duration;
 
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, Consistency, SetupError};
-use chinwag_sorted::SortedSet;
 
 use super::failure::{Explained, Failure};
 use super::output;
@@ -148,7 +148,7 @@ impl Connection {
 
     /// Whether the first member is a name that several machines answer to.
     pub(crate) fn is_first_ambiguous(&self) -> bool {
-        let (v4, v6): (SortedSet<_>, _) =
+        let (v4, v6): (BTreeSet<_>, _) =
             resolve(self.first()).unwrap_or_default().into_iter().partition(SocketAddr::is_ipv4);
         v4.len().max(v6.len()) > 1
     }

@@ -1,5 +1,6 @@
 //! What `observe --store` names: another store, or a cluster of chinwag's own that runs already.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -8,7 +9,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use chinwag_client::wire::MemberState;
 use chinwag_fuzz_net::Scenario;
 use chinwag_observer::lab::{NoStore, Store, StoreError, World, refuse_faults};
-use chinwag_sorted::SortedMap;
 
 use super::connection::{client_at, resolve_all};
 use super::failure::Failure;
@@ -81,7 +81,7 @@ impl Elsewhere {
             Self::Store(store) => return Ok(World::Elsewhere { store: store.clone(), directory }),
             Self::Cluster(addresses) => resolve_all(addresses)?,
         };
-        let mut clients = SortedMap::new();
+        let mut clients = BTreeMap::new();
         for member in client_at(secret, &addresses, TIMEOUT)?.members().await.map_err(read_failed)? {
             if member.state == MemberState::Alive {
                 clients.insert(member.name, client_at(secret, &[member.address], TIMEOUT)?);

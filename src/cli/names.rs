@@ -1,13 +1,13 @@
 //! The names that a member's seeds and its own address were given by. They are looked up for as long as it runs: what is behind a
 //! name may come late, or move. Refuses to join anybody; that is the member's.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use chinwag_node::Node;
-use chinwag_sorted::{SortedMap, SortedSet};
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -25,7 +25,7 @@ pub(super) struct Names {
     own: Option<String>,
     listen: SocketAddr,
     /// In order, so that all members find the same one first.
-    found: SortedMap<String, SortedSet<SocketAddr>>,
+    found: BTreeMap<String, BTreeSet<SocketAddr>>,
     /// What the member knows of them.
     told_seeds: Option<Vec<Option<SocketAddr>>>,
     told_own: Option<SocketAddr>,
@@ -34,8 +34,7 @@ pub(super) struct Names {
 impl Names {
     /// Looks names up for a member that listens at `listen`, until its `own` has an address.
     pub(super) async fn look_up(seeds: Vec<String>, own: Option<String>, listen: SocketAddr) -> Self {
-        let mut names =
-            Self { seeds, own, listen, found: SortedMap::new(), told_seeds: None, told_own: None };
+        let mut names = Self { seeds, own, listen, found: BTreeMap::new(), told_seeds: None, told_own: None };
         names.look().await;
         while names.own.is_some() && names.own().is_none() {
             sleep(INTERVAL_WAITING).await;
@@ -96,8 +95,8 @@ impl Names {
 }
 
 /// Of a name with addresses of both IP versions, those of the one that the member listens with.
-async fn addresses_of(name: &str, listen: SocketAddr) -> io::Result<SortedSet<SocketAddr>> {
-    let (alike, others): (SortedSet<_>, _) =
+async fn addresses_of(name: &str, listen: SocketAddr) -> io::Result<BTreeSet<SocketAddr>> {
+    let (alike, others): (BTreeSet<_>, _) =
         timeout(PATIENCE, lookup_host(name)).await??.partition(|it| it.is_ipv4() == listen.is_ipv4());
     Ok(if alike.is_empty() { others } else { alike })
 }

@@ -1,10 +1,10 @@
 //! `chinwag repair`: one round of anti-entropy on demand, and what it did.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use chinwag_client::wire::{NotCompared, RepairReport, RepairScope};
 use chinwag_client::{Client, RequestError};
-use chinwag_sorted::SortedSet;
 use futures_util::future::try_join_all;
 use serde_json::{Value as Json, json};
 
@@ -69,7 +69,7 @@ impl RepairCommand {
         let last = client.ring().await?.owners.len().saturating_sub(1);
         let last = u16::try_from(last).unwrap_or(u16::MAX);
         let (first, last) = self.partition.map_or((0, last), |partition| (partition, partition));
-        let peers: SortedSet<String> = match &self.with {
+        let peers: BTreeSet<String> = match &self.with {
             Some(peer) => [peer.clone()].into(),
             None => client.anti_entropy(self.partition).await?.into_iter().map(|pair| pair.member).collect(),
         };

@@ -1,10 +1,10 @@
 //! `chinwag status`: one screen for an operator, and waiting until it shows nothing under way.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chinwag_client::admin::{MemberStatus, Status};
 use chinwag_client::{Client, RequestError};
-use chinwag_sorted::SortedSet;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -78,7 +78,7 @@ async fn until(
     client: &Client,
     awaited: impl Fn(&Status) -> Option<Vec<String>>,
 ) -> Result<Status, RequestError> {
-    let (progress, mut told, mut failures) = (Progress::new(100), SortedSet::new(), 0);
+    let (progress, mut told, mut failures) = (Progress::new(100), BTreeSet::new(), 0);
     let outcome = loop {
         match client.status().await {
             Ok(status) => {

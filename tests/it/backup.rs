@@ -1,8 +1,8 @@
 //! Backups of members that run and that are stopped, directories restored from them, and looks into stopped directories.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use chinwag_sorted::SortedMap;
 use serde_json::Value as Json;
 
 use crate::cluster::Cluster;
@@ -39,8 +39,8 @@ fn text(path: &Path) -> &str {
 }
 
 /// Every file below a directory, with its contents and when it was changed last.
-fn files(path: &Path) -> SortedMap<PathBuf, (Vec<u8>, std::time::SystemTime)> {
-    let mut all = SortedMap::new();
+fn files(path: &Path) -> BTreeMap<PathBuf, (Vec<u8>, std::time::SystemTime)> {
+    let mut all = BTreeMap::new();
     for entry in std::fs::read_dir(path).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {

@@ -1,8 +1,7 @@
 //! Who may name whom: the manifests of the crates, and the folders of `node`, must say what ARCHITECTURE.md draws.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
-use chinwag_sorted::{SortedMap, SortedSet};
 
 use crate::pages::files;
 
@@ -21,16 +20,13 @@ const DRAWING: &[(&str, &[&str])] = &[
     ("client", &["membership", "protocol"]),
     ("protocol", &["consensus"]),
     ("allocator", &[]),
-    (FOR_ALL, &[]),
 ];
 
-/// What all may name beside: its maps and sets.
-const FOR_ALL: &str = "sorted";
 /// What tests may name beside: they ask a member as its clients do.
 const FOR_TESTS: &str = "client";
 
 /// The chinwag crates that a manifest depends on.
-fn named(manifest: &Path) -> SortedSet<String> {
+fn named(manifest: &Path) -> BTreeSet<String> {
     let text = std::fs::read_to_string(manifest).expect("every crate has a manifest");
     let manifest: toml::Table = text.parse().expect("cargo has read this manifest before");
     let of = |section: &str| {
@@ -39,26 +35,21 @@ fn named(manifest: &Path) -> SortedSet<String> {
         names.filter_map(|name| name.strip_prefix("chinwag-").map(str::to_owned)).collect::<Vec<_>>()
     };
     let for_tests = of("dev-dependencies").into_iter().filter(|name| name != FOR_TESTS);
-    of("dependencies")
-        .into_iter()
-        .chain(of("build-dependencies"))
-        .chain(for_tests)
-        .filter(|name| name != FOR_ALL)
-        .collect()
+    of("dependencies").into_iter().chain(of("build-dependencies")).chain(for_tests).collect()
 }
 
 #[test]
 fn manifests_follow_the_drawing() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folders: SortedSet<String> = std::fs::read_dir(root.join("crates"))
+    let folders: BTreeSet<String> = std::fs::read_dir(root.join("crates"))
         .unwrap()
         .map(|entry| entry.unwrap())
         .filter(|entry| entry.path().is_dir())
         .map(|entry| entry.file_name().into_string().unwrap())
         .collect();
-    let drawing: SortedMap<&str, SortedSet<String>> =
+    let drawing: BTreeMap<&str, BTreeSet<String>> =
         DRAWING.iter().map(|(name, may)| (*name, may.iter().map(|it| (*it).to_owned()).collect())).collect();
-    let drawn: SortedSet<String> =
+    let drawn: BTreeSet<String> =
         drawing.keys().filter(|name| **name != "chinwag").map(|name| (*name).to_owned()).collect();
     assert_eq!(folders, drawn, "every crate is in the drawing and nothing else is");
     for (name, may) in &drawing {
@@ -85,8 +76,8 @@ const PARTS: &[(&str, &[&str])] = &[
 #[test]
 fn parts_of_a_member_name_only_whom_they_may() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/node/src");
-    let folders: SortedSet<&str> = PARTS.iter().map(|(folder, _)| *folder).collect();
-    let mut named = SortedSet::new();
+    let folders: BTreeSet<&str> = PARTS.iter().map(|(folder, _)| *folder).collect();
+    let mut named = BTreeSet::new();
     for path in files(&root).iter().filter(|path| path.extension().is_some_and(|it| it == "rs")) {
         let part = path.strip_prefix(&root).unwrap().iter().next().unwrap().to_str().unwrap();
         if ["node", "node.rs", "lib.rs"].contains(&part) {

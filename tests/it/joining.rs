@@ -1,6 +1,6 @@
 //! Members that are told of one seed only, and what each then knows of the cluster.
 
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::cluster::Cluster;
 use crate::process::{satisfied, wait_until};
@@ -44,7 +44,7 @@ async fn every_member_knows_the_same_ring(cluster: &Cluster) {
     for range in ring["partitions"].as_array().unwrap() {
         assert_eq!(range["first"], next, "partitions follow each other: {ring}");
         next = range["last"].as_u64().unwrap() + 1;
-        let owners: SortedSet<&str> =
+        let owners: BTreeSet<&str> =
             range["owners"].as_array().unwrap().iter().map(|it| it.as_str().unwrap()).collect();
         assert!(owners.len() == 3 && owners.iter().all(|it| NAMES.contains(it)), "{range}");
     }

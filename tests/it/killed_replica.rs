@@ -1,11 +1,11 @@
 //! One of four members is killed under load: requests go on, none hangs, and the member, restarted, is brought up to
 //! date, by hints alone and by anti-entropy alone.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
 use chinwag_client::{Client, Consistency};
-use chinwag_sorted::{SortedMap, SortedSet};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -22,7 +22,7 @@ const KEYS_PER_PHASE: usize = 100;
 const ATTEMPTS_MAX: usize = 20;
 
 /// Acknowledged versions, by key. A key has several if a write of unknown outcome was repeated.
-type Acknowledged = SortedMap<String, WireDot>;
+type Acknowledged = BTreeMap<String, WireDot>;
 
 #[tokio::test]
 async fn hints_alone_bring_a_killed_replica_up_to_date() {
@@ -136,7 +136,7 @@ async fn hints(cluster: &Cluster) -> usize {
 async fn holds_all_it_owns(cluster: &Cluster, acknowledged: &Acknowledged) {
     cluster.all_alive().await;
     let client = cluster.client(&["a"]);
-    let mut owned = SortedSet::new();
+    let mut owned = BTreeSet::new();
     for (key, dot) in acknowledged {
         if client.locate(key.clone()).await.unwrap().owners.iter().any(|it| it == VICTIM) {
             owned.insert((key.clone(), *dot));
@@ -145,7 +145,7 @@ async fn holds_all_it_owns(cluster: &Cluster, acknowledged: &Acknowledged) {
     let missed = owned.iter().filter(|(key, _)| key.starts_with("after")).count();
     assert!(missed > 0, "the member owns something that was written while it was down");
     wait_until("the member holds every acknowledged write of its keys", async || {
-        let mut held = SortedSet::new();
+        let mut held = BTreeSet::new();
         for entry in cluster.dump(VICTIM).await.into_iter().filter(|it| it.hint_for.is_none()) {
             let key = String::from_utf8(entry.key.to_vec()).unwrap();
             held.extend(entry.versions.iter().map(|(dot, _)| (key.clone(), *dot)));

@@ -1,12 +1,12 @@
 //! Listings, batches, watches and updates, while members come and go.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::merge::{self, Counter, Merge};
 use chinwag_client::{Consistency, Keys, RequestError, UpdateError, Watch};
-use chinwag_sorted::SortedMap;
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
@@ -16,7 +16,7 @@ use crate::process::{LIMIT, Process, chinwag, satisfied, wait_until};
 /// What a watcher has been told.
 #[derive(Default)]
 pub(crate) struct Mirror {
-    pub(crate) keys: SortedMap<Bytes, Vec<Bytes>>,
+    pub(crate) keys: BTreeMap<Bytes, Vec<Bytes>>,
     pub(crate) resets: u32,
 }
 
@@ -78,7 +78,7 @@ async fn a_watch_goes_on_elsewhere_after_all_members_were_killed_and_begins_anew
     let mut mirror =
         Mirror { keys: first.entries.into_iter().map(|it| (it.key, it.values)).collect(), resets: 0 };
     // More than one excerpt, page or answer holds.
-    let expected = SortedMap::from_iter(
+    let expected = BTreeMap::from_iter(
         (0..1200).map(|it| (Bytes::from(format!("k/{it}")), vec![Bytes::from(vec![7; 2000])])),
     );
     assert!(

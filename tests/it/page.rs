@@ -126,7 +126,7 @@ async fn every_format_is_one_document_and_can_be_had_later() {
     assert!(csv.lines().all(|line| line.split(',').count() == 7), "{csv}");
 
     let summary = results.join("summary.json");
-    let mut later = chinwag_sorted::SortedMap::new();
+    let mut later = std::collections::BTreeMap::new();
     for format in ["csv", "json", "prometheus", "hdr"] {
         let mut command = chinwag();
         command.arg("report").arg(&summary).args(["--format", format]);

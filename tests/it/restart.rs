@@ -1,10 +1,10 @@
 //! Members that stop, in every way, and come back on their directories.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 
 use chinwag_client::wire::DumpEntry;
 use chinwag_client::{Client, Consistency, Value};
-use chinwag_sorted::SortedMap;
 use serde_json::Value as Json;
 
 use crate::cluster::Cluster;
@@ -51,13 +51,13 @@ async fn fill(client: &Client) {
 /// What a cluster holds and answers.
 #[derive(Debug, PartialEq)]
 struct Snapshot {
-    dumps: SortedMap<&'static str, Vec<DumpEntry>>,
+    dumps: BTreeMap<&'static str, Vec<DumpEntry>>,
     answers: Vec<Value>,
 }
 
 impl Snapshot {
     async fn take(cluster: &Cluster) -> Self {
-        let mut dumps = SortedMap::new();
+        let mut dumps = BTreeMap::new();
         for name in NAMES {
             dumps.insert(name, cluster.dump(name).await);
         }

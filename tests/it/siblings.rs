@@ -1,7 +1,8 @@
 //! Concurrent writes become siblings, one context covers them, and each member shows what it holds itself.
 
+use std::collections::BTreeSet;
+
 use chinwag_client::wire::DumpEntry;
-use chinwag_sorted::SortedSet;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -10,7 +11,7 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const KEY: &str = "cart";
 
 /// The values of an answer to get.
-fn values(got: &Value) -> SortedSet<&str> {
+fn values(got: &Value) -> BTreeSet<&str> {
     got["siblings"].as_array().unwrap().iter().map(|it| it["value"].as_str().unwrap()).collect()
 }
 
@@ -27,7 +28,7 @@ async fn two_blind_puts_are_siblings_until_a_context_covers_them() {
     cluster.run("a", &["put", KEY, "tea", "--consistency", "all"]).await.text();
     cluster.run("b", &["put", KEY, "milk", "--consistency", "all"]).await.text();
     let got = cluster.run("c", &["get", KEY, "--json"]).await.json();
-    assert_eq!(values(&got), SortedSet::from(["milk", "tea"]));
+    assert_eq!(values(&got), BTreeSet::from(["milk", "tea"]));
     every_member_shows_its_own(&cluster, &["milk", "tea"]).await;
 
     let both = got["context"].as_str().unwrap();
@@ -35,7 +36,7 @@ async fn two_blind_puts_are_siblings_until_a_context_covers_them() {
     cluster.run("d", &put).await.text();
     for name in NAMES {
         let got = cluster.run(name, &["get", KEY, "--json"]).await.json();
-        assert_eq!(values(&got), SortedSet::from(["tea with milk"]), "through {name}");
+        assert_eq!(values(&got), BTreeSet::from(["tea with milk"]), "through {name}");
     }
     every_member_shows_its_own(&cluster, &["tea with milk"]).await;
 
@@ -53,7 +54,7 @@ async fn every_member_shows_its_own(cluster: &Cluster, wanted: &[&str]) {
         if is_owner {
             assert_eq!(local.code, Some(0), "{local:?}");
             assert_eq!(values(&local.json()), wanted.iter().copied().collect(), "{name} itself");
-            let held: SortedSet<_> = held(&dump).into_iter().collect();
+            let held: BTreeSet<_> = held(&dump).into_iter().collect();
             assert_eq!(held, wanted.iter().map(|it| Some(it.as_bytes())).collect(), "{name} dumps");
         } else {
             assert_eq!(local.code, Some(1), "{local:?}");
@@ -65,7 +66,7 @@ async fn every_member_shows_its_own(cluster: &Cluster, wanted: &[&str]) {
 async fn delete_needs_a_context(cluster: &Cluster) {
     cluster.run("a", &["delete", KEY]).await.assert_failed(2, &["a delete needs the context", "chinwag get"]);
     let before = cluster.run("a", &["get", KEY, "--json"]).await.json();
-    assert_eq!(values(&before), SortedSet::from(["tea with milk"]), "nothing was deleted");
+    assert_eq!(values(&before), BTreeSet::from(["tea with milk"]), "nothing was deleted");
 
     let context = before["context"].as_str().unwrap();
     cluster.run("b", &["delete", KEY, "--context", context, "--consistency", "all"]).await.text();

@@ -1,6 +1,7 @@
 //! The connections of a client: to its contact, the first of the members it was given that answers, and to owners of keys, once
 //! `route` knows the way. Refuses to judge answers.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,6 @@ use chinwag_protocol::codec;
 use chinwag_protocol::credential::{DialError, Role};
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::wire::{Request, Response};
-use chinwag_sorted::SortedMap;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -58,7 +58,7 @@ impl Contacts {
 #[derive(Debug, Default)]
 struct Owners {
     routes: Routes,
-    connected: SortedMap<SocketAddr, Arc<Contact>>,
+    connected: BTreeMap<SocketAddr, Arc<Contact>>,
 }
 
 /// A member that is connected to.

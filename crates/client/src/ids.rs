@@ -1,7 +1,8 @@
 //! The ids of a client's changes of registers. A member gives the first, with its time and a random number; the client counts on.
 
+use std::collections::BTreeSet;
+
 use chinwag_protocol::register::OperationId;
-use chinwag_sorted::SortedSet;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -16,7 +17,7 @@ struct Counting {
     /// What time it was for the cluster at a moment.
     clock: (u64, Instant),
     /// When the changes were born that are under way.
-    open: SortedSet<u64>,
+    open: BTreeSet<u64>,
 }
 
 /// The id of a change that is under way. Once this is dropped, registers may forget what came of the change.
@@ -34,7 +35,7 @@ impl Ids {
         self.0.lock().get_or_insert_with(|| Counting {
             last: first,
             clock: (first.born, Instant::now()),
-            open: SortedSet::new(),
+            open: BTreeSet::new(),
         });
     }
 

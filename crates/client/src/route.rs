@@ -1,12 +1,12 @@
 //! Whom to ask for a key: what a client has learned of who owns what, and where it has tried to connect. Refuses to connect or
 //! to ask: it is told what is open and what time it is, and says what is to be done.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use chinwag_membership::{KeySpace, Partitioner, Partitions};
 use chinwag_protocol::wire::{MemberInfo, RingInfo};
-use chinwag_sorted::SortedMap;
 use tokio::time::Instant;
 
 /// The ring is learned anew once it is older than this, and an address is not tried again sooner.
@@ -18,9 +18,9 @@ const FRESH_IN_DOUBT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     /// By bucket.
-    rings: SortedMap<Option<String>, Learned>,
+    rings: BTreeMap<Option<String>, Learned>,
     /// When it was last tried to connect to an address.
-    tried: SortedMap<SocketAddr, Instant>,
+    tried: BTreeMap<SocketAddr, Instant>,
 }
 
 /// The ring of a bucket.
@@ -126,7 +126,7 @@ impl Ring {
             }
             ring.owners.truncate(1);
         }
-        let addresses: SortedMap<_, _> = members.iter().map(|it| (&it.name, it.address)).collect();
+        let addresses: BTreeMap<_, _> = members.iter().map(|it| (&it.name, it.address)).collect();
         Some(Self {
             key_space: if ring.integer_keys { KeySpace::Integers } else { KeySpace::Bytes },
             partitioner: ring.partitioner.parse().ok()?,

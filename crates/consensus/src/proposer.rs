@@ -1,16 +1,16 @@
 //! One ballot of one proposer: counts answers. Which value is proposed is the caller's.
 
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::acceptor::{Answer, Ask, Ballot};
 
 /// One ballot, and at most one value. Answers may come late, twice, or from strangers; they must be to this ballot.
 #[derive(Debug)]
 pub struct Proposal<V> {
-    acceptors: SortedSet<u64>,
+    acceptors: BTreeSet<u64>,
     at: Ballot,
     /// Who has agreed in the present phase.
-    agreed: SortedSet<u64>,
+    agreed: BTreeSet<u64>,
     phase: Phase<V>,
 }
 
@@ -41,13 +41,13 @@ pub enum Next<V> {
 
 impl<V: Clone> Proposal<V> {
     /// Begins a ballot; returns it with what all `acceptors` are to be asked.
-    pub fn prepare(acceptors: SortedSet<u64>, at: Ballot) -> (Self, Ask<V>) {
-        (Self { acceptors, at, agreed: SortedSet::new(), phase: Phase::Preparing(None) }, Ask::Prepare(at))
+    pub fn prepare(acceptors: BTreeSet<u64>, at: Ballot) -> (Self, Ask<V>) {
+        (Self { acceptors, at, agreed: BTreeSet::new(), phase: Phase::Preparing(None) }, Ask::Prepare(at))
     }
 
     /// Takes up a ballot that a majority has promised before: [`propose`](Self::propose) is next.
-    pub(crate) fn resume(acceptors: SortedSet<u64>, at: Ballot) -> Self {
-        Self { acceptors, at, agreed: SortedSet::new(), phase: Phase::Prepared }
+    pub(crate) fn resume(acceptors: BTreeSet<u64>, at: Ballot) -> Self {
+        Self { acceptors, at, agreed: BTreeSet::new(), phase: Phase::Prepared }
     }
 
     pub(crate) const fn ballot(&self) -> Ballot {

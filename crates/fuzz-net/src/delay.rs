@@ -3,8 +3,8 @@
 //! One thread for a whole process: measured at 100,000 packets a second, it costs less per packet than a task on a timer
 //! wheel and is late by tens of microseconds, where a task under QUIC's load is late by one to two milliseconds.
 
-use chinwag_sorted::SortedMap;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
@@ -44,7 +44,7 @@ struct Shared<T> {
 #[derive(Debug)]
 struct Queue<T> {
     /// By due time, then by order of arrival.
-    parcels: SortedMap<(Instant, u64), T>,
+    parcels: BTreeMap<(Instant, u64), T>,
     arrivals: u64,
     bytes: usize,
     closed: bool,
@@ -133,7 +133,7 @@ impl<T: Parcel> Shared<T> {
 
 impl<T: Parcel> Queue<T> {
     fn new() -> Self {
-        Self { parcels: SortedMap::new(), arrivals: 0, bytes: 0, closed: false }
+        Self { parcels: BTreeMap::new(), arrivals: 0, bytes: 0, closed: false }
     }
 
     fn insert(&mut self, due: Instant, parcel: T) -> Result<(), T> {

@@ -1,20 +1,21 @@
 //! Owns what has been asked of the network, by the names of nodes. Refuses packets, links and threads: it only answers
 //! what is in force between two nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::faults::LinkFaults;
 use crate::selector::Selector;
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// The faults in force. Nodes need not exist yet: whoever joins is treated as its name asks.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// The last rule that matches a link wins.
     rules: Vec<Rule>,
-    partition: Vec<SortedSet<String>>,
+    partition: Vec<BTreeSet<String>>,
     blocks: Vec<(Selector, Selector)>,
-    unplugged: SortedSet<String>,
+    unplugged: BTreeSet<String>,
     /// Until when each node is held, in nanoseconds; past times too.
-    paused: SortedMap<String, u64>,
+    paused: BTreeMap<String, u64>,
 }
 
 #[derive(Debug)]
@@ -35,7 +36,7 @@ impl Plan {
         self.rules.clear();
     }
 
-    pub(crate) fn partition(&mut self, groups: Vec<SortedSet<String>>) {
+    pub(crate) fn partition(&mut self, groups: Vec<BTreeSet<String>>) {
         self.partition = groups;
     }
 
@@ -103,7 +104,7 @@ mod tests {
         LinkFaults { drop, ..LinkFaults::default() }
     }
 
-    fn groups(groups: &[&[&str]]) -> Vec<SortedSet<String>> {
+    fn groups(groups: &[&[&str]]) -> Vec<BTreeSet<String>> {
         groups.iter().map(|group| group.iter().map(ToString::to_string).collect()).collect()
     }
 

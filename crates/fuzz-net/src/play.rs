@@ -6,7 +6,7 @@ use crate::disk::DiskFault;
 use crate::scenario::{Action, RingChange, Scenario, Step};
 use crate::selector::Selector;
 use crate::table::FaultTable;
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::time::{Instant, sleep_until};
@@ -151,7 +151,7 @@ pub async fn play<H: Host>(
         return Err(PlayError::NotDrawn);
     }
     let start = Instant::now();
-    let mut clocks = SortedMap::new();
+    let mut clocks = BTreeMap::new();
     table.set_links(&Selector::All, &Selector::All, scenario.links().clone());
     for step in scenario.steps() {
         host.wait_until(start + step.at()).await.map_err(PlayError::Supervise)?;
@@ -167,7 +167,7 @@ async fn take<H: Host>(
     step: &Step,
     table: &FaultTable,
     host: &mut H,
-    clocks: &mut SortedMap<String, ClockOffset>,
+    clocks: &mut BTreeMap<String, ClockOffset>,
 ) -> Result<(), PlayError<H::Error>> {
     let at = step.at();
     match step.action() {

@@ -3,7 +3,7 @@
 
 use crate::link::Verdict;
 use crate::table::{Ends, FaultTable, NodeId};
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -106,7 +106,7 @@ impl Drop for TcpRelay {
 enum Way {
     Only(Far),
     /// Where their first bytes say, by the addresses that can stand there.
-    Asked(SortedMap<SocketAddr, Far>),
+    Asked(BTreeMap<SocketAddr, Far>),
 }
 
 /// The other end.

@@ -13,8 +13,8 @@ use crate::faults::LinkFaults;
 use crate::nemesis::{Field, Nemesis};
 use crate::plan::Plan;
 use crate::selector::Selector;
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -243,7 +243,7 @@ impl Scenario {
         let mut drawn = Self { seed, nemesis: None, disk: self.disk(), ..self.clone() };
         let Some(nemesis) = &self.nemesis else { return drawn };
         let nodes =
-            nodes.into_iter().map(Into::into).collect::<SortedSet<_>>().into_iter().collect::<Vec<_>>();
+            nodes.into_iter().map(Into::into).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>();
         let quiet_begins = self.duration - nemesis.quiet;
         let field = Field { seed, nodes: &nodes, links: &self.links, end: quiet_begins, calm: &[] };
         let line = nemesis.line;
@@ -252,7 +252,7 @@ impl Scenario {
         let phase = Some(QUIET.to_owned());
         drawn.steps.push(Step { at: quiet_begins, phase, action: Action::Heal, line });
         // A clock that has jumped twice is set right once.
-        drawn.without_faults(&SortedSet::new())
+        drawn.without_faults(&BTreeSet::new())
     }
 
     /// The scenario in TOML, as [`parse`](Self::parse) reads it.
@@ -270,7 +270,7 @@ impl Scenario {
         &self,
         known: impl IntoIterator<Item = S>,
     ) -> Result<(), ScenarioError> {
-        let known: SortedSet<String> = known.into_iter().map(|name| name.as_ref().to_owned()).collect();
+        let known: BTreeSet<String> = known.into_iter().map(|name| name.as_ref().to_owned()).collect();
         for step in &self.steps {
             if let Some(node) = step.action.nodes().into_iter().find(|&node| !known.contains(node)) {
                 let problem =
@@ -323,7 +323,7 @@ impl Scenario {
     /// is on; of several labels at one time the last counts.
     #[must_use]
     pub fn phases(&self) -> Vec<Phase<'_>> {
-        let mut starts = SortedMap::from([(Duration::ZERO, self.phase.as_str())]);
+        let mut starts = BTreeMap::from([(Duration::ZERO, self.phase.as_str())]);
         starts.extend(self.steps.iter().filter_map(|step| Some((step.at, step.phase()?))));
         let ends = starts.keys().copied().skip(1).chain([self.duration]).collect::<Vec<_>>();
         let phases =
@@ -339,7 +339,7 @@ impl Scenario {
     #[must_use]
     pub fn last_heal(&self) -> Option<Duration> {
         let mut cut = false;
-        let mut down = SortedSet::new();
+        let mut down = BTreeSet::new();
         let mut paused_until = None;
         let mut last_heal = None;
         for step in &self.steps {
@@ -405,7 +405,7 @@ impl Scenario {
     }
 
     fn check_order(&self) -> Result<(), ScenarioError> {
-        let mut down = SortedMap::new();
+        let mut down = BTreeMap::new();
         for step in &self.steps {
             let is_down = |node: &String| down.get(node).map(|&crashed_line| (node.clone(), crashed_line));
             let problem =

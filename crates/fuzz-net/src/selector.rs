@@ -1,8 +1,8 @@
 //! Owns the choice of nodes a fault applies to. Refuses to know which nodes exist.
 
-use chinwag_sorted::SortedSet;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// Which nodes a fault applies to. In TOML: `"all"`, one name, or a list of names.
@@ -11,7 +11,7 @@ pub enum Selector {
     /// Every node, also those that join later.
     All,
     /// The nodes of these names; a name may belong to a node that does not exist yet.
-    Nodes(SortedSet<String>),
+    Nodes(BTreeSet<String>),
 }
 
 /// What a selector calls every node; no node can have this name in a scenario.
@@ -78,7 +78,7 @@ impl<'de> Deserialize<'de> for Selector {
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Selector, A::Error> {
-                let mut names = SortedSet::new();
+                let mut names = BTreeSet::new();
                 while let Some(name) = seq.next_element::<String>()? {
                     names.insert(name);
                 }

@@ -4,10 +4,10 @@
 use crate::delay::{DelayLine, Parcel, SharedLine};
 use crate::link::Verdict;
 use crate::table::{Ends, FaultTable, Gate, NodeId, Route};
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -254,8 +254,8 @@ pub(crate) fn segments<'a>(transmit: &Transmit<'a>) -> impl Iterator<Item = &'a 
 
 /// What is left of a burst, as it arrives: a burst again for every time at which some of its packets do, mostly one. Only
 /// the last packet of a burst may be short, and it can only be the last of those it arrives with.
-fn survivors(transmit: &Transmit<'_>, verdicts: &[Verdict]) -> SortedMap<Duration, Vec<u8>> {
-    let mut bursts = SortedMap::<_, Vec<u8>>::new();
+fn survivors(transmit: &Transmit<'_>, verdicts: &[Verdict]) -> BTreeMap<Duration, Vec<u8>> {
+    let mut bursts = BTreeMap::<_, Vec<u8>>::new();
     for (segment, verdict) in segments(transmit).zip(verdicts) {
         if let Verdict::Deliver { after, corruption, .. } = *verdict {
             let burst = bursts.entry(after).or_default();

@@ -6,9 +6,9 @@ use crate::link::{Link, LinkStats, Verdict, nanos};
 use crate::plan::Plan;
 use crate::selector::Selector;
 use crate::watch::{Condition, Fate, LinkChange, Passage, Watch};
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -80,10 +80,10 @@ struct State {
     seed: u64,
     plan: Plan,
     nodes: Vec<Node>,
-    ids: SortedMap<Arc<str>, NodeId>,
-    addresses: SortedMap<SocketAddr, NodeId>,
+    ids: BTreeMap<Arc<str>, NodeId>,
+    addresses: BTreeMap<SocketAddr, NodeId>,
     /// One for each ordered pair of different nodes.
-    links: SortedMap<(NodeId, NodeId), Link>,
+    links: BTreeMap<(NodeId, NodeId), Link>,
     /// Boxed, as hardly any table has one.
     watch: Option<Box<Watch>>,
 }
@@ -107,9 +107,9 @@ impl FaultTable {
             seed,
             plan: Plan::default(),
             nodes: Vec::new(),
-            ids: SortedMap::new(),
-            addresses: SortedMap::new(),
-            links: SortedMap::new(),
+            ids: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            links: BTreeMap::new(),
             watch: None,
         };
         Self(Arc::new(Shared { start: Instant::now(), state: Mutex::new(state) }))

@@ -4,8 +4,7 @@
 use crate::faults::LinkFaults;
 use crate::link::{Verdict, nanos};
 use crate::table::NodeId;
-use chinwag_sorted::SortedMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -79,8 +78,8 @@ type Ends = (NodeId, NodeId);
 /// What is remembered of a table's links.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    packets: SortedMap<Ends, Recent>,
-    conditions: SortedMap<Ends, Condition>,
+    packets: BTreeMap<Ends, Recent>,
+    conditions: BTreeMap<Ends, Condition>,
     changes: Vec<(u64, Ends, Condition)>,
 }
 

@@ -1,10 +1,10 @@
 //! How much a client may take, and for how long.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 
 /// Of a request's line and headers: room for the longest key and session.
@@ -47,7 +47,7 @@ impl From<IpAddr> for Peer {
 pub(crate) struct Pool {
     size: usize,
     /// In all, and by each.
-    taken: Mutex<(usize, SortedMap<Peer, usize>)>,
+    taken: Mutex<(usize, BTreeMap<Peer, usize>)>,
 }
 
 /// A part of a pool, until it is dropped.

@@ -1,10 +1,10 @@
 //! What a gateway counts and measures of itself.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_client::metrics::{Histogram, Metric, MetricKind, sample};
-use chinwag_sorted::SortedMap;
 use hyper::http::StatusCode;
 use parking_lot::Mutex;
 
@@ -14,7 +14,7 @@ use crate::routes::ROUTES;
 pub(crate) struct Meters {
     /// In the order of the routes.
     durations: Vec<Histogram>,
-    statuses: Mutex<SortedMap<StatusCode, u64>>,
+    statuses: Mutex<BTreeMap<StatusCode, u64>>,
     pub(crate) turned_away: AtomicU64,
 }
 

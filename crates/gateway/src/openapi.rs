@@ -1,8 +1,8 @@
 //! The OpenAPI 3.1 document: the table of routes, with the schemas of the types that are sent.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use chinwag_sorted::SortedMap;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value as Json, json};
@@ -58,7 +58,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
     route.answers.iter().for_each(|&Reply(status, description, bodies, headers)| {
         respond(status, description, bodies, headers)
     });
-    let mut by_status = SortedMap::<_, Vec<Code>>::new();
+    let mut by_status = BTreeMap::<_, Vec<Code>>::new();
     problems.into_iter().for_each(|it| by_status.entry(it.meaning().0.as_u16()).or_default().push(it));
     for (status, codes) in by_status {
         let lines: Vec<_> = codes.iter().map(|it| format!("{}: {}", json!(it), it.meaning().1)).collect();

@@ -1,5 +1,6 @@
 //! Listens, and serves connections until it is stopped. Refuses to speak without TLS and tokens anywhere but on loopback.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,6 @@ use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use rustls::pki_types::pem;
 use tokio::net::TcpListener;
@@ -92,7 +92,7 @@ pub(crate) struct Shared {
     pub(crate) memory: Arc<Pool>,
     pub(crate) meters: Meters,
     /// No bucket goes, and none changes its kind.
-    kinds: Mutex<SortedMap<String, BucketKind>>,
+    kinds: Mutex<BTreeMap<String, BucketKind>>,
     pub(crate) stop: CancellationToken,
     tasks: TaskTracker,
 }

@@ -6,7 +6,7 @@
 //! beginning of any call in it. Its zone lies between the two: forward if `f < m`, when the value must have been there from
 //! `f` to `m`; otherwise backward, when one moment between `m` and `f` is enough. Equal times are no order.
 
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 
 pub(crate) mod search;
 pub(crate) mod two;
@@ -102,7 +102,7 @@ impl Clusters {
     /// Gathers calls by value. Writes of unknown outcome that nobody read are left out: nothing says that they happened.
     pub(crate) fn of(calls: &[Call]) -> Result<Self, NotUnique> {
         let initial = Cluster { write: None, start: BEFORE, f: BEFORE, f_id: None, m: BEFORE, m_id: None };
-        let mut by_value = SortedMap::from([(ABSENT, (initial, true))]);
+        let mut by_value = BTreeMap::from([(ABSENT, (initial, true))]);
         let mut unwritten = None;
         for call in calls {
             let Action::Write(value) = call.action else { continue };

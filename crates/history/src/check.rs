@@ -5,11 +5,12 @@
 //! [`Model::Register`] a read misses a write only if that began after the returned version's write had ended, or after a
 //! read that returned it had. A session asks one thing at a time; its operations are in order of the time sent.
 
+use std::collections::BTreeSet;
+
 use crate::history::{Level, Model};
 use crate::import::Interpretation;
 use crate::ledger::Ledger;
 use crate::metrics::millis;
-use chinwag_sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 mod anomaly;
@@ -49,7 +50,7 @@ pub struct Settings {
     /// How values come about.
     pub model: Model,
     /// The metrics wanted; none for all that the model has.
-    pub only: Option<SortedSet<Metric>>,
+    pub only: Option<BTreeSet<Metric>>,
     /// The most steps to look for a key's linear order.
     pub budget: u64,
     /// The seed of what is drawn for intervals.
@@ -166,7 +167,7 @@ impl Report {
         let count = |of: fn(&crate::ledger::Entry) -> bool| {
             ledger.entries().iter().filter(|entry| of(entry)).count() as u64
         };
-        let sessions: SortedSet<u32> = ledger.entries().iter().map(|entry| entry.session).collect();
+        let sessions: BTreeSet<u32> = ledger.entries().iter().map(|entry| entry.session).collect();
         Self {
             model: settings.model,
             operations: ledger.len() as u64,

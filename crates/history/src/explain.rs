@@ -4,9 +4,9 @@
 
 use crate::history::{History, Kind, Leg, Level, Operation};
 use crate::metrics::{Evidence, Judge, Order, Slot, sweep};
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 mod cause;
 mod holders;
@@ -136,7 +136,7 @@ pub fn worst(history: &History, count: usize) -> Vec<Explanation> {
 /// One of the worst stale reads for each kind of cause that there is among them, the worst first.
 #[must_use]
 pub fn worst_by_cause(history: &History) -> Vec<Explanation> {
-    let mut seen = SortedSet::new();
+    let mut seen = BTreeSet::new();
     let mut reads = worst(history, CANDIDATES);
     reads.retain(|read| seen.insert(read.cause.why));
     reads
@@ -190,7 +190,7 @@ impl Explanation {
             |slot: &Slot| !missed.iter().any(|it| it != slot && order.known_by(*it).contains(*slot));
         let last: Vec<_> = missed.iter().copied().filter(is_last).map(|slot| holders.of(slot)).collect();
 
-        let mut replicas: SortedMap<&str, Replica> = SortedMap::new();
+        let mut replicas: BTreeMap<&str, Replica> = BTreeMap::new();
         for leg in &write.legs {
             replicas.entry(&leg.replica).or_default().write = Some(leg.clone());
         }

@@ -5,7 +5,7 @@
 //! compared as EDN compares them, and events come in the order of the file: what it says of time only measures.
 
 use crate::history::{Dot, History, Kind, Level, Model, Operation, Outcome, Version};
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read as _};
 
 mod appends;
@@ -249,7 +249,7 @@ impl Imported {
     /// Whether some key was written the same value more than once, so that a read of it may be of either write.
     #[must_use]
     pub fn repeats_values(&self) -> bool {
-        let mut written = SortedSet::new();
+        let mut written = BTreeSet::new();
         let possible = self.calls.iter().filter(|call| call.ending != Ending::Failed);
         possible.filter_map(|call| Some((&call.key, call.act.written()?))).any(|write| !written.insert(write))
     }

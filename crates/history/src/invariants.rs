@@ -1,10 +1,11 @@
 //! What must never be in a history, given what the replicas hold once the run is over and quiet. Each check is a function
 //! that names what it found; it trusts clients and replicas' contents, and no clock of the store.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::history::{Dot, Kind, Level, Model, Operation, Outcome, Version};
 use crate::ledger::Ledger;
 use crate::metrics::{Evidence, Judge, Order, Slots, sweep};
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 mod causality;
@@ -19,7 +20,7 @@ pub use latest::undone_by_older;
 #[serde(transparent)]
 pub struct FinalState {
     /// By replica name. A replica that could not be asked is not here, and counts as holding nothing.
-    pub replicas: SortedMap<String, SortedMap<String, SortedSet<Version>>>,
+    pub replicas: BTreeMap<String, BTreeMap<String, BTreeSet<Version>>>,
 }
 
 /// The rules a history is held to.
@@ -88,7 +89,7 @@ pub struct Violation {
 impl FinalState {
     /// What the owners given of each key hold.
     #[must_use]
-    pub fn of_owners(&self, owners: &SortedMap<String, Vec<String>>) -> Self {
+    pub fn of_owners(&self, owners: &BTreeMap<String, Vec<String>>) -> Self {
         let mut owned = self.clone();
         for (replica, keys) in owned.replicas.iter_mut() {
             keys.retain(|key, _| owners.get(key).is_some_and(|owners| owners.contains(replica)));
@@ -97,12 +98,12 @@ impl FinalState {
     }
 
     /// Every version of a key that any replica holds.
-    fn held(&self, key: &str) -> SortedSet<&Version> {
+    fn held(&self, key: &str) -> BTreeSet<&Version> {
         self.replicas.values().filter_map(|keys| keys.get(key)).flatten().collect()
     }
 
-    fn by_key(&self) -> SortedMap<&str, Held<'_>> {
-        let mut held: SortedMap<&str, Held<'_>> = SortedMap::new();
+    fn by_key(&self) -> BTreeMap<&str, Held<'_>> {
+        let mut held: BTreeMap<&str, Held<'_>> = BTreeMap::new();
         for (replica, keys) in &self.replicas {
             for (key, versions) in keys {
                 held.entry(key).or_default().extend(versions.iter().map(|it| (replica.as_str(), it)));
@@ -158,7 +159,7 @@ pub fn of_siblings(
 }
 
 fn lost_on_key(key: &str, order: &Order<'_>, state: &FinalState, disks_lost: usize) -> Vec<Violation> {
-    let held: SortedSet<_> =
+    let held: BTreeSet<_> =
         state.held(key).into_iter().filter_map(|version| order.slot_of(version)).collect();
     let deletes = order.writes().filter(|(_, write)| write.kind == Kind::Delete).map(|(slot, _)| slot);
     // One whose tombstone is held knows that, so it is not among these; it is kept for being held.
@@ -196,7 +197,7 @@ pub fn missed_by_quorums(ledger: &Ledger, until: u64) -> Vec<Violation> {
     for (key, operations) in ledger.by_key() {
         let order = Order::new(operations.iter().collect(), Evidence::ReturnedOrCovered);
         let Judge { reads, mut acknowledged, .. } = Judge::new(&order);
-        let writes: SortedMap<_, _> = order.writes().collect();
+        let writes: BTreeMap<_, _> = order.writes().collect();
         acknowledged.retain(|(_, slot)| is_quorum(writes[slot]));
         let read = |at: usize| order.operations()[at];
         let judged = reads.into_iter().filter(|&at| is_quorum(read(at)) && read(at).done <= Some(until));
@@ -249,7 +250,7 @@ pub fn values_nobody_wrote(ledger: &Ledger, state: &FinalState) -> Vec<Violation
 
 fn strange_on_key(key: &str, operations: &[Operation], held: &[(&str, &Version)]) -> Vec<Violation> {
     let puts = operations.iter().filter(|op| op.kind == Kind::Put);
-    let puts: SortedMap<&str, &Operation> =
+    let puts: BTreeMap<&str, &Operation> =
         puts.filter_map(|put| Some((put.value.as_deref()?, put))).collect();
     let check = |version: &Version, read: Option<&Operation>, by: &str| {
         let value = version.value.as_deref()?;
@@ -275,13 +276,13 @@ fn strange_on_key(key: &str, operations: &[Operation], held: &[(&str, &Version)]
 /// Keys whose owners do not all hold the same versions, for the owners given of each key. A key that only has tombstones
 /// is as good as none: owners remove them each in their own time.
 #[must_use]
-pub fn not_converged(state: &FinalState, owners: &SortedMap<String, Vec<String>>) -> Vec<Violation> {
-    let nothing = SortedSet::new();
+pub fn not_converged(state: &FinalState, owners: &BTreeMap<String, Vec<String>>) -> Vec<Violation> {
+    let nothing = BTreeSet::new();
     let violation = |(key, owners): (&String, &Vec<String>)| {
         let held =
             |owner: &String| state.replicas.get(owner).and_then(|keys| keys.get(key)).unwrap_or(&nothing);
         let held = |owner: &String| Some(held(owner)).filter(|it| !is_deleted(it)).unwrap_or(&nothing);
-        let mut alike: SortedMap<&SortedSet<Version>, Vec<&str>> = SortedMap::new();
+        let mut alike: BTreeMap<&BTreeSet<Version>, Vec<&str>> = BTreeMap::new();
         for owner in owners {
             alike.entry(held(owner)).or_default().push(owner);
         }
@@ -297,11 +298,11 @@ pub fn not_converged(state: &FinalState, owners: &SortedMap<String, Vec<String>>
     owners.iter().filter_map(violation).collect()
 }
 
-fn is_deleted(versions: &SortedSet<Version>) -> bool {
+fn is_deleted(versions: &BTreeSet<Version>) -> bool {
     versions.iter().all(|version| version.value.is_none())
 }
 
-fn listed(versions: &SortedSet<Version>) -> String {
+fn listed(versions: &BTreeSet<Version>) -> String {
     let names = versions.iter().map(|version| version.value.as_deref().unwrap_or("a tombstone"));
     if versions.is_empty() { "nothing".to_owned() } else { names.collect::<Vec<_>>().join(" and ") }
 }
@@ -315,7 +316,7 @@ pub fn dots_naming_two_values<P: Ord>(
     partition_of: impl Fn(&str) -> P,
 ) -> Vec<Violation> {
     let held = state.by_key();
-    let mut partitions: SortedMap<P, SortedMap<&str, Option<usize>>> = SortedMap::new();
+    let mut partitions: BTreeMap<P, BTreeMap<&str, Option<usize>>> = BTreeMap::new();
     let told = (0..ledger.keys()).map(|number| (ledger.key(number), Some(number)));
     for (key, number) in held.keys().map(|key| (*key, None)).chain(told) {
         partitions.entry(partition_of(key)).or_default().insert(key, number);
@@ -326,11 +327,11 @@ pub fn dots_naming_two_values<P: Ord>(
 /// [`dots_naming_two_values`] in one partition, of whose keys it takes the numbers they have in the ledger.
 fn doubles_among(
     ledger: &Ledger,
-    held: &SortedMap<&str, Held<'_>>,
-    keys: &SortedMap<&str, Option<usize>>,
+    held: &BTreeMap<&str, Held<'_>>,
+    keys: &BTreeMap<&str, Option<usize>>,
 ) -> Vec<Violation> {
     type Named<'a> = (&'a str, Option<String>);
-    let mut named: SortedMap<Dot, SortedMap<Named<'_>, SortedSet<u64>>> = SortedMap::new();
+    let mut named: BTreeMap<Dot, BTreeMap<Named<'_>, BTreeSet<u64>>> = BTreeMap::new();
     let mut name = |key, dot: Dot, value: &Option<String>, operation: Option<u64>| {
         named.entry(dot).or_default().entry((key, value.clone())).or_default().extend(operation);
     };
@@ -358,7 +359,7 @@ fn doubles_among(
             Violation {
                 invariant: Invariant::DotUnique,
                 key: values.keys().next().map_or_else(String::new, |(key, _)| (*key).to_owned()),
-                operations: values.into_values().flatten().collect::<SortedSet<u64>>().into_iter().collect(),
+                operations: values.into_values().flatten().collect::<BTreeSet<u64>>().into_iter().collect(),
                 what: format!("dot ({}, {}) names {names}", dot.actor, dot.seq),
             }
         })

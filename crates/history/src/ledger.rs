@@ -4,9 +4,8 @@
 use crate::history::{
     Dot, Header, History, HistoryReader, Model, Operation, Outcome, ReadError, Record, Version,
 };
+use std::collections::BTreeMap;
 use std::io::BufRead;
-
-use chinwag_sorted::SortedMap;
 
 mod entry;
 mod intern;
@@ -36,9 +35,9 @@ pub struct Ledger {
     /// The sessions, by number.
     sessions: Vec<u32>,
     /// The numbers of sessions.
-    numbers: SortedMap<u32, u32>,
+    numbers: BTreeMap<u32, u32>,
     /// What is late by more than an entry can say, by place: nanoseconds from when it was due to when it was sent.
-    later: SortedMap<u32, u64>,
+    later: BTreeMap<u32, u64>,
     /// The line each value was written on, by value.
     written_on: Vec<u32>,
     /// Places in `entries`, key by key.
@@ -343,7 +342,7 @@ impl Ledger {
         for interned in [keys, values, dots, lists, clocks, members] {
             interned.seal();
         }
-        (self.written_on, self.numbers) = (Vec::new(), SortedMap::new());
+        (self.written_on, self.numbers) = (Vec::new(), BTreeMap::new());
         self.entries.shrink_to_fit();
         self.asked.shrink_to_fit();
         let mut starts = vec![0u32; self.keys.len() + 1];

@@ -19,9 +19,10 @@
 //! are left out and counted. A put is recognized by its value, a delete by its dot; a delete whose dot the client never
 //! learned cannot be recognized, so it is no element of `D`.
 
+use std::collections::BTreeMap;
+
 use crate::history::{Level, Operation};
 use crate::ledger::{Entry, Ledger};
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 mod blocks;
@@ -170,7 +171,7 @@ pub fn measure(ledger: &Ledger, settings: &Settings) -> Metrics {
 
     let from = ledger.measured_from();
     let mut stale = Trials::default();
-    let mut tallies: SortedMap<Level, Tally<'_>> = SortedMap::new();
+    let mut tallies: BTreeMap<Level, Tally<'_>> = BTreeMap::new();
     let measured = (0..).zip(ledger.entries()).filter(|(_, entry)| entry.sent >= from);
     let places: Vec<u32> = measured.map(|(place, _)| place).collect();
     for &place in &places {
@@ -226,11 +227,11 @@ struct Tally<'a> {
     stale_observed: Trials,
     stale_lenient_observed: Trials,
     stale_after: AfterWrites<'a>,
-    reads_by_missing: SortedMap<u64, u64>,
-    reads_by_values: SortedMap<usize, u64>,
+    reads_by_missing: BTreeMap<u64, u64>,
+    reads_by_values: BTreeMap<usize, u64>,
     visibility: [Bins; 2],
     /// By slice of time: answered reads, and the stale ones among them.
-    slices: SortedMap<u64, (u64, u64)>,
+    slices: BTreeMap<u64, (u64, u64)>,
 }
 
 impl Tally<'_> {
@@ -282,7 +283,7 @@ impl Tally<'_> {
 
 impl KStaleness {
     /// From how many reads missed how many writes.
-    pub(crate) fn of(reads_by_missing: &SortedMap<u64, u64>) -> Self {
+    pub(crate) fn of(reads_by_missing: &BTreeMap<u64, u64>) -> Self {
         let reads = reads_by_missing.values().sum();
         let max = reads_by_missing.last_key_value().map_or(0, |(&missing, _)| missing);
         let above = |j: u64| reads_by_missing.range(j + 1..).map(|(_, reads)| reads).sum();
@@ -298,7 +299,7 @@ impl KStaleness {
 
 impl Siblings {
     /// From how many answered reads returned how many values.
-    fn of(reads_by_values: &SortedMap<usize, u64>) -> Self {
+    fn of(reads_by_values: &BTreeMap<usize, u64>) -> Self {
         let max = reads_by_values.last_key_value().map_or(0, |(&values, _)| values);
         let mut reads_by_count = vec![0; if reads_by_values.is_empty() { 0 } else { max + 1 }];
         reads_by_count.truncate(DISTRIBUTION_LEN_MAX);

@@ -4,10 +4,10 @@
 use crate::check::Metric;
 use crate::history::{Dot, History, Kind, Level, Model, Operation, Outcome, Version};
 use crate::text::percent;
-use chinwag_sorted::SortedMap;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 pub(crate) mod atomicity;
@@ -102,7 +102,7 @@ impl Effort {
 /// Holds every metric against its definition and against the truth.
 #[must_use]
 pub fn self_test(effort: Effort) -> SelfTest {
-    let mut rows: SortedMap<Metric, Row> = SortedMap::new();
+    let mut rows: BTreeMap<Metric, Row> = BTreeMap::new();
     let mut note = |metric, agrees: bool| {
         let row = rows.entry(metric).or_insert(Row {
             metric,
@@ -178,7 +178,7 @@ fn register_history(seed: u64) -> History {
     }
     let writes: Vec<(String, String, u64)> =
         operations.iter().filter_map(|op| Some((op.key.clone(), op.value.clone()?, op.id))).collect();
-    let sent: SortedMap<u64, u64> = operations.iter().map(|op| (op.id, op.sent)).collect();
+    let sent: BTreeMap<u64, u64> = operations.iter().map(|op| (op.id, op.sent)).collect();
     for read in operations.iter_mut().filter(|op| op.kind == Kind::Get) {
         let of_key: Vec<&(String, String, u64)> =
             writes.iter().filter(|(key, ..)| *key == read.key).collect();

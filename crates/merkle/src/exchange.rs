@@ -28,7 +28,7 @@ mod offers;
 #[cfg(test)]
 mod tests;
 
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::cut::Cut;
 use crate::element::{KeyId, SCHEME, salted_root};
@@ -74,7 +74,7 @@ pub struct Exchange {
     /// What the last message sent offers.
     offers: Vec<Offer>,
     /// Positions this side holds that the other does not hold alike.
-    own: SortedSet<u128>,
+    own: BTreeSet<u128>,
     /// From this position on, a side has not looked.
     end: Option<u128>,
 }
@@ -176,7 +176,7 @@ impl Exchange {
             state: State::Listening,
             turn: 0,
             offers: Vec::new(),
-            own: SortedSet::new(),
+            own: BTreeSet::new(),
             end: None,
         }
     }

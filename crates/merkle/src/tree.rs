@@ -6,7 +6,7 @@ mod saved;
 #[cfg(test)]
 mod tests;
 
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::cut::Cut;
 use crate::directory::{Directory, Flags, RefineError, Refined};
@@ -27,9 +27,9 @@ pub struct Tree {
     directory: Directory,
     pending: Pending,
     /// Marks given out since the last checkpoint, and those found at the start.
-    marks: SortedSet<Interval>,
+    marks: BTreeSet<Interval>,
     /// First positions under which a leaf is saved that was joined to another since.
-    gone: SortedSet<u128>,
+    gone: BTreeSet<u128>,
     /// No leaf that ends below is doubted; `None` if none is at all.
     doubted: Option<u128>,
 }
@@ -82,7 +82,7 @@ impl Tree {
         saved: impl IntoIterator<Item = Leaf>,
         marks: impl IntoIterator<Item = Interval>,
     ) -> Self {
-        let marks: SortedSet<_> = marks.into_iter().collect();
+        let marks: BTreeSet<_> = marks.into_iter().collect();
         let (directory, gone) = saved::restore(interval, saved, marks.iter().copied());
         let mut tree = Self { marks, gone, doubted: Some(interval.first()), ..Self::of(directory) };
         tree.find_doubted();
@@ -250,8 +250,8 @@ impl Tree {
         Self {
             directory,
             pending: Pending::new(),
-            marks: SortedSet::new(),
-            gone: SortedSet::new(),
+            marks: BTreeSet::new(),
+            gone: BTreeSet::new(),
             doubted: None,
         }
     }

@@ -4,7 +4,7 @@
 //! The table is part of the cluster's configuration. A bucket's kind and N never change, as its records are made for them, and no
 //! bucket goes away.
 
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,11 +110,11 @@ pub enum Reason {
 
 /// The table of buckets. `default` is always in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Buckets(SortedMap<BucketId, Arc<Bucket>>);
+pub struct Buckets(BTreeMap<BucketId, Arc<Bucket>>);
 
 impl Default for Buckets {
     fn default() -> Self {
-        Self(SortedMap::from([(BucketId::DEFAULT, Arc::new(Bucket::new(DEFAULT)))]))
+        Self(BTreeMap::from([(BucketId::DEFAULT, Arc::new(Bucket::new(DEFAULT)))]))
     }
 }
 
@@ -124,7 +124,7 @@ impl Buckets {
     /// # Errors
     /// [`BucketsError`] names the one that cannot be.
     pub fn new(buckets: impl IntoIterator<Item = Bucket>) -> Result<Self, BucketsError> {
-        let mut table: SortedMap<_, Arc<Bucket>> = SortedMap::new();
+        let mut table: BTreeMap<_, Arc<Bucket>> = BTreeMap::new();
         for bucket in buckets {
             validate(&bucket).map_err(|reason| BucketsError::Bucket { name: bucket.name.clone(), reason })?;
             if let Some(other) = table.get(&BucketId::of(&bucket.name)) {
@@ -177,7 +177,7 @@ impl Buckets {
     }
 
     /// How many replicas the keys of each bucket with an N of its own have.
-    pub(crate) fn own_n(&self) -> SortedMap<BucketId, u8> {
+    pub(crate) fn own_n(&self) -> BTreeMap<BucketId, u8> {
         self.0.iter().filter_map(|(&id, it)| Some((id, it.n?.get()))).collect()
     }
 }
@@ -214,7 +214,7 @@ mod tests {
     /// The ids have 32 bits: among some hundred thousand names two share one.
     #[test]
     fn names_that_share_an_id_are_refused() {
-        let mut seen = SortedMap::new();
+        let mut seen = BTreeMap::new();
         let (one, other) = (0..)
             .map(|i| format!("n{i}"))
             .find_map(|name| seen.insert(BucketId::of(&name), name.clone()).map(|other| (other, name)))

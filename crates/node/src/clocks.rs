@@ -9,12 +9,12 @@
 //! A comparison over the network is only as exact as half its round trip. A node whose wall clock agrees with its peers' wall
 //! clocks within that error therefore follows its own, so that cluster time is never worse than synchronised clocks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_sorted::SortedMap;
 use chinwag_storage::{Merged, SwapError, WriteError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -88,10 +88,10 @@ pub(crate) struct Clocks {
 struct Known {
     agreed: Option<i64>,
     /// What each member said last.
-    heard: SortedMap<NodeId, Heard>,
+    heard: BTreeMap<NodeId, Heard>,
     doubt: Doubt,
     /// Whose clocks were reported as wrong.
-    wrong: SortedMap<NodeId, i64>,
+    wrong: BTreeMap<NodeId, i64>,
 }
 
 /// Whether this member may be the one whose clock is wrong, as after its machine stood still.
@@ -190,7 +190,7 @@ impl Clocks {
 
     /// How far each member's wall clock is ahead of the cluster's time, in milliseconds, this one's included; while that
     /// is not known, of this one's.
-    pub(crate) fn offsets(&self, me: NodeId) -> SortedMap<NodeId, i64> {
+    pub(crate) fn offsets(&self, me: NodeId) -> BTreeMap<NodeId, i64> {
         let own = self.own();
         let known = self.known.lock();
         let right = known.agreed.unwrap_or(own);
@@ -199,9 +199,9 @@ impl Clocks {
     }
 
     /// The [`offsets`](Self::offsets) of the clocks that are wrong. Empty while this node may still be told the time.
-    pub(crate) fn wrong_offsets(&self, me: NodeId) -> SortedMap<NodeId, i64> {
+    pub(crate) fn wrong_offsets(&self, me: NodeId) -> BTreeMap<NodeId, i64> {
         if self.agreed().is_none() && self.origin.elapsed() < ALONE_AFTER {
-            return SortedMap::new();
+            return BTreeMap::new();
         }
         self.offsets(me).into_iter().filter(|(_, offset_ms)| is_wrong(*offset_ms)).collect()
     }
@@ -228,7 +228,7 @@ impl Clocks {
 
     /// Draws the conclusion from what the others said since `began`, in a cluster of `members`, this one included, or of as
     /// many more as one of the others knows of.
-    pub(crate) fn conclude(&self, began: Instant, answers: &SortedMap<NodeId, Heard>, members: usize) {
+    pub(crate) fn conclude(&self, began: Instant, answers: &BTreeMap<NodeId, Heard>, members: usize) {
         let members = answers.values().map(|it| it.members).fold(members, usize::max).min(ASKED_MAX + 1);
         let own = self.own();
         let mut known = self.known.lock();
@@ -305,7 +305,7 @@ fn is_wrong(offset_ms: i64) -> bool {
 
 /// Whether the wall clock with the offset `own` agrees, as exactly as can be measured, with most of the wall clocks that were
 /// compared, its own included.
-fn is_synchronised(own: i64, answers: &SortedMap<NodeId, Heard>) -> bool {
+fn is_synchronised(own: i64, answers: &BTreeMap<NodeId, Heard>) -> bool {
     let agreeing = answers.values().filter(|heard| distance(heard.wall, own) <= heard.error).count();
     agreeing > 0 && 2 * (agreeing + 1) > answers.len() + 1
 }
@@ -420,7 +420,7 @@ mod tests {
             let (_, clocks) = clocks(HOUR);
             let told = Told { by: who("b"), wall: HOUR, agreed: None, members };
             let now = Instant::now();
-            clocks.conclude(now, &SortedMap::from([(told.by, clocks.heard(now, told))]), 2);
+            clocks.conclude(now, &BTreeMap::from([(told.by, clocks.heard(now, told))]), 2);
             assert_eq!(clocks.agreed(), agreed, "of {members}");
         }
     }
@@ -429,13 +429,13 @@ mod tests {
     async fn a_doubt_is_settled_by_a_comparison_that_began_after_it() {
         let (_, clocks) = clocks(HOUR);
         let told = Told { by: who("b"), wall: 0, agreed: Some(HOUR), members: 3 };
-        let answers = || SortedMap::from([(told.by, clocks.heard(Instant::now(), told))]);
+        let answers = || BTreeMap::from([(told.by, clocks.heard(Instant::now(), told))]);
         let before = Instant::now();
         tokio::time::advance(Duration::from_millis(1)).await;
         assert!(!clocks.is_confirmed());
         clocks.conclude(before, &answers(), 3);
         assert!(!clocks.is_confirmed());
-        clocks.conclude(Instant::now(), &SortedMap::new(), 3);
+        clocks.conclude(Instant::now(), &BTreeMap::new(), 3);
         assert!(!clocks.is_confirmed(), "nobody answered");
         clocks.conclude(Instant::now(), &answers(), 3);
         assert!(clocks.is_confirmed());
@@ -453,7 +453,7 @@ mod tests {
             wall.0.store(HOUR + 80, Relaxed);
             let time = HOUR + 80 + peer_is_ahead_by;
             let told = Told { by: who("b"), wall: time, agreed: Some(time), members: 3 };
-            clocks.conclude(asked, &SortedMap::from([(told.by, clocks.heard(asked, told))]), 3);
+            clocks.conclude(asked, &BTreeMap::from([(told.by, clocks.heard(asked, told))]), 3);
             assert_eq!(clocks.agreed(), Some(expected));
         }
     }

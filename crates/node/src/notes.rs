@@ -1,10 +1,11 @@
 //! Owns what a member notes in its data directory besides its data, and its reading by others than the member. Refuses
 //! to know where notes are kept.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use chinwag_membership::chain::Configuration;
 use chinwag_membership::{Founding, KeySpace, Remembered};
-use chinwag_sorted::SortedMap;
 use chinwag_storage::BucketId;
 
 /// Where the founding facts and the known members are noted in the store.
@@ -34,14 +35,14 @@ pub struct Notes {
     /// The facts its cluster was founded with.
     pub founding: Option<Founding>,
     /// The names of its buckets, by their ids.
-    pub buckets: SortedMap<BucketId, String>,
+    pub buckets: BTreeMap<BucketId, String>,
     /// The names of the other members it knew, by their ids, as hints name their targets.
-    pub names: SortedMap<u64, String>,
+    pub names: BTreeMap<u64, String>,
 }
 
 impl Notes {
     /// Reads notes as [`inspect`](chinwag_storage::inspect) finds them.
-    pub fn read(notes: &SortedMap<String, Bytes>) -> Self {
+    pub fn read(notes: &BTreeMap<String, Bytes>) -> Self {
         let founding = notes.get(FOUNDING).and_then(|bytes| postcard::from_bytes(bytes).ok());
         let configuration = notes.get(LEDGER).and_then(|bytes| postcard::from_bytes(bytes).ok());
         let buckets = configuration.iter().flat_map(Configuration::buckets);

@@ -15,6 +15,7 @@
     reason = "a benchmark prints what it measures, and how far it is"
 )]
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -23,7 +24,6 @@ use std::time::Duration;
 use chinwag_observer::history::Level;
 use chinwag_observer::lab::{LAST_READ_MS, Ladder, Validation};
 use chinwag_observer::predict::{Bins, Comparison, Reads, Settings, Witnessed};
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 
 const WRITE_MEANS_MS: [u64; 3] = [5, 10, 20];
@@ -51,7 +51,7 @@ const DRAWS: usize = 1_000_000;
 type Run = (u64, u64, usize);
 
 /// What was predicted and measured, and the means of `W`, `A`, `R` and `S` that were seen.
-type Compared = SortedMap<Run, (Comparison, [Option<f64>; 4])>;
+type Compared = BTreeMap<Run, (Comparison, [Option<f64>; 4])>;
 
 fn main() {
     let number = std::env::args().skip(1).find_map(|argument| argument.parse().ok());
@@ -107,8 +107,8 @@ fn ladders(write_mean_ms: u64) -> Vec<Ladder> {
 }
 
 /// Runs all simulations.
-fn witness(chunks: &[(Run, Validation)]) -> SortedMap<Run, Witnessed> {
-    let witnessed: Mutex<SortedMap<Run, Witnessed>> = Mutex::default();
+fn witness(chunks: &[(Run, Validation)]) -> BTreeMap<Run, Witnessed> {
+    let witnessed: Mutex<BTreeMap<Run, Witnessed>> = Mutex::default();
     side_by_side("simulated", chunks, |(run, validation)| {
         let history = validation.run().expect("a simulated cluster starts");
         witnessed.lock().entry(*run).or_default().take(&history);
@@ -137,7 +137,7 @@ fn curves(compared: &Compared) {
     println!(
         "  W A=R=S   R W    reads   seen: W     A     R     S   fresh at 1 ms: measured predicted   RMSE  noise floor"
     );
-    let mut scores: SortedMap<usize, Vec<(f64, f64)>> = SortedMap::new();
+    let mut scores: BTreeMap<usize, Vec<(f64, f64)>> = BTreeMap::new();
     for (&(write_mean, other_mean, at), (comparison, delays)) in compared {
         let (r, w, ..) = RUNS[at];
         let Some(reads) = comparison.reads.first().filter(|it| it.fresh.rate < Some(1.0)) else { continue };

@@ -1,11 +1,11 @@
 //! What members believed of each other over a run, held against what was so: who was given up by a member that could
 //! reach it, how soon all agreed again after the last heal, how soon a restarted member was known.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_client::wire::{ChangeKind, MemberChange};
 use chinwag_fuzz_net::Scenario;
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 /// A member that was cut off may be believed down for this long after: the news of its return needs a moment.
@@ -110,15 +110,15 @@ fn wrongly_down(lives: &[Life], scenario: &Scenario) -> Vec<WronglyDown> {
 /// The first moment from `heal` on at which every running member believes every other alive.
 fn one_view(lives: &[Life], heal: Duration) -> Option<Duration> {
     // At one moment a life ends before another begins, and a member starts before it learns.
-    let mut moments: SortedSet<(Duration, u8, usize, usize)> = SortedSet::new();
+    let mut moments: BTreeSet<(Duration, u8, usize, usize)> = BTreeSet::new();
     for (index, life) in lives.iter().enumerate() {
         moments.extend(life.until.map(|until| (until, 0, index, 0)));
         moments.insert((life.from, 1, index, 0));
         moments.extend(life.changes.iter().enumerate().map(|(which, (at, _))| (*at, 2, index, which)));
     }
-    let mut running: SortedMap<&str, &Life> = SortedMap::new();
-    let mut alive: SortedMap<(&str, &str), u64> = SortedMap::new();
-    let agree = |running: &SortedMap<&str, &Life>, alive: &SortedMap<(&str, &str), u64>| {
+    let mut running: BTreeMap<&str, &Life> = BTreeMap::new();
+    let mut alive: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+    let agree = |running: &BTreeMap<&str, &Life>, alive: &BTreeMap<(&str, &str), u64>| {
         let knows = |who: &str, whom: &str, generation: u64| {
             who == whom || alive.get(&(who, whom)).is_some_and(|&it| it >= generation)
         };
@@ -149,7 +149,7 @@ fn one_view(lives: &[Life], heal: Duration) -> Option<Duration> {
     (!healed && agree(&running, &alive)).then_some(heal)
 }
 
-fn learn<'a>(alive: &mut SortedMap<(&'a str, &'a str), u64>, who: &'a str, change: &'a MemberChange) {
+fn learn<'a>(alive: &mut BTreeMap<(&'a str, &'a str), u64>, who: &'a str, change: &'a MemberChange) {
     let pair = (who, change.name.as_str());
     match change.kind {
         ChangeKind::Up | ChangeKind::Refuted => drop(alive.insert(pair, change.generation)),

@@ -1,9 +1,9 @@
 //! The verdict on a run whose keys are registers: whether each was linearizable, and on how much that rests.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
 
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::check::{Metric, Settings, check};
@@ -36,7 +36,7 @@ impl Linearizability {
         let only = Some([Metric::Linearizability].into());
         let report =
             check(ledger, &Settings { only, listed_max: usize::MAX, ..Settings::new(Model::Register) });
-        let mut broken: SortedMap<_, _> =
+        let mut broken: BTreeMap<_, _> =
             report.anomalies.listed.into_iter().map(|it| (it.key, (it.operations, it.what))).collect();
         let undecided = report.registers.linearizable.map_or(report.keys, |it| it.unknown);
         let mut found = Self { keys: report.keys, reads: report.reads, undecided, ..Self::default() };

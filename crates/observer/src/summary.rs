@@ -11,8 +11,8 @@ use crate::predict::{Comparison, Settings, Witnessed};
 use crate::registers::Linearizability;
 use crate::sessions::Sessions;
 use chinwag_node::{Activity, QueueLoad};
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::AddAssign;
 use std::time::Duration;
 
@@ -210,7 +210,7 @@ impl Convergence {
     /// From the time each key that was agreed on took, of so many keys.
     #[must_use]
     pub fn new(keys: u64, times: impl Iterator<Item = Duration>) -> Self {
-        let mut counts: SortedMap<Duration, u64> = SortedMap::new();
+        let mut counts: BTreeMap<Duration, u64> = BTreeMap::new();
         for time in times {
             *counts.entry(time).or_default() += 1;
         }

@@ -1,7 +1,7 @@
 //! The summary as plain text for a terminal: one column per consistency level. ASCII only where width matters, so that it
 //! lines up everywhere.
 
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::history::Model;
 use crate::metrics::{AfterWrite, LevelMetrics, Quantiles, Rate, wilson};
@@ -155,7 +155,7 @@ fn stale_after(summary: &Summary) -> String {
     for level in summary.levels.iter().filter(|level| level.stale.rate.count > 0) {
         // `node2` before `node10`.
         let names = |of: fn(&AfterWrite) -> &String| {
-            level.stale_after.iter().map(of).map(|name| (name.len(), name)).collect::<SortedSet<_>>()
+            level.stale_after.iter().map(of).map(|name| (name.len(), name)).collect::<BTreeSet<_>>()
         };
         let (members, writers) = (names(|it| &it.member), names(|it| &it.writer));
         text.push_str(&format!(

@@ -46,9 +46,9 @@ use crate::key::{BucketId, RegisterKey, StoreKey};
 use crate::version::{Actor, KeyState};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use chinwag_merkle::{Interval, KeyId, TreeId};
-use chinwag_sorted::SortedMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
@@ -105,7 +105,7 @@ pub(crate) struct IdentityBody {
     pub(crate) partitions: u32,
     /// How many replicas keys have, and those of buckets with a number of their own: by which keys belong to trees.
     pub(crate) n: u8,
-    pub(crate) own_n: SortedMap<BucketId, u8>,
+    pub(crate) own_n: BTreeMap<BucketId, u8>,
 }
 
 /// Why a record cannot be used. The store treats it as absent, counts it, and lets other replicas fill it in again.

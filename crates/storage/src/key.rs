@@ -1,9 +1,10 @@
 //! Owns how a key is named in the store and which tree accounts for it. Refuses to compute positions: the
 //! partitioner belongs to the ring.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use chinwag_merkle::{Interval, TreeId};
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -102,12 +103,12 @@ pub(crate) struct Layout {
     bits: u8,
     /// How many replicas keys have, unless their bucket has a number of its own.
     n: u8,
-    own_n: SortedMap<BucketId, u8>,
+    own_n: BTreeMap<BucketId, u8>,
 }
 
 impl Layout {
     /// `None` unless `partitions` is a power of two up to 65,536.
-    pub(crate) fn new(partitions: u32, n: u8, own_n: SortedMap<BucketId, u8>) -> Option<Self> {
+    pub(crate) fn new(partitions: u32, n: u8, own_n: BTreeMap<BucketId, u8>) -> Option<Self> {
         let bits = u8::try_from(partitions.checked_ilog2()?).ok()?;
         (partitions.is_power_of_two() && bits <= 16).then_some(Self { bits, n, own_n })
     }
@@ -122,11 +123,11 @@ impl Layout {
         self.n
     }
 
-    pub(crate) const fn own_n(&self) -> &SortedMap<BucketId, u8> {
+    pub(crate) const fn own_n(&self) -> &BTreeMap<BucketId, u8> {
         &self.own_n
     }
 
-    pub(crate) fn set_own_n(&mut self, own_n: SortedMap<BucketId, u8>) {
+    pub(crate) fn set_own_n(&mut self, own_n: BTreeMap<BucketId, u8>) {
         self.own_n = own_n;
     }
 
@@ -148,7 +149,7 @@ impl Layout {
 
     /// Every tree there can be, in order.
     pub(crate) fn trees(&self) -> impl Iterator<Item = TreeId> + use<> {
-        let every_n: SortedSet<u8> = self.own_n.values().copied().chain([self.n]).collect();
+        let every_n: BTreeSet<u8> = self.own_n.values().copied().chain([self.n]).collect();
         let last =
             u16::try_from(self.partitions() - 1).expect("the greatest number of a partition fits 16 bits");
         (0..=last)
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     fn layout(partitions: u32) -> Option<Layout> {
-        Layout::new(partitions, 3, SortedMap::from([(BucketId(9), 5), (BucketId(10), 3)]))
+        Layout::new(partitions, 3, BTreeMap::from([(BucketId(9), 5), (BucketId(10), 3)]))
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! What the console knows of the keys it has worked on: the context and the siblings of the last answer. Pure.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
 use chinwag_client::{Context, Receipt, Sibling, Value};
-use chinwag_sorted::SortedMap;
 
 /// Most keys remembered; beyond it the one not touched for longest is forgotten.
 const KEYS_MAX: usize = 1_000;
@@ -12,7 +12,7 @@ const KEYS_MAX: usize = 1_000;
 /// The last answer about each key.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
-    keys: SortedMap<Bytes, Seen>,
+    keys: BTreeMap<Bytes, Seen>,
 }
 
 /// The last answer about one key.

@@ -1,10 +1,10 @@
 //! The process tree below a lock, and the signals that are passed down it. Processes are found through `/proc` (proc(5)), so
 //! on other systems than Linux no descendant is known.
 
+use std::collections::BTreeMap;
 use std::ffi::c_int;
 use std::fs;
 
-use chinwag_sorted::SortedMap;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::SignalKind;
 
@@ -44,12 +44,12 @@ pub(super) fn send(processes: &[Pid], signal: Signal) {
 
 /// A snapshot of the running processes.
 pub(super) struct ProcessTable {
-    children: SortedMap<i32, Vec<Pid>>,
+    children: BTreeMap<i32, Vec<Pid>>,
 }
 
 impl ProcessTable {
     pub(super) fn read() -> Self {
-        let mut children = SortedMap::<_, Vec<_>>::new();
+        let mut children = BTreeMap::<_, Vec<_>>::new();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
             let pid = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
             let parent = pid.and_then(|_| parent_if_running(&fs::read(entry.path().join("stat")).ok()?));

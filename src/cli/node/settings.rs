@@ -1,5 +1,6 @@
 //! A member's settings as flags, variables and its file give them, and the [`Config`] that they make.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,6 @@ use chinwag_node::membership::{
     Copies, Name, Partitioner, Partitions, Preset, Replica, Tokens, parse_replicas,
 };
 use chinwag_node::storage::Durability;
-use chinwag_sorted::SortedMap;
 use serde::Deserialize;
 
 use super::NodeError;
@@ -128,7 +128,7 @@ pub(super) struct Settings {
     pub(super) log_file: Option<PathBuf>,
     /// In the file alone.
     #[arg(skip)]
-    buckets: SortedMap<String, toml::Table>,
+    buckets: BTreeMap<String, toml::Table>,
 }
 
 /// An address to listen on: names may stand for several, and so are none.

@@ -1,8 +1,7 @@
 //! The ballots that a proposer was promised ahead, for the registers it wrote last. To lose one costs a round, and nothing else.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-
-use chinwag_sorted::SortedMap;
 
 use super::State;
 use crate::Ballot;
@@ -20,15 +19,15 @@ pub(super) struct Kept {
 /// Two generations: when the young one has half of the memory, the old one goes.
 #[derive(Debug)]
 pub(super) struct KeptBallots<K> {
-    young: SortedMap<K, Kept>,
-    old: SortedMap<K, Kept>,
+    young: BTreeMap<K, Kept>,
+    old: BTreeMap<K, Kept>,
     young_bytes: usize,
     bytes_max: usize,
 }
 
 impl<K: Ord + AsRef<[u8]>> KeptBallots<K> {
     pub(super) const fn new(bytes_max: usize) -> Self {
-        Self { young: SortedMap::new(), old: SortedMap::new(), young_bytes: 0, bytes_max }
+        Self { young: BTreeMap::new(), old: BTreeMap::new(), young_bytes: 0, bytes_max }
     }
 
     /// Keeps a ballot for a key that has none.

@@ -1,10 +1,10 @@
 //! All operations that one member proposes. Each register has one round under way at most; what comes meanwhile shares the next.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 
 use super::kept::{Kept, KeptBallots};
 use super::{Answer, Ask, Floor, Operation, Outcome, State};
@@ -62,8 +62,8 @@ pub struct Proposer<K, A> {
     last: Ballot,
     pub(super) kept: KeptBallots<K>,
     /// The registers with something under way, by the number of their latest call, and the other way round.
-    pub(super) rows: SortedMap<u64, Box<Row<K, A>>>,
-    calls: SortedMap<K, u64>,
+    pub(super) rows: BTreeMap<u64, Box<Row<K, A>>>,
+    calls: BTreeMap<K, u64>,
     last_call: u64,
     deadline: Option<Duration>,
 }
@@ -115,8 +115,8 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         Self {
             last: Ballot { member, boot, ..Ballot::default() },
             kept: KeptBallots::new(kept_bytes),
-            rows: SortedMap::new(),
-            calls: SortedMap::new(),
+            rows: BTreeMap::new(),
+            calls: BTreeMap::new(),
             last_call: 0,
             deadline: None,
         }
@@ -181,7 +181,8 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
     /// Ends the operations, pauses and rounds whose time is over.
     pub fn expire(&mut self, around: &mut impl Surroundings<K, A>) {
         let now = around.now();
-        for (_, mut row) in self.rows.take_if(|_, row| row.deadline() <= now) {
+        let expired: Vec<_> = self.rows.extract_if(.., |_, row| row.deadline() <= now).collect();
+        for (_, mut row) in expired {
             for late in row.waiting.extract_if(.., |it| it.deadline <= now) {
                 around.end(late.asker, if late.may_be_applied { Ended::Unknown } else { Ended::NotApplied });
             }

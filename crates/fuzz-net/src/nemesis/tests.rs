@@ -4,8 +4,8 @@ use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
 use crate::scenario::{Action, Scenario, Step};
-use chinwag_sorted::{SortedMap, SortedSet};
 use proptest::prelude::*;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const EVERYTHING: &str = "
@@ -78,7 +78,7 @@ fn a_scenario_without_a_nemesis_takes_the_seed_alone() {
 
 #[test]
 fn every_kind_strikes_about_as_often_as_asked() {
-    let mut counts = SortedMap::<_, usize>::new();
+    let mut counts = BTreeMap::<_, usize>::new();
     for seed in 0..100 {
         let scenario = drawn(seed, 8);
         for place in scenario.fault_steps() {
@@ -157,7 +157,7 @@ fn downs_and_disks(scenario: &Scenario) -> (usize, usize) {
 
 /// The links and clocks that are not as they were at the start, and whether anything is cut, down or paused.
 fn left_over(scenario: &Scenario) -> (usize, usize, bool) {
-    let (mut links, mut clocks) = (SortedMap::new(), SortedMap::new());
+    let (mut links, mut clocks) = (BTreeMap::new(), BTreeMap::new());
     for step in scenario.steps() {
         match step.action() {
             Action::Links { from, to, faults } => {
@@ -204,7 +204,7 @@ proptest! {
     fn any_faults_can_be_taken_out(seed: u64, keep in prop::collection::vec(any::<bool>(), 1..20)) {
         let scenario = drawn(seed, 5);
         let faults = scenario.fault_steps();
-        let out: SortedSet<usize> =
+        let out: BTreeSet<usize> =
             faults.iter().zip(keep.iter().cycle()).filter(|(_, keep)| !**keep).map(|(&place, _)| place).collect();
         let shrunk = scenario.without_faults(&out);
         prop_assert_eq!(shrunk.fault_steps().len(), faults.len() - out.len());
@@ -219,14 +219,14 @@ fn without_any_fault_nothing_is_left_to_end() {
     let scenario = drawn(1, 5);
     let none = scenario.without_faults(&scenario.fault_steps().into_iter().collect());
     assert_eq!(actions(&none), [(QUIET_BEGINS, Action::Heal)]);
-    assert_eq!(actions(&scenario.without_faults(&SortedSet::new())), actions(&scenario));
+    assert_eq!(actions(&scenario.without_faults(&BTreeSet::new())), actions(&scenario));
 }
 
 /// The disk faults that a shipped scenario draws for `seed`, by node, and the nodes that it removes.
-fn disk_faults(scenario: &str, seed: u64) -> (SortedMap<String, Vec<DiskFault>>, Vec<String>) {
+fn disk_faults(scenario: &str, seed: u64) -> (BTreeMap<String, Vec<DiskFault>>, Vec<String>) {
     let drawn = Scenario::parse(scenario).unwrap().with_nemesis(seed, ["a", "b", "c", "d", "e"]);
     Scenario::parse(&drawn.to_toml()).expect("the steps are in an order that can be played");
-    let mut faults = SortedMap::<String, Vec<DiskFault>>::new();
+    let mut faults = BTreeMap::<String, Vec<DiskFault>>::new();
     let mut removed = Vec::new();
     for step in drawn.steps() {
         match step.action() {
@@ -241,7 +241,7 @@ fn disk_faults(scenario: &str, seed: u64) -> (SortedMap<String, Vec<DiskFault>>,
 
 #[test]
 fn disk_faults_of_every_kind_strike_one_node_and_no_other_is_removed() {
-    let mut kinds = SortedSet::new();
+    let mut kinds = BTreeSet::new();
     for seed in 0..200 {
         let (faults, removed) = disk_faults(include_str!("../../../../scenarios/disk-faults.toml"), seed);
         assert_eq!(faults.len(), 1, "seed {seed}");

@@ -5,7 +5,7 @@ use super::{Action, Scenario, Step};
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// What is left of a scenario after its last step is never shorter.
@@ -16,8 +16,8 @@ const REST_MIN: Duration = Duration::from_secs(1);
 struct Standing<'a> {
     bad_links: bool,
     cut: bool,
-    down: SortedSet<&'a str>,
-    wrong_clocks: SortedSet<&'a str>,
+    down: BTreeSet<&'a str>,
+    wrong_clocks: BTreeSet<&'a str>,
 }
 
 impl Scenario {
@@ -31,7 +31,7 @@ impl Scenario {
     /// The same scenario without the steps at these places, and without those that then have nothing to do: restarts of
     /// nodes that run, crashes and pauses of nodes that are down, heals where nothing is cut, and the like.
     #[must_use]
-    pub fn without_faults(&self, places: &SortedSet<usize>) -> Self {
+    pub fn without_faults(&self, places: &BTreeSet<usize>) -> Self {
         let mut standing = Standing::default();
         let kept = self.steps.iter().enumerate().filter(|(place, step)| {
             let has_effect = !places.contains(place)

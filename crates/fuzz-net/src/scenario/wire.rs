@@ -7,10 +7,10 @@ use crate::disk::{DiskFault, DiskFile, DiskSettings, FaultName};
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
 use crate::selector::{ALL, Selector};
-use chinwag_sorted::SortedSet;
 use serde::de::{MapAccess, Visitor, value::MapAccessDeserializer};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -314,7 +314,7 @@ fn partition(groups: Vec<Vec<String>>) -> Result<Action, Problem> {
     if groups.iter().any(Vec::is_empty) {
         return Err(Problem::EmptyGroup);
     }
-    let mut seen = SortedSet::new();
+    let mut seen = BTreeSet::new();
     match groups.iter().flatten().find(|&node| !seen.insert(node)) {
         Some(node) => Err(Problem::NamedTwice { node: node.clone() }),
         None => Ok(Action::Partition(groups)),

@@ -4,8 +4,8 @@ use crate::link::Verdict;
 use crate::socket::segments;
 use crate::table::Ends;
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 use quinn::udp::{EcnCodepoint, Transmit};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(super) type Due = (u64, u64);
 /// The packets under way.
 #[derive(Debug, Default)]
 pub(super) struct UnderWay {
-    packets: SortedMap<Due, Packet>,
+    packets: BTreeMap<Due, Packet>,
     pushed: u64,
     bytes: usize,
 }
@@ -54,7 +54,8 @@ impl UnderWay {
 
     /// The first packet, if it is due.
     pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<(Due, Packet)> {
-        let (due, packet) = self.packets.pop_first_if(|due| due.0 <= now_ns)?;
+        let (due, packet) =
+            self.packets.first_entry().filter(|first| first.key().0 <= now_ns)?.remove_entry();
         self.bytes -= packet.bytes();
         Some((due, packet))
     }

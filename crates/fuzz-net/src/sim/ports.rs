@@ -2,9 +2,8 @@
 
 use crate::table::{Gate, NodeId};
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 use quinn::udp::EcnCodepoint;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -52,9 +51,9 @@ pub(super) struct Port {
 /// All bound addresses.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
-    bound: SortedMap<SocketAddr, Port>,
+    bound: BTreeMap<SocketAddr, Port>,
     /// The last port assigned at each address.
-    assigned: SortedMap<IpAddr, u16>,
+    assigned: BTreeMap<IpAddr, u16>,
     opened: u64,
 }
 
@@ -90,8 +89,8 @@ impl Ports {
     /// Closes all ports of a node: where they were.
     pub(super) fn close_all(&mut self, node: &str) -> Vec<(SocketAddr, NodeId)> {
         let is_its = |port: &Port| port.owner.as_ref().is_some_and(|owner| &*owner.name == node);
-        let closed = self.bound.take_if(|_, port| is_its(port));
-        closed.into_iter().filter_map(|(address, port)| Some((address, port.owner?.id))).collect()
+        let closed = self.bound.extract_if(.., |_, port| is_its(port));
+        closed.filter_map(|(address, port)| Some((address, port.owner?.id))).collect()
     }
 
     /// The port at an address, whoever's it is.

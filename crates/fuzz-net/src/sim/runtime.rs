@@ -3,10 +3,10 @@
 
 mod gate;
 
-use chinwag_sorted::SortedMap;
 use gate::Gate;
 use parking_lot::Mutex;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// Runs nodes on tokio's timers and tasks, and remembers whose tasks they are. A handle: clones share one memory.
 #[derive(Clone, Debug, Default)]
-pub struct SimRuntime(Arc<Mutex<SortedMap<Arc<str>, Tasks>>>);
+pub struct SimRuntime(Arc<Mutex<BTreeMap<Arc<str>, Tasks>>>);
 
 /// Tasks of one node.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ impl SimRuntime {
     /// How many tasks have not ended, by node; nodes without any are left out. At the end of an experiment there should be
     /// none, or someone holds on to an endpoint or a connection.
     #[must_use]
-    pub fn tasks_alive(&self) -> SortedMap<String, usize> {
+    pub fn tasks_alive(&self) -> BTreeMap<String, usize> {
         let alive = |tasks: &Tasks| tasks.handles.iter().filter(|task| !task.is_finished()).count();
         let counts =
             self.0.lock().iter().map(|(node, tasks)| (node.to_string(), alive(tasks))).collect::<Vec<_>>();
@@ -142,11 +142,11 @@ mod tests {
         b.spawn(Box::pin(pending()));
         b.spawn(Box::pin(async {}));
         tokio::task::yield_now().await;
-        assert_eq!(runtime.tasks_alive(), SortedMap::from([("a".to_owned(), 3), ("b".to_owned(), 1)]));
+        assert_eq!(runtime.tasks_alive(), BTreeMap::from([("a".to_owned(), 3), ("b".to_owned(), 1)]));
         runtime.kill("a");
         runtime.kill("unknown");
         tokio::task::yield_now().await;
-        assert_eq!(runtime.tasks_alive(), SortedMap::from([("b".to_owned(), 1)]));
+        assert_eq!(runtime.tasks_alive(), BTreeMap::from([("b".to_owned(), 1)]));
         a.spawn(Box::pin(pending()));
         assert_eq!(runtime.tasks_alive()["a"], 1, "a new life");
     }

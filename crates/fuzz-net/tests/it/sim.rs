@@ -4,8 +4,8 @@ use crate::pinned::{SERVER_NAME, Seeded, configs};
 use chinwag_fuzz_net::{
     ClockOffset, FaultTable, Host, LinkReport, Scenario, SimNet, SimRuntime, SimStats, play,
 };
-use chinwag_sorted::SortedMap;
 use quinn::{Connection, Endpoint, TransportConfig};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::error::Error;
 use std::net::SocketAddr;
@@ -88,7 +88,7 @@ struct Cluster {
     seed: u64,
     net: SimNet,
     runtime: SimRuntime,
-    nodes: SortedMap<u64, Node>,
+    nodes: BTreeMap<u64, Node>,
     starts: u64,
     answers: Arc<Answers>,
 }
@@ -118,7 +118,7 @@ fn replay(scenario: &Scenario) -> Outcome {
         let mut cluster = Cluster::start(scenario.seed, &table);
         play(scenario, &table, &mut cluster, |_| {}).await.unwrap();
         cluster.stop().await;
-        assert_eq!(cluster.runtime.tasks_alive(), SortedMap::new(), "tasks have leaked");
+        assert_eq!(cluster.runtime.tasks_alive(), BTreeMap::new(), "tasks have leaked");
         Outcome {
             trace_hash: cluster.net.trace_hash(),
             stats: cluster.net.stats(),
@@ -132,7 +132,7 @@ fn replay(scenario: &Scenario) -> Outcome {
 impl Cluster {
     fn start(seed: u64, table: &FaultTable) -> Self {
         let net = SimNet::new(table.clone());
-        let (runtime, nodes, answers) = (SimRuntime::new(), SortedMap::new(), Arc::default());
+        let (runtime, nodes, answers) = (SimRuntime::new(), BTreeMap::new(), Arc::default());
         let mut cluster = Self { seed, net, runtime, nodes, starts: 0, answers };
         (0..NODES).for_each(|node| cluster.start_node(node));
         cluster
@@ -230,7 +230,7 @@ async fn answer(endpoint: Endpoint) {
 
 /// Sends a question of random length to a random other node every few milliseconds, one after the other.
 async fn ask(endpoint: Endpoint, node: u64, mut random: Seeded, answers: Arc<Answers>) {
-    let mut connections = SortedMap::<u64, Connection>::new();
+    let mut connections = BTreeMap::<u64, Connection>::new();
     loop {
         sleep(MS(random.next() % 30)).await;
         let (other, len) = (random.next() % NODES, usize::try_from(random.next() % 20_000).unwrap());

@@ -1,8 +1,9 @@
 //! Whether calls are linearizable, whatever their values: the search of Wing and Gong with Lowe's memory of configurations.
 //! The problem is NP-complete, so it gives up after a number of steps and then says that it does not know.
 
+use std::collections::BTreeSet;
+
 use super::{ABSENT, AFTER, Action, Call, Value};
-use chinwag_sorted::SortedSet;
 
 /// What a search found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +80,7 @@ pub(crate) fn search(calls: &[Call], texts: &mut impl Texts, budget: u64) -> Fou
 
 /// A read of a value that no call can have left there.
 fn impossible_read(calls: &[Call]) -> Option<u64> {
-    let mut possible = SortedSet::from([ABSENT]);
+    let mut possible = BTreeSet::from([ABSENT]);
     for call in calls {
         match call.action {
             Action::Write(value) | Action::CompareAndSet(_, value) => _ = possible.insert(value),
@@ -133,9 +134,9 @@ struct Search {
 struct Met {
     /// The most words that the recent ones may take.
     size_max: usize,
-    recent: SortedSet<Vec<u64>>,
+    recent: BTreeSet<Vec<u64>>,
     /// Those before, which are forgotten once there are as many recent ones; but for those met again.
-    older: SortedSet<Vec<u64>>,
+    older: BTreeSet<Vec<u64>>,
     /// What the recent ones take, in words.
     size: usize,
 }
@@ -148,7 +149,7 @@ const MET_WORDS_EACH: usize = 7;
 
 impl Met {
     fn new(size_max: usize) -> Self {
-        Self { size_max, recent: SortedSet::new(), older: SortedSet::new(), size: 0 }
+        Self { size_max, recent: BTreeSet::new(), older: BTreeSet::new(), size: 0 }
     }
 
     /// Whether a configuration was not met, as far as is known; it is now.

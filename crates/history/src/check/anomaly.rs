@@ -1,7 +1,8 @@
 //! What should not have come out as it did, each by name, with the operations that show it.
 
+use std::collections::BTreeMap;
+
 use super::metric::Metric;
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// The most anomalies of one name that are listed unless more are asked for; all are counted.
@@ -25,7 +26,7 @@ pub struct Anomaly {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anomalies {
     /// How many of each name.
-    pub counts: SortedMap<Metric, u64>,
+    pub counts: BTreeMap<Metric, u64>,
     /// The first of each name, as many as were asked for; the most telling names first.
     pub listed: Vec<Anomaly>,
     /// How many of each name are listed.
@@ -36,7 +37,7 @@ pub struct Anomalies {
 impl Anomalies {
     /// None yet, and up to so many of each name to be listed.
     pub(crate) fn new(listed_max: usize) -> Self {
-        Self { counts: SortedMap::new(), listed: Vec::new(), listed_max }
+        Self { counts: BTreeMap::new(), listed: Vec::new(), listed_max }
     }
 
     /// Whether there are none.

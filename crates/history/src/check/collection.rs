@@ -1,9 +1,10 @@
 //! Whether a set or list that only grows is linearizable. No search is needed: what reads returned puts them in order, and with
 //! them all that was added between two of them; then nobody may have ended before somebody began who comes earlier in it.
 
+use std::collections::BTreeMap;
+
 use crate::history::Operation;
 use crate::metrics::{Judge, Order};
-use chinwag_sorted::SortedMap;
 
 /// What is said of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +42,7 @@ pub(crate) fn judge(order: &Order<'_>, judge: &Judge<'_>, is_list: bool) -> Foun
             return Found::NotLinearizable(vec![next.id, one.id]);
         }
     }
-    let mut writers: SortedMap<&str, Vec<&Operation>> = SortedMap::new();
+    let mut writers: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for (_, write) in order.writes() {
         writers.entry(write.value.as_deref().unwrap_or_default()).or_default().push(write);
     }
@@ -55,7 +56,7 @@ pub(crate) fn judge(order: &Order<'_>, judge: &Judge<'_>, is_list: bool) -> Foun
     // Reads stand at odd places, behind the elements that they have.
     let mut placed: Vec<Placed> =
         reads.iter().map(|(read, elements)| Placed::new(2 * elements.len() + 1, read)).collect();
-    let mut places: SortedMap<&str, usize> = SortedMap::new();
+    let mut places: BTreeMap<&str, usize> = BTreeMap::new();
     for (read, elements) in &reads {
         for (at, &element) in elements.iter().enumerate() {
             let place = if is_list { 2 * (at + 1) } else { 2 * elements.len() };

@@ -1,7 +1,8 @@
 //! What became of each element of a set or list, as Jepsen's `set-full` has it: from when on every read has it, or none.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::metrics::{Judge, Order, Slot};
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 /// How many elements came to what.
@@ -34,7 +35,7 @@ impl std::ops::AddAssign for Elements {
 pub(crate) struct Course {
     pub(crate) elements: Elements,
     /// The writes of lost elements; one for each.
-    pub(crate) lost: SortedSet<Slot>,
+    pub(crate) lost: BTreeSet<Slot>,
 }
 
 /// What reads tell of one element. Reads go by their place in order of time.
@@ -58,7 +59,7 @@ impl Course {
     pub(crate) fn of(order: &Order<'_>, judge: &Judge<'_>) -> Self {
         let operations = order.operations();
         let tried = operations.iter().filter_map(|op| Some((op.value.as_deref()?, Seen::default())));
-        let mut seen: SortedMap<&str, Seen> = tried.collect();
+        let mut seen: BTreeMap<&str, Seen> = tried.collect();
         for (slot, write) in order.writes() {
             let Some(element) = write.value.as_deref().and_then(|value| seen.get_mut(value)) else {
                 continue;

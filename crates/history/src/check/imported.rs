@@ -7,7 +7,7 @@ use crate::atomicity::{ABSENT, AFTER, Action, Call, Value};
 use crate::history::Model;
 use crate::import::{Act, Ending, Imported, ImportedCall};
 use crate::ledger::Ledger;
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 impl Imported {
@@ -51,11 +51,11 @@ pub fn check_imported(log: &Imported, ledger: &Ledger, settings: &Settings) -> R
 
 /// The operations of each key.
 #[derive(Debug)]
-pub(crate) struct Registers<'a>(SortedMap<&'a str, Vec<&'a ImportedCall>>);
+pub(crate) struct Registers<'a>(BTreeMap<&'a str, Vec<&'a ImportedCall>>);
 
 impl<'a> Registers<'a> {
     fn of(log: &'a Imported) -> Self {
-        let mut keys: SortedMap<&str, Vec<&ImportedCall>> = SortedMap::new();
+        let mut keys: BTreeMap<&str, Vec<&ImportedCall>> = BTreeMap::new();
         for call in log.calls.iter().filter(|call| call.ending != Ending::Failed) {
             keys.entry(&call.key).or_default().push(call);
         }
@@ -88,7 +88,7 @@ const TEXT_BYTES: usize = 96;
 /// The values of one key by number.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers {
-    of: SortedMap<Rc<str>, Value>,
+    of: BTreeMap<Rc<str>, Value>,
     texts: Vec<Rc<str>>,
     /// What those take that were put together.
     together: usize,

@@ -1,10 +1,11 @@
 //! One key's share of a check: what its reads missed, which of them are suspect, and what no store may do to a key.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::elements::{Course, Elements};
 use super::sessions::{Sessions, Suspect};
 use crate::history::{Kind, Model, Operation, Version};
 use crate::metrics::{Judge, Order, Slot, Slots, sweep};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// One key with its operations.
 #[derive(Debug)]
@@ -15,7 +16,7 @@ pub(crate) struct Key<'a> {
     pub(crate) order: &'a Order<'a>,
     pub(crate) judge: &'a Judge<'a>,
     /// Acknowledged writes that are lost.
-    pub(crate) lost: SortedSet<Slot>,
+    pub(crate) lost: BTreeSet<Slot>,
     /// Whether the key was read after all writing to it had ended, twice to the same effect, so that it can be said what is
     /// lost.
     pub(crate) is_settled: bool,
@@ -41,7 +42,7 @@ impl<'a> Key<'a> {
             places,
             order,
             judge,
-            lost: SortedSet::new(),
+            lost: BTreeSet::new(),
             is_settled: false,
             last_read: None,
             elements: Elements::default(),
@@ -63,7 +64,7 @@ impl<'a> Key<'a> {
     }
 
     /// The writes that a read returned.
-    pub(crate) fn returned(&self, at: usize) -> SortedSet<Slot> {
+    pub(crate) fn returned(&self, at: usize) -> BTreeSet<Slot> {
         let versions = self.order.operations()[at].returned.iter();
         versions.filter_map(|version| self.order.slot_of(version)).collect()
     }
@@ -85,12 +86,12 @@ impl<'a> Key<'a> {
         let late: Vec<usize> = self.judge.reads.iter().copied().filter(|&at| sent(at) > quiet).collect();
         self.last_read = late.last().map(|&at| self.places[at]);
         let versions =
-            |at: usize| -> SortedSet<&Version> { self.order.operations()[at].returned.iter().collect() };
+            |at: usize| -> BTreeSet<&Version> { self.order.operations()[at].returned.iter().collect() };
         self.is_settled = matches!(late.as_slice(), [.., one, other] if versions(*one) == versions(*other));
         if !self.is_settled {
             return;
         }
-        let returned: SortedSet<Slot> = late.iter().flat_map(|&at| self.returned(at)).collect();
+        let returned: BTreeSet<Slot> = late.iter().flat_map(|&at| self.returned(at)).collect();
         let deletes = self.order.writes().filter(|(_, write)| write.kind == Kind::Delete);
         let effective = deletes.filter(|&(slot, _)| {
             !returned.iter().any(|&held| held != slot && self.order.known_by(slot).contains(held))
@@ -104,7 +105,7 @@ impl<'a> Key<'a> {
 
     /// Consecutive reads of one session, with a write that the first returned and the second misses, if there is one.
     pub(crate) fn consecutive(&self, sessions: &Sessions<'_>) -> Vec<(Pair, Option<Slot>)> {
-        let mut by_session: SortedMap<u32, Vec<usize>> = SortedMap::new();
+        let mut by_session: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
         for &at in &self.judge.reads {
             by_session.entry(sessions.of(self.place(at))).or_default().push(at);
         }
@@ -129,13 +130,13 @@ impl<'a> Key<'a> {
     /// Each read of a session that had completed a write of the key, with one of those that it misses, if it misses any.
     pub(crate) fn after_own_write(&self, sessions: &Sessions<'_>) -> Vec<(usize, Option<Slot>)> {
         let at = |place: u32| (sessions.of(place), sessions.position[place as usize]);
-        let mut own: SortedMap<u32, Vec<(u32, Slot)>> = SortedMap::new();
+        let mut own: BTreeMap<u32, Vec<(u32, Slot)>> = BTreeMap::new();
         for &(_, slot) in &self.judge.acknowledged {
             let (session, position) = at(self.place_of(slot));
             own.entry(session).or_default().push((position, slot));
         }
         own.values_mut().for_each(|writes| writes.sort_unstable());
-        let mut missed: SortedMap<usize, Vec<Slot>> = SortedMap::new();
+        let mut missed: BTreeMap<usize, Vec<Slot>> = BTreeMap::new();
         let sent = |read: usize| self.order.operations()[read].sent;
         // An answer may come at the moment the next question is asked.
         let reads = self.judge.reads.iter().map(|&read| (sent(read) + 1, read));
@@ -174,7 +175,7 @@ impl<'a> Key<'a> {
         reads.sort_unstable();
         let readers = self.readers(sessions);
         sweep(self.order, reads.into_iter(), &elements, |at, missing, _| {
-            let mut earliest: SortedMap<(bool, u32), (u32, Suspect)> = SortedMap::new();
+            let mut earliest: BTreeMap<(bool, u32), (u32, Suspect)> = BTreeMap::new();
             let read = self.place(at);
             for &slot in missing {
                 let write = self.place_of(slot);
@@ -197,8 +198,8 @@ impl<'a> Key<'a> {
     }
 
     /// The first read of each session that returned each write.
-    fn readers(&self, sessions: &Sessions<'_>) -> SortedMap<Slot, Vec<u32>> {
-        let mut first: SortedMap<(Slot, u32), u32> = SortedMap::new();
+    fn readers(&self, sessions: &Sessions<'_>) -> BTreeMap<Slot, Vec<u32>> {
+        let mut first: BTreeMap<(Slot, u32), u32> = BTreeMap::new();
         for &at in &self.judge.reads {
             let read = self.place(at);
             // What was returned before it was sent is an unwritten value, and no evidence.
@@ -211,7 +212,7 @@ impl<'a> Key<'a> {
                 }
             }
         }
-        let mut readers: SortedMap<Slot, Vec<u32>> = SortedMap::new();
+        let mut readers: BTreeMap<Slot, Vec<u32>> = BTreeMap::new();
         for ((slot, _), read) in first {
             readers.entry(slot).or_default().push(read);
         }

@@ -1,10 +1,11 @@
 //! What is said of the reads of one consistency level: tallies that take one read at a time, and what comes of them.
 
+use std::collections::BTreeMap;
+
 use super::Settings;
 use super::metric::Metric;
 use crate::history::Level;
 use crate::metrics::{Bins, Estimate, Judgement, KStaleness, Place, Trials, Verdict, Visibility, millis};
-use chinwag_sorted::SortedMap;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +54,7 @@ pub struct LevelReport {
     /// Reads at least so long after the end of the k-th latest write that miss the last k.
     pub kt: Option<Sides<Vec<KtCell>>>,
     /// Rules that sessions rely on, with the share of reads (or pairs of reads) that broke each.
-    pub guarantees: SortedMap<Metric, Estimate>,
+    pub guarantees: BTreeMap<Metric, Estimate>,
     /// Values per read.
     pub siblings: Option<SiblingReport>,
 }
@@ -99,7 +100,7 @@ pub(crate) struct ReadTally {
     reads: u64,
     seed: Trials,
     sides: Sides<SideTally>,
-    guarantees: SortedMap<Metric, Trials>,
+    guarantees: BTreeMap<Metric, Trials>,
     siblings: SiblingTally,
 }
 
@@ -108,8 +109,8 @@ struct SideTally {
     stale: Trials,
     lenient: Trials,
     /// Reads by how many writes, and by how long a chain, they missed.
-    missed: SortedMap<u64, u64>,
-    chain: SortedMap<u64, u64>,
+    missed: BTreeMap<u64, u64>,
+    chain: BTreeMap<u64, u64>,
     ages: Histogram<u64>,
     bins: [Bins; 2],
     kt: Vec<Trials>,
@@ -117,7 +118,7 @@ struct SideTally {
 
 #[derive(Debug, Default)]
 struct SiblingTally {
-    by_count: SortedMap<u64, u64>,
+    by_count: BTreeMap<u64, u64>,
     tenths: [(u64, u64); TENTHS],
 }
 
@@ -126,8 +127,8 @@ impl Default for SideTally {
         Self {
             stale: Trials::default(),
             lenient: Trials::default(),
-            missed: SortedMap::new(),
-            chain: SortedMap::new(),
+            missed: BTreeMap::new(),
+            chain: BTreeMap::new(),
             ages: Histogram::new_with_max(AGE_MAX, 3)
                 .expect("a day at 3 digits is within the histogram's range"),
             bins: [Bins::default(), Bins::default()],
@@ -181,7 +182,7 @@ impl ReadTally {
             acknowledged: of(&self.sides.acknowledged),
             observed: of(&self.sides.observed),
         };
-        let counts = |of: &dyn Fn(&SideTally) -> &SortedMap<u64, u64>| Sides {
+        let counts = |of: &dyn Fn(&SideTally) -> &BTreeMap<u64, u64>| Sides {
             acknowledged: KStaleness::of(of(&self.sides.acknowledged)),
             observed: KStaleness::of(of(&self.sides.observed)),
         };

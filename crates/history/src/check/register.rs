@@ -1,6 +1,8 @@
 //! A history's keys as single registers: which behave as one, and how far the others are from it. Keys of siblings are no
 //! registers; they are counted and left out.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::Settings;
 use super::metric::Metric;
 use crate::atomicity::search::{Found, Texts, search};
@@ -8,7 +10,6 @@ use crate::atomicity::{ABSENT, AFTER, Action, Call, Clusters, Time, Value};
 use crate::history::{Kind, Outcome};
 use crate::ledger::NEVER;
 use crate::metrics::{Order, millis};
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 /// How keys did as registers.
@@ -191,11 +192,11 @@ fn with_conditions(mut calls: Vec<Call>, order: &Order<'_>) -> Vec<Call> {
         | Action::Append(value)) = call.action;
         value
     };
-    let values: SortedMap<u64, Value> = calls.iter().map(|it| (it.id, value(it))).collect();
-    let expected: SortedMap<u64, Value> =
+    let values: BTreeMap<u64, Value> = calls.iter().map(|it| (it.id, value(it))).collect();
+    let expected: BTreeMap<u64, Value> =
         order.operations().iter().filter_map(|it| Some((it.id, *values.get(&it.basis?)?))).collect();
     let read = calls.iter().filter(|it| matches!(it.action, Action::Read(_))).map(value);
-    let seen: SortedSet<Value> = read.chain(expected.values().copied()).collect();
+    let seen: BTreeSet<Value> = read.chain(expected.values().copied()).collect();
     calls.retain(|it| it.end < AFTER || seen.contains(&value(it)));
     for call in &mut calls {
         if let Some(&old) = expected.get(&call.id) {
@@ -207,7 +208,7 @@ fn with_conditions(mut calls: Vec<Call>, order: &Order<'_>) -> Vec<Call> {
 
 /// A key's values by number.
 #[derive(Debug, Default)]
-struct Numbers<'a>(SortedMap<&'a str, Value>);
+struct Numbers<'a>(BTreeMap<&'a str, Value>);
 
 impl<'a> Numbers<'a> {
     fn of(&mut self, value: Option<&'a String>) -> Value {

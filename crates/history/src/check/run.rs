@@ -1,5 +1,7 @@
 //! The course of a check: key by key, then once over all sessions, then names for what was found.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::anomaly::Anomaly;
 use super::collection;
 use super::elements::Elements;
@@ -16,7 +18,6 @@ use crate::history::{Kind, Level, Operation};
 use crate::invariants::{Violation, false_concurrency_on, false_dominance_on};
 use crate::ledger::{Entry, Ledger};
 use crate::metrics::{Evidence, Judge, Order, Place, Rate, Slot};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// Checks a history. An imported one comes with its operations as they were.
 pub(super) fn run(ledger: &Ledger, settings: &Settings, imported: Option<&Registers<'_>>) -> Report {
@@ -35,11 +36,11 @@ struct Run<'a> {
     sessions: Sessions<'a>,
     end: u64,
     report: Report,
-    levels: SortedMap<Level, ReadTally>,
+    levels: BTreeMap<Level, ReadTally>,
     windows: Vec<Window>,
     lost: (u64, u64),
     /// Where the lost writes are in the ledger: a read that misses one is named for nothing else.
-    lost_places: SortedSet<u32>,
+    lost_places: BTreeSet<u32>,
     registers: RegisterTally,
     elements: Elements,
     /// Each read with each write it returned.
@@ -57,10 +58,10 @@ impl<'a> Run<'a> {
             sessions: Sessions::new(ledger),
             end: ledger.end(),
             report: Report::new(ledger, settings),
-            levels: SortedMap::new(),
+            levels: BTreeMap::new(),
             windows: Vec::new(),
             lost: (0, 0),
-            lost_places: SortedSet::new(),
+            lost_places: BTreeSet::new(),
             registers: RegisterTally::default(),
             elements: Elements::default(),
             returned: Vec::new(),

@@ -4,8 +4,9 @@
 //! Everything here is client evidence: the order of a session's operations, and who returned whose write. A write of unknown
 //! outcome is in nobody's past until a read has returned it.
 
+use std::collections::BTreeMap;
+
 use crate::ledger::{Entry, Ledger};
-use chinwag_sorted::SortedMap;
 
 /// With more sessions than this, causality is not looked into: a vector for each would not fit.
 pub const SESSIONS_MAX: usize = 4096;
@@ -121,10 +122,10 @@ struct Pass<'a> {
     /// By session: how many operations of each session are in its past.
     pasts: Vec<Vec<u32>>,
     /// The past of each write that reads are still to return, and how many are.
-    snapshots: SortedMap<u32, Vec<u32>>,
+    snapshots: BTreeMap<u32, Vec<u32>>,
     awaited: Vec<u32>,
     /// By session, then by session: the latest write of the other that it has read.
-    read_from: Vec<SortedMap<u32, u32>>,
+    read_from: Vec<BTreeMap<u32, u32>>,
 }
 
 impl<'a> Pass<'a> {
@@ -138,9 +139,9 @@ impl<'a> Pass<'a> {
             ledger,
             sessions,
             pasts: vec![vec![0; width]; sessions.count],
-            snapshots: SortedMap::new(),
+            snapshots: BTreeMap::new(),
             awaited,
-            read_from: vec![SortedMap::new(); sessions.count],
+            read_from: vec![BTreeMap::new(); sessions.count],
         }
     }
 

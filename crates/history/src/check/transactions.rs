@@ -4,8 +4,8 @@
 use super::Verdict;
 use crate::import::{Interpretation, Transactions};
 use adya::{Opts, Valid, Workload};
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub struct Isolation {
     /// Why not everything could be told.
     pub undecided: Vec<String>,
     /// The anomalies by the names that Adya, and Elle after him, gave them.
-    pub anomalies: SortedMap<String, Vec<Phenomenon>>,
+    pub anomalies: BTreeMap<String, Vec<Phenomenon>>,
     /// The weakest levels of isolation that these rule out.
     pub not: Vec<String>,
     /// The stronger ones, which are ruled out with them.
@@ -60,7 +60,7 @@ pub fn check_transactions(log: &Transactions) -> Isolation {
             (found.not, found.also_not) = (vec!["strict-serializable".to_owned()], Vec::new());
         }
     }
-    let mut anomalies: SortedMap<String, Vec<Phenomenon>> = SortedMap::new();
+    let mut anomalies: BTreeMap<String, Vec<Phenomenon>> = BTreeMap::new();
     let mut undecided = Vec::new();
     if log.unclear > 0 {
         undecided.push(format!(

@@ -2,8 +2,9 @@
 //! shows (Bermbach), not the first new one. A write that is overwritten, or no longer read, before a read shows that its
 //! window had closed is censored, and Kaplan and Meier's estimate takes it as lasting at least so long.
 
+use std::collections::BTreeSet;
+
 use crate::metrics::{Judge, Order, Slot, millis, sweep};
-use chinwag_sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 /// The shares of writes whose windows are reported.
@@ -103,7 +104,7 @@ fn overwritten_at(order: &Order<'_>) -> Vec<u64> {
         }
         return overwritten;
     }
-    let mut left: SortedSet<Slot> = by_sent.iter().copied().collect();
+    let mut left: BTreeSet<Slot> = by_sent.iter().copied().collect();
     for &slot in &by_sent {
         for &(from, to) in order.known_by(slot).ranges() {
             let known: Vec<Slot> = left.range(from..to).copied().filter(|&other| other != slot).collect();

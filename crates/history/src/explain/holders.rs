@@ -1,9 +1,10 @@
 //! Who had a write, and since when: it follows the write from the replica that gave it its version along every message that
 //! carried it, since replicas send each other all they hold of a key. It knows nothing of reads that were stale.
 
+use std::collections::BTreeMap;
+
 use crate::history::{Clock, History, Operation, Repair, RepairedBy};
 use crate::metrics::{Order, Slot};
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// Since when a replica had a write, and what had brought it.
@@ -74,8 +75,8 @@ impl<'a> Holders<'a> {
     }
 
     /// Since when each replica had the write in a slot.
-    pub fn of(&self, slot: Slot) -> SortedMap<&'a str, Had> {
-        let mut holders: SortedMap<&str, Had> = SortedMap::new();
+    pub fn of(&self, slot: Slot) -> BTreeMap<&'a str, Had> {
+        let mut holders: BTreeMap<&str, Had> = BTreeMap::new();
         for Arrival { at, replica, by, what } in &self.arrivals {
             let knows = |other: Slot| self.order.known_by(other).contains(slot);
             let brings = match what {

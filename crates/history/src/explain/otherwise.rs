@@ -1,10 +1,11 @@
 //! What would have made a stale read fresh, all messages taking as long as they took: more time, more answers, another
 //! replica, or a write that waits for more replicas.
 
+use std::collections::BTreeMap;
+
 use super::words::span;
 use super::{Had, Replica};
 use crate::history::{History, Operation};
-use chinwag_sorted::SortedMap;
 
 /// What would have, each as the end of "it would have been fresh if". `holders` has, for each write that the read missed and
 /// no other of them knew, who had it since when.
@@ -13,7 +14,7 @@ pub(super) fn fresh_if(
     write: &Operation,
     read: &Operation,
     replicas: &[Replica],
-    holders: &[SortedMap<&str, Had>],
+    holders: &[BTreeMap<&str, Had>],
 ) -> Vec<String> {
     let n = history.header.configuration.get("n").and_then(serde_json::Value::as_u64);
     let first = first_to_have_all(read, replicas);
@@ -24,9 +25,9 @@ pub(super) fn fresh_if(
 }
 
 /// The first answers that had it all together, if more than the read waited for.
-fn more_answers(read: &Operation, holders: &[SortedMap<&str, Had>], n: Option<u64>) -> Option<String> {
+fn more_answers(read: &Operation, holders: &[BTreeMap<&str, Had>], n: Option<u64>) -> Option<String> {
     let heard = || read.legs.iter().filter(|leg| leg.heard.is_some());
-    let had_by = |had: &SortedMap<&str, Had>| {
+    let had_by = |had: &BTreeMap<&str, Had>| {
         let knew = |(replica, served): (&str, u64)| had.get(replica).is_some_and(|had| had.at <= served);
         heard()
             .skip(read.replicas.len())
@@ -56,9 +57,9 @@ fn first_to_have_all(read: &Operation, replicas: &[Replica]) -> Option<String> {
 }
 
 /// How much later the same replicas would have had it all.
-fn later(read: &Operation, holders: &[SortedMap<&str, Had>]) -> Option<String> {
+fn later(read: &Operation, holders: &[BTreeMap<&str, Had>]) -> Option<String> {
     let served = |name: &str| read.legs.iter().find(|leg| leg.replica == name)?.served;
-    let wait_for = |had: &SortedMap<&str, Had>| {
+    let wait_for = |had: &BTreeMap<&str, Had>| {
         let waits =
             read.replicas.iter().filter_map(|it| Some(had.get(&**it)?.at.saturating_sub(served(it)?)));
         waits.min()

@@ -2,8 +2,8 @@
 //! understand, and every refusal names its line. The schema is in `docs/history.md`.
 
 use super::{Event, Header, History, Kind, Leg, LinkChange, Operation, Repair};
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufWriter, Read as _, Write};
 
 /// The version of the format written. Readers take older ones too, which lack some records, and refuse newer ones.
@@ -315,8 +315,8 @@ impl History {
     fn read_from(source: &mut dyn BufRead) -> Result<Self, ReadError> {
         let mut reader = HistoryReader::new(source)?;
         let mut history = Self::default();
-        let mut ids: SortedMap<u64, usize> = SortedMap::new();
-        let mut values: SortedMap<String, usize> = SortedMap::new();
+        let mut ids: BTreeMap<u64, usize> = BTreeMap::new();
+        let mut values: BTreeMap<String, usize> = BTreeMap::new();
         while let Some(record) = reader.next().transpose()? {
             let line = reader.line();
             match record {
@@ -344,8 +344,8 @@ impl History {
     }
 
     /// The operations on each key, in recorded order.
-    pub(crate) fn by_key(&self) -> SortedMap<&str, Vec<&Operation>> {
-        let mut by_key: SortedMap<&str, Vec<&Operation>> = SortedMap::new();
+    pub(crate) fn by_key(&self) -> BTreeMap<&str, Vec<&Operation>> {
+        let mut by_key: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
         for operation in &self.operations {
             by_key.entry(&operation.key).or_default().push(operation);
         }

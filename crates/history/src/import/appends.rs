@@ -5,18 +5,18 @@
 //! another, so that a state can be taken apart in one way only.
 
 use super::{Act, Ending, ImportedCall, Text};
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// Puts appends in terms of states, and says whether that could be done for every key; the calls are as before if not.
 pub(super) fn resolve(calls: &mut [ImportedCall]) -> bool {
-    let mut by_key: SortedMap<&Text, Vec<&ImportedCall>> = SortedMap::new();
+    let mut by_key: BTreeMap<&Text, Vec<&ImportedCall>> = BTreeMap::new();
     for call in calls.iter() {
         by_key.entry(&call.key).or_default().push(call);
     }
     by_key.retain(|_, calls| calls.iter().any(|call| matches!(call.act, Act::Append(_))));
     let chains = by_key.into_iter().map(|(key, calls)| Some((key.clone(), Chains::of(&calls)?)));
-    let Some(chains) = chains.collect::<Option<SortedMap<Text, Chains>>>() else { return false };
+    let Some(chains) = chains.collect::<Option<BTreeMap<Text, Chains>>>() else { return false };
     for call in calls.iter_mut() {
         let Some(chains) = chains.get(&call.key) else { continue };
         call.act = match &call.act {
@@ -36,11 +36,11 @@ pub(super) fn resolve(calls: &mut [ImportedCall]) -> bool {
 #[derive(Debug, Default)]
 struct Chains {
     /// What was put or appended, as it stands within what reads return.
-    texts: SortedSet<Text>,
+    texts: BTreeSet<Text>,
     /// Those that were put: nothing stands before them.
-    put: SortedSet<Text>,
+    put: BTreeSet<Text>,
     /// By a text that some read returned: the one before it, or none if it was the first.
-    before: SortedMap<Text, Option<Text>>,
+    before: BTreeMap<Text, Option<Text>>,
 }
 
 impl Chains {

@@ -1,11 +1,12 @@
 //! What operations mean: which key each is on, and what it did to it. It knows the workloads of Jepsen, Knossos, porcupine and
 //! Maelstrom by the names of their operations, and names those that it cannot judge.
 
+use std::collections::BTreeSet;
+
 use super::edn::Edn;
 use super::events::{Pair, Paired};
 use super::{Act, Ending, ImportError, Imported, ImportedCall, Interpretation, appends};
 use crate::history::Model;
-use chinwag_sorted::SortedSet;
 
 /// Workloads that are not judged, by the name of an operation that only they have.
 const NOT_JUDGED: [(&str, &str); 15] = [
@@ -169,7 +170,7 @@ fn is_judged(f: &str) -> bool {
 /// Leaves out every key with an operation of unknown meaning, which may have changed it. Does nothing if no key would be left.
 fn drop_unjudgeable_keys(pairs: &mut Vec<Pair>, interpretation: &mut Interpretation) {
     let unknown = || pairs.iter().filter(|pair| !is_judged(pair.f.as_deref().unwrap_or_default()));
-    let keys: SortedSet<Option<Edn>> = unknown().map(|pair| pair.key.clone()).collect();
+    let keys: BTreeSet<Option<Edn>> = unknown().map(|pair| pair.key.clone()).collect();
     let Some(first) = unknown().next().filter(|_| pairs.iter().any(|pair| !keys.contains(&pair.key))) else {
         return;
     };

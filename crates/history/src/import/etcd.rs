@@ -2,11 +2,12 @@
 //! when it was sent and answered. Keys are judged one by one, as registers. A lease that is revoked may take its keys with it.
 //! Other requests about leases, compactions and reads of the past are counted and left out.
 
+use std::collections::BTreeMap;
+
 use super::edn::Edn;
 use super::form::Form;
 use super::{Act, Ending, ImportError, Imported, ImportedCall, Interpretation, Value};
 use crate::history::Model;
-use chinwag_sorted::SortedMap;
 use serde::Deserialize;
 
 /// One line of `operations.json`. Fields that are not needed are left out.
@@ -144,9 +145,9 @@ struct KeyValue {
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     calls: Vec<ImportedCall>,
-    processes: SortedMap<i64, u32>,
+    processes: BTreeMap<i64, u32>,
     /// What was put with each lease: key and value.
-    leased: SortedMap<i64, Vec<(String, Value)>>,
+    leased: BTreeMap<i64, Vec<(String, Value)>>,
     /// The leases revoked, each with a call that says when.
     revoked: Vec<(i64, ImportedCall)>,
     last_id: u64,

@@ -1,9 +1,10 @@
 //! Events paired into operations: an invocation, and what became of it. The order of events is that of the file; what they
 //! say of time only measures.
 
+use std::collections::BTreeMap;
+
 use super::edn::Edn;
 use super::{Ending, ImportError};
-use chinwag_sorted::SortedMap;
 
 /// The latest time that is believed: 36 years after the first.
 const TIME_MAX: u64 = 1 << 60;
@@ -59,12 +60,12 @@ pub(super) struct Told {
 pub(super) struct Events {
     pairs: Vec<Pair>,
     /// The places of invocations without an answer yet.
-    open: SortedMap<Edn, usize>,
-    processes: SortedMap<Edn, u32>,
+    open: BTreeMap<Edn, usize>,
+    processes: BTreeMap<Edn, u32>,
     /// Events of any process, those of the nemesis included.
     seen: u64,
     /// The number of events of each process that is not a client.
-    other_processes: SortedMap<Edn, u64>,
+    other_processes: BTreeMap<Edn, u64>,
     /// Client events that tell their time.
     timed: u64,
     clients: u64,
@@ -82,7 +83,7 @@ pub(super) struct Paired {
     pub(super) pairs: Vec<Pair>,
     pub(super) seen: u64,
     pub(super) is_timed: bool,
-    other_processes: SortedMap<Edn, u64>,
+    other_processes: BTreeMap<Edn, u64>,
 }
 
 impl Paired {

@@ -1,9 +1,10 @@
 //! The value that registers hold before their first write. A history does not record it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::edn::{self, Edn};
 use super::{Act, Ending, ImportError, Imported, ImportedCall, Text};
 use crate::history::Model;
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// Parses an initial value. Returns `None` for `nil`, which is the default.
 pub(super) fn parse(text: &str) -> Result<Option<Edn>, ImportError> {
@@ -27,7 +28,7 @@ pub(super) fn describe(initial: Option<&Edn>) -> String {
 
 /// The only value in `values`, if there is exactly one.
 pub(super) fn only_value(values: impl Iterator<Item = Text>) -> Option<Text> {
-    let mut distinct: SortedSet<Text> = values.collect();
+    let mut distinct: BTreeSet<Text> = values.collect();
     distinct.pop_first().filter(|_| distinct.is_empty())
 }
 
@@ -49,7 +50,7 @@ pub(super) fn apply(mut log: Imported, initial: Option<&Edn>) -> Result<Imported
 
 /// The writes come from a process of their own, one after another, and have the id 0.
 fn prepend_writes(log: &mut Imported, value: &Edn) {
-    let keys: SortedSet<Text> = log.calls.iter().map(|call| call.key.clone()).collect();
+    let keys: BTreeSet<Text> = log.calls.iter().map(|call| call.key.clone()).collect();
     let process = log.calls.iter().map(|call| call.process.saturating_add(1)).max().unwrap_or(0);
     log.initial_writes = keys.len() as u64;
     let shift = 2 * log.initial_writes;
@@ -71,7 +72,7 @@ fn prepend_writes(log: &mut Imported, value: &Edn) {
 
 /// The values that a read returned, or a successful compare-and-set found, before any write of them had begun.
 fn unwritten_values(calls: &[ImportedCall]) -> impl Iterator<Item = Text> {
-    let mut first_written = SortedMap::new();
+    let mut first_written = BTreeMap::new();
     for call in calls.iter().filter(|call| call.ending != Ending::Failed) {
         if let Some(Some(value)) = call.act.written() {
             first_written.entry((&call.key, value)).or_insert(call.start);

@@ -1,12 +1,13 @@
 //! Histories of transactions, such as `[[:append 1 2] [:r 3 nil]]`, told to the checker that judges them: the crate `adya`, which
 //! looks for the cycles that each level of isolation forbids, as Elle does.
 
+use std::collections::BTreeSet;
+
 use super::edn::Edn;
 use super::events::Pair;
 use super::{Ending, ImportError, Interpretation, initial};
 use adya::History;
 use adya::history::{Id, Interner, Mop, Op, OpType, ReadValue, Scalar};
-use chinwag_sorted::SortedSet;
 
 /// A history of transactions. Each goes by the line of its answer, or where events share lines by that event's number.
 #[derive(Debug, Clone)]
@@ -94,7 +95,7 @@ fn unwritten_reads(pairs: &mut [Pair]) -> impl Iterator<Item = &mut Edn> {
         let [name, key, value] = part.items()? else { return None };
         (name.keyword() == Some("w")).then(|| (key.clone(), value.clone()))
     });
-    let written: SortedSet<(Edn, Edn)> = written.collect();
+    let written: BTreeSet<(Edn, Edn)> = written.collect();
     let parts = pairs.iter_mut().flat_map(|pair| match &mut pair.answer {
         Edn::Sequence(parts) => &mut parts[..],
         _ => &mut [],
@@ -110,8 +111,8 @@ fn unwritten_reads(pairs: &mut [Pair]) -> impl Iterator<Item = &mut Edn> {
 /// The keys to which a value was written more than once, or of which a read returned a list where others hold none, or the other
 /// way round. For a single one of them the crate would say of all keys that nothing is wrong. The `initial` value
 /// counts as written.
-fn unclear(ops: &[Op], are_lists: bool, initial: Option<Id>) -> SortedSet<Id> {
-    let mut written = SortedSet::new();
+fn unclear(ops: &[Op], are_lists: bool, initial: Option<Id>) -> BTreeSet<Id> {
+    let mut written = BTreeSet::new();
     let mut is_clear = |op: &Op, part: &Mop| match part {
         Mop::Append { key, value } | Mop::Write { key, value } => {
             op.kind != OpType::Invoke || Some(*value) != initial && written.insert((*key, *value))

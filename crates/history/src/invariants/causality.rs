@@ -1,10 +1,11 @@
 //! Whether reads tell the causal order that clients' own evidence proves: who supplied whose context. Refuses to guess: where
 //! evidence is incomplete, nothing is reported.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::{FinalState, Invariant, Violation};
 use crate::history::{Dot, Kind, Operation, Version};
 use crate::metrics::{Order, Slot};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// Reads that returned two versions though the writer of one knew the other: it was given it, or a version whose writer
 /// knew it, and so on back. The known one had been overwritten and should not have been returned.
@@ -18,8 +19,8 @@ pub(crate) fn false_concurrency_on(key: &str, order: &Order<'_>) -> Vec<Violatio
 }
 
 /// The values that are known under one dot only.
-fn named_once<'a>(operations: &[&'a Operation]) -> SortedSet<&'a str> {
-    let mut dots: SortedMap<&str, SortedSet<Dot>> = SortedMap::new();
+fn named_once<'a>(operations: &[&'a Operation]) -> BTreeSet<&'a str> {
+    let mut dots: BTreeMap<&str, BTreeSet<Dot>> = BTreeMap::new();
     for operation in operations {
         let written = operation.value.as_deref().zip(operation.dot);
         let read = operation.returned.iter().filter_map(|it| Some((it.value.as_deref()?, it.dot)));
@@ -30,15 +31,10 @@ fn named_once<'a>(operations: &[&'a Operation]) -> SortedSet<&'a str> {
     dots.into_iter().filter(|(_, dots)| dots.len() == 1).map(|(value, _)| value).collect()
 }
 
-fn ordered_siblings(
-    order: &Order<'_>,
-    read: &Operation,
-    once: &SortedSet<&str>,
-    key: &str,
-) -> Vec<Violation> {
+fn ordered_siblings(order: &Order<'_>, read: &Operation, once: &BTreeSet<&str>, key: &str) -> Vec<Violation> {
     let is_clear = |version: &&Version| version.value.as_deref().is_none_or(|value| once.contains(value));
     let returned = read.returned.iter().filter(is_clear);
-    let slots: SortedSet<Slot> = returned.filter_map(|version| order.slot_of(version)).collect();
+    let slots: BTreeSet<Slot> = returned.filter_map(|version| order.slot_of(version)).collect();
     let pairs = slots.iter().flat_map(|&old| slots.iter().map(move |&new| (old, new)));
     let ordered = pairs.filter(|&(old, new)| old != new && order.known_by(new).contains(old));
     ordered
@@ -68,7 +64,7 @@ pub(super) fn overwritten_yet_held_on(
     let once = named_once(order.operations());
     let is_clear = |version: &&&Version| version.value.as_deref().is_some_and(|value| once.contains(value));
     let held = state.held(key);
-    let held: SortedSet<Slot> =
+    let held: BTreeSet<Slot> =
         held.iter().filter(is_clear).filter_map(|version| order.slot_of(version)).collect();
     let outlives = |write: &Operation| write.replicas.len().max(1) > disks_lost;
     let due = order.writes().filter(|(_, write)| write.is_acknowledged_write() && outlives(write));

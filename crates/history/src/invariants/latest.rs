@@ -3,7 +3,7 @@
 
 use super::{FinalState, Invariant, Violation};
 use crate::history::{Kind, Operation, Outcome};
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Of two writes that are no further apart, in nanoseconds, either may be the last: members' clocks may differ by a second,
@@ -17,7 +17,7 @@ const CLOCKS_APART_MAX: u64 = 2_000_000_000;
 /// than so many members acknowledged may have gone with exactly those disks.
 #[must_use]
 pub fn undone_by_older(operations: &[Operation], state: &FinalState, disks_lost: usize) -> Vec<Violation> {
-    let mut by_key: SortedMap<&str, Vec<&Operation>> = SortedMap::new();
+    let mut by_key: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     let applied = |op: &&Operation| op.is_write() && !matches!(op.outcome, Outcome::Refused { .. });
     for write in operations.iter().filter(applied) {
         by_key.entry(&write.key).or_default().push(write);
@@ -26,7 +26,7 @@ pub fn undone_by_older(operations: &[Operation], state: &FinalState, disks_lost:
 }
 
 fn undone_on_key(key: &str, writes: &[&Operation], state: &FinalState, disks_lost: usize) -> Vec<Violation> {
-    let held: SortedSet<&str> = state.held(key).into_iter().filter_map(|it| it.value.as_deref()).collect();
+    let held: BTreeSet<&str> = state.held(key).into_iter().filter_map(|it| it.value.as_deref()).collect();
     let is_held = |write: &Operation| match &write.value {
         Some(value) => held.contains(value.as_str()),
         None => held.is_empty(),
@@ -95,8 +95,8 @@ mod tests {
     }
 
     fn undone(writes: &[Operation], held: &[Version]) -> Vec<Vec<u64>> {
-        let held = SortedMap::from([("k".to_owned(), held.iter().cloned().collect())]);
-        let state = FinalState { replicas: SortedMap::from([("a".to_owned(), held)]) };
+        let held = BTreeMap::from([("k".to_owned(), held.iter().cloned().collect())]);
+        let state = FinalState { replicas: BTreeMap::from([("a".to_owned(), held)]) };
         undone_by_older(writes, &state, 0).into_iter().map(|it| it.operations).collect()
     }
 

@@ -1,12 +1,13 @@
 //! Each check on histories that keep its rule by a hair and on ones that break it.
 
+use std::collections::BTreeMap;
+
 use super::{
     FinalState, Invariant, Violation, dots_naming_two_values, lost_acknowledged_writes, not_converged,
     values_nobody_wrote,
 };
 use crate::history::{Dot, Header, History, Kind, Level, Model, Operation, Outcome, Version};
 use crate::ledger::Ledger;
-use chinwag_sorted::SortedMap;
 
 fn operation(kind: Kind, id: u64) -> Operation {
     let mut operation = Operation::new(id, 0, "a", kind, Level::Quorum, "k");
@@ -60,7 +61,7 @@ pub(super) fn history(operations: &[Operation]) -> Ledger {
 /// What replicas a, b, ... hold of key `k`.
 fn state(replicas: &[&[Version]]) -> FinalState {
     let held = ["a", "b", "c"].into_iter().zip(replicas).map(|(replica, versions)| {
-        (replica.to_owned(), SortedMap::from([("k".to_owned(), versions.iter().cloned().collect())]))
+        (replica.to_owned(), BTreeMap::from([("k".to_owned(), versions.iter().cloned().collect())]))
     });
     FinalState { replicas: held.collect() }
 }
@@ -195,7 +196,7 @@ fn values_come_from_puts() {
 #[test]
 fn owners_must_hold_the_same() {
     let owners = |names: &[&str]| {
-        SortedMap::from([("k".to_owned(), names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>())])
+        BTreeMap::from([("k".to_owned(), names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>())])
     };
     let both = [value(1), value(2)];
     assert!(not_converged(&state(&[&both, &both]), &owners(&["a", "b"])).is_empty());

@@ -1,8 +1,9 @@
 //! The longest chain among some writes: each knew, or where time is the evidence followed, the one before.
 
+use std::collections::BTreeSet;
+
 use super::order::Order;
 use super::slots::Slot;
-use chinwag_sorted::SortedSet;
 
 /// Its length. Costs O(m log² m) for m writes that know each other in few runs.
 pub(super) fn longest_chain(order: &Order<'_>, writes: &[Slot]) -> u64 {
@@ -34,14 +35,14 @@ fn longest_by_knowledge(order: &Order<'_>, writes: &[Slot]) -> u64 {
     let size = |slot: Slot| order.known_by(slot).ranges().iter().map(|(from, to)| to - from).sum::<Slot>();
     let mut by_size: Vec<(Slot, Slot)> = writes.iter().map(|&slot| (size(slot), slot)).collect();
     by_size.sort_unstable();
-    let mut layers: Vec<SortedSet<Slot>> = Vec::new();
+    let mut layers: Vec<BTreeSet<Slot>> = Vec::new();
     for (_, slot) in by_size {
         let known = order.known_by(slot).ranges();
         let knew_one =
-            |layer: &SortedSet<Slot>| known.iter().any(|&(from, to)| layer.range(from..to).next().is_some());
+            |layer: &BTreeSet<Slot>| known.iter().any(|&(from, to)| layer.range(from..to).next().is_some());
         let above = layers.partition_point(knew_one);
         if above == layers.len() {
-            layers.push(SortedSet::new());
+            layers.push(BTreeSet::new());
         }
         layers[above].insert(slot);
     }

@@ -1,8 +1,9 @@
 //! The elements of `D` as they come in, arranged so that what a read misses is found without looking at the rest.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::order::Order;
 use super::slots::{Slot, Slots};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// The elements of `D` so far.
 #[derive(Debug)]
@@ -15,18 +16,18 @@ pub(super) struct Frontier<'a> {
 enum Arranged {
     /// By who knew whom: the maximal elements are at hand, and every other one hangs below one that knew it. `M` is closed
     /// upwards, so all of it is found by walking down from the maximal elements a read does not know.
-    ByKnowledge { maximal: Vec<Slot>, below: SortedMap<Slot, Vec<Slot>> },
+    ByKnowledge { maximal: Vec<Slot>, below: BTreeMap<Slot, Vec<Slot>> },
     /// By time: slots are in order of beginnings and a read knows a run from the first, so `M` is the rest of them. Entered
     /// has them as they came, with the times.
-    ByTime { present: SortedSet<Slot>, entered: Vec<(u64, Slot)> },
+    ByTime { present: BTreeSet<Slot>, entered: Vec<(u64, Slot)> },
 }
 
 impl<'a> Frontier<'a> {
     pub(super) fn new(order: &'a Order<'a>) -> Self {
         let elements = if order.is_by_time() {
-            Arranged::ByTime { present: SortedSet::new(), entered: Vec::new() }
+            Arranged::ByTime { present: BTreeSet::new(), entered: Vec::new() }
         } else {
-            Arranged::ByKnowledge { maximal: Vec::new(), below: SortedMap::new() }
+            Arranged::ByKnowledge { maximal: Vec::new(), below: BTreeMap::new() }
         };
         Self { order, elements }
     }

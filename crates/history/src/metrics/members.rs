@@ -1,9 +1,10 @@
 //! Operations by the member that coordinated them: which of them gave stale answers, or slow ones, and when.
 
+use std::collections::BTreeMap;
+
 use super::timeline::{Bucket, timeline};
 use super::{Rate, count};
 use crate::ledger::{Entry, Ledger};
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// What was measured of the operations that one member coordinated, at all levels.
@@ -36,7 +37,7 @@ pub struct AfterWrite {
 
 /// Answered reads and the stale ones among them, by the members asked to read and to write.
 #[derive(Default)]
-pub(super) struct AfterWrites<'a>(SortedMap<[&'a str; 2], (u64, u64)>);
+pub(super) struct AfterWrites<'a>(BTreeMap<[&'a str; 2], (u64, u64)>);
 
 impl<'a> AfterWrites<'a> {
     pub(super) fn add(&mut self, member: &'a str, writer: &'a str, is_stale: bool) {
@@ -57,13 +58,13 @@ impl<'a> AfterWrites<'a> {
 
 /// What is counted of each member, by its name.
 #[derive(Default)]
-pub(super) struct ByMember<'a>(SortedMap<&'a str, Tally>);
+pub(super) struct ByMember<'a>(BTreeMap<&'a str, Tally>);
 
 #[derive(Default)]
 struct Tally {
     places: Vec<u32>,
     /// By slice of time: answered reads, and the stale ones among them.
-    slices: SortedMap<u64, (u64, u64)>,
+    slices: BTreeMap<u64, (u64, u64)>,
 }
 
 impl<'a> ByMember<'a> {

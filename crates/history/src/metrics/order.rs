@@ -1,10 +1,11 @@
 //! Which write knew which: the order of one key's writes as client evidence proves it. It reads recorded operations only;
 //! what a store claims counts as evidence only if the caller says so.
 
+use std::collections::BTreeMap;
+
 use super::slots::{Slot, Slots};
 use super::writers::Writers;
 use crate::history::{Clock, Dot, Kind, Model, Operation, Outcome, Version};
-use chinwag_sorted::SortedMap;
 
 /// What proves that a version was known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +41,7 @@ pub struct Order<'a> {
     /// The dots of the first slots.
     dots: Vec<Dot>,
     by_value: Writers<'a>,
-    by_id: SortedMap<u64, usize>,
+    by_id: BTreeMap<u64, usize>,
     /// By slot: when the write was certainly over, as it had ended or a read had returned it.
     settled: Vec<u64>,
     /// Per operation. A write knows itself.
@@ -204,7 +205,7 @@ impl<'a> Order<'a> {
     /// operation that closes it counts as knowing nothing there.
     fn close(&mut self) {
         let mut opened = vec![false; self.operations.len()];
-        let slot_at: SortedMap<usize, Slot> = self.writes.iter().copied().zip(0..).collect();
+        let slot_at: BTreeMap<usize, Slot> = self.writes.iter().copied().zip(0..).collect();
         for start in 0..self.operations.len() {
             let mut path = vec![start];
             while let Some(&at) = path.last() {
@@ -270,8 +271,8 @@ impl<'a> Order<'a> {
 }
 
 /// The dots of written values, as reads told them.
-fn dots_of_values<'a>(operations: &[&'a Operation]) -> SortedMap<&'a str, Dot> {
-    let mut learned = SortedMap::new();
+fn dots_of_values<'a>(operations: &[&'a Operation]) -> BTreeMap<&'a str, Dot> {
+    let mut learned = BTreeMap::new();
     for operation in operations.iter().filter(|op| op.is_answered_read()) {
         for version in &operation.returned {
             if let Some(value) = &version.value {

@@ -46,8 +46,9 @@ impl Slots {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::Slots;
-    use chinwag_sorted::SortedSet;
     use proptest::prelude::{Strategy, prop, proptest};
 
     fn ranges() -> impl Strategy<Value = Vec<(u32, u32)>> {
@@ -59,7 +60,7 @@ mod tests {
         fn ranges_are_the_set_they_stand_for(
             ranges in ranges()
         ) {
-            let set: SortedSet<u32> = ranges.iter().flat_map(|&(from, to)| from..to).collect();
+            let set: BTreeSet<u32> = ranges.iter().flat_map(|&(from, to)| from..to).collect();
             let slots = Slots::union(ranges);
             assert!((0..70).all(|slot| slots.contains(slot) == set.contains(&slot)));
             assert!(slots.ranges().windows(2).all(|pair| pair[0].1 < pair[1].0), "touching ranges are one");

@@ -1,9 +1,10 @@
 //! The run in equal slices of time, for plots.
 
+use std::collections::BTreeMap;
+
 use super::latency::{latency_of, nearest_rank};
 use super::{Rate, count, millis};
 use crate::ledger::Ledger;
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// The most slices [`bucket_width`] cuts a run into.
@@ -47,7 +48,7 @@ pub(super) fn bucket_width(end: u64) -> u64 {
 pub(super) fn timeline(
     ledger: &Ledger,
     mut places: &[u32],
-    reads: &SortedMap<u64, (u64, u64)>,
+    reads: &BTreeMap<u64, (u64, u64)>,
     width: u64,
     time_limit: u64,
 ) -> Vec<Bucket> {

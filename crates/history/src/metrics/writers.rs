@@ -1,14 +1,15 @@
 //! Who wrote a value. It is one write wherever values are unique, as in our own histories; other tools' write some again.
 
+use std::collections::BTreeMap;
+
 use super::slots::Slot;
-use chinwag_sorted::SortedMap;
 
 /// The writes of one key by what they wrote.
 #[derive(Debug, Default)]
 pub(crate) struct Writers<'a> {
-    once: SortedMap<&'a str, Slot>,
+    once: BTreeMap<&'a str, Slot>,
     /// All writes of each value that was written more than once.
-    repeated: SortedMap<&'a str, Vec<Slot>>,
+    repeated: BTreeMap<&'a str, Vec<Slot>>,
 }
 
 impl<'a> Writers<'a> {

@@ -1,14 +1,15 @@
 //! One small history, judged twice: by the check, and by the definitions. Says which metrics disagree.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::definitions::{Definitions, Proof};
 use crate::check::{Metric, Report, Settings, check};
 use crate::history::{History, Model, Operation};
 use crate::ledger::Ledger;
 use crate::metrics::{KStaleness, Rate, Verdict, Visibility, millis};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// The metrics judged here, and whether they agree on a history.
-pub(super) fn compare(history: &History, model: Model) -> SortedMap<Metric, bool> {
+pub(super) fn compare(history: &History, model: Model) -> BTreeMap<Metric, bool> {
     let report = check(&Ledger::of(history), &Settings::new(model));
     let proof = match model {
         Model::Siblings | Model::Set | Model::List => Proof::Evidence,
@@ -17,7 +18,7 @@ pub(super) fn compare(history: &History, model: Model) -> SortedMap<Metric, bool
     let defined = Definitions::new(&history.operations, proof);
     let reads: Vec<&Operation> = defined.reads().collect();
     let verdicts: Vec<Verdict> = reads.iter().map(|read| defined.verdict(read)).collect();
-    let mut agree = SortedMap::from([
+    let mut agree = BTreeMap::from([
         (Metric::Stale, stale(&report, &verdicts)),
         (Metric::KStaleness, k_staleness(&report, &verdicts)),
         (Metric::Age, ages(&report, &verdicts)),
@@ -73,7 +74,7 @@ fn stale(report: &Report, verdicts: &[Verdict]) -> bool {
 
 fn k_staleness(report: &Report, verdicts: &[Verdict]) -> bool {
     let of = |number: fn(&Verdict) -> u64| {
-        let mut counts: SortedMap<u64, u64> = SortedMap::new();
+        let mut counts: BTreeMap<u64, u64> = BTreeMap::new();
         for verdict in verdicts {
             *counts.entry(number(verdict)).or_default() += 1;
         }
@@ -111,7 +112,7 @@ fn kt(report: &Report, defined: &Definitions<'_>, reads: &[&Operation]) -> bool 
     let Some(level) = report.levels.first() else { return reads.is_empty() };
     let cells = level.kt.iter().flat_map(|sides| &sides.acknowledged);
     // These histories last microseconds: every time but 0 is out of reach.
-    let at_once: SortedMap<usize, Rate> =
+    let at_once: BTreeMap<usize, Rate> =
         cells.filter(|cell| cell.t_ms == 0.0).map(|cell| (cell.k, cell.missed.rate)).collect();
     (1..=5).all(|k| {
         let of_k: Vec<bool> =
@@ -133,7 +134,7 @@ fn windows(report: &Report, defined: &Definitions<'_>, operations: &[Operation])
     let closed_by = |share: f64| {
         let survival = |until: u64| -> f64 {
             let ends = windows.iter().filter(|(length, censored)| !censored && *length <= until);
-            let lengths: SortedSet<u64> = ends.map(|(length, _)| *length).collect();
+            let lengths: BTreeSet<u64> = ends.map(|(length, _)| *length).collect();
             let factor = |length: &u64| {
                 let at_risk = windows.iter().filter(|(other, _)| other >= length).count() as f64;
                 let ended = windows.iter().filter(|it| **it == (*length, false)).count() as f64;
@@ -150,11 +151,10 @@ fn windows(report: &Report, defined: &Definitions<'_>, operations: &[Operation])
 }
 
 fn lost(report: &Report, defined: &Definitions<'_>, history: &History) -> bool {
-    let keys: SortedSet<&str> = history.operations.iter().map(|op| op.key.as_str()).collect();
-    let settled: Vec<(usize, SortedSet<u64>)> =
-        keys.into_iter().filter_map(|key| defined.lost(key)).collect();
+    let keys: BTreeSet<&str> = history.operations.iter().map(|op| op.key.as_str()).collect();
+    let settled: Vec<(usize, BTreeSet<u64>)> = keys.into_iter().filter_map(|key| defined.lost(key)).collect();
     let due: usize = settled.iter().map(|(due, _)| due).sum();
-    let lost: SortedSet<u64> = settled.into_iter().flat_map(|(_, lost)| lost).collect();
+    let lost: BTreeSet<u64> = settled.into_iter().flat_map(|(_, lost)| lost).collect();
     let rate = report.lost.map(|rate| (rate.count, rate.n));
     rate == Some((lost.len() as u64, due as u64)) && named(report, Metric::LostUpdate) == lost
 }
@@ -165,7 +165,7 @@ fn unwritten(report: &Report, defined: &Definitions<'_>, reads: &[&Operation]) -
 }
 
 /// The operations that anomalies of a name are about.
-pub(super) fn named(report: &Report, name: Metric) -> SortedSet<u64> {
+pub(super) fn named(report: &Report, name: Metric) -> BTreeSet<u64> {
     let of_name = report.anomalies.listed.iter().filter(|anomaly| anomaly.name == name);
     of_name.filter_map(|anomaly| anomaly.operations.first().copied()).collect()
 }

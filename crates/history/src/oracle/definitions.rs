@@ -1,9 +1,10 @@
 //! The definitions, word by word: each is asked of all operations, and nothing is kept between two questions.
 
+use std::collections::BTreeSet;
+
 use super::store::Run;
 use crate::history::{Clock, Dot, Kind, Operation, Outcome, Version};
 use crate::metrics::{Judgement, Verdict};
-use chinwag_sorted::SortedSet;
 
 mod sessions;
 
@@ -234,14 +235,14 @@ impl<'a> Definitions<'a> {
 
     /// Acknowledged writes of a key that was read after all writing to it had ended, the last two times to the same effect;
     /// and which of them no such read knows.
-    pub(crate) fn lost(&self, key: &'a str) -> Option<(usize, SortedSet<u64>)> {
+    pub(crate) fn lost(&self, key: &'a str) -> Option<(usize, BTreeSet<u64>)> {
         let writes: Vec<Op<'a>> =
             self.of_key(key).filter(|op| op.is_write() && may_have_happened(op)).collect();
         let quiet = writes.iter().map(|write| write.done.unwrap_or(u64::MAX)).max().unwrap_or(0);
         let late: Vec<Op<'a>> = self.reads().filter(|read| read.key == key && read.sent > quiet).collect();
         let mut in_order = late.clone();
         in_order.sort_by_cached_key(|read| (read.sent, read.id));
-        let versions = |read: Op<'a>| read.returned.iter().collect::<SortedSet<&Version>>();
+        let versions = |read: Op<'a>| read.returned.iter().collect::<BTreeSet<&Version>>();
         let [.., one, other] = in_order.as_slice() else { return None };
         if versions(one) != versions(other) {
             return None;

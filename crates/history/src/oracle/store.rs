@@ -1,9 +1,10 @@
 //! A small store of three replicas that copy to each other at random, and sessions that act at random. It knows what each
 //! replica had seen when it answered, which no client can tell for sure: the truth that the observer is held against.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::check::Metric;
 use crate::history::{Clock, Dot, History, Kind, Level, Operation, Outcome, Version};
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -14,12 +15,12 @@ const KEYS: [&str; 2] = ["a", "b"];
 /// What one replica holds of one key.
 #[derive(Debug, Clone, Default)]
 struct State {
-    siblings: SortedSet<Version>,
-    context: SortedSet<Dot>,
+    siblings: BTreeSet<Version>,
+    context: BTreeSet<Dot>,
 }
 
 impl State {
-    fn put(&mut self, context: &SortedSet<Dot>, version: Version) {
+    fn put(&mut self, context: &BTreeSet<Dot>, version: Version) {
         self.siblings.retain(|sibling| !context.contains(&sibling.dot));
         self.context.extend(context);
         self.context.insert(version.dot);
@@ -42,13 +43,13 @@ impl State {
 pub(crate) struct Run {
     pub(crate) history: History,
     /// By operation, the dots that the answer rested on: returned or overwritten, as its replica had seen it.
-    pub(crate) seen: SortedMap<u64, SortedSet<Dot>>,
+    pub(crate) seen: BTreeMap<u64, BTreeSet<Dot>>,
     /// By write, the dot it was given.
-    pub(crate) dots: SortedMap<u64, Dot>,
+    pub(crate) dots: BTreeMap<u64, Dot>,
     /// By write that was applied, whether its client learned that or not, what its writer knew.
-    pub(crate) writers: SortedMap<u64, SortedSet<Dot>>,
+    pub(crate) writers: BTreeMap<u64, BTreeSet<Dot>>,
     /// The operations that were broken on purpose, lost writes or reads, each with the write it is about.
-    pub(crate) planted: SortedMap<u64, u64>,
+    pub(crate) planted: BTreeMap<u64, u64>,
 }
 
 /// How a run goes.
@@ -68,16 +69,16 @@ struct Store {
     rng: StdRng,
     course: Course,
     now: u64,
-    replicas: Vec<SortedMap<&'static str, State>>,
+    replicas: Vec<BTreeMap<&'static str, State>>,
     seqs: [u64; REPLICAS],
     operations: Vec<Operation>,
     /// Sent and not yet ended; with the context the answer will carry, once the store did it.
-    open: Vec<(usize, Option<SortedSet<Dot>>)>,
+    open: Vec<(usize, Option<BTreeSet<Dot>>)>,
     /// The contexts that answers carried, by operation.
-    contexts: SortedMap<u64, SortedSet<Dot>>,
-    dots: SortedMap<u64, Dot>,
-    writers: SortedMap<u64, SortedSet<Dot>>,
-    planted: SortedMap<u64, u64>,
+    contexts: BTreeMap<u64, BTreeSet<Dot>>,
+    dots: BTreeMap<u64, Dot>,
+    writers: BTreeMap<u64, BTreeSet<Dot>>,
+    planted: BTreeMap<u64, u64>,
 }
 
 /// Runs the store.
@@ -86,14 +87,14 @@ pub(crate) fn run(course: Course) -> Run {
         rng: StdRng::seed_from_u64(course.seed),
         course,
         now: 0,
-        replicas: vec![SortedMap::new(); REPLICAS],
+        replicas: vec![BTreeMap::new(); REPLICAS],
         seqs: [0; REPLICAS],
         operations: Vec::new(),
         open: Vec::new(),
-        contexts: SortedMap::new(),
-        dots: SortedMap::new(),
-        writers: SortedMap::new(),
-        planted: SortedMap::new(),
+        contexts: BTreeMap::new(),
+        dots: BTreeMap::new(),
+        writers: BTreeMap::new(),
+        planted: BTreeMap::new(),
     };
     for _ in 0..course.steps {
         store.now += store.rng.random_range(0..3);
@@ -163,7 +164,7 @@ impl Store {
         self.end(at, context);
     }
 
-    fn end(&mut self, at: usize, context: Option<SortedSet<Dot>>) {
+    fn end(&mut self, at: usize, context: Option<BTreeSet<Dot>>) {
         self.now += 1;
         let gives_up = self.rng.random_bool(0.2);
         let operation = &mut self.operations[at];
@@ -248,7 +249,7 @@ impl Store {
     }
 
     /// Lets one replica do an operation, and gives the context its answer carries.
-    fn apply(&mut self, at: usize) -> SortedSet<Dot> {
+    fn apply(&mut self, at: usize) -> BTreeSet<Dot> {
         let replica = self.rng.random_range(0..REPLICAS);
         let operation = &mut self.operations[at];
         let key = KEYS.into_iter().find(|&key| key == operation.key).expect("it was sent for one of them");

@@ -1,5 +1,7 @@
 //! What the check says of simulated operations, against what is true of them: false alarms and misses.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::compare::named;
 use super::definitions::{Definitions, Proof};
 use super::store::{Course, Run, run};
@@ -8,7 +10,6 @@ use crate::check::{Metric, Settings, check};
 use crate::history::{Kind, Model, Operation};
 use crate::ledger::Ledger;
 use crate::metrics::Rate;
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
@@ -66,8 +67,8 @@ impl Counts {
 
 /// Simulates stores whose clients are told contexts, or are not, and counts: at least so many operations for each metric,
 /// with what it looks for planted where a store does not do it by itself.
-pub(super) fn of_stores(with_clocks: bool, operations: usize) -> (u64, SortedMap<Metric, Counts>) {
-    let mut counts = SortedMap::new();
+pub(super) fn of_stores(with_clocks: bool, operations: usize) -> (u64, BTreeMap<Metric, Counts>) {
+    let mut counts = BTreeMap::new();
     let mut simulated = 0;
     // A context that was never told cannot cover too much.
     for metric in METRICS.into_iter().filter(|metric| with_clocks || *metric != Metric::FalseDominance) {
@@ -100,7 +101,7 @@ fn judge(run: &Run, metric: Metric, counts: &mut Counts) {
 }
 
 /// The operations that broke a rule, as the store knows.
-fn truly_broken(run: &Run, metric: Metric) -> SortedSet<u64> {
+fn truly_broken(run: &Run, metric: Metric) -> BTreeSet<u64> {
     let operations = &run.history.operations;
     let truth = Definitions::new(operations, Proof::Truth(run));
     let is_broken = |read| match metric {
@@ -117,7 +118,7 @@ fn truly_broken(run: &Run, metric: Metric) -> SortedSet<u64> {
         let mut contexts = others.filter_map(|op| run.writers.get(&op.id));
         contexts.any(|context| run.dots.get(&write).is_some_and(|dot| context.contains(dot)))
     };
-    let planted = |explains: &dyn Fn(u64) -> bool| -> SortedSet<u64> {
+    let planted = |explains: &dyn Fn(u64) -> bool| -> BTreeSet<u64> {
         run.planted.iter().filter(|(_, write)| !explains(**write)).map(|(&broken, _)| broken).collect()
     };
     match metric {
@@ -132,8 +133,8 @@ fn truly_broken(run: &Run, metric: Metric) -> SortedSet<u64> {
 
 /// Simulates registers whose operations take effect at a known moment, half of which then have one read falsified, and
 /// counts what the zones say: by Γ (which is linearizability), Δ and 2-atomicity.
-pub(super) fn of_registers(at_least: usize) -> (u64, SortedMap<Metric, Counts>) {
-    let mut counts: SortedMap<Metric, Counts> = SortedMap::new();
+pub(super) fn of_registers(at_least: usize) -> (u64, BTreeMap<Metric, Counts>) {
+    let mut counts: BTreeMap<Metric, Counts> = BTreeMap::new();
     let mut operations = 0;
     for seed in 0.. {
         if operations >= at_least {

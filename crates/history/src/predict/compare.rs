@@ -10,10 +10,10 @@ use super::score::{deviation, normalized, quantile, root_mean_square};
 use super::witnessed::{LeftOut, MISSED_MAX, Measured, Passed, Place, Pool, Witnessed};
 use crate::history::Level;
 use crate::metrics::{Rate, bin_edges, millis};
-use chinwag_sorted::SortedMap;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// A read that is never fresh, and one that always is.
@@ -129,7 +129,7 @@ impl Witnessed {
     /// Predicts what the reads measured.
     #[must_use]
     pub fn compare(&self, settings: &Settings) -> Comparison {
-        let mut by_level: SortedMap<(bool, Level), Vec<&Measured>> = SortedMap::new();
+        let mut by_level: BTreeMap<(bool, Level), Vec<&Measured>> = BTreeMap::new();
         for read in &self.measured {
             by_level.entry((read.faults, read.level)).or_default().push(read);
         }
@@ -167,7 +167,7 @@ impl Witnessed {
     }
 
     fn latencies(&self, draws: usize, rng: &mut StdRng) -> Vec<Latencies> {
-        let mut pools: SortedMap<(bool, bool, Level), Vec<&Pool>> = SortedMap::new();
+        let mut pools: BTreeMap<(bool, bool, Level), Vec<&Pool>> = BTreeMap::new();
         for pool in &self.pools {
             let group = &pool.group;
             pools.entry((group.faults, group.is_write, group.level)).or_default().push(pool);

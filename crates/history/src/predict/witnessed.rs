@@ -2,9 +2,10 @@
 //! and reads with how long the last write of their key had been done. It sorts what may stand for what, and predicts
 //! nothing.
 
+use std::collections::BTreeMap;
+
 use crate::history::{Event, History, Kind, Level, Operation};
 use crate::metrics::{Evidence, Judge, Order, Verdict};
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// For how many of a key's last writes it is predicted whether a read misses them all.
@@ -13,8 +14,8 @@ pub const MISSED_MAX: usize = 5;
 /// The operations of one or more histories with what passed inside the cluster, in numbers.
 #[derive(Debug, Default)]
 pub struct Witnessed {
-    members: SortedMap<String, u16>,
-    groups: SortedMap<Group, usize>,
+    members: BTreeMap<String, u16>,
+    groups: BTreeMap<Group, usize>,
     pub(super) pools: Vec<Pool>,
     pub(super) measured: Vec<Measured>,
     pub(super) left_out: LeftOut,
@@ -110,7 +111,7 @@ impl Witnessed {
     /// Adds the operations of a history. What was sent before its `measured_from` counts nowhere, and may stand for others.
     pub fn take(&mut self, history: &History) {
         let (faults, from) = (Faults::of(&history.events), history.measured_from);
-        let mut places = SortedMap::new();
+        let mut places = BTreeMap::new();
         for operation in history.operations.iter().filter(|it| it.is_answered() && it.done.is_some()) {
             if let Some(place) = self.add(operation, &faults, from) {
                 places.insert(operation.id, place);
@@ -205,7 +206,7 @@ impl Witnessed {
     }
 
     /// Takes in a read, given the ends and ids of its key's acknowledged writes, ascending.
-    fn measure(&mut self, read: &Verdict, writes: &[(u64, u64)], places: &SortedMap<u64, Place>) {
+    fn measure(&mut self, read: &Verdict, writes: &[(u64, u64)], places: &BTreeMap<u64, Place>) {
         let before = &writes[..writes.partition_point(|&(done, _)| done < read.sent)];
         let Some(&(_, last)) = before.last() else {
             self.left_out.before_any_write += 1;
@@ -279,8 +280,8 @@ impl Faults {
 }
 
 /// Per key, when each acknowledged write was done, and its id; ascending.
-fn acknowledged_writes(history: &History) -> SortedMap<&str, Vec<(u64, u64)>> {
-    let mut writes: SortedMap<&str, Vec<(u64, u64)>> = SortedMap::new();
+fn acknowledged_writes(history: &History) -> BTreeMap<&str, Vec<(u64, u64)>> {
+    let mut writes: BTreeMap<&str, Vec<(u64, u64)>> = BTreeMap::new();
     for operation in history.operations.iter().filter(|it| it.is_acknowledged_write()) {
         if let Some(done) = operation.done {
             writes.entry(&operation.key).or_default().push((done, operation.id));

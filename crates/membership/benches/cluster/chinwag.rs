@@ -1,5 +1,6 @@
 //! chinwag's machine as a subject.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -7,7 +8,6 @@ use chinwag_membership::{
     CheckedConfig, Config, Copies, Event, ExchangeId, Founding, Generation, Input, KeySpace, Life, Member,
     MemberRecord, Membership, Name, Output, Partitioner, Partitions, Time, Tokens,
 };
-use chinwag_sorted::SortedMap;
 
 use crate::subject::{Effects, Host, Micros, Packet, Report, Subject};
 
@@ -23,7 +23,7 @@ pub(crate) struct Ground {
 pub(crate) struct Chinwag {
     machine: Membership,
     /// Who opened the exchange that is being answered, and its number there.
-    asked: SortedMap<ExchangeId, (Host, u64)>,
+    asked: BTreeMap<ExchangeId, (Host, u64)>,
     requests: u64,
 }
 
@@ -124,7 +124,7 @@ impl Subject for Chinwag {
 
 impl Chinwag {
     fn running(machine: Membership) -> Self {
-        Self { machine, asked: SortedMap::new(), requests: 0 }
+        Self { machine, asked: BTreeMap::new(), requests: 0 }
     }
 
     fn feed(&mut self, now: Micros, input: Input<'_>, effects: &mut Effects) {

@@ -1,11 +1,11 @@
 //! foca 2.0 as a subject: `Config::new_lan`, a fixed-width codec, and an announcement that is repeated every second
 //! until somebody answers.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut};
-use chinwag_sorted::SortedMap;
 use foca::{
     Codec, Config, Header, Identity, Member, Message, NoCustomBroadcast, Notification, Runtime, State, Timer,
 };
@@ -55,7 +55,7 @@ enum Due {
 /// foca has timers by the dozen and never takes one back; they fire in order of time, then of setting.
 #[derive(Default)]
 struct Agenda {
-    due: SortedMap<(Micros, u64), Due>,
+    due: BTreeMap<(Micros, u64), Due>,
     set: u64,
 }
 
@@ -167,7 +167,8 @@ impl Subject for Foca {
     }
 
     fn wake(&mut self, now: Micros, effects: &mut Effects) {
-        while let Some((_, due)) = self.agenda.due.pop_first_if(|first| first.0 <= now) {
+        while let Some(first) = self.agenda.due.first_entry().filter(|first| first.key().0 <= now) {
+            let due = first.remove();
             if let Due::Announce(contact) = due {
                 if self.machine.num_members() > 0 {
                     continue;

@@ -1,13 +1,13 @@
 //! What is done to a cluster, and what is measured. Each trial has a cluster of its own.
 
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use crate::estimate::Estimate;
 use crate::rows::Row;
 use crate::sim::{Bursts, Cluster, Network, Trouble};
 use crate::subject::{Host, Micros, SECOND, Subject};
 
-pub(crate) type Findings = SortedMap<Row, Estimate>;
+pub(crate) type Findings = BTreeMap<Row, Estimate>;
 
 /// The pause between two rounds of gossip, with both subjects' defaults.
 const GOSSIP_ROUND: Micros = SECOND / 5;

@@ -1,9 +1,8 @@
 //! Virtual time, the network and everybody's view. Knows nothing of any particular protocol.
 
 use std::cmp::Ordering;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 
-use chinwag_sorted::SortedSet;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -57,7 +56,7 @@ pub(crate) struct Wrongs {
     /// How often some observer gave somebody up.
     pub(crate) removals: u64,
     /// Members and lives that were given up by anybody.
-    pub(crate) deaths: SortedSet<(Host, u64)>,
+    pub(crate) deaths: BTreeSet<(Host, u64)>,
 }
 
 /// Follows one member into or out of all views.

@@ -1,8 +1,7 @@
 //! The rows of one cell side by side.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
-
-use chinwag_sorted::SortedSet;
 
 use crate::estimate::{Estimate, number};
 use crate::goals::{Goal, Goals, Verdict};
@@ -28,7 +27,7 @@ pub(crate) fn print(
     let Cell { members, loss, .. } = cell;
     writeln!(out, "\nN = {members}, loss {} %", loss * 100.0)?;
     writeln!(out, "{:<42} {:>23} {:>23} {:>16} {:>6}", "", "chinwag", "foca 2.0", "lifeguard*", "goal")?;
-    let rows: SortedSet<Row> = ours.keys().chain(theirs.keys()).copied().collect();
+    let rows: BTreeSet<Row> = ours.keys().chain(theirs.keys()).copied().collect();
     for row in rows {
         let (reached, foca) = (ours.get(&row), theirs.get(&row));
         let recorded = rows::foca(members, loss, row);

@@ -6,8 +6,7 @@
 //! for as long as that lowers the sum of load² / weight, which is least where loads are in proportion.
 
 use std::cmp::{Ordering, Reverse};
-
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Configuration;
 use crate::{NodeId, PartitionId, Ring};
@@ -41,7 +40,7 @@ struct Machine {
     id: NodeId,
     zone: usize,
     weight: usize,
-    partitions: SortedSet<usize>,
+    partitions: BTreeSet<usize>,
 }
 
 struct Plan<'a> {
@@ -72,7 +71,7 @@ impl<'a> Plan<'a> {
                 id,
                 zone,
                 weight: member.weight.get().into(),
-                partitions: SortedSet::new(),
+                partitions: BTreeSet::new(),
             });
         }
         let copies = members.len().min(n.into());
@@ -151,8 +150,8 @@ impl<'a> Plan<'a> {
 
     /// Gives to the emptiest member from the fullest that can, again and again; whether anything moved.
     fn even_out(&mut self) -> bool {
-        let mut offers: SortedMap<(usize, usize), Vec<usize>> = SortedMap::new();
-        let mut takers: SortedSet<usize> = (0..self.members.len()).collect();
+        let mut offers: BTreeMap<(usize, usize), Vec<usize>> = BTreeMap::new();
+        let mut takers: BTreeSet<usize> = (0..self.members.len()).collect();
         let mut has_moved = false;
         while let Some(taker) = takers.iter().copied().min_by(|&a, &b| self.compare((a, 1), (b, 1))) {
             let can_give = |&it: &usize| {

@@ -1,8 +1,8 @@
 //! What may follow a configuration: what an operator asks for, and the steps that members' reports allow.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use super::balance::balance;
@@ -27,7 +27,7 @@ pub struct Report {
     /// Whether it is to be admitted by an operator alone.
     pub joins_manually: bool,
     /// What it owns and has yet to compare with all other owners, each with whether its copy was complete before.
-    pub to_fill: SortedMap<Slot, bool>,
+    pub to_fill: BTreeMap<Slot, bool>,
     /// Its part in registers; `None` while it is not sure that the directory is the one that the cluster knows.
     pub seats: Option<Seats>,
     /// How many slots it holds and does not own.
@@ -41,7 +41,7 @@ pub struct Report {
 }
 
 /// Of the members that answered.
-pub type Reports = SortedMap<NodeId, Report>;
+pub type Reports = BTreeMap<NodeId, Report>;
 
 /// What is asked for. Whatever of it is so already is passed over, so that it can be asked again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -93,7 +93,7 @@ pub enum ChangeError {
         "writes that a quorum acknowledged may be on no other member, in {} partitions: bring a member back, or accept the loss \
          with --data-is-lost (with --dry-run it only names them)", .0.len()
     )]
-    DataLoss(SortedSet<u16>),
+    DataLoss(BTreeSet<u16>),
     /// A bucket of that name has another kind or N.
     #[error("the bucket {0} exists with another kind or n, and these never change: choose another name")]
     Fixed(String),
@@ -151,8 +151,8 @@ impl Configuration {
 
     /// Whom the next step of the move waits for: new owners that are not filled, or former ones that have not heard that reads
     /// have turned and new ones that have yet to copy the registers. `reports` go by this configuration.
-    pub fn waits_for(&self, reports: &Reports) -> SortedSet<NodeId> {
-        let mut awaited = SortedSet::new();
+    pub fn waits_for(&self, reports: &Reports) -> BTreeSet<NodeId> {
+        let mut awaited = BTreeSet::new();
         for (slot, placement) in self.placements() {
             let is_unfilled = |id: &&NodeId| reports.get(id).is_none_or(|it| it.to_fill.contains_key(&slot));
             let is_untold = |id: &&NodeId| self.is_present(**id) && !reports.contains_key(id);
@@ -172,7 +172,7 @@ impl Configuration {
 
     /// The partitions of which a quorum of copies is lost without the members in `remove`: with them, with those that were
     /// removed before, and with disks that have not been filled again.
-    pub fn endangered(&self, remove: &[Name], reports: &Reports) -> SortedSet<u16> {
+    pub fn endangered(&self, remove: &[Name], reports: &Reports) -> BTreeSet<u16> {
         let going: Vec<NodeId> = remove.iter().map(Name::id).filter(|&it| self.is_present(it)).collect();
         let is_endangered = |&(slot, placement): &(Slot, &Placement)| {
             let is_empty = |id| reports.get(id).is_some_and(|it| !self.is_complete(slot, it));

@@ -28,10 +28,10 @@ pub use seats::{RangeCopy, Seat, Seats};
 pub use version::{Epoch, Fence, Version};
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU16;
 
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::md5_prefix;
@@ -47,9 +47,9 @@ pub type Identity = u64;
 pub struct Configuration {
     version: Version,
     founding: Founding,
-    members: SortedMap<NodeId, Member>,
+    members: BTreeMap<NodeId, Member>,
     /// Without an identity before the first decision alone.
-    voters: SortedMap<NodeId, Option<Identity>>,
+    voters: BTreeMap<NodeId, Option<Identity>>,
     buckets: Vec<Bucket>,
     placements: Placements,
 }
@@ -122,8 +122,8 @@ impl Configuration {
         Self {
             version: Version::default(),
             founding,
-            members: SortedMap::new(),
-            voters: SortedMap::new(),
+            members: BTreeMap::new(),
+            voters: BTreeMap::new(),
             buckets: Vec::new(),
             placements: Placements::default(),
         }
@@ -197,7 +197,7 @@ impl Configuration {
     }
 
     /// All that ever were members; none if no cluster is known.
-    pub fn members(&self) -> &SortedMap<NodeId, Member> {
+    pub fn members(&self) -> &BTreeMap<NodeId, Member> {
         &self.members
     }
 
@@ -258,13 +258,13 @@ impl Configuration {
     }
 
     /// The former and the new owners of what moves, but for those that were removed.
-    pub fn movers(&self) -> SortedSet<NodeId> {
+    pub fn movers(&self) -> BTreeSet<NodeId> {
         let moving = self.placements().filter(|(_, it)| it.phase() != Phase::Resting);
         moving.flat_map(|(_, it)| it.owners()).filter(|&it| self.is_present(it)).collect()
     }
 
     /// The members that are being filled, and that no read asks yet.
-    pub fn joining(&self) -> SortedSet<NodeId> {
+    pub fn joining(&self) -> BTreeSet<NodeId> {
         let mut joining = self.movers();
         for reader in self.placements().flat_map(|(_, it)| it.readers().iter()) {
             joining.remove(reader);

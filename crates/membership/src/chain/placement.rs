@@ -1,8 +1,8 @@
 //! Who owns one partition, whom its reads and writes need, and the three steps of its move.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
-use chinwag_sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Epoch, Phase, Rule};
@@ -163,7 +163,7 @@ impl<M: Copy> Placement<M> {
 /// For each N that a bucket has, the placement of each partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Packed", try_from = "Packed")]
-pub(super) struct Placements(pub(super) SortedMap<u8, Vec<Placement>>);
+pub(super) struct Placements(pub(super) BTreeMap<u8, Vec<Placement>>);
 
 impl Placements {
     pub(super) fn get(&self, slot: Slot) -> &Placement {
@@ -173,7 +173,7 @@ impl Placements {
 
     /// Sets those of one N. Equal owners are kept once, so that a request finds them in the processor's cache.
     pub(super) fn set(&mut self, n: u8, mut placements: Vec<Placement>) {
-        let mut known = SortedMap::new();
+        let mut known = BTreeMap::new();
         for Placement { replicas, .. } in &mut placements {
             *replicas = Arc::clone(known.entry(replicas.clone()).or_insert_with_key(Arc::clone));
         }
@@ -200,7 +200,7 @@ struct Packed {
 
 impl From<Placements> for Packed {
     fn from(placements: Placements) -> Self {
-        let owners: SortedSet<NodeId> = placements.iter().flat_map(|(_, it)| it.owners()).collect();
+        let owners: BTreeSet<NodeId> = placements.iter().flat_map(|(_, it)| it.owners()).collect();
         let owners = Vec::from_iter(owners);
         let pack = |it: &Placement| {
             it.renamed(|id| owners.binary_search(&id).ok()).expect("a slot has 1 to 7 owners, all listed")

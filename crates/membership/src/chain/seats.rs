@@ -4,7 +4,8 @@
 //! change when reads turn. From then on no former acceptor votes that has heard of it, and no new one before it has copied
 //! such former ones: two majorities never vote side by side.
 
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use super::{Configuration, Epoch, Identity, Kind, Phase, Placement, Report, Reports, Rule, Slot};
@@ -12,7 +13,7 @@ use crate::NodeId;
 
 /// What one data directory is to the registers of each slot. Durable before it votes or reports by it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seats(SortedMap<Slot, Claim>);
+pub struct Seats(BTreeMap<Slot, Claim>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Claim {
@@ -184,8 +185,8 @@ impl Configuration {
         slot: Slot,
         member: NodeId,
         own: Seat,
-        copies: &SortedMap<NodeId, RangeCopy>,
-    ) -> Option<SortedSet<NodeId>> {
+        copies: &BTreeMap<NodeId, RangeCopy>,
+    ) -> Option<BTreeSet<NodeId>> {
         let have_all_answered =
             self.placement(slot).owners().all(|id| copies.contains_key(&id) || !self.is_present(id));
         // Once this member has voted, a former acceptor's copy may have registers that were deleted and forgotten since.

@@ -166,7 +166,7 @@ fn voters_are_odd_spread_over_zones_and_not_replaced_for_being_down() {
     let counts = [1, 2, 3, 4, 5, 14, 15].map(|it| Cluster::plain(it).now.voters().count());
     assert_eq!(counts, [1, 1, 3, 3, 5, 5, 7]);
     let mut cluster = Cluster::of(16, 3, &[(0, 1), (0, 1), (1, 1), (2, 1)]);
-    assert_eq!(cluster.now.voters().collect::<SortedSet<_>>(), [0, 2, 3].map(|it| name(it).id()).into());
+    assert_eq!(cluster.now.voters().collect::<BTreeSet<_>>(), [0, 2, 3].map(|it| name(it).id()).into());
     cluster.stop(&[0]);
     assert_eq!(cluster.decide(&Change::default()), Ok(false));
 }
@@ -280,7 +280,7 @@ proptest! {
         cluster.settle();
         let all = &cluster.now.members;
         for owners in cluster.owners() {
-            prop_assert_eq!(SortedSet::from_iter(&owners).len(), usize::from(n).min(members.len() - 1));
+            prop_assert_eq!(BTreeSet::from_iter(&owners).len(), usize::from(n).min(members.len() - 1));
             let in_zone = |of: &NodeId| owners.iter().filter(|it| all[it].zone == all[of].zone).count();
             let most = owners.iter().map(in_zone).max().unwrap();
             prop_assert!(cluster.now.active().all(|(it, _)| owners.contains(&it) || in_zone(&it) + 1 >= most));

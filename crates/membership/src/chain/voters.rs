@@ -1,6 +1,6 @@
 //! Who decides the next configuration: 1, 3, 5 or 7 members, spread over zones. A voter is not replaced for being down.
 
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use super::{Configuration, Identity, Member, Reports, Rule};
 use crate::NodeId;
@@ -53,7 +53,7 @@ impl Configuration {
 
     /// Of the voters and those that report: one by one from the zone that has fewest, voters first. Nothing counts on a
     /// newcomer before it is filled.
-    fn best_voters(&self, reports: impl Fn(NodeId) -> bool) -> SortedMap<NodeId, Option<Identity>> {
+    fn best_voters(&self, reports: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, Option<Identity>> {
         let votes =
             |id: NodeId, it: &Member| it.identity.is_some() && self.voters.get(&id) == Some(&it.identity);
         let joining = self.joining();
@@ -62,7 +62,7 @@ impl Configuration {
             .filter(|&(id, it)| votes(id, it) || reports(id) && !joining.contains(&id))
             .collect();
         let count = self.voters_wanted().min(candidates.len().saturating_sub(1) | 1);
-        let mut chosen = SortedMap::new();
+        let mut chosen = BTreeMap::new();
         for _ in 0..count {
             let in_zone = |it: &Member| chosen.keys().filter(|id| self.members[id].zone == it.zone).count();
             let best = candidates

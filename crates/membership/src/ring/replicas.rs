@@ -1,8 +1,8 @@
 //! The file that lists a preset's members: `replicas.txt`, one `name ip port` a line. Parses text, opens nothing.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use chinwag_sorted::SortedMap;
 use thiserror::Error;
 
 use crate::identity::{Name, NameError};
@@ -78,7 +78,7 @@ pub enum ReplicasError {
 /// If a line is not `name ip port`, or repeats a name or an address; the message names the line.
 pub fn parse_replicas(text: &str) -> Result<Vec<Replica>, ReplicasError> {
     let mut replicas = Vec::new();
-    let mut lines_of = SortedMap::new();
+    let mut lines_of = BTreeMap::new();
     for (line, content) in (1..).zip(text.lines()) {
         let content = content.split('#').next().unwrap_or("").trim();
         if content.is_empty() {

@@ -1,10 +1,10 @@
 //! What is believed of one member, and the view: what is believed of all others.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::record::{Edition, Generation, Incarnation, MemberRecord, Remembered};
@@ -154,14 +154,14 @@ impl Member {
 /// All members but this one.
 #[derive(Debug, Default)]
 pub(super) struct View {
-    members: SortedMap<NodeId, Member>,
+    members: BTreeMap<NodeId, Member>,
     live: usize,
     suspects: usize,
 }
 
 impl FromIterator<Member> for View {
     fn from_iter<T: IntoIterator<Item = Member>>(members: T) -> Self {
-        let members: SortedMap<NodeId, Member> =
+        let members: BTreeMap<NodeId, Member> =
             members.into_iter().map(|member| (member.id(), member)).collect();
         let live = members.values().filter(|member| member.is_live()).count();
         let suspects = members.values().filter(|member| member.state() == State::Suspect).count();

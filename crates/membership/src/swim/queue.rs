@@ -1,8 +1,7 @@
 //! Updates waiting to be gossiped: one per subject, the least sent first.
 
 use std::cmp::Reverse;
-
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::update::Update;
 use crate::identity::NodeId;
@@ -10,9 +9,9 @@ use crate::identity::NodeId;
 /// Bounded by the number of members: what is said of a subject replaces what was said of it before.
 #[derive(Debug, Default)]
 pub(super) struct GossipQueue {
-    entries: SortedMap<NodeId, Entry>,
+    entries: BTreeMap<NodeId, Entry>,
     /// Fewest sends first, the newest first among equals.
-    order: SortedSet<(u32, Reverse<u64>, NodeId)>,
+    order: BTreeSet<(u32, Reverse<u64>, NodeId)>,
     pushed: u64,
 }
 

@@ -80,7 +80,8 @@ impl Rotation {
 
 #[cfg(test)]
 mod tests {
-    use chinwag_sorted::SortedSet;
+    use std::collections::BTreeSet;
+
     use rand::SeedableRng;
 
     use super::*;
@@ -93,7 +94,7 @@ mod tests {
         (0..10).for_each(|id| rotation.insert(&mut rng, NodeId(id)));
         rotation.insert(&mut rng, NodeId(3));
         for _ in 0..5 {
-            let met: SortedSet<_> =
+            let met: BTreeSet<_> =
                 (0..9).filter_map(|_| rotation.next(&mut rng, |id| id.0 != 7, |_| true)).collect();
             assert_eq!(met.len(), 9);
         }
@@ -106,7 +107,7 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         let mut rotation = Rotation::default();
         (0..4).for_each(|id| rotation.insert(&mut rng, NodeId(id)));
-        let picked: SortedSet<_> = rotation.pick(&mut rng, 3, |id| id.0 != 2).into_iter().collect();
-        assert_eq!(picked, SortedSet::from([NodeId(0), NodeId(1), NodeId(3)]));
+        let picked: BTreeSet<_> = rotation.pick(&mut rng, 3, |id| id.0 != 2).into_iter().collect();
+        assert_eq!(picked, BTreeSet::from([NodeId(0), NodeId(1), NodeId(3)]));
     }
 }

@@ -1,6 +1,6 @@
 //! The machine's timers: at most one deadline each, fired in order of time.
 
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::event::ExchangeId;
 use super::time::Time;
@@ -34,8 +34,8 @@ pub(super) enum Timer {
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    deadlines: SortedMap<Timer, Time>,
-    queue: SortedSet<(Time, Timer)>,
+    deadlines: BTreeMap<Timer, Time>,
+    queue: BTreeSet<(Time, Timer)>,
 }
 
 impl Timers {

@@ -1,6 +1,7 @@
 //! A directory against the plain set it stands for.
 
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
 use proptest::sample::Index;
 
@@ -10,7 +11,7 @@ use crate::entries::{EntriesError, Entry, LEAF_KEYS_MAX};
 use crate::interval::Interval;
 
 /// The store: keys by position and a number of their own.
-pub(crate) type Store = SortedMap<(u128, u16), Element>;
+pub(crate) type Store = BTreeMap<(u128, u16), Element>;
 
 /// A run of writes.
 #[derive(Clone, Debug)]

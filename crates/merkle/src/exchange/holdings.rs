@@ -1,7 +1,7 @@
 //! Owns what this side knows of its own keys during an exchange: the directory as it stood, and each scanned leaf,
 //! once; refuses to read a store: it notes which leaves it misses.
 
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use crate::directory::Directory;
 use crate::element::Sum;
@@ -18,11 +18,11 @@ pub(super) struct Item {
 pub(super) struct Holdings {
     directory: Directory,
     /// The items of each leaf scanned so far, by its first position.
-    scanned: SortedMap<u128, Vec<Item>>,
+    scanned: BTreeMap<u128, Vec<Item>>,
     /// Leaves that are needed and not asked for yet, by their first position.
-    missing: SortedMap<u128, Interval>,
+    missing: BTreeMap<u128, Interval>,
     /// Leaves asked for and not here yet, by their first position.
-    awaited: SortedMap<u128, Interval>,
+    awaited: BTreeMap<u128, Interval>,
     keys_scanned: u64,
 }
 
@@ -30,9 +30,9 @@ impl Holdings {
     pub(super) const fn new(directory: Directory) -> Self {
         Self {
             directory,
-            scanned: SortedMap::new(),
-            missing: SortedMap::new(),
-            awaited: SortedMap::new(),
+            scanned: BTreeMap::new(),
+            missing: BTreeMap::new(),
+            awaited: BTreeMap::new(),
             keys_scanned: 0,
         }
     }

@@ -1,6 +1,6 @@
 //! Owns the matching of two replicas' items by shortened hashes; refuses to know how a list got here.
 
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use super::holdings::Item;
 use crate::element::salted_root;
@@ -74,7 +74,7 @@ pub(super) struct Unmatched {
 /// Matches items with a list. Where a hash occurs more often on one side, all of it counts as unmatched: a false
 /// difference costs a read, a false match would cost an exchange.
 pub(super) fn compare(items: &[Item], listed: &Listed, salt: u64) -> Unmatched {
-    let mut surplus: SortedMap<u64, i64> = SortedMap::new();
+    let mut surplus: BTreeMap<u64, i64> = BTreeMap::new();
     let own: Vec<u64> = items.iter().map(|item| short_hash(item, salt, listed.bits())).collect();
     own.iter().for_each(|hash| *surplus.entry(*hash).or_default() += 1);
     listed.hashes.iter().for_each(|hash| *surplus.entry(*hash).or_default() -= 1);

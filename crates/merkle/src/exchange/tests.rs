@@ -1,6 +1,7 @@
 //! The parts of an exchange on their own: bits, lists, and steps that nobody sane would send.
 
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -278,11 +279,11 @@ proptest! {
             held.iter().filter_map(entry).collect()
         };
         let stores = [store(0), store(1)];
-        let of = |side: usize| stores[side].iter().copied().collect::<SortedSet<_>>();
-        let only = |side: usize| of(side).difference(&of(1 - side)).map(|entry| entry.position).collect::<SortedSet<u128>>();
+        let of = |side: usize| stores[side].iter().copied().collect::<BTreeSet<_>>();
+        let only = |side: usize| of(side).difference(&of(1 - side)).map(|entry| entry.position).collect::<BTreeSet<u128>>();
 
         let limits = Limits { differences, step_bytes, step_leaves };
-        let (mut found, mut start) = ([SortedSet::new(), SortedSet::new()], None);
+        let (mut found, mut start) = ([BTreeSet::new(), BTreeSet::new()], None);
         for salt in 0.. {
             let slices = [&stores[0][..], &stores[1][..]];
             let (positions, done) = run(slices, slices.map(snapshot), limits, salt, start);
@@ -313,7 +314,7 @@ proptest! {
         step_leaves in 1usize..20,
         differences in 1usize..200,
     ) {
-        let store: Vec<Entry> = (0..4000_u128).map(|key| Entry { position: key.wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835), element: Element(key) }).collect::<SortedSet<_>>().into_iter().collect();
+        let store: Vec<Entry> = (0..4000_u128).map(|key| Entry { position: key.wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835), element: Element(key) }).collect::<BTreeSet<_>>().into_iter().collect();
         let (tree, key_id) = (TreeId { partition: 0, n: 1 }, TreeKey::new([0; 16]).id());
         let (mut side, _) = Exchange::initiate(tree, snapshot(&store), key_id, 9, None);
         let limits = Limits { differences, step_bytes: 2_000, step_leaves };

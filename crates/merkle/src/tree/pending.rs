@@ -9,9 +9,8 @@
 //! wait for memory several times, as keys are written all over.
 
 use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-
-use chinwag_sorted::SortedMap;
 
 use crate::cut::{CUT_MILLIS, Cut, down_to_cut};
 use crate::element::Element;
@@ -47,7 +46,7 @@ pub(super) struct Pending {
 
 #[derive(Debug)]
 struct Lines {
-    entered: SortedMap<Name, Line>,
+    entered: BTreeMap<Name, Line>,
     /// What is not entered yet, in the order in which it happened.
     writes: Vec<Write>,
     named: u32,
@@ -76,7 +75,7 @@ struct Line {
 
 impl Pending {
     pub(super) const fn new() -> Self {
-        let lines = Lines { entered: SortedMap::new(), writes: Vec::new(), named: 0 };
+        let lines = Lines { entered: BTreeMap::new(), writes: Vec::new(), named: 0 };
         Self { lines: RefCell::new(lines), floor: None, latest: 0 }
     }
 
@@ -173,7 +172,7 @@ impl Pending {
     }
 
     /// The lines, with all writes in them.
-    fn entered(&self) -> RefMut<'_, SortedMap<Name, Line>> {
+    fn entered(&self) -> RefMut<'_, BTreeMap<Name, Line>> {
         let mut lines = self.lines.borrow_mut();
         lines.enter(self.floor);
         RefMut::map(lines, |it| &mut it.entered)
@@ -199,10 +198,8 @@ fn is_settled(floor: Option<Cut>, stamp: u64) -> bool {
     floor.is_none_or(|floor| floor.counts(stamp))
 }
 
-fn line_of(lines: &mut SortedMap<Name, Line>, position: u128, held: Option<Element>) -> Option<&mut Line> {
-    let from = lines.iter_mut_from(&Name { position, number: 0 });
-    let there = from.take_while(|(name, _)| name.position == position);
-    there.map(|(_, line)| line).find(|line| line.held == held)
+fn line_of(lines: &mut BTreeMap<Name, Line>, position: u128, held: Option<Element>) -> Option<&mut Line> {
+    lines.range_mut(within(position, position)).map(|(_, line)| line).find(|line| line.held == held)
 }
 
 impl Line {

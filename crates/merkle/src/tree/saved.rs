@@ -5,7 +5,7 @@
 //! a mark touches may have any sum, and is scanned. Marks may have been given out for leaves of other shapes than those
 //! saved: it is overlap that counts.
 
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::directory::{Directory, Flags};
 use crate::element::Sum;
@@ -37,7 +37,7 @@ pub(super) fn restore(
     interval: Interval,
     saved: impl IntoIterator<Item = Leaf>,
     marks: impl IntoIterator<Item = Interval>,
-) -> (Directory, SortedSet<u128>) {
+) -> (Directory, BTreeSet<u128>) {
     let (mut leaves, false_ones) = tiled(interval, saved);
     let marks = outermost(marks);
     for (leaf, flags) in &mut leaves {
@@ -54,8 +54,8 @@ pub(super) fn restore(
 }
 
 /// Fills what no leaf covers with doubted ones, and leaves out what does not lie beside the others.
-fn tiled(interval: Interval, saved: impl IntoIterator<Item = Leaf>) -> (Vec<(Leaf, Flags)>, SortedSet<u128>) {
-    let (mut leaves, mut false_ones) = (Vec::<(Leaf, Flags)>::new(), SortedSet::new());
+fn tiled(interval: Interval, saved: impl IntoIterator<Item = Leaf>) -> (Vec<(Leaf, Flags)>, BTreeSet<u128>) {
+    let (mut leaves, mut false_ones) = (Vec::<(Leaf, Flags)>::new(), BTreeSet::new());
     let fill = |leaves: &mut Vec<_>, from: u128, to: u128| {
         let gaps = Interval::tile(from, to).map(|interval| Leaf { interval, sum: Sum::EMPTY });
         leaves.extend(gaps.map(|gap| (gap, Flags::DOUBTED)));

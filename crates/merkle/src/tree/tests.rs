@@ -1,6 +1,7 @@
 //! Trees against plain models of what they stand for: a store that crashes, versions that arrive in any order.
 
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use proptest::prelude::*;
 
 use super::{Checkpoint, Tree};
@@ -23,8 +24,8 @@ struct Batch {
 #[derive(Clone, Default)]
 struct Disk {
     records: Store,
-    saved: SortedMap<u128, Leaf>,
-    marks: SortedSet<Interval>,
+    saved: BTreeMap<u128, Leaf>,
+    marks: BTreeSet<Interval>,
 }
 
 impl Disk {
@@ -210,7 +211,7 @@ fn saved_leaves_that_cannot_be_true_are_scanned_and_forgotten() {
         check(&tree.directory, &store);
 
         let Checkpoint { leaves, gone, .. } = tree.checkpoint();
-        let mut disk: SortedMap<u128, Leaf> =
+        let mut disk: BTreeMap<u128, Leaf> =
             saved.iter().map(|leaf| (leaf.interval.first(), *leaf)).collect();
         disk.retain(|first, _| !gone.contains(first));
         disk.extend(leaves.iter().map(|leaf| (leaf.interval.first(), *leaf)));
@@ -244,7 +245,7 @@ type Version = (u16, u64, Element);
 struct LastWrite {
     tree: Tree,
     store: Store,
-    stamps: SortedMap<u16, u64>,
+    stamps: BTreeMap<u16, u64>,
 }
 
 /// Keys share positions.
@@ -254,8 +255,7 @@ fn at(key: u16) -> (u128, u16) {
 
 impl LastWrite {
     fn new(floor: Cut) -> Self {
-        let mut new =
-            Self { tree: Tree::new(Interval::WHOLE), store: Store::new(), stamps: SortedMap::new() };
+        let mut new = Self { tree: Tree::new(Interval::WHOLE), store: Store::new(), stamps: BTreeMap::new() };
         (0..200).for_each(|key| new.take((key, 0, Element(scatter(4, key)))));
         new.tree.settle(floor);
         new
@@ -278,7 +278,7 @@ impl LastWrite {
 
 /// What all keys held at a cut, once every version has arrived.
 fn held_at(cut: Cut, versions: &[Version]) -> Store {
-    let mut held: SortedMap<u16, (u64, Element)> =
+    let mut held: BTreeMap<u16, (u64, Element)> =
         (0..200).map(|key| (key, (0, Element(scatter(4, key))))).collect();
     for (key, stamp, element) in versions {
         let newest = held.get_mut(key).unwrap();
@@ -305,7 +305,7 @@ fn check_at(replica: &LastWrite, cut: Cut, versions: &[Version]) {
         assert!(entries.is_sorted_by_key(|entry| entry.position));
         assert_eq!(leaf.sum, entries.iter().map(|entry| entry.element).collect());
     }
-    let young: SortedSet<u128> =
+    let young: BTreeSet<u128> =
         replica.stamps.iter().filter(|(_, stamp)| !cut.counts(**stamp)).map(|(key, _)| at(*key).0).collect();
     for key in 0..200 {
         assert_eq!(replica.tree.is_young(at(key).0, cut), young.contains(&at(key).0));
@@ -322,7 +322,7 @@ proptest! {
     ) {
         let start = 1_000 * CUT_MILLIS;
         // Coordinators give no two versions of a key the same stamp.
-        let mut stamps = SortedSet::new();
+        let mut stamps = BTreeSet::new();
         let versions: Vec<Version> = writes
             .into_iter()
             .filter(|(key, after, _)| stamps.insert((*key, *after)))
@@ -355,7 +355,7 @@ proptest! {
         writes in proptest::collection::vec((0u16..60, 0..3 * CUT_MILLIS), 0..200),
     ) {
         let floor = 50 * CUT_MILLIS;
-        let (mut tree, mut keys) = (Tree::new(Interval::WHOLE), SortedMap::new());
+        let (mut tree, mut keys) = (Tree::new(Interval::WHOLE), BTreeMap::new());
         tree.settle(Cut::at(floor, 0));
         for (number, (key, after)) in (0..).zip(writes) {
             // Time goes on, and clocks differ by up to three cuts: at first some versions count at once.

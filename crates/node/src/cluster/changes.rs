@@ -1,12 +1,11 @@
 //! What became of the members, as this one learned it: the last changes in order and all of them counted. Owns who
 //! waits for more; refuses to interpret them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::time::Duration;
 
 use chinwag_protocol::wire::{ChangeKind, MemberChange, News, WatchCursor, Watched};
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -32,7 +31,7 @@ pub(crate) struct Changes {
 struct Log {
     seen: u64,
     kept: VecDeque<(Instant, MemberChange)>,
-    counts: SortedMap<ChangeKind, u64>,
+    counts: BTreeMap<ChangeKind, u64>,
 }
 
 impl Changes {

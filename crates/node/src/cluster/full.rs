@@ -1,9 +1,10 @@
 //! Which members have said that they take no writes now, because their disk is full. Refuses to guess: a member is believed
 //! until it says otherwise, and it is asked every second.
 
+use std::collections::BTreeMap;
+
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::MemberInfo;
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -12,7 +13,7 @@ use super::{AskError, Cluster, MEMBER_TIMEOUT};
 
 /// Members that take no writes, and why.
 #[derive(Debug, Default)]
-pub(super) struct FullMembers(Mutex<SortedMap<NodeId, String>>);
+pub(super) struct FullMembers(Mutex<BTreeMap<NodeId, String>>);
 
 impl Cluster {
     /// Why the member takes no writes; `None` if it does, as far as is known.

@@ -1,6 +1,7 @@
 //! The shell around the membership machine: gives it datagrams, exchanges and deadlines, carries out what it asks for,
 //! publishes what it believes as the member's view and what happens to it as changes.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -10,7 +11,6 @@ use chinwag_membership::{
     Partitions, Remembered, Time, WireError,
 };
 use chinwag_protocol::wire::{ChangeKind, MemberChange, MemberState};
-use chinwag_sorted::SortedSet;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::Instrument;
@@ -157,7 +157,7 @@ pub(crate) struct GossipTask {
     /// The members as they were last noted.
     noted: Vec<u8>,
     /// Where strangers were met, so that each is spoken of once.
-    strangers: SortedSet<SocketAddr>,
+    strangers: BTreeSet<SocketAddr>,
     /// How many requests clients had sent when that was last looked at, and when it was.
     client_requests: (u64, Time),
 }
@@ -173,7 +173,7 @@ impl GossipTask {
             last_asked: 0,
             most_members: 0,
             noted: Vec::new(),
-            strangers: SortedSet::new(),
+            strangers: BTreeSet::new(),
             client_requests: (0, Time::ORIGIN),
         }
     }

@@ -1,13 +1,12 @@
 //! Asks the others what time it is. What follows from their answers is [`Clocks`](crate::clocks::Clocks)' to say.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::MemberState;
-use chinwag_sorted::SortedSet;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom;
@@ -64,10 +63,10 @@ impl Cluster {
     }
 
     /// Where to ask for the time.
-    fn who_may_tell(&self, view: &View, others: &[NodeId]) -> SortedSet<SocketAddr> {
+    fn who_may_tell(&self, view: &View, others: &[NodeId]) -> BTreeSet<SocketAddr> {
         let reachable = others.iter().filter(|it| view.is_reachable(**it));
         let reachable: Vec<SocketAddr> = reachable.filter_map(|it| view.address(*it)).collect();
-        let mut asked: SortedSet<SocketAddr> =
+        let mut asked: BTreeSet<SocketAddr> =
             self.ambient.draw(|rng| reachable.sample(rng, ASKED_MAX).copied().collect());
         if self.ambient.clocks.agreed().is_none() {
             asked.extend(self.visitors.0.lock().iter());

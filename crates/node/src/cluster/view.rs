@@ -1,6 +1,7 @@
 //! What a member believes of the cluster at one moment: who is there, who is alive, who owns what. Liveness never
 //! changes ownership: that is the configuration's to say.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,6 @@ use chinwag_membership::chain::{Configuration, Fence, Placement, Quorum, Rule};
 use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, Ring, State};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::{MemberInfo, MemberState, Refusal};
-use chinwag_sorted::SortedMap;
 use chinwag_storage::StoreKey;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ pub(crate) struct KnownMember {
 #[derive(Debug, Clone)]
 pub(crate) struct View {
     /// All that gossip knows of, admitted or not.
-    pub(crate) members: SortedMap<NodeId, KnownMember>,
+    pub(crate) members: BTreeMap<NodeId, KnownMember>,
     pub(crate) configuration: Arc<Configuration>,
     /// The nodes that hold data of an earlier cluster. This node serves no request while there are any.
     pub(crate) survivors: Arc<Survivors>,
@@ -99,7 +99,7 @@ impl View {
     pub(crate) fn new(configuration: Arc<Configuration>) -> Self {
         let (buckets, ring) = (buckets_of(&configuration), Arc::new(configuration.ring()));
         Self {
-            members: SortedMap::new(),
+            members: BTreeMap::new(),
             configuration,
             survivors: Arc::default(),
             buckets,
@@ -120,7 +120,7 @@ impl View {
 
     /// The same with what the machine believes now.
     pub(crate) fn believing(&self, machine: &Membership) -> Self {
-        let (mut members, mut live_at) = (SortedMap::new(), SortedMap::<_, usize>::new());
+        let (mut members, mut live_at) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
         for member in machine.members().filter(|it| it.is_live()) {
             *live_at.entry(member.record().address).or_default() += 1;
         }

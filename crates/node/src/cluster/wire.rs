@@ -1,5 +1,6 @@
 //! The members' protocol: what one member asks of another. The bytes are `chinwag_protocol::codec`'s.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,7 +12,6 @@ use chinwag_protocol::listing::{Excerpt, Keys, Offset};
 use chinwag_protocol::session::WireToken;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
-use chinwag_sorted::SortedMap;
 use chinwag_storage::{
     Actor, BucketId, Causal, Delta, IndexPage, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks,
 };
@@ -208,7 +208,7 @@ pub(crate) enum MemberResponse {
 }
 
 /// The settings that should be equal on all nodes: the name of each flag, and its value as text.
-pub(crate) type Settings = SortedMap<String, String>;
+pub(crate) type Settings = BTreeMap<String, String>;
 
 impl MemberResponse {
     pub(crate) fn failed(why: &str) -> Self {

@@ -1,5 +1,6 @@
 //! What an experiment sees of a member that its clients do not. A member is observed so, never steered.
 
+use std::collections::BTreeSet;
 use std::ops::AddAssign;
 use std::sync::Arc;
 
@@ -7,7 +8,6 @@ use bytes::Bytes;
 use chinwag_membership::chain::{Configuration, Phase};
 use chinwag_protocol::staleness::Verdicts;
 use chinwag_protocol::wire::{MemberChange, WireDot};
-use chinwag_sorted::SortedSet;
 use chinwag_storage::{Content, ReadError};
 use tokio::time::Instant;
 
@@ -95,10 +95,10 @@ impl Node {
     ///
     /// # Errors
     /// The store's, if the record cannot be read.
-    pub fn versions(&self, key: &str) -> Result<SortedSet<WireDot>, ReadError> {
+    pub fn versions(&self, key: &str) -> Result<BTreeSet<WireDot>, ReadError> {
         let Ok(place) = self.member.cluster.view().place(None, &Bytes::copy_from_slice(key.as_bytes()))
         else {
-            return Ok(SortedSet::new());
+            return Ok(BTreeSet::new());
         };
         let state = self.member.store.get(&place.key)?.unwrap_or_default();
         let is_deleted = state.siblings().iter().all(|it| it.content == Content::Tombstone);

@@ -4,7 +4,7 @@
 //! does, and removes the tombstones that by then all their owners are known to have seen. The rounds are here; one
 //! exchange, from either side, is in [`super::exchange`].
 
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ pub(crate) async fn repair(repair: &Repair, scope: &RepairScope) -> Result<Repai
             Err(reason) => Err(reason),
         };
         if let Err(reason) = compared {
-            let partitions: SortedSet<u16> = trees.iter().map(|tree| tree.partition).collect();
+            let partitions: BTreeSet<u16> = trees.iter().map(|tree| tree.partition).collect();
             let (member, partitions) = (repair.cluster.view().name(other), partitions.len() as u64);
             report.failed.push(NotCompared { member, partitions, reason });
         }
@@ -360,14 +360,14 @@ async fn purge_tree(repair: &Repair, tree: TreeId, others: &[Life]) -> Result<()
 /// root is the same has seen the same.
 #[derive(Debug)]
 struct Seen {
-    wanted: SortedSet<TreeId>,
-    clocks: SortedMap<TreeId, Causal>,
+    wanted: BTreeSet<TreeId>,
+    clocks: BTreeMap<TreeId, Causal>,
 }
 
 impl Seen {
     fn new(repair: &Repair) -> Self {
         let wanted = repair.store.trees_with_tombstones(repair.surely_over()).into_iter().collect();
-        Self { wanted, clocks: SortedMap::new() }
+        Self { wanted, clocks: BTreeMap::new() }
     }
 
     /// Notes that `member` has seen all of them but those of the trees that differ.

@@ -4,8 +4,9 @@
 //! In that tree a key lies where the element of its record says, a keyed hash of key and record. So the keys are spread
 //! evenly whoever chose them, and one whose records differ is one key here and another there.
 
+use std::collections::BTreeMap;
+
 use chinwag_merkle::{Directory, Element, Entry, Exchange, Interval, Snapshot, TreeId};
-use chinwag_sorted::SortedMap;
 use chinwag_storage::StoreKey;
 use rand::RngExt;
 use tokio::time::Instant;
@@ -18,7 +19,7 @@ const CROWD_KEYS_MAX: u64 = 1 << 17;
 
 /// The keys at one position, by the elements of their records.
 #[derive(Debug, Default)]
-pub(super) struct Crowd(SortedMap<u128, StoreKey>);
+pub(super) struct Crowd(BTreeMap<u128, StoreKey>);
 
 impl Crowd {
     /// What is there in an interval of elements.

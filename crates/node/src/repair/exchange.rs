@@ -5,7 +5,7 @@
 //! What is handed over and what is made of it is `chinwag_storage::Swap`'s; here it is carried. Refuses to know where the
 //! frames come from, and who else there is.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,7 +14,6 @@ use chinwag_membership::chain::Fence;
 use chinwag_merkle::{self as merkle, Action, Cut, Exchange, Input, TreeId, TreeKey};
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::frame::{Closed, FrameError, FrameSender};
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{
     Causal, Change, CommitError, Merged, Outset, ReadError, StatePage, Store, StoreKey, Swap, SwapError,
 };
@@ -127,7 +126,7 @@ pub(super) struct Exchanges {
     /// As many are served as one round of another member opens.
     serving: Semaphore,
     /// The trees that are getting their first copy.
-    first_copies: Mutex<SortedSet<TreeId>>,
+    first_copies: Mutex<BTreeSet<TreeId>>,
 }
 
 /// As long as it is held no other exchange over the tree begins: each owner would send all of it.
@@ -404,7 +403,7 @@ pub(super) struct Side<'a> {
     pub(super) stream: Stream<'a>,
     swap: Swap,
     /// The keys that differ, of each position whose keys were compared one by one.
-    pub(super) compared: SortedMap<u128, Vec<StoreKey>>,
+    pub(super) compared: BTreeMap<u128, Vec<StoreKey>>,
     swapped: Swapped,
     logged: log::Logged,
 }
@@ -418,7 +417,7 @@ impl<'a> Side<'a> {
             is_exact: cut == Cut::NONE,
             stream,
             swap,
-            compared: SortedMap::new(),
+            compared: BTreeMap::new(),
             swapped,
             logged,
         }

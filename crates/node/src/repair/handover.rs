@@ -4,6 +4,7 @@
 //! Exchanges count only while the owners are those that they began with, which both sides knew. From then on each refuses writes
 //! that go by earlier owners, so nothing can be acknowledged behind the back of one that has copied.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Fence, Rule};
 use chinwag_merkle::{Cut, TreeId};
 use chinwag_protocol::wire::RepairReport;
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::WriteError;
 use tokio::time::{Instant, timeout};
 
@@ -34,7 +34,7 @@ const PART_MIN: usize = 32;
 
 /// Fills and hands over until the member stops.
 pub(crate) async fn run(repair: Arc<Repair>) {
-    let mut handover = Handover { repair: &repair, trees: SortedMap::new(), failed: SortedMap::new() };
+    let mut handover = Handover { repair: &repair, trees: BTreeMap::new(), failed: BTreeMap::new() };
     let working = async {
         let mut in_vain = 0;
         loop {
@@ -57,9 +57,9 @@ pub(crate) async fn run(repair: Arc<Repair>) {
 
 struct Handover<'a> {
     repair: &'a Repair,
-    trees: SortedMap<TreeId, Progress>,
+    trees: BTreeMap<TreeId, Progress>,
     /// With whom an exchange broke off in this pass, and why: they are not tried again before the next.
-    failed: SortedMap<NodeId, String>,
+    failed: BTreeMap<NodeId, String>,
 }
 
 /// How far one tree is.
@@ -67,7 +67,7 @@ struct Progress {
     /// Its fence, and how often it had lost records, when this began.
     since: (Fence, u64),
     /// The owners with which it had no whole exchange since.
-    left: SortedSet<NodeId>,
+    left: BTreeSet<NodeId>,
 }
 
 impl Handover<'_> {
@@ -105,7 +105,7 @@ impl Handover<'_> {
     /// Exchanges `trees` with their owners; returns the trees that are done.
     async fn exchange(&mut self, view: &View, trees: &[TreeId]) -> Vec<TreeId> {
         let Repair { cluster, store, .. } = self.repair;
-        let mut partners: SortedMap<NodeId, Vec<TreeId>> = SortedMap::new();
+        let mut partners: BTreeMap<NodeId, Vec<TreeId>> = BTreeMap::new();
         // Without an owner there is nobody to hand over to.
         for &tree in trees.iter().filter(|&&it| view.owners(it).next().is_some()) {
             let since = (view.fence(tree), store.losses(tree));
@@ -137,16 +137,16 @@ impl Handover<'_> {
         let is_done = |tree: &TreeId, it: &mut Progress| {
             it.left.is_empty() && it.since == (now.fence(*tree), store.losses(*tree))
         };
-        self.trees.take_if(is_done).into_iter().map(|(tree, _)| tree).collect()
+        self.trees.extract_if(.., is_done).map(|(tree, _)| tree).collect()
     }
 
     /// With whom a tree is to be exchanged: all other owners, whether they are there or not.
-    fn partners(&self, view: &View, tree: TreeId) -> SortedSet<NodeId> {
+    fn partners(&self, view: &View, tree: TreeId) -> BTreeSet<NodeId> {
         let Repair { cluster, store, .. } = self.repair;
         let is_owner = view.keeps(tree, cluster.me);
         let has_nothing = store.keys_in(tree) == 0 && store.clock(tree).is_empty();
         if !is_owner && (has_nothing || Rule::Handover.is_off()) {
-            return SortedSet::new();
+            return BTreeSet::new();
         }
         let others = view
             .owners(tree)

@@ -5,13 +5,13 @@
 //! durable. A hint whose target no longer owns the key stands for one copy of a write all the same, so it goes to all that
 //! own the key now: any one of them may hold another of its copies already. It is never just dropped.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Fence, Rule};
 use chinwag_protocol::wire::MemberState;
-use chinwag_sorted::SortedMap;
 use chinwag_storage::{KeyState, StoreKey};
 use futures_util::future::join_all;
 use rand::RngExt;
@@ -33,7 +33,7 @@ const SLOWER_MAX: u32 = 2;
 /// Delivers hints until the member stops.
 pub(crate) async fn run(repair: Arc<Repair>) {
     // The configuration by which each absent target's hints were last looked through for keys that are no longer its own.
-    let mut sorted = SortedMap::new();
+    let mut sorted = BTreeMap::new();
     let (ambient, cluster) = (&repair.ambient, &repair.cluster);
     loop {
         let pause = ambient.draw(|rng| RETRY.mul_f64(rng.random_range(0.5..1.5)));
@@ -63,7 +63,7 @@ impl Repair {
     }
 }
 
-async fn deliver_all(repair: &Repair, sorted: &mut SortedMap<NodeId, Fence>) {
+async fn deliver_all(repair: &Repair, sorted: &mut BTreeMap<NodeId, Fence>) {
     let backlogs = repair.store.backlogs();
     sorted.retain(|member, _| backlogs.iter().any(|it| it.target == member.0));
     for backlog in backlogs {

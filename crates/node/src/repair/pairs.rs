@@ -1,10 +1,11 @@
 //! Owns what this member knows of its trees beside those of other members: when they were last equal, and what repair has
 //! cost. Refuses to outlive the process.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use chinwag_membership::NodeId;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::PairStatus;
-use chinwag_sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -12,7 +13,7 @@ use super::exchange::Swapped;
 
 /// Every pair of a tree and a member that it was, or should have been, compared with.
 #[derive(Debug, Default)]
-pub(crate) struct Pairs(Mutex<SortedMap<(TreeId, NodeId), Pair>>);
+pub(crate) struct Pairs(Mutex<BTreeMap<(TreeId, NodeId), Pair>>);
 
 #[derive(Debug, Clone, Copy)]
 struct Pair {
@@ -69,7 +70,7 @@ impl Pairs {
             moment.map(|it| u64::try_from((now - it).as_millis()).unwrap_or(u64::MAX))
         };
         let mut pairs = self.0.lock();
-        let owned: SortedSet<_> = owned.into_iter().collect();
+        let owned: BTreeSet<_> = owned.into_iter().collect();
         pairs.retain(|pair, _| owned.contains(pair));
         for pair in owned {
             pairs.entry(pair).or_insert_with(|| Pair::new(now));

@@ -2,13 +2,13 @@
 //! a new owner has, or one that the session's coordinator cannot reach. However many reads wait, one exchange runs for each tree
 //! and owner.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cut, TreeId};
 use chinwag_protocol::wire::RepairReport;
-use chinwag_sorted::SortedSet;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
@@ -24,7 +24,7 @@ pub(crate) async fn run(repair: Arc<Repair>) {
 }
 
 async fn serve(repair: &Repair) {
-    let (mut pulls, mut under_way) = (FuturesUnordered::new(), SortedSet::<(TreeId, NodeId)>::new());
+    let (mut pulls, mut under_way) = (FuturesUnordered::new(), BTreeSet::<(TreeId, NodeId)>::new());
     loop {
         let trees = tokio::select! {
             biased;

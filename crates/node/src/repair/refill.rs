@@ -4,6 +4,7 @@
 //! An acceptor with disk damage copies in the same way. If too few acceptors are whole, it asks all of them, and
 //! `Configuration::copies_to_merge` decides for each key range whether their partial copies are enough.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,6 @@ use chinwag_consensus::register::{Floor, Record};
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Fence, RangeCopy, Role, Rule, Seat};
 use chinwag_merkle::TreeId;
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{Integrity, RegisterPage, WriteError};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
@@ -47,9 +47,9 @@ enum CopyError {
 #[derive(Debug, Default)]
 struct Failures {
     /// The sources that failed in the last pass. Other sources are preferred.
-    sources: SortedSet<NodeId>,
+    sources: BTreeSet<NodeId>,
     /// The replica groups that had too few copies.
-    backoffs: SortedMap<TreeId, Backoff>,
+    backoffs: BTreeMap<TreeId, Backoff>,
 }
 
 #[derive(Debug)]
@@ -160,7 +160,7 @@ async fn copy(repair: &Repair, unseated: Unseated, sources: &[NodeId]) -> Result
     let mut after = None;
     loop {
         let fetches = sources.iter().map(|&source| fetch(repair, unseated, source, after.clone()));
-        let mut pages: SortedMap<_, _> = sources.iter().copied().zip(try_join_all(fetches).await?).collect();
+        let mut pages: BTreeMap<_, _> = sources.iter().copied().zip(try_join_all(fetches).await?).collect();
         let own = registers.page(tree, after.clone()).map_err(WriteError::from)?;
         pages.insert(me, describe(seat, own));
         let until = pages.values().filter_map(|fetched| fetched.page.next.clone()).min();

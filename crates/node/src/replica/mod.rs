@@ -6,6 +6,7 @@ pub(crate) mod registers;
 pub(crate) mod settled;
 pub(crate) mod stamps;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Element, TreeId};
 use chinwag_protocol::wire::Refusal;
-use chinwag_sorted::SortedSet;
 use chinwag_storage::{
     Causal, Change, Commit, Delta, Draft, KeyState, Merged, ParkError, ReadError, Stamp, StampClock, Store,
     StoreKey, WriteError, Written,
@@ -47,9 +47,9 @@ pub(crate) struct Replica {
     stamps: Arc<Stamps>,
     witness: Option<Arc<dyn Witness>>,
     /// Members that miss a write for which no hint could be kept.
-    owed: Mutex<SortedSet<NodeId>>,
+    owed: Mutex<BTreeSet<NodeId>>,
     /// Trees that a session waits for, and the news that there are any.
-    wanted: (Mutex<SortedSet<TreeId>>, Notify),
+    wanted: (Mutex<BTreeSet<TreeId>>, Notify),
     durable: Durable,
     /// The most siblings that a put has left here.
     pub(crate) siblings: HighWater,
@@ -144,7 +144,7 @@ impl Replica {
     }
 
     /// The trees that were wanted since the last call, once there are any.
-    pub(crate) async fn wanted(&self) -> SortedSet<TreeId> {
+    pub(crate) async fn wanted(&self) -> BTreeSet<TreeId> {
         self.wanted.1.notified().await;
         std::mem::take(&mut self.wanted.0.lock())
     }

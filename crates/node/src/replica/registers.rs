@@ -1,10 +1,11 @@
 //! This member's votes on registers: loads them, has the rules applied, stores them. Refuses to know whether it may vote: whoever
 //! does holds that still for the time of a call.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use chinwag_consensus::register::{self, Answer, Ask, Floor, Record, Version, is_absent};
 use chinwag_merkle::TreeId;
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{
     Commit, Integrity, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterTables, WriteError,
 };
@@ -19,9 +20,9 @@ pub(crate) struct Registers {
     /// Records that were dropped since the start because they held nothing.
     pub(crate) forgotten: Counter,
     /// As they are stored, once they were read.
-    floors: Mutex<SortedMap<TreeId, Floor>>,
+    floors: Mutex<BTreeMap<TreeId, Floor>>,
     /// The trees that may have records without a value; `None` for all.
-    to_sweep: Mutex<Option<SortedSet<TreeId>>>,
+    to_sweep: Mutex<Option<BTreeSet<TreeId>>>,
 }
 
 impl Registers {
@@ -143,7 +144,7 @@ impl Registers {
     pub(crate) fn take_trees_to_sweep(&self) -> Vec<TreeId> {
         let mut to_sweep = self.to_sweep.lock();
         let trees = to_sweep.take().map(Vec::from_iter).or_else(|| self.tables.trees().ok());
-        *to_sweep = trees.as_ref().map(|_| SortedSet::new());
+        *to_sweep = trees.as_ref().map(|_| BTreeSet::new());
         trees.unwrap_or_default()
     }
 

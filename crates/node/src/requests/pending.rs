@@ -7,6 +7,7 @@
 
 mod row;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,6 @@ use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{Causal, Dot, KeyState, Stamp};
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
@@ -183,8 +183,8 @@ pub(super) struct Surroundings<'a> {
 /// All requests under way.
 #[derive(Debug)]
 pub(super) struct Pending<A> {
-    rows: SortedMap<u64, Box<Row<A>>>,
-    deadlines: SortedSet<(Instant, u64)>,
+    rows: BTreeMap<u64, Box<Row<A>>>,
+    deadlines: BTreeSet<(Instant, u64)>,
     last: u64,
     is_over: bool,
     pub(super) staleness: StalenessCounts,
@@ -193,8 +193,8 @@ pub(super) struct Pending<A> {
 impl<A> Default for Pending<A> {
     fn default() -> Self {
         Self {
-            rows: SortedMap::new(),
-            deadlines: SortedSet::new(),
+            rows: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
             last: 0,
             is_over: false,
             staleness: StalenessCounts::default(),

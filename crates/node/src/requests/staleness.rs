@@ -1,18 +1,18 @@
 //! How stale the answers of this coordinator were, by bucket and level. The verdicts are `tally`'s.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chinwag_protocol::metrics::{Histogram, Sample};
 use chinwag_protocol::staleness::{StaleReads, Staleness, Verdicts};
 use chinwag_protocol::wire::Consistency;
-use chinwag_sorted::SortedMap;
 use chinwag_storage::BucketId;
 
 use crate::place::Place;
 
 /// Since the member's start; with the ages of what was missed.
 #[derive(Debug, Default)]
-pub(crate) struct StalenessCounts(SortedMap<(BucketId, Consistency), (StaleReads, Histogram)>);
+pub(crate) struct StalenessCounts(BTreeMap<(BucketId, Consistency), (StaleReads, Histogram)>);
 
 impl StalenessCounts {
     pub(super) fn count(&mut self, place: &Place, level: Consistency, verdict: Staleness) {

@@ -5,6 +5,7 @@
 //! lost its disk is filled by all others first. And only under a configuration as recent as the token's: earlier owners may
 //! never have had it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,6 @@ use chinwag_membership::chain::Epoch;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireToken};
 use chinwag_protocol::wire::{Refusal, RefusalCode};
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{Actor, ContextKey, Floors, SessionPast, Store, TreeClocks};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -111,7 +111,7 @@ impl Tokens {
 
     /// What all owners have seen of the actors in these floors.
     async fn stable(&self, floors: &Floors) -> TreeClocks {
-        let (view, mut questions) = (self.cluster.view(), SortedMap::<NodeId, Vec<_>>::new());
+        let (view, mut questions) = (self.cluster.view(), BTreeMap::<NodeId, Vec<_>>::new());
         for (tree, actor) in
             floors.actors().filter(|(tree, _)| view.owners(*tree).all(|it| view.is_reachable(it)))
         {
@@ -138,7 +138,7 @@ impl Tokens {
         if missing.epoch <= view.configuration.version().epoch() {
             missing.epoch = 0;
         }
-        let members: SortedSet<_> = view.configuration.present().chain(view.reachable()).collect();
+        let members: BTreeSet<_> = view.configuration.present().chain(view.reachable()).collect();
         let actors = missing
             .versions
             .iter()

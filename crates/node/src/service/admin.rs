@@ -1,10 +1,11 @@
 //! What an operator changes: who is a member, and which buckets there are. Puts it in the chain's words, and says what it moves.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use chinwag_membership::chain::{Change, ChangeError, Configuration, Reports};
 use chinwag_membership::{Copies, Name};
 use chinwag_protocol::admin::{BucketKind, BucketSettings, Move, Plan, RingChange};
 use chinwag_protocol::wire::{Refusal, Response};
-use chinwag_sorted::{SortedMap, SortedSet};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -48,13 +49,13 @@ impl Member {
     pub(super) async fn salvage(&self, dry_run: bool) -> Result<Vec<u16>, Refusal> {
         let (view, reports) = self.cluster.poll_all().await;
         let lost = view.configuration.lost_registers(&reports);
-        let owners: SortedSet<_> = lost.iter().flat_map(|&it| view.owners(tree_of(it))).collect();
+        let owners: BTreeSet<_> = lost.iter().flat_map(|&it| view.owners(tree_of(it))).collect();
         for owner in owners.into_iter().filter(|_| !dry_run) {
             if !matches!(timeout(MEMBER_TIMEOUT, self.cluster.salvage(owner, &lost)).await, Ok(Ok(()))) {
                 return Err(Refusal::unknown(format!("{} did not answer: ask again", view.name(owner))));
             }
         }
-        Ok(lost.iter().map(|it| it.partition).collect::<SortedSet<_>>().into_iter().collect())
+        Ok(lost.iter().map(|it| it.partition).collect::<BTreeSet<_>>().into_iter().collect())
     }
 
     /// How much this member holds.
@@ -149,14 +150,14 @@ fn change_of(view: &View, asked: &RingChange) -> Result<Change, Refusal> {
 
 /// Who gains and loses what under a configuration. A tree is as large as its largest copy.
 fn moves(next: &Configuration, sizes: impl Iterator<Item = Sizes>) -> Vec<Move> {
-    let mut largest = SortedMap::new();
+    let mut largest = BTreeMap::new();
     for Sizes { keys, bytes_per_key } in sizes {
         for (tree, keys) in keys {
             let size = largest.entry(tree).or_insert((0, 0));
             *size = (keys, keys.saturating_mul(bytes_per_key)).max(*size);
         }
     }
-    let mut moves: SortedMap<&Name, Move> = SortedMap::new();
+    let mut moves: BTreeMap<&Name, Move> = BTreeMap::new();
     for (slot, placement) in next.placements() {
         let (keys, bytes) = largest.get(&tree_of(slot)).copied().unwrap_or_default();
         for (id, member) in placement.owners().filter_map(|id| next.members().get_key_value(&id)) {

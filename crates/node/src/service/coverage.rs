@@ -1,6 +1,7 @@
 //! A question to all owners of a bucket, and whether enough of them have answered for every partition. Riak calls it a coverage query.
 //! Refuses to count a copy that is still being filled.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use chinwag_membership::{KeySpace, NodeId};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::{Consistency, Refusal};
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::BucketId;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -28,7 +28,7 @@ pub(super) struct Covered {
     /// How many of each partition must have answered.
     level: usize,
     /// Each with the partitions that it does not vouch for.
-    pub(super) answers: SortedMap<NodeId, Result<(Scanned, Vec<u16>), String>>,
+    pub(super) answers: BTreeMap<NodeId, Result<(Scanned, Vec<u16>), String>>,
 }
 
 impl Covered {
@@ -87,7 +87,7 @@ impl Member {
         let consistency =
             if bucket.kind == Kind::Register { Consistency::Quorum } else { coverage.consistency };
         let level = needed(consistency, bucket.copies(self.config.founding.n).get(), &bucket.name)?;
-        let owners: SortedSet<NodeId> =
+        let owners: BTreeSet<NodeId> =
             placements(&view, &bucket).flat_map(|(_, it)| it.readers().iter().copied()).collect();
         let patience = Duration::from_millis(coverage.timeout_ms.into());
         let asked = owners

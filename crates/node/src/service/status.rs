@@ -2,6 +2,7 @@
 
 mod warnings;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use chinwag_membership::chain::{Change, Configuration, Phase, Placement, Reports
 use chinwag_protocol::admin::{Holdings, MemberStatus, Standing, Status};
 use chinwag_protocol::staleness::{StaleReads, Verdicts};
 use chinwag_protocol::wire::Response;
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::Durability;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -57,7 +57,7 @@ impl Member {
     }
 
     /// The settings of each node in `reports` that tells them in time.
-    async fn settings_of(&self, reports: &Reports) -> SortedMap<NodeId, Settings> {
+    async fn settings_of(&self, reports: &Reports) -> BTreeMap<NodeId, Settings> {
         let requests = reports.keys().map(|&node| async move {
             if node == self.cluster.me {
                 return Some((node, self.settings()));
@@ -71,7 +71,7 @@ impl Member {
     async fn staleness(&self, reports: &Reports) -> Vec<StaleReads> {
         let others = reports.keys().filter(|&&it| it != self.cluster.me);
         let answers = join_all(others.map(|&it| timeout(PATIENCE, self.cluster.staleness(it)))).await;
-        let mut sums = SortedMap::<_, Verdicts>::new();
+        let mut sums = BTreeMap::<_, Verdicts>::new();
         for reads in answers
             .into_iter()
             .flatten()
@@ -91,15 +91,15 @@ struct Survey<'a> {
     reports: Reports,
     /// Of those that follow another chain.
     foreign: Reports,
-    settings: SortedMap<NodeId, Settings>,
+    settings: BTreeMap<NodeId, Settings>,
     /// The nodes whose wall clocks are wrong, and how far each is ahead.
-    clock_offsets_ms: SortedMap<NodeId, i64>,
+    clock_offsets_ms: BTreeMap<NodeId, i64>,
 }
 
 impl Survey<'_> {
     fn status(&self, me: NodeId, staleness: Vec<StaleReads>) -> Status {
         let answering = self.reports.keys().chain(self.foreign.keys()).copied();
-        let all: SortedSet<NodeId> = self.newest.present().chain(self.strangers()).chain(answering).collect();
+        let all: BTreeSet<NodeId> = self.newest.present().chain(self.strangers()).chain(answering).collect();
         let joining = self.newest.joining();
         let mut members: Vec<MemberStatus> =
             all.into_iter().map(|it| self.member(it, joining.contains(&it))).collect();
@@ -164,7 +164,7 @@ impl Survey<'_> {
     /// How many partitions have such a slot.
     fn partitions(&self, is_such: impl Fn(Slot, &Placement) -> bool) -> u64 {
         let such = self.newest.placements().filter(|&(slot, it)| is_such(slot, it));
-        such.map(|(slot, _)| slot.partition).collect::<SortedSet<_>>().len() as u64
+        such.map(|(slot, _)| slot.partition).collect::<BTreeSet<_>>().len() as u64
     }
 
     /// Those that would answer a read of a slot now.

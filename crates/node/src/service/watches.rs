@@ -1,6 +1,7 @@
 //! Tells clients which keys have changed. The coordinator reads the journals of all owners, and each of them calls back once when its
 //! journal grows: no request waits between members. Refuses to keep anything of a client: its offsets travel with it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Wake;
 use std::time::Duration;
@@ -8,7 +9,6 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{Changed, ChangesRequest, Excerpt, Keys, Offset};
 use chinwag_protocol::wire::Refusal;
-use chinwag_sorted::SortedMap;
 use chinwag_storage::{BucketId, Journals, ReadError, WriteError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -42,9 +42,9 @@ pub(crate) struct Watches {
     journals: Arc<Journals>,
     grown: Arc<Grown>,
     /// The members to call back, each once the journal is beyond this entry.
-    readers: Mutex<SortedMap<(BucketId, NodeId), u64>>,
+    readers: Mutex<BTreeMap<(BucketId, NodeId), u64>>,
     /// Where the requests of clients wait for such a call.
-    waiting: Mutex<SortedMap<BucketId, Arc<Notify>>>,
+    waiting: Mutex<BTreeMap<BucketId, Arc<Notify>>>,
     seats: Semaphore,
 }
 
@@ -112,7 +112,10 @@ impl Member {
     pub(crate) async fn tell_of_changes(self: Arc<Self>) {
         let Watches { journals, grown, readers, .. } = &self.watches;
         while self.ambient.unless_stopped(grown.0.notified()).await.is_some() {
-            let due = readers.lock().take_if(|(bucket, _), read| journals.head(*bucket) > Some(*read));
+            let due: Vec<_> = readers
+                .lock()
+                .extract_if(.., |(bucket, _), read| journals.head(*bucket) > Some(*read))
+                .collect();
             for ((bucket, reader), _) in due {
                 if reader == self.cluster.me {
                     self.watches.wake(bucket);

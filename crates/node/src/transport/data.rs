@@ -1,5 +1,6 @@
 //! Requests to other members: connections opened on demand and reused, a few long-lived framed streams on each.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -7,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_protocol::credential::{DialError, refused_certificate};
 use chinwag_protocol::frame::{CallError, Caller, Frame, FrameReader, FrameSender, Listener, frame_writer};
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -69,7 +69,7 @@ pub(crate) struct Links {
     endpoint: Endpoint,
     tasks: Tasks,
     queues: Arc<Queues>,
-    links: Arc<Mutex<SortedMap<SocketAddr, Arc<Link>>>>,
+    links: Arc<Mutex<BTreeMap<SocketAddr, Arc<Link>>>>,
     asker: Arc<OnceLock<Arc<dyn Asker>>>,
 }
 

@@ -5,13 +5,13 @@
 //! former life. Only where two members dialled each other at the same time, and each would take another connection for
 //! the newest, both keep the one that the member with the smaller address dialled.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::Role;
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -47,7 +47,7 @@ pub(crate) struct Gossip {
     dial_timeout: Duration,
     ambient: Arc<Ambient>,
     received: mpsc::Sender<Received>,
-    slots: Arc<Mutex<SortedMap<SocketAddr, Slot>>>,
+    slots: Arc<Mutex<BTreeMap<SocketAddr, Slot>>>,
     pub(crate) datagrams: Arc<Datagrams>,
 }
 

@@ -1,5 +1,6 @@
 //! Buckets: each with its own N, kind, lifetime and limits, on members that share a table.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,6 @@ use chinwag_client::{Client, Consistency, RequestError};
 use chinwag_node::membership::Copies;
 use chinwag_node::storage::MemoryEngine;
 use chinwag_node::{Bucket, Buckets, Config, Kind, Node, SIBLINGS_MAX, StartError};
-use chinwag_sorted::SortedSet;
 
 use super::support::{HandClock, acquainted, client, parts_on, quiet, secret, start, start_at};
 
@@ -58,7 +58,7 @@ async fn dump(node: &Node) -> Vec<DumpEntry> {
 }
 
 /// The keys of a bucket that a member holds.
-async fn held(node: &Node, bucket: &str) -> SortedSet<Bytes> {
+async fn held(node: &Node, bucket: &str) -> BTreeSet<Bytes> {
     dump(node).await.into_iter().filter(|it| it.bucket == bucket).map(|it| it.key).collect()
 }
 
@@ -78,8 +78,8 @@ async fn repair_until_equal(nodes: &[&Node]) {
     }
 }
 
-async fn owned(at: &Client, name: &str) -> SortedSet<Bytes> {
-    let mut owned = SortedSet::new();
+async fn owned(at: &Client, name: &str) -> BTreeSet<Bytes> {
+    let mut owned = BTreeSet::new();
     for number in 0..KEYS {
         let key = Bytes::from(format!("k{number}"));
         if at.locate(key.clone()).await.unwrap().owners.iter().any(|it| it == name) {
@@ -122,7 +122,7 @@ async fn each_bucket_lives_on_as_many_members_as_its_n_and_is_repaired_on_all_of
     for (bucket, is_elsewhere) in [("default", true), ("wide", true), ("narrow", false)] {
         let owned = owned(&at(&a, bucket), "d").await;
         assert!(!owned.is_empty());
-        let expected = if is_elsewhere { owned } else { SortedSet::new() };
+        let expected = if is_elsewhere { owned } else { BTreeSet::new() };
         assert_eq!(held(&d, bucket).await, expected, "{bucket}");
     }
     assert_eq!(held(&d, "wide").await.len(), KEYS);
@@ -296,14 +296,14 @@ async fn what_has_expired_reads_as_deleted_and_does_not_come_back() {
     repair_until_equal(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
         client(node).repair().await.unwrap();
-        assert_eq!(held(node, "sessions").await, SortedSet::from(["renewed".into()]));
+        assert_eq!(held(node, "sessions").await, BTreeSet::from(["renewed".into()]));
     }
     c.crash().await;
     let c = start_at(config("c", &[&a]), memory(), clocks[2].clone()).await;
     acquainted(&[&a, &b, &c]).await;
     repair_until_equal(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
-        assert_eq!(held(node, "sessions").await, SortedSet::from(["renewed".into()]));
+        assert_eq!(held(node, "sessions").await, BTreeSet::from(["renewed".into()]));
         assert_eq!(client(node).bucket("sessions").get("ends").await.unwrap().siblings, []);
     }
     assert_eq!(client(&c).get("for ever").await.unwrap().siblings.len(), 1);

@@ -1,5 +1,6 @@
 //! What strangers and members that talk nonsense can do: nothing, and it is counted.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +16,12 @@ use chinwag_node::storage::{BucketId, MemoryEngine, StoreKey};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
 use chinwag_protocol::frame::{Caller, FrameReader, frame_writer};
 use chinwag_protocol::wire::{Located, Request, RequestOptions};
-use chinwag_sorted::SortedMap;
 
 use super::support::{HandClock, acquainted, client, quiet, secret, start, start_at, tls, wall_time};
 
 /// A member's metrics by name and label values.
 #[derive(Debug)]
-struct Counted(SortedMap<String, u64>);
+struct Counted(BTreeMap<String, u64>);
 
 impl Counted {
     async fn of(client: &Client) -> Self {

@@ -13,6 +13,7 @@ mod outages;
 mod owners;
 mod support;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,7 +23,6 @@ use chinwag_merkle::TreeKey;
 use chinwag_node::Node;
 use chinwag_node::membership::Partitioner;
 use chinwag_node::storage::{BucketId, Causal, Content, MemoryEngine, Store, StoreKey, StoreOptions};
-use chinwag_sorted::SortedMap;
 use support::{acquainted, application, client, of_two, quiet, start, until};
 
 /// An engine that holds `keys`, each with the value given, as a member that has never met another would.
@@ -40,8 +40,8 @@ fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) ->
 }
 
 /// Everything a member itself holds, by key.
-pub(crate) async fn holdings(client: &Client) -> SortedMap<Bytes, DumpEntry> {
-    let mut all = SortedMap::new();
+pub(crate) async fn holdings(client: &Client) -> BTreeMap<Bytes, DumpEntry> {
+    let mut all = BTreeMap::new();
     let mut after = None;
     loop {
         let page = client.dump(after).await.unwrap();

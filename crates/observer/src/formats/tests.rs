@@ -1,12 +1,13 @@
 //! What other programs are given is read back by their rules.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::{csv, hgrm, prometheus};
 use crate::history::{History, Kind, Level, Operation, Outcome};
 use crate::ledger::Ledger;
 use crate::metrics::{Settings, measure};
 use crate::summary::tests::small;
 use crate::summary::{About, Summary};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// A thousand gets at each of two levels that took 1 to 1,000 ms, and half as much.
 fn thousand() -> Summary {
@@ -31,7 +32,7 @@ fn csv_has_a_row_for_each_level_and_metric() {
         let text = csv(&summary);
         let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
         assert_eq!(lines.next().unwrap(), ["level", "metric", "unit", "value", "low", "high", "n"]);
-        let mut seen = SortedSet::new();
+        let mut seen = BTreeSet::new();
         for row in lines {
             let [level, metric, unit, numbers @ ..] = row.as_slice() else { panic!("{row:?}") };
             assert_eq!(numbers.len(), 4, "{row:?}");
@@ -56,9 +57,9 @@ fn csv_has_a_row_for_each_level_and_metric() {
 }
 
 /// The samples of an exposition, by name and labels; panics where it breaks the format's rules.
-fn parsed(text: &str) -> SortedMap<String, f64> {
-    let mut samples = SortedMap::new();
-    let mut families = SortedSet::new();
+fn parsed(text: &str) -> BTreeMap<String, f64> {
+    let mut samples = BTreeMap::new();
+    let mut families = BTreeSet::new();
     let mut family = "";
     let mut lines = text.lines();
     while let Some(line) = lines.next() {

@@ -3,6 +3,7 @@
 
 mod supervisor;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +17,6 @@ use chinwag_node::membership::{Copies, KeySpace, Name, NodeId, Preset, Tokens};
 use chinwag_node::{
     Activity, Bucket, Buckets, Config, Kind, Node, QueueLoad, Remains, Repaired, Repairs, StartError, buckets,
 };
-use chinwag_sorted::{SortedMap, SortedSet};
 use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -122,7 +122,7 @@ impl Shape {
             return Vec::new();
         };
         let ring = Configuration::listed(founding.clone(), Vec::new(), listed);
-        let mut lists: SortedMap<&[NodeId], Vec<String>> = SortedMap::new();
+        let mut lists: BTreeMap<&[NodeId], Vec<String>> = BTreeMap::new();
         for key in keys {
             if let Ok(bytes) = founding.key_space.parse(key.as_bytes()) {
                 let partition = founding.partitions.of(founding.partitioner.position(&bytes));
@@ -214,19 +214,19 @@ pub(super) struct Cluster {
     ground: Ground,
     secret: ClusterSecret,
     rng: StdRng,
-    members: SortedMap<String, Member>,
-    clients: SortedMap<String, Client>,
+    members: BTreeMap<String, Member>,
+    clients: BTreeMap<String, Client>,
     /// What members did before they crashed.
-    past: SortedMap<String, Activity>,
+    past: BTreeMap<String, Activity>,
     /// What members learned of each other before they crashed.
     ended: Vec<EndedLife>,
     /// The fullest that queues of members were that crashed, by what they hold.
-    queues: SortedMap<&'static str, Queue>,
+    queues: BTreeMap<&'static str, Queue>,
     /// Tasks that outlived a crash, by the member that crashed.
-    survivors: SortedMap<String, usize>,
+    survivors: BTreeMap<String, usize>,
     replicas: Replicas,
     /// Those that have left and were started anew: they found nothing.
-    newcomers: SortedSet<String>,
+    newcomers: BTreeSet<String>,
     /// Changes of the ring that are being asked for. Each task returns a rejection that was not justified, if it got one.
     operators: JoinSet<Option<String>>,
     supervisor: Supervisor,
@@ -279,14 +279,14 @@ impl Cluster {
             ground,
             secret,
             rng,
-            members: SortedMap::new(),
-            clients: SortedMap::new(),
-            past: SortedMap::new(),
+            members: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            past: BTreeMap::new(),
             ended: Vec::new(),
-            queues: SortedMap::new(),
-            survivors: SortedMap::new(),
+            queues: BTreeMap::new(),
+            survivors: BTreeMap::new(),
             replicas: Replicas::default(),
-            newcomers: SortedSet::new(),
+            newcomers: BTreeSet::new(),
             operators: JoinSet::new(),
             supervisor: Supervisor::default(),
         };
@@ -303,7 +303,7 @@ impl Cluster {
     }
 
     /// A client of each member, by its name.
-    pub(super) fn clients(&self) -> &SortedMap<String, Client> {
+    pub(super) fn clients(&self) -> &BTreeMap<String, Client> {
         &self.clients
     }
 
@@ -320,7 +320,7 @@ impl Cluster {
     }
 
     /// What the members have done in all their lives, by name.
-    pub(super) fn activity(&self) -> SortedMap<String, Activity> {
+    pub(super) fn activity(&self) -> BTreeMap<String, Activity> {
         let mut activity = self.past.clone();
         for (name, node) in self.running() {
             *activity.entry(name.clone()).or_default() += node.activity();
@@ -338,7 +338,7 @@ impl Cluster {
     }
 
     /// How many tasks outlived a crash, by the member that crashed: none, unless something is broken.
-    pub(super) fn survivors(&self) -> &SortedMap<String, usize> {
+    pub(super) fn survivors(&self) -> &BTreeMap<String, usize> {
         &self.survivors
     }
 
@@ -392,7 +392,7 @@ impl Cluster {
     }
 
     /// Hints that members keep though they believe the one they are for alive, by who keeps them.
-    pub(super) fn hints_due(&self) -> SortedMap<String, u64> {
+    pub(super) fn hints_due(&self) -> BTreeMap<String, u64> {
         let due = self.running().map(|(name, node)| (name.clone(), node.hints_due()));
         due.filter(|(_, hints)| *hints > 0).collect()
     }
@@ -405,12 +405,12 @@ impl Cluster {
     }
 
     /// Deleted keys that members still have a record of, by who has them.
-    pub(super) fn tombstones(&self) -> SortedMap<String, u64> {
+    pub(super) fn tombstones(&self) -> BTreeMap<String, u64> {
         self.running().map(|(name, node)| (name.clone(), node.tombstones())).collect()
     }
 
     /// What is wrong with members' trees, by member, in words.
-    pub(super) fn wrong_trees(&self) -> SortedMap<String, String> {
+    pub(super) fn wrong_trees(&self) -> BTreeMap<String, String> {
         let wrong = |(name, node): (&String, &Node)| {
             let what = match node.wrong_trees() {
                 Ok(partitions) if partitions.is_empty() => return None,
@@ -442,7 +442,7 @@ impl Cluster {
 
     /// Stops all members gracefully. Returns how many tasks of a simulation run on all the same, by whose they are: none,
     /// unless something is broken.
-    pub(super) async fn shutdown(mut self) -> SortedMap<String, usize> {
+    pub(super) async fn shutdown(mut self) -> BTreeMap<String, usize> {
         self.operators.shutdown().await;
         for client in self.clients.values() {
             client.close().await;
@@ -518,7 +518,7 @@ fn sole(node: Arc<Node>) -> Node {
 }
 
 /// Keeps the fullest of each kind.
-fn note_queues(queues: &mut SortedMap<&'static str, Queue>, member: &str, loads: Vec<QueueLoad>) {
+fn note_queues(queues: &mut BTreeMap<&'static str, Queue>, member: &str, loads: Vec<QueueLoad>) {
     for load in loads {
         let queue = queues.entry(load.name).or_insert_with(|| Queue::new(load, member));
         if queue.high_water < load.high_water {

@@ -1,8 +1,8 @@
 //! Looks at what each replica holds, asking each for itself so that nothing is repaired by looking.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chinwag_sorted::{SortedMap, SortedSet};
 use tokio::time::{Instant, sleep};
 
 use super::divergence::Fingerprint;
@@ -15,8 +15,8 @@ const POLL: Duration = Duration::from_millis(50);
 const POLL_UNCHANGED: Duration = Duration::from_secs(1);
 
 /// What every replica holds at about this moment. A member that does not answer is left out.
-pub(super) async fn peek<T: Target>(clients: &SortedMap<String, T>, keys: &[String]) -> FinalState {
-    let mut replicas = SortedMap::new();
+pub(super) async fn peek<T: Target>(clients: &BTreeMap<String, T>, keys: &[String]) -> FinalState {
+    let mut replicas = BTreeMap::new();
     for (name, client) in clients {
         match client.holdings(keys).await {
             Some(holdings) => drop(replicas.insert(name.clone(), holdings)),
@@ -38,15 +38,15 @@ pub(super) struct Agreement {
 /// Waits until all owners of each key hold the same versions of it and go on doing so until `is_over`, or `deadline` comes.
 /// Members that agree are not asked again as long as their `fingerprint`, if they have one, stays the same.
 pub(super) async fn wait_for_agreement<T: Target>(
-    clients: &SortedMap<String, T>,
-    owners: impl Fn() -> SortedMap<String, Vec<String>>,
+    clients: &BTreeMap<String, T>,
+    owners: impl Fn() -> BTreeMap<String, Vec<String>>,
     fingerprint: impl Fn() -> Option<Fingerprint>,
     is_over: impl Fn() -> bool,
     deadline: Instant,
 ) -> Agreement {
     let all: Vec<String> = owners().into_keys().collect();
     let (mut since, mut seen, mut seen_at) = (None, None, Instant::now());
-    let mut keys: SortedMap<String, Instant> = SortedMap::new();
+    let mut keys: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         let (was_over, held) = (is_over(), fingerprint());
         let may_have_changed = held.is_none() || held != seen;
@@ -56,7 +56,7 @@ pub(super) async fn wait_for_agreement<T: Target>(
             let state = peek(clients, &all).await;
             // Seen after the last answer, so the agreement is at least as old as this.
             let now = Instant::now();
-            let apart: SortedSet<String> =
+            let apart: BTreeSet<String> =
                 not_converged(&state, &owners).into_iter().map(|it| it.key).collect();
             for (key, owners) in &owners {
                 let answered = owners.iter().all(|owner| state.replicas.contains_key(owner));

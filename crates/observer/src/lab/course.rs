@@ -2,11 +2,11 @@
 //! all at once. It refuses to start anything, and to judge.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, Host, Scenario, play};
-use chinwag_sorted::SortedMap;
 use tokio::time::{Instant, sleep_until};
 
 use super::convergence::wait_for_agreement;
@@ -34,9 +34,9 @@ pub(super) struct Course<'a, T: Target> {
     pub(super) scenario: &'a Scenario,
     pub(super) table: &'a FaultTable,
     /// All members, by name.
-    pub(super) members: &'a SortedMap<String, T>,
+    pub(super) members: &'a BTreeMap<String, T>,
     /// Where each key lives.
-    pub(super) homes: &'a SortedMap<String, Home>,
+    pub(super) homes: &'a BTreeMap<String, Home>,
     /// The members themselves, if they run in this process: then keys may move.
     pub(super) replicas: Option<Replicas>,
     /// When the history begins.

@@ -1,5 +1,6 @@
 //! The disks of simulated nodes: in memory by default, or the real storage engine on a disk that can fail.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -8,7 +9,6 @@ use chinwag_node::storage::{
     Damage, DamagedRecords, DiskOptions, Durability, Engine, FileKind, IoFault, MemoryEngine, OpenError,
     SimulatedDisk,
 };
-use chinwag_sorted::SortedMap;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
@@ -16,16 +16,16 @@ use tempfile::TempDir;
 /// The disks of all nodes of a simulation.
 #[derive(Debug)]
 pub(super) enum Disks {
-    InMemory(SortedMap<String, Arc<MemoryEngine>>),
+    InMemory(BTreeMap<String, Arc<MemoryEngine>>),
     Faulty(Box<FaultyDisks>),
 }
 
 /// Simulated disks in a temporary directory.
 #[derive(Debug)]
 pub(super) struct FaultyDisks {
-    disks: SortedMap<String, SimulatedDisk>,
+    disks: BTreeMap<String, SimulatedDisk>,
     /// The replicated records that were destroyed so far, by node.
-    damaged: SortedMap<String, DamagedRecords>,
+    damaged: BTreeMap<String, DamagedRecords>,
     options: DiskOptions,
     rng: StdRng,
     /// Dropped last, after the engines have ended.
@@ -35,14 +35,14 @@ pub(super) struct FaultyDisks {
 impl Disks {
     /// Simulated disks with `settings`, whose faults `seed` decides. In-memory engines without settings.
     pub(super) fn new(settings: Option<DiskSettings>, seed: u64) -> io::Result<Self> {
-        let Some(settings) = settings else { return Ok(Self::InMemory(SortedMap::new())) };
+        let Some(settings) = settings else { return Ok(Self::InMemory(BTreeMap::new())) };
         let durability = match settings.durability {
             DiskDurability::Buffered => Durability::Buffered,
             DiskDurability::Fsync => Durability::Fsync,
         };
         Ok(Self::Faulty(Box::new(FaultyDisks {
-            disks: SortedMap::new(),
-            damaged: SortedMap::new(),
+            disks: BTreeMap::new(),
+            damaged: BTreeMap::new(),
             options: DiskOptions {
                 durability,
                 memtable_bytes: Some(settings.memtable_bytes),

@@ -1,13 +1,13 @@
 //! Divergence over time: looks at regular moments at what members hold, past the network and past their requests, and
 //! counts the keys whose owners do not hold the same. Refuses to send anything, so a run is the same with it as without.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
 use chinwag_node::Node;
 use chinwag_node::membership::chain::{Configuration, Epoch, Role, Slot};
-use chinwag_sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -26,12 +26,12 @@ pub(super) struct Replicas(Arc<Mutex<Looked>>);
 
 #[derive(Debug, Default)]
 struct Looked {
-    homes: SortedMap<String, Home>,
-    members: SortedMap<String, Replica>,
+    homes: BTreeMap<String, Home>,
+    members: BTreeMap<String, Replica>,
     /// All that any member was seen to go by.
-    configurations: SortedMap<Epoch, Arc<Configuration>>,
+    configurations: BTreeMap<Epoch, Arc<Configuration>>,
     /// Epochs of which two were seen.
-    forks: SortedSet<Epoch>,
+    forks: BTreeSet<Epoch>,
     /// The number of times that any node was started.
     starts: u64,
 }
@@ -68,12 +68,12 @@ impl Looked {
 enum Replica {
     Running(Weak<Node>),
     /// The disk of one that crashed, as it was then.
-    Down(SortedMap<String, SortedSet<WireDot>>),
+    Down(BTreeMap<String, BTreeSet<WireDot>>),
 }
 
 impl Replica {
     /// The versions of a key, none if it is deleted. A record that cannot be read is as good as none.
-    fn versions(&self, key: &str) -> SortedSet<WireDot> {
+    fn versions(&self, key: &str) -> BTreeSet<WireDot> {
         let versions = match self {
             Self::Running(node) => node.upgrade().and_then(|node| node.versions(key).ok()),
             Self::Down(disk) => disk.get(key).cloned(),
@@ -84,14 +84,14 @@ impl Replica {
 
 impl Replicas {
     /// Says which keys are looked at, and who owns them.
-    pub(super) fn watch(&self, homes: &SortedMap<String, Home>) {
+    pub(super) fn watch(&self, homes: &BTreeMap<String, Home>) {
         let mut looked = self.0.lock();
         looked.homes.clone_from(homes);
         looked.follow_ring();
     }
 
     /// Where the keys live by now.
-    pub(super) fn homes(&self) -> SortedMap<String, Home> {
+    pub(super) fn homes(&self) -> BTreeMap<String, Home> {
         let mut looked = self.0.lock();
         looked.follow_ring();
         looked.homes.clone()
@@ -103,7 +103,7 @@ impl Replicas {
     }
 
     /// The epochs under which members went by different configurations: none, unless something is broken.
-    pub(super) fn forks(&self) -> SortedSet<Epoch> {
+    pub(super) fn forks(&self) -> BTreeSet<Epoch> {
         self.0.lock().forks.clone()
     }
 
@@ -147,7 +147,7 @@ impl Replicas {
 
     /// A member that is down has lost its disk.
     pub(super) fn wiped(&self, member: &str) {
-        self.0.lock().members.insert(member.to_owned(), Replica::Down(SortedMap::new()));
+        self.0.lock().members.insert(member.to_owned(), Replica::Down(BTreeMap::new()));
     }
 
     /// All members, and whether each runs.

@@ -2,11 +2,11 @@
 //! together are open loop, unless the plan is of a closed one: a slow cluster is asked no less. What could not be sent at
 //! its time is counted, by whose fault it was.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use chinwag_sorted::SortedMap;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -63,7 +63,7 @@ impl<T: Target> Default for Loaded<T> {
 }
 
 /// The members that sessions may sit at: the nearest alone, if that is where they sit.
-pub(super) async fn seats<T: Target>(members: &SortedMap<String, T>, at: SessionsAt) -> Vec<Seat<T>> {
+pub(super) async fn seats<T: Target>(members: &BTreeMap<String, T>, at: SessionsAt) -> Vec<Seat<T>> {
     let seats = members.iter().map(|(node, client)| Seat { node: node.clone(), client: client.clone() });
     let seats: Vec<Seat<T>> = seats.collect();
     if at != SessionsAt::Nearest {
@@ -93,7 +93,7 @@ fn are_near(round_trips: &[Duration]) -> Vec<bool> {
 pub async fn preload<T: Target>(plan: &mut Plan, seats: &[Seat<T>], drive: &Drive) -> Loaded<T> {
     let keys = plan.preload();
     let sessions = plan.workload().sessions;
-    let mut by_loader: SortedMap<u32, Vec<(u64, PlannedOperation)>> = SortedMap::new();
+    let mut by_loader: BTreeMap<u32, Vec<(u64, PlannedOperation)>> = BTreeMap::new();
     let mut records = 0;
     for ((id, loader), key) in (0..).zip((0..LOADERS).cycle()).zip(keys) {
         let put = PlannedOperation::record(sessions + loader, id, key, plan.value_bytes());
@@ -142,7 +142,7 @@ pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, 
     } else {
         // Of the two sessions of a probe the first one sends both.
         let step = if plan.workload().probe.is_some() { 2 } else { 1 };
-        let mut queues = SortedMap::new();
+        let mut queues = BTreeMap::new();
         for (place, number) in (0..sessions).step_by(step).enumerate() {
             let (queue, planned) = unbounded_channel();
             queues.insert(number, queue);
@@ -160,7 +160,7 @@ pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, 
 
 /// Hands each session what it is to send, with the numbers of the operations from `first` on, some time ahead: the whole of
 /// a long plan would fill the memory. What a slow session has not sent yet waits in its queue.
-async fn hand_out(plan: Plan, first: u64, drive: &Drive, queues: SortedMap<u32, Queue>) {
+async fn hand_out(plan: Plan, first: u64, drive: &Drive, queues: BTreeMap<u32, Queue>) {
     let planned = plan.take_while(|it| it.intended < drive.duration);
     let sent = planned.filter(|it| it.kind == Kind::Get || it.intended < drive.writes_until);
     let mut until = drive.start;

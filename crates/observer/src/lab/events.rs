@@ -1,9 +1,9 @@
 //! A scenario's steps as they stand on a history's timeline: in words, and with whether any fault is in force after them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_fuzz_net::{Action, ClockOffset, DiskDurability, DiskFault, Scenario, Step};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 use super::course::nanos;
 use crate::history::Event;
@@ -15,21 +15,21 @@ pub(super) struct Timeline<'a> {
     /// Who is cut from whom, in words: by the last partition, and by single links.
     partition: Option<String>,
     blocks: Vec<String>,
-    down: SortedSet<String>,
+    down: BTreeSet<String>,
     paused_until: Duration,
     /// How far the clocks that are wrong are off.
-    clocks: SortedMap<String, ClockOffset>,
+    clocks: BTreeMap<String, ClockOffset>,
     /// What links suffer, in words, if it is other than what the scenario began with.
     links: Option<String>,
     disks_lost: usize,
     /// The nodes whose disks may have lost acknowledged writes.
-    damaged: SortedSet<String>,
+    damaged: BTreeSet<String>,
     /// True after damage that hits each record on one node at most.
     has_distinct_damage: bool,
     /// The disks that misbehave, in words, each with the time until which it does.
     disk_faults: Vec<(String, Duration)>,
     /// Those that were to be removed.
-    removed: SortedSet<String>,
+    removed: BTreeSet<String>,
     pub(super) phase: String,
 }
 
@@ -40,15 +40,15 @@ impl<'a> Timeline<'a> {
             scenario,
             partition: None,
             blocks: Vec::new(),
-            down: SortedSet::new(),
+            down: BTreeSet::new(),
             paused_until: Duration::ZERO,
-            clocks: SortedMap::new(),
+            clocks: BTreeMap::new(),
             links: None,
             disks_lost: 0,
-            damaged: SortedSet::new(),
+            damaged: BTreeSet::new(),
             has_distinct_damage: false,
             disk_faults: Vec::new(),
-            removed: SortedSet::new(),
+            removed: BTreeSet::new(),
             phase,
         }
     }

@@ -1,6 +1,7 @@
 //! One experiment from start to findings: starts a cluster, plays a scenario while a workload runs, waits until the
 //! replicas agree, and holds everything against the invariants.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +12,6 @@ use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{Action, DiskFault, FaultTable, LinkReport, Scenario};
 use chinwag_node::{Activity, Kind, WallClock};
 use chinwag_protocol::staleness::Verdicts;
-use chinwag_sorted::SortedMap;
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -67,7 +67,7 @@ pub enum World {
     /// On a cluster of chinwag's own that runs already, whoever started it; the plan of the cluster means nothing.
     Beside {
         /// A client of each member, by the member's name.
-        clients: SortedMap<String, Client>,
+        clients: BTreeMap<String, Client>,
         /// Stands before all keys: no other keys of the cluster may begin so.
         before_keys: String,
     },
@@ -190,9 +190,9 @@ pub struct Findings {
     /// How well the load kept to its plan.
     pub load: Load,
     /// What the members did, by name.
-    pub activity: SortedMap<String, Activity>,
+    pub activity: BTreeMap<String, Activity>,
     /// Deleted keys that members still had a record of at the end, by name.
-    pub tombstones: SortedMap<String, u64>,
+    pub tombstones: BTreeMap<String, u64>,
     /// The exchanges of anti-entropy that changed what a member holds.
     pub exchanges: Vec<Exchange>,
     /// How far replicas were apart over time.
@@ -456,7 +456,7 @@ pub(super) fn violations(
     history: &History,
     ledger: &Ledger,
     state: &FinalState,
-    homes: &SortedMap<String, Home>,
+    homes: &BTreeMap<String, Home>,
     disks_lost: usize,
 ) -> Vec<Violation> {
     // Registers are judged by their answers alone.
@@ -541,7 +541,7 @@ fn violations_of_queues(queues: &[Queue]) -> impl Iterator<Item = Violation> {
     })
 }
 
-fn violations_of_tasks(left: SortedMap<String, usize>, when: &str) -> impl Iterator<Item = Violation> {
+fn violations_of_tasks(left: BTreeMap<String, usize>, when: &str) -> impl Iterator<Item = Violation> {
     left.into_iter().map(move |(who, tasks)| {
         let whose = if who.is_empty() { "nobody" } else { &who };
         violation(Invariant::TasksEnded, format!("{tasks} tasks of {whose} ran on {when}"))
@@ -554,13 +554,13 @@ fn violation(invariant: Invariant, what: String) -> Violation {
 }
 
 /// The owners of each key.
-pub(super) fn owners(homes: &SortedMap<String, Home>) -> SortedMap<String, Vec<String>> {
+pub(super) fn owners(homes: &BTreeMap<String, Home>) -> BTreeMap<String, Vec<String>> {
     homes.iter().map(|(key, home)| (key.clone(), home.owners.clone())).collect()
 }
 
 /// Where each key lives, as the members see it.
-pub(super) async fn homes(client: &Client, keys: &[String]) -> Result<SortedMap<String, Home>, RequestError> {
-    let mut homes = SortedMap::new();
+pub(super) async fn homes(client: &Client, keys: &[String]) -> Result<BTreeMap<String, Home>, RequestError> {
+    let mut homes = BTreeMap::new();
     for key in keys {
         let located = client.locate(key.clone()).await?;
         homes.insert(key.clone(), Home { partition: located.partition, owners: located.owners });

@@ -1,6 +1,7 @@
 //! Where an experiment's members live: on this machine's sockets and disks behind injected faults, or on a simulated
 //! network with simulated disks. The members' code is the same; what they are handed differs, and only here.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -14,7 +15,6 @@ use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
 use chinwag_node::{Parts, SocketFactory, UdpSockets, WallClock};
 use chinwag_protocol::ids::{SeededIds, first_ids};
 use chinwag_protocol::pinned;
-use chinwag_sorted::SortedMap;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
@@ -47,7 +47,7 @@ pub(super) struct Ground {
     table: FaultTable,
     true_time: Arc<dyn WallClock>,
     /// The members' own clocks, by name: right unless the scenario sets them wrong.
-    clocks: SortedMap<String, Arc<SkewedClock>>,
+    clocks: BTreeMap<String, Arc<SkewedClock>>,
     /// What passes between members, as they tell it.
     legs: Arc<Legs>,
     /// Has the last word on what members are handed: tests break a mechanism with it.
@@ -98,7 +98,7 @@ impl Ground {
 
     /// On a simulated network. The ambient runtime's clock must be paused.
     pub(super) fn simulated(table: FaultTable) -> Self {
-        Self::simulated_with(table, Disks::InMemory(SortedMap::new()))
+        Self::simulated_with(table, Disks::InMemory(BTreeMap::new()))
     }
 
     /// Like [`simulated`](Self::simulated), with the given disks.
@@ -115,7 +115,7 @@ impl Ground {
             kind,
             table,
             true_time,
-            clocks: SortedMap::new(),
+            clocks: BTreeMap::new(),
             legs: Arc::default(),
             #[cfg(test)]
             tamper: Tamper::default(),
@@ -186,7 +186,7 @@ impl Ground {
         secret: &ClusterSecret,
         addresses: impl Iterator<Item = (&'a String, SocketAddr)>,
         rng: &mut StdRng,
-    ) -> Result<SortedMap<String, Client>, ClusterError> {
+    ) -> Result<BTreeMap<String, Client>, ClusterError> {
         let credential = Credential::mint(secret, Role::Client, rng.random(), self.true_time.now())?;
         let (endpoint, credential) = match &self.kind {
             Kind::Live { .. } => {
@@ -245,8 +245,8 @@ impl Ground {
 
     /// Waits until all tasks of a simulation have ended, members and clients having been stopped; after a while gives those
     /// that go on, by whose they are: the empty name is of those that nobody answers for.
-    pub(super) async fn tasks_left(self) -> SortedMap<String, usize> {
-        let Kind::Simulated { net, runtime, tasks_before, .. } = self.kind else { return SortedMap::new() };
+    pub(super) async fn tasks_left(self) -> BTreeMap<String, usize> {
+        let Kind::Simulated { net, runtime, tasks_before, .. } = self.kind else { return BTreeMap::new() };
         drop(net);
         let deadline = Instant::now() + END_TIMEOUT;
         let alive = || Handle::current().metrics().num_alive_tasks().saturating_sub(tasks_before);

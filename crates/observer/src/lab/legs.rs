@@ -2,13 +2,13 @@
 //! packets of its link meanwhile. It hears of them from the members, which share its clock, and from the fault table, and
 //! refuses to know what they say.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{self as net, FaultTable, Passage};
 use chinwag_node::membership::{KeySpace, Name, NodeId};
 use chinwag_node::{Moment, Source, Witness};
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ pub(super) struct Legs(Mutex<Noted>);
 
 #[derive(Debug, Default)]
 struct Noted {
-    by_operation: SortedMap<u64, Vec<Seen>>,
+    by_operation: BTreeMap<u64, Vec<Seen>>,
     taken: Vec<Taken>,
 }
 
@@ -33,7 +33,7 @@ struct Noted {
 pub(super) struct Followed {
     pub(super) legs: Arc<Legs>,
     pub(super) zero: Instant,
-    pub(super) names: SortedMap<NodeId, Name>,
+    pub(super) names: BTreeMap<NodeId, Name>,
     /// How clients spell the keys.
     pub(super) key_space: KeySpace,
     /// Knows what became of packets.

@@ -1,9 +1,7 @@
 //! A run while it lasts: how stale and how slow the operations were that have ended, so far and lately. It keeps little and
 //! costs an operation next to nothing, as it shares a thread with the cluster; [`metrics`](crate::metrics) judges the whole.
 
-use std::collections::VecDeque;
-
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::history::{Dot, Level, Operation, Outcome};
 use crate::metrics::{Rate, millis, nearest_rank};
@@ -41,10 +39,10 @@ pub struct LevelPulse {
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     /// Reads answered and stale ones.
-    reads: SortedMap<Level, (u64, u64)>,
+    reads: BTreeMap<Level, (u64, u64)>,
     recent: VecDeque<Ended>,
     /// The last acknowledged writes of each key, and when they were.
-    writes: SortedMap<String, VecDeque<(u64, Dot)>>,
+    writes: BTreeMap<String, VecDeque<(u64, Dot)>>,
     /// When the first operation was seen.
     since: Option<u64>,
 }
@@ -109,7 +107,7 @@ impl Pulse {
 
     /// What there is to say of each level, `now` nanoseconds after the run's start.
     pub(super) fn levels(&self, now: u64) -> Vec<LevelPulse> {
-        let mut recent: SortedMap<Level, Vec<&Ended>> = SortedMap::new();
+        let mut recent: BTreeMap<Level, Vec<&Ended>> = BTreeMap::new();
         for ended in self.recent.iter().filter(|it| it.done + LATELY >= now) {
             recent.entry(ended.level).or_default().push(ended);
         }
@@ -117,7 +115,7 @@ impl Pulse {
         let from =
             if self.recent.len() < RECENT_MAX { self.since } else { self.recent.front().map(|it| it.done) };
         let seconds = now.saturating_sub(from.unwrap_or(now)).clamp(SECOND, LATELY) as f64 / 1e9;
-        let levels = self.reads.keys().chain(recent.keys()).copied().collect::<SortedSet<_>>();
+        let levels = self.reads.keys().chain(recent.keys()).copied().collect::<BTreeSet<_>>();
         let level = |level| {
             let ended = recent.get(&level).map_or(&[][..], Vec::as_slice);
             let (reads, stale) = self.reads.get(&level).copied().unwrap_or_default();

@@ -217,9 +217,8 @@ impl Recorder {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::io::BufReader;
-
-    use chinwag_sorted::SortedMap;
 
     use super::*;
     use crate::history::{Kind, Level, Outcome};
@@ -269,7 +268,7 @@ mod tests {
         let kept = history.operations.len();
         assert_eq!(ledger.len(), ids.count());
         assert!(kept > SAMPLE_MAX / 3 && kept <= SAMPLE_MAX, "{kept}");
-        let mut by_key: SortedMap<&str, usize> = SortedMap::new();
+        let mut by_key: BTreeMap<&str, usize> = BTreeMap::new();
         for operation in &history.operations {
             *by_key.entry(&operation.key).or_default() += 1;
         }

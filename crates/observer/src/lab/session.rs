@@ -1,9 +1,9 @@
 //! One client: asks one thing at a time and writes down what came back. It refuses to decide what to ask.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_sorted::SortedMap;
 use tokio::time::Instant;
 
 use super::course::nanos;
@@ -12,7 +12,7 @@ use crate::history::{Kind, Operation};
 use crate::workload::{Basis, PlannedOperation, value_of};
 
 /// A context and the operation that returned it, by key.
-pub(super) type Known<C> = SortedMap<String, (u64, C)>;
+pub(super) type Known<C> = BTreeMap<String, (u64, C)>;
 
 /// One sequential client.
 #[derive(Debug, Clone)]

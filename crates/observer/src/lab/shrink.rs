@@ -2,9 +2,9 @@
 //! again with less. Refuses to call anything smaller that was not seen to fail.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_sorted::SortedSet;
 
 use super::experiment::{Experiment, Findings};
 use crate::invariants::Invariant;
@@ -32,7 +32,7 @@ impl Findings {
     /// The rules that were broken. Replicas that were not seen to agree in time have not converged, though they hold the
     /// same a moment later.
     #[must_use]
-    pub fn broken(&self) -> SortedSet<Invariant> {
+    pub fn broken(&self) -> BTreeSet<Invariant> {
         let stuck = self.converged_after.is_none().then_some(Invariant::Converged);
         self.violations.iter().map(|it| it.invariant).chain(stuck).collect()
     }
@@ -68,7 +68,7 @@ impl Experiment {
             }
             failed
         };
-        let without = |left_out: &SortedSet<usize>| {
+        let without = |left_out: &BTreeSet<usize>| {
             let scenario = self.scenario.without_faults(left_out);
             Self { scenario, ..self.clone() }
         };
@@ -117,10 +117,10 @@ impl Experiment {
 /// alone: it tries to leave out all at once, then halves, quarters and so on, and single steps until none can go.
 pub fn shrink(
     steps: &[usize],
-    mut fails: impl FnMut(&SortedSet<usize>) -> bool,
+    mut fails: impl FnMut(&BTreeSet<usize>) -> bool,
     budget: usize,
-) -> SortedSet<usize> {
-    let mut left_out = SortedSet::new();
+) -> BTreeSet<usize> {
+    let mut left_out = BTreeSet::new();
     let mut kept = steps.to_vec();
     let mut budget = budget;
     let mut size = kept.len();

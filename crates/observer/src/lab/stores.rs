@@ -1,6 +1,7 @@
 //! Other stores under the same load and the same faults: which there are, what they can be asked, and an experiment on one
 //! of them. `redis`, `etcd` and `chinwag` know how each is asked, `servers` runs processes. It refuses to measure differently.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -9,7 +10,6 @@ use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_fuzz_net::{Action, FaultTable, LinkFaults, Scenario, TcpRelay};
-use chinwag_sorted::SortedMap;
 use tokio::time::Instant;
 
 use super::convergence::{peek, wait_for_agreement};
@@ -132,7 +132,7 @@ pub enum StoreError {
 /// A store that is ready to be asked.
 #[derive(Debug)]
 struct Ready<T> {
-    members: SortedMap<String, T>,
+    members: BTreeMap<String, T>,
     /// Its processes, if they are ours.
     servers: Servers,
     /// What its members talk through, for as long as it is held.
@@ -141,7 +141,7 @@ struct Ready<T> {
 
 impl<T> Ready<T> {
     /// One that was not started here.
-    fn running(members: SortedMap<String, T>) -> Self {
+    fn running(members: BTreeMap<String, T>) -> Self {
         Self { members, servers: Servers::default(), relays: Vec::new() }
     }
 }
@@ -152,7 +152,7 @@ trait Member: Target {
     const IS_CHINWAG: bool = false;
 
     /// How the store's values come about.
-    async fn model(_members: &SortedMap<String, Self>) -> Result<Model, StoreError> {
+    async fn model(_members: &BTreeMap<String, Self>) -> Result<Model, StoreError> {
         Ok(Model::Register)
     }
 
@@ -163,25 +163,25 @@ trait Member: Target {
 
     /// Where each key lives: at every member, unless the store says otherwise.
     async fn homes(
-        members: &SortedMap<String, Self>,
+        members: &BTreeMap<String, Self>,
         keys: &[String],
-    ) -> Result<SortedMap<String, Home>, StoreError> {
+    ) -> Result<BTreeMap<String, Home>, StoreError> {
         let home = Home { partition: 0, owners: members.keys().cloned().collect() };
         Ok(keys.iter().map(|key| (key.clone(), home.clone())).collect())
     }
 
     /// Makes a store that runs already ready for the experiment's keys.
     async fn prepare(
-        members: &SortedMap<String, Self>,
-        homes: &SortedMap<String, Home>,
+        members: &BTreeMap<String, Self>,
+        homes: &BTreeMap<String, Home>,
     ) -> Result<(), StoreError> {
         Self::clear(members, homes).await
     }
 
     /// Deletes the experiment's keys, and waits until no member holds any.
     async fn clear(
-        members: &SortedMap<String, Self>,
-        homes: &SortedMap<String, Home>,
+        members: &BTreeMap<String, Self>,
+        homes: &BTreeMap<String, Home>,
     ) -> Result<(), StoreError> {
         let (name, client) = members.iter().next().expect("a store has members");
         for key in homes.keys() {
@@ -335,7 +335,7 @@ impl Experiment {
     /// Runs it on a cluster of chinwag's own that runs already, with the members asked by `clients`.
     pub(super) async fn run_beside(
         self,
-        clients: SortedMap<String, Client>,
+        clients: BTreeMap<String, Client>,
         before_keys: &str,
         table: &FaultTable,
         keep: &Keep,
@@ -416,7 +416,7 @@ impl Experiment {
 fn violations_of_register(
     ledger: &Ledger,
     state: &FinalState,
-    homes: &SortedMap<String, Home>,
+    homes: &BTreeMap<String, Home>,
     disks_lost: usize,
 ) -> Vec<Violation> {
     let mut violations = lost_acknowledged_writes(ledger, state, disks_lost);

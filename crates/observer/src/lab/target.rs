@@ -1,11 +1,11 @@
 //! What a session needs of a store: to get, put and delete at a level, and to be told what came of it. Chinwag's own
 //! client is one; other stores have theirs in `stores`. It refuses to time, retry or record anything.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
 use chinwag_client::{Client, Consistency, Context, Guarantees, RequestError, Session, Token};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 use super::recorder::Recorder;
 use crate::history::{Clock, Dot, Level, Operation, Outcome, Version};
@@ -64,7 +64,7 @@ impl Guaranteed {
 }
 
 /// Versions by key.
-pub type Holdings = SortedMap<String, SortedSet<Version>>;
+pub type Holdings = BTreeMap<String, BTreeSet<Version>>;
 
 /// A member and the way to it.
 #[derive(Debug, Clone)]

@@ -9,12 +9,12 @@ mod staleness;
 mod stored_state;
 mod unreachable;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_node::Kind as BucketKind;
 use chinwag_node::membership::Preset;
-use chinwag_sorted::{SortedMap, SortedSet};
 
 use super::cluster::{ClusterPlan, Shape};
 use super::experiment::{Experiment, Findings};
@@ -273,8 +273,8 @@ fn probes_read_elsewhere_at_their_times() {
     let configuration = serde_json::Value::Null;
     let experiment = Experiment { cluster, scenario, workload, keys, seed: 7, configuration };
     let operations = experiment.simulate(&mut |_| {}).unwrap().history.operations;
-    let by_id: SortedMap<u64, &Operation> = operations.iter().map(|op| (op.id, op)).collect();
-    let mut seats = SortedSet::new();
+    let by_id: BTreeMap<u64, &Operation> = operations.iter().map(|op| (op.id, op)).collect();
+    let mut seats = BTreeSet::new();
     for (probe, after) in (0..).zip(planned) {
         let [put, get] = [2 * probe, 2 * probe + 1].map(|id| by_id[&id]);
         assert_eq!((put.kind, get.kind, put.session + 1), (Kind::Put, Kind::Get, get.session));
@@ -339,7 +339,7 @@ fn records_are_there_before_the_load_and_measuring_begins_later() {
 fn inserted_keys_are_read_once_their_inserts_have_ended() {
     let history = calm(Ycsb::D.of(sixteen_keys())).history;
     let puts = history.operations.iter().filter(|op| op.kind == Kind::Put);
-    let there_since: SortedMap<&str, u64> = puts.map(|op| (op.key.as_str(), op.done.unwrap())).collect();
+    let there_since: BTreeMap<&str, u64> = puts.map(|op| (op.key.as_str(), op.done.unwrap())).collect();
     let reads = || history.operations.iter().filter(|op| op.kind == Kind::Get);
     assert!(reads().all(|read| there_since[read.key.as_str()] <= read.sent));
     let number = |op: &Operation| op.key.trim_start_matches("key").parse::<u32>().unwrap();
@@ -435,7 +435,7 @@ fn roaming_sessions_ask_the_members_in_turn() {
     for at in [SessionsAt::Pinned, SessionsAt::Nearest] {
         let history = calm(Workload { sessions_at: at, ..workload.clone() }).history;
         for session in 0..6 {
-            let asked: SortedSet<String> = nodes(&history, session).into_iter().collect();
+            let asked: BTreeSet<String> = nodes(&history, session).into_iter().collect();
             assert_eq!(asked.len(), 1, "{at:?}");
         }
     }
@@ -443,15 +443,15 @@ fn roaming_sessions_ask_the_members_in_turn() {
 
 /// A replica on which a delete is undone.
 fn bring_a_deleted_value_back(history: &History) {
-    let by_id: SortedMap<u64, &Operation> = history.operations.iter().map(|op| (op.id, op)).collect();
+    let by_id: BTreeMap<u64, &Operation> = history.operations.iter().map(|op| (op.id, op)).collect();
     let deletes =
         history.operations.iter().filter(|op| op.kind == Kind::Delete && op.is_acknowledged_write());
     let (key, back) = deletes
         .filter_map(|delete| Some((delete.key.clone(), by_id.get(&delete.basis?)?.returned.first()?.clone())))
         .find(|(_, back)| back.value.is_some())
         .expect("some delete knew a value");
-    let keys = SortedMap::from([(key.clone(), SortedSet::from([back]))]);
-    let state = FinalState { replicas: SortedMap::from([("node0".to_owned(), keys)]) };
+    let keys = BTreeMap::from([(key.clone(), BTreeSet::from([back]))]);
+    let state = FinalState { replicas: BTreeMap::from([("node0".to_owned(), keys)]) };
     let found = breaches(history, &state, Invariant::OverwrittenStaysGone);
     assert!(found.iter().any(|it| it.key == key), "{found:?}");
     assert_eq!(breaches(history, &FinalState::default(), Invariant::OverwrittenStaysGone), []);
@@ -468,7 +468,7 @@ fn reuse_a_dot(mut history: History) {
     let broken = |history: &History| {
         dots_naming_two_values(&Ledger::of(history), &FinalState::default(), str::to_owned)
     };
-    let mut first = SortedMap::new();
+    let mut first = BTreeMap::new();
     let mut puts =
         history.operations.iter_mut().filter(|op| op.is_acknowledged_write() && op.value.is_some());
     let (old, new) = puts
@@ -490,8 +490,8 @@ fn invent_a_value(mut history: History) {
 
 /// A replica that keeps what a write overwrote.
 fn return_what_was_overwritten(mut history: History) {
-    let by_id: SortedMap<u64, Operation> = history.operations.iter().map(|op| (op.id, op.clone())).collect();
-    let overwritten: SortedMap<&str, &Version> = by_id
+    let by_id: BTreeMap<u64, Operation> = history.operations.iter().map(|op| (op.id, op.clone())).collect();
+    let overwritten: BTreeMap<&str, &Version> = by_id
         .values()
         .filter_map(|put| {
             let basis = by_id.get(&put.basis?)?;

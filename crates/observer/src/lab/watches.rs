@@ -1,12 +1,12 @@
 //! A watch and periodic listings that run beside an experiment's load, and the invariants that they must keep.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, Cursor, Keys, RequestError};
 use chinwag_node::Kind as BucketKind;
-use chinwag_sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP: Duration = Duration::from_secs(20);
 
 /// The values of each key that has any.
-type Contents = SortedMap<Bytes, SortedSet<Bytes>>;
+type Contents = BTreeMap<Bytes, BTreeSet<Bytes>>;
 
 /// One watcher of all keys, and one client that lists them again and again. Both move to the next node after an error.
 #[derive(Debug)]
@@ -47,12 +47,12 @@ struct Observed {
 struct Listing {
     sent: u64,
     done: u64,
-    keys: SortedSet<Bytes>,
+    keys: BTreeSet<Bytes>,
 }
 
 impl Watchers {
     /// Starts both, on a bucket of `kind`. The history began at `zero`.
-    pub(super) fn start(clients: &SortedMap<String, Client>, kind: BucketKind, zero: Instant) -> Self {
+    pub(super) fn start(clients: &BTreeMap<String, Client>, kind: BucketKind, zero: Instant) -> Self {
         let at_quorum = |client: &Client| client.consistency(Consistency::Quorum).with_timeout(TIMEOUT);
         let clients: Vec<Client> = clients.values().map(at_quorum).collect();
         let observed = Arc::<Mutex<Observed>>::default();
@@ -131,7 +131,7 @@ impl Watchers {
     async fn read_all(&self, client: &Client, keys: &[String]) -> Result<Contents, String> {
         let mut contents = Contents::new();
         for key in keys {
-            let values: Result<SortedSet<Bytes>, RequestError> = match self.kind {
+            let values: Result<BTreeSet<Bytes>, RequestError> = match self.kind {
                 BucketKind::Register => {
                     client.read(key.clone()).await.map(|found| found.map(|it| it.value).into_iter().collect())
                 }
@@ -221,8 +221,8 @@ async fn list_repeatedly(clients: Vec<Client>, observed: Arc<Mutex<Observed>>, z
 }
 
 /// All keys, or the reason why a page failed or was incomplete.
-async fn list(client: &Client) -> Result<SortedSet<Bytes>, String> {
-    let mut keys = SortedSet::new();
+async fn list(client: &Client) -> Result<BTreeSet<Bytes>, String> {
+    let mut keys = BTreeSet::new();
     let mut next = Some(Bytes::new());
     while let Some(after) = next {
         let page = client.list(Bytes::new()).after(after).await.map_err(|error| error.to_string())?;

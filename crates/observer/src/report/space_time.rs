@@ -6,7 +6,7 @@ use super::page::{escape, figure};
 use super::plot::{Axis, LETTER_WIDTH};
 use crate::explain::{Explanation, Replica};
 use crate::history::Leg;
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 /// Height of a lane in pixels.
@@ -74,7 +74,7 @@ struct Diagram<'a> {
 
 fn draw(read: &Explanation, width: f64, class: &str) -> String {
     let coordinators = [&*read.write.coordinator, &*read.read.coordinator];
-    let members: SortedSet<&str> = read.replicas.iter().map(|it| &*it.name).chain(coordinators).collect();
+    let members: BTreeSet<&str> = read.replicas.iter().map(|it| &*it.name).chain(coordinators).collect();
     let members: Vec<&str> = members.into_iter().collect();
     let longest = members
         .iter()

@@ -1,11 +1,11 @@
 //! The TOML of a sweep: each key a value or a list of values, and what the cross product of them is. It refuses unknown keys
 //! and values with their line, and leaves out combinations that no cluster can have.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
 use chinwag_node::membership::N_MAX;
-use chinwag_sorted::SortedMap;
 use serde::de::DeserializeOwned;
 use toml::{Spanned, Value};
 
@@ -98,15 +98,15 @@ impl Sweep {
 struct File<'a> {
     text: &'a str,
     /// What is left of it, and where each value begins.
-    values: SortedMap<String, Spanned<Value>>,
-    starts: SortedMap<String, usize>,
+    values: BTreeMap<String, Spanned<Value>>,
+    starts: BTreeMap<String, usize>,
     configurations: Vec<Configuration>,
     swept: Vec<&'static str>,
 }
 
 impl<'a> File<'a> {
     fn read(text: &'a str) -> Result<Self, SweepError> {
-        let values: SortedMap<String, Spanned<Value>> = toml::from_str(text).map_err(|error| SweepError {
+        let values: BTreeMap<String, Spanned<Value>> = toml::from_str(text).map_err(|error| SweepError {
             line: line(text, error.span().map_or(0, |span| span.start)),
             problem: Problem::Malformed(error.message().to_owned()),
         })?;

@@ -1,10 +1,10 @@
 //! Chooses keys: evenly or skewed, over all preference lists or within some of them.
 
 use super::spread::{Chooser, Spread};
-use chinwag_sorted::SortedSet;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Keys and how one is chosen. Built by [`uniform`](Self::uniform), [`zipfian`](Self::zipfian), [`records`](Self::records),
@@ -106,7 +106,7 @@ impl Keys {
         spread: Spread,
     ) -> Result<Self, KeyError> {
         let count = groups.len();
-        let mut taken = SortedSet::new();
+        let mut taken = BTreeSet::new();
         let take = |&chosen: &usize| {
             let group = groups.get_mut(chosen).ok_or(KeyError::NoSuchGroup { chosen, groups: count })?;
             if !taken.insert(chosen) {

@@ -1,8 +1,9 @@
 //! Records that are inserted while others are asked for. Which ones are there is known only when an operation is sent, so a
 //! plan leaves the choice until then.
 
+use std::collections::BTreeSet;
+
 use super::keys::Keys;
-use chinwag_sorted::SortedSet;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -31,14 +32,14 @@ struct Growth {
     /// The number of the next new one.
     next: usize,
     /// Ended inserts that follow one which has not.
-    ended: SortedSet<usize>,
+    ended: BTreeSet<usize>,
 }
 
 impl Records {
     /// The records `keys`, to which about `inserts` will come.
     pub(super) fn new(mut keys: Keys, inserts: u64) -> Self {
         keys.leave_room(inserts);
-        Self(Mutex::new(Growth { next: keys.count(), keys, ended: SortedSet::new() }))
+        Self(Mutex::new(Growth { next: keys.count(), keys, ended: BTreeSet::new() }))
     }
 
     /// The name of the key to ask for now, and of a new record its number, for [`end`](Self::end).
@@ -78,7 +79,7 @@ mod tests {
     }
 
     /// What is chosen in a thousand draws, by number.
-    fn chosen(records: &Records) -> SortedSet<usize> {
+    fn chosen(records: &Records) -> BTreeSet<usize> {
         let number = |key: String| key.trim_start_matches("key").parse().unwrap();
         (0..1000).map(|draw| number(records.choose(PlannedKey::Existing(draw)).0)).collect()
     }

@@ -4,7 +4,7 @@ use super::{
     Arrivals, Basis, KeyError, Keys, Plan, PlannedKey, Spread, ValueBytes, Workload, WorkloadError, Ycsb,
 };
 use crate::history::{Kind, Level};
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const PLANNED: usize = 20_000;
@@ -50,7 +50,7 @@ fn name(operation: &PlannedOperation) -> &str {
 
 /// How often each key was drawn, most often first.
 fn popularity(keys: Keys) -> Vec<(usize, String)> {
-    let mut drawn: SortedMap<String, usize> = SortedMap::new();
+    let mut drawn: BTreeMap<String, usize> = BTreeMap::new();
     for operation in planned(Workload { keys, ..workload() }) {
         *drawn.entry(name(&operation).to_owned()).or_default() += 1;
     }
@@ -109,7 +109,7 @@ fn poisson_gaps_vary_as_much_as_they_last_and_fixed_ones_not_at_all() {
 fn written_values_are_unique_and_name_their_session() {
     let plan = planned(workload());
     let puts: Vec<_> = plan.iter().filter(|op| op.kind == Kind::Put).collect();
-    let values: SortedSet<&String> = puts.iter().filter_map(|op| op.value.as_ref()).collect();
+    let values: BTreeSet<&String> = puts.iter().filter_map(|op| op.value.as_ref()).collect();
     assert_eq!(values.len(), puts.len());
     assert!(puts.iter().all(|op| op.value.as_ref().unwrap().starts_with(&format!("s{}-", op.session))));
     assert!(plan.iter().all(|op| op.value.is_some() == (op.kind == Kind::Put)));
@@ -146,8 +146,8 @@ fn clustered_keys_stay_on_the_chosen_preference_lists() {
     let groups: Vec<Vec<String>> = numbered(256).chunks(64).map(<[String]>::to_vec).collect();
     let keys = Keys::clustered(groups.clone(), &[1, 3], Spread::Zipfian).unwrap();
     let drawn = popularity(keys);
-    let lists: SortedSet<usize> = drawn.iter().map(|(_, key)| key.parse::<usize>().unwrap() / 64).collect();
-    assert_eq!(lists, SortedSet::from([1, 3]));
+    let lists: BTreeSet<usize> = drawn.iter().map(|(_, key)| key.parse::<usize>().unwrap() / 64).collect();
+    assert_eq!(lists, BTreeSet::from([1, 3]));
 
     let refused = |chosen: &[usize]| Keys::clustered(groups.clone(), chosen, Spread::Uniform).unwrap_err();
     assert_eq!(refused(&[]), KeyError::NoGroups);
@@ -165,7 +165,7 @@ fn probes() -> Vec<PlannedOperation> {
 
 #[test]
 fn probes_read_at_times_that_fill_their_span_evenly() {
-    let mut by_millisecond = SortedMap::new();
+    let mut by_millisecond = BTreeMap::new();
     for probe in probes() {
         let after = probe.then_read.unwrap().after;
         assert!(after < Duration::from_millis(200));
@@ -182,7 +182,7 @@ fn probes_read_at_times_that_fill_their_span_evenly() {
 fn a_probes_key_has_one_writer_and_one_reader() {
     let plan = probes();
     let sessions = |it: &PlannedOperation| (it.session, it.then_read.unwrap().session);
-    let mut by_key: SortedMap<&str, SortedSet<(u32, u32)>> = SortedMap::new();
+    let mut by_key: BTreeMap<&str, BTreeSet<(u32, u32)>> = BTreeMap::new();
     for probe in &plan {
         by_key.entry(name(probe)).or_default().insert(sessions(probe));
         assert_eq!((probe.kind, probe.basis, probe.write_level), (Kind::Put, Basis::Known, Level::All));

@@ -69,7 +69,7 @@ mod tests {
             assert_eq!(name_of(&value), "s3-1");
         }
         assert_ne!(value_of("s3-1", 100)[5..], value_of("s3-2", 100)[5..]);
-        let letters: chinwag_sorted::SortedSet<u8> = value_of("s3-1", 1000)[5..].iter().copied().collect();
+        let letters: std::collections::BTreeSet<u8> = value_of("s3-1", 1000)[5..].iter().copied().collect();
         assert_eq!(letters.len(), 26);
     }
 

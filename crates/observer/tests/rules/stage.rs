@@ -1,6 +1,7 @@
 //! Whole members on a simulated network, steered step by step. There is one partition, with one key: `a`, `b` and `c` own it, `d`,
 //! `e` and `f` are next in this order, and `1` to `5` vote. Several members are written as one word, `"abc"`.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +20,6 @@ use chinwag_node::storage::{
 };
 use chinwag_node::{Config, Node, Parts, Repairs, SocketFactory, WallClock};
 use chinwag_protocol::pinned;
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -38,9 +38,9 @@ pub(crate) struct Stage {
     began: Instant,
     rng: StdRng,
     hinted_handoff: bool,
-    pub(crate) disks: SortedMap<char, Arc<Disk>>,
+    pub(crate) disks: BTreeMap<char, Arc<Disk>>,
     endpoint: quinn::Endpoint,
-    pub(crate) nodes: SortedMap<char, Node>,
+    pub(crate) nodes: BTreeMap<char, Node>,
 }
 
 fn address(member: char) -> SocketAddr {
@@ -66,7 +66,7 @@ impl Stage {
             quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime.for_node("clients"))
                 .unwrap();
         let (began, rng, disks, nodes) =
-            (Instant::now(), StdRng::seed_from_u64(1), SortedMap::new(), SortedMap::new());
+            (Instant::now(), StdRng::seed_from_u64(1), BTreeMap::new(), BTreeMap::new());
         let mut stage = Self { table, net, runtime, began, rng, hinted_handoff, disks, endpoint, nodes };
         stage.start(ALL).await;
         let voters: String =

@@ -1,13 +1,13 @@
 //! The caller's half of a stream: any number of calls at once, and who is told their answers. Gives a connection up on which
 //! nothing comes any more.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
@@ -84,7 +84,7 @@ struct Calls {
 #[derive(Debug, Default)]
 struct Pending {
     last_call: u64,
-    waiting: SortedMap<u64, Waiting>,
+    waiting: BTreeMap<u64, Waiting>,
 }
 
 /// Who is told the answer of a call.

@@ -1,7 +1,7 @@
 //! Owns the promise that a batch will be durable, and who waits for it. Refuses to make it so.
 
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -129,7 +129,7 @@ pub(super) trait SteppedWriter: Send + Sync {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    wakers: SortedMap<u64, Waker>,
+    wakers: BTreeMap<u64, Waker>,
     /// The last batch of those that could not be written, and why. None after it is tried.
     failed: Option<(u64, Arc<str>)>,
 }
@@ -175,8 +175,8 @@ impl Progress {
     pub(super) fn finish(&self, number: u64) {
         self.finished.fetch_max(number, Ordering::Release);
         let mut waiting = self.waiting.lock();
-        while let Some((_, resolved)) = waiting.wakers.pop_first_if(|it| *it <= number) {
-            resolved.wake();
+        for (_, waker) in waiting.wakers.extract_if(..=number, |_, _| true) {
+            waker.wake();
         }
     }
 

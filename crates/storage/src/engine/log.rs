@@ -22,7 +22,7 @@ use super::device::Device;
 use super::files::{if_present, sync_directory};
 use super::{Batch, Metadata, Table};
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -230,8 +230,8 @@ fn path_of(directory: &Path, segment: u64) -> PathBuf {
 }
 
 /// The files of a log directory by their segment numbers. A missing directory has none.
-fn files_of(directory: &Path) -> io::Result<SortedMap<u64, PathBuf>> {
-    let mut files = SortedMap::new();
+fn files_of(directory: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
+    let mut files = BTreeMap::new();
     for entry in if_present(fs::read_dir(directory))?.into_iter().flatten() {
         let path = entry?.path();
         let number = path.file_stem().and_then(OsStr::to_str).and_then(|stem| stem.parse().ok());

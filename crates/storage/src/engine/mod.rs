@@ -31,9 +31,9 @@ pub use simulated::{Damage, DamagedRecords, FileKind, IoFault, SimulatedDisk};
 pub use writer::Appender;
 
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
@@ -235,7 +235,7 @@ pub trait Engine: Send + Sync + Debug {
 pub type Page = Vec<(Bytes, Bytes)>;
 
 /// All records of [`Table::Meta`], by key.
-type Metadata = SortedMap<Bytes, Bytes>;
+type Metadata = BTreeMap<Bytes, Bytes>;
 
 /// A key of a table. A short one needs no memory of its own, and is compared without following a pointer.
 pub(crate) type Place = SmallVec<[u8; 40]>;

@@ -5,11 +5,11 @@
 use super::commit::Progress;
 use super::{Batch, CloseError, Commit, CommitError, Engine, Health, Page, ReadError, Refusal, Table};
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-type Tables = SortedMap<Table, SortedMap<Bytes, Bytes>>;
+type Tables = BTreeMap<Table, BTreeMap<Bytes, Bytes>>;
 
 /// What goes wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

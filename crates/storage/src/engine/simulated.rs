@@ -22,10 +22,10 @@ use super::{
     Refusal, Table,
 };
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::Range;
@@ -99,9 +99,9 @@ struct SimulatedDevice(Mutex<DeviceState>);
 struct DeviceState {
     rng: StdRng,
     /// The time at which each fault ends.
-    faults: SortedMap<IoFault, Instant>,
+    faults: BTreeMap<IoFault, Instant>,
     /// The bytes that a power loss may drop, by file.
-    volatile: SortedMap<PathBuf, Volatile>,
+    volatile: BTreeMap<PathBuf, Volatile>,
 }
 
 /// The bytes of one file that are only in the page cache.
@@ -128,8 +128,8 @@ impl SimulatedDisk {
     pub fn new(directory: &Path, seed: u64) -> Self {
         let state = DeviceState {
             rng: StdRng::seed_from_u64(seed),
-            faults: SortedMap::new(),
-            volatile: SortedMap::new(),
+            faults: BTreeMap::new(),
+            volatile: BTreeMap::new(),
         };
         Self {
             root: directory.to_owned(),

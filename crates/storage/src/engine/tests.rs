@@ -1,8 +1,8 @@
 //! The contract of `Engine`, held against every engine, and what only a directory on disk can get wrong.
 
 use super::*;
-use chinwag_sorted::SortedSet;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -315,7 +315,7 @@ fn a_corrupt_block_that_stops_a_compaction_is_salvaged() {
 
     let keys = open().scan(Table::Keys, b"", None, usize::MAX).unwrap().into_iter().map(|(key, _)| key);
     let kept = (1..rounds.start).filter(|&round| round != 2).map(|round| format!("a{round:05}"));
-    assert_eq!(keys.collect::<SortedSet<_>>(), kept.map(Bytes::from).collect());
+    assert_eq!(keys.collect::<BTreeSet<_>>(), kept.map(Bytes::from).collect());
 }
 
 #[test]

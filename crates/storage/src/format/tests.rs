@@ -48,7 +48,7 @@ fn bodies_have_these_bytes() {
         body_of(seal(Table::Hints, b"", &hint)),
         "ac02".to_owned() + "0205030000000176060100000102050102060100"
     );
-    let own_n = SortedMap::from([(BucketId(300), 5)]);
+    let own_n = BTreeMap::from([(BucketId(300), 5)]);
     let identity = IdentityBody { directory: 1, generation: 2, partitions: 256, n: 3, own_n };
     assert_eq!(body_of(seal(Table::Meta, IDENTITY, &identity)), "010280020301ac0205");
     assert_eq!(body_of(seal(Table::Meta, b"note/n", &Bytes::from_static(b"abc"))), "03616263");

@@ -1,12 +1,13 @@
 //! Owns what the records of a directory bind it to. Refuses to bind a directory to what was merely noted in it: that
 //! happens at every start, also at one that its cluster refuses.
 
+use std::collections::BTreeSet;
+
 use super::Store;
 use crate::engine::{Engine, ReadError, Table};
 use crate::format;
 use crate::key::BucketId;
 use bytes::Bytes;
-use chinwag_sorted::SortedSet;
 
 /// What a directory can no longer be started without, because records were made for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,7 +16,7 @@ pub struct Bound {
     /// partitions and its N.
     pub to_founding: bool,
     /// The buckets of which there are keys or hints. They were made for the buckets' kinds and Ns.
-    pub to_buckets: SortedSet<BucketId>,
+    pub to_buckets: BTreeSet<BucketId>,
 }
 
 impl Store {
@@ -34,7 +35,7 @@ impl Bound {
         for table in Table::ALL.into_iter().filter(|it| *it != Table::Meta) {
             to_founding |= !engine.scan(table, b"", None, 1)?.is_empty();
         }
-        let mut to_buckets: SortedSet<_> = buckets_of_keys(engine)?.into_iter().collect();
+        let mut to_buckets: BTreeSet<_> = buckets_of_keys(engine)?.into_iter().collect();
         to_buckets.extend(buckets_of_hints(engine)?);
         Ok(Self { to_founding, to_buckets })
     }

@@ -69,14 +69,15 @@ impl<V> ByTree<V> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
-    use chinwag_sorted::SortedMap;
     use proptest::prelude::*;
 
     proptest! {
         #[test]
         fn it_is_an_ordered_map(steps in prop::collection::vec((0..6_u16, 1..4_u8, any::<Option<u8>>()), 0..40)) {
-            let (mut ours, mut model) = (ByTree::new(), SortedMap::new());
+            let (mut ours, mut model) = (ByTree::new(), BTreeMap::new());
             for (partition, n, value) in steps {
                 let tree = TreeId { partition, n };
                 match value {

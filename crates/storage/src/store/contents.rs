@@ -1,10 +1,11 @@
 //! Owns what is known in memory of the records as a whole: the trees, and which buckets there are. Refuses to
 //! read records; where it needs some it names the interval.
 
+use std::collections::BTreeSet;
+
 use super::by_tree::ByTree;
 use crate::key::{BucketId, Layout, StoreKey};
 use chinwag_merkle::{Checkpoint, Cut, Element, Entry, Interval, Refined, Sum, Tree, TreeId, TreeKey};
-use chinwag_sorted::SortedSet;
 
 /// For how long it is remembered what a key was before it was written, in milliseconds: comparisons at any cut since
 /// then can be answered.
@@ -19,9 +20,9 @@ pub(super) struct Contents {
     /// Those that are missing hold nothing.
     trees: ByTree<Tree>,
     /// Those with leaves that must be scanned before they are compared with anyone's.
-    doubted: SortedSet<TreeId>,
+    doubted: BTreeSet<TreeId>,
     /// The buckets that hold, or once held, a key.
-    buckets: SortedSet<BucketId>,
+    buckets: BTreeSet<BucketId>,
     /// The time that was told last, in milliseconds of wall time since 1970.
     now: Option<u64>,
 }
@@ -32,8 +33,8 @@ impl Contents {
             layout,
             tree_key,
             trees: ByTree::new(),
-            doubted: SortedSet::new(),
-            buckets: SortedSet::new(),
+            doubted: BTreeSet::new(),
+            buckets: BTreeSet::new(),
             now: None,
         }
     }

@@ -35,7 +35,7 @@ use crate::engine::{Commit, ReadError};
 use crate::key::StoreKey;
 use crate::version::{Causal, KeyState};
 use chinwag_merkle::{Cut, Snapshot, Sum, TreeId};
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A replica as it stands when an exchange begins.
@@ -61,9 +61,9 @@ pub struct Swap {
     /// What of that did not count in the comparison.
     young: Causal,
     /// Keys that it sent: what is to be said of them is in the answer.
-    accepted: SortedSet<StoreKey>,
+    accepted: BTreeSet<StoreKey>,
     /// Those of them that are not held here as it sent them, and it has not been told.
-    unlike: SortedSet<StoreKey>,
+    unlike: BTreeSet<StoreKey>,
 }
 
 /// What a side answers to an offer.
@@ -132,7 +132,7 @@ impl Swap {
     #[must_use]
     pub const fn new(outset: &Outset, theirs: Causal, young: Causal) -> Self {
         let Outset { id, losses, .. } = *outset;
-        Self { id, losses, theirs, young, accepted: SortedSet::new(), unlike: SortedSet::new() }
+        Self { id, losses, theirs, young, accepted: BTreeSet::new(), unlike: BTreeSet::new() }
     }
 
     /// Whether all that this side said so far was true. To be asked before anything is said that the store was read for.

@@ -3,6 +3,8 @@
 //! An expiry changes what a read returns without any write, and the record is removed only much later. The schedule is kept
 //! in memory, and only for buckets that have a change log.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::scan::{Records, read_state};
 use super::{Store, WriteError};
 use crate::engine::{Batch, ReadError, Table};
@@ -10,7 +12,6 @@ use crate::format;
 use crate::key::{BucketId, StoreKey};
 use crate::version::{Content, KeyState};
 use bytes::Bytes;
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// The most records that one call reads or writes.
 const RECORDS_PER_CALL: usize = 256;
@@ -19,9 +20,9 @@ const RECORDS_PER_CALL: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct ExpirySchedule {
     /// The expiry time of each value in milliseconds since 1970, and its key.
-    pending: SortedSet<(u64, StoreKey)>,
+    pending: BTreeSet<(u64, StoreKey)>,
     /// Where the scan of each bucket for stored values continues. `None` once it is complete.
-    scans: SortedMap<BucketId, Option<Bytes>>,
+    scans: BTreeMap<BucketId, Option<Bytes>>,
 }
 
 impl ExpirySchedule {

@@ -33,7 +33,7 @@ use crate::engine::{Batch, Commit, ReadError};
 use crate::key::StoreKey;
 use crate::version::{Causal, KeyState};
 use chinwag_merkle::TreeId;
-use chinwag_sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// Keys that one call of [`Store::purge`] looks at.
@@ -141,16 +141,16 @@ impl Replica {
 /// The deleted and expiring keys of each tree that has any: as many entries as there are such keys, about a hundred bytes
 /// each.
 #[derive(Debug, Default)]
-pub(super) struct Graves(SortedMap<TreeId, Grave>);
+pub(super) struct Graves(BTreeMap<TreeId, Grave>);
 
 #[derive(Debug, Default)]
 struct Grave {
     /// Those that are over.
-    keys: SortedSet<StoreKey>,
+    keys: BTreeSet<StoreKey>,
     /// Those that will be, and when.
-    due: SortedSet<(u64, StoreKey)>,
+    due: BTreeSet<(u64, StoreKey)>,
     /// What other members were last heard to have seen, and in which of their lives.
-    heard: SortedMap<u64, (u64, Causal)>,
+    heard: BTreeMap<u64, (u64, Causal)>,
     /// Where the last purge stopped looking.
     looked: Option<StoreKey>,
 }

@@ -9,7 +9,7 @@ use crate::format::{self, BadRecord, HintBody};
 use crate::key::StoreKey;
 use crate::version::KeyState;
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What waits for one absent primary.
@@ -189,19 +189,19 @@ pub(super) struct Backlogs {
     quota: u64,
     /// The most that ever waited for one target.
     most: u64,
-    targets: SortedMap<u64, Tally>,
+    targets: BTreeMap<u64, Tally>,
 }
 
 #[derive(Debug, Default)]
 struct Tally {
     bytes: u64,
     /// How many hints were parked at each time.
-    parked: SortedMap<u64, u64>,
+    parked: BTreeMap<u64, u64>,
 }
 
 impl Backlogs {
     pub(super) const fn new(quota: u64) -> Self {
-        Self { quota, most: 0, targets: SortedMap::new() }
+        Self { quota, most: 0, targets: BTreeMap::new() }
     }
 
     /// Accounts for a hint found on disk.

@@ -1,6 +1,8 @@
 //! Owns looking through everything an engine holds, for a stopped member: what there is, and what is wrong with it.
 //! Refuses to change anything, and to stop at what is damaged.
 
+use std::collections::BTreeMap;
+
 use super::hints::{Backlog, read_hint};
 use super::scan::{Records, read_state};
 use crate::engine::{Engine, ReadError, Table};
@@ -9,7 +11,6 @@ use crate::key::{Layout, StoreKey};
 use crate::version::{Causal, Content, KeyState};
 use bytes::Bytes;
 use chinwag_merkle::TreeId;
-use chinwag_sorted::SortedMap;
 
 /// Of the records with a fault this many are described; all are counted.
 const FAULTS_MAX: usize = 100;
@@ -25,15 +26,15 @@ pub struct Inspection {
     /// Records and their bytes by table, as they were written and before compression, in the order of [`Table::ALL`].
     pub tables: [Size; Table::ALL.len()],
     /// Keys by the number of their siblings, tombstones included.
-    pub siblings: SortedMap<usize, u64>,
+    pub siblings: BTreeMap<usize, u64>,
     /// Versions that are tombstones.
     pub tombstones: u64,
     /// Hints by target.
     pub hints: Vec<Backlog>,
     /// The trees that have a clock, and how many actors each knows.
-    pub clocks: SortedMap<TreeId, usize>,
+    pub clocks: BTreeMap<TreeId, usize>,
     /// What the member noted, by name.
-    pub notes: SortedMap<String, Bytes>,
+    pub notes: BTreeMap<String, Bytes>,
     /// How keys belong to trees, if the directory knows.
     layout: Option<Layout>,
     /// What is wrong, the first of it.

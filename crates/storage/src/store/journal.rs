@@ -6,8 +6,8 @@ use crate::engine::{Batch, Commit, Engine, ReadError, Refusal, Table};
 use crate::format;
 use crate::key::BucketId;
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
@@ -24,7 +24,7 @@ pub struct Journals {
     engine: Arc<dyn Engine>,
     term: u64,
     /// The number of each one's newest entry.
-    heads: Mutex<SortedMap<BucketId, u64>>,
+    heads: Mutex<BTreeMap<BucketId, u64>>,
     waker: OnceLock<Waker>,
 }
 
@@ -39,7 +39,7 @@ impl Store {
 impl Journals {
     /// Finds the journals by leaping from one to the next.
     pub(super) fn open(engine: Arc<dyn Engine>, term: u64) -> Result<Self, ReadError> {
-        let (mut heads, mut from) = (SortedMap::new(), Bytes::new());
+        let (mut heads, mut from) = (BTreeMap::new(), Bytes::new());
         while let Some((place, _)) = engine.scan(Table::Journal, &from, None, 1)?.pop() {
             let head = format::parse_journal_key(&place);
             from = format::successor(

@@ -20,10 +20,10 @@ use crate::key::Layout;
 use crate::version::{Actor, Causal, StampClock};
 use bytes::Bytes;
 use chinwag_merkle::{TreeId, TreeKey};
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use siphasher::sip::SipHasher24;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How a store is to work.
@@ -133,7 +133,7 @@ fn open_with(
     // trees too, to mark them as damaged.
     let (n, own_n) = match stored.as_ref().filter(|_| bound.to_founding || !losses.is_empty()) {
         Some(stored) => (stored.n, stored.own_n.clone()),
-        None => (options.n, SortedMap::new()),
+        None => (options.n, BTreeMap::new()),
     };
     let layout = Layout::new(options.partitions, n, own_n)
         .ok_or(StoreOpenError::BadPartitions { asked: options.partitions })?;
@@ -153,9 +153,9 @@ fn open_with(
         engine: Arc::clone(engine),
         identity: Identity { directory, generation, actor: Actor(0) },
         clocks: ByTree::new(),
-        forgotten: SortedMap::new(),
+        forgotten: BTreeMap::new(),
         unsaved: ByTree::new(),
-        losses: SortedMap::new(),
+        losses: BTreeMap::new(),
         filled: ByTree::new(),
         contents: Contents::new(layout, options.tree_key.clone()),
         young: ByTree::new(),
@@ -163,7 +163,7 @@ fn open_with(
         graves: Graves::default(),
         expiries: ExpirySchedule::default(),
         backlogs: Backlogs::new(options.hint_bytes_max),
-        bad: SortedSet::new(),
+        bad: BTreeSet::new(),
         counters: Counters::default(),
         last_corruption: None,
         recoveries: 0,
@@ -213,8 +213,8 @@ impl Replica {
 
     /// Reads all clocks. What is lost of one is learned again when its keys are scanned.
     /// Returns the trees of such clocks.
-    fn recover_clocks(&mut self) -> Result<SortedSet<TreeId>, ReadError> {
-        let mut lost = SortedSet::new();
+    fn recover_clocks(&mut self) -> Result<BTreeSet<TreeId>, ReadError> {
+        let mut lost = BTreeSet::new();
         let mut records = Records::new(Table::Clocks, Bytes::new(), None);
         while let Some((place, record)) = records.next(&*self.engine)? {
             let tree = format::parse_clock_key(&place);

@@ -1,6 +1,8 @@
 //! Owns what a store does when trees come and go: which of its copies are complete, and how one is dropped. Refuses to know
 //! who owns what; the caller says when.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::identity::{put_identity, put_note};
 use super::replica::Replica;
 use super::rule::Rule;
@@ -9,7 +11,6 @@ use crate::engine::{Batch, Commit, ReadError};
 use crate::key::{BucketId, StoreKey};
 
 use chinwag_merkle::TreeId;
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// The note of the copies that are complete.
 const FILLED: &str = "own/filled";
@@ -40,7 +41,7 @@ impl Store {
 
     /// The trees of which anything is kept: records, a clock, or that the copy is complete.
     #[must_use]
-    pub fn trees_kept(&self) -> SortedSet<TreeId> {
+    pub fn trees_kept(&self) -> BTreeSet<TreeId> {
         let replica = self.lock();
         let clocks = replica.clocks.iter().filter(|(_, clock)| !clock.is_empty()).map(|(tree, _)| tree);
         replica
@@ -91,7 +92,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn set_own_n(&self, mut own_n: SortedMap<BucketId, u8>) -> Result<(), WriteError> {
+    pub fn set_own_n(&self, mut own_n: BTreeMap<BucketId, u8>) -> Result<(), WriteError> {
         let mut replica = self.lock();
         if *replica.contents.layout().own_n() != own_n {
             self.admit_metadata()?;

@@ -11,6 +11,8 @@
 //!
 //! The engine restores metadata by itself. Each step may be repeated, which happens if a crash or an error interrupts it.
 
+use std::collections::BTreeSet;
+
 use super::bound::buckets_of_keys;
 use super::replica::Replica;
 use super::scan::Records;
@@ -20,7 +22,6 @@ use crate::format;
 use crate::key::{BucketId, RegisterKey};
 use crate::version::Causal;
 use chinwag_merkle::{Tree, TreeId};
-use chinwag_sorted::SortedSet;
 
 /// Losses that the store has responded to. Pass them to [`Store::finish_recovery`] once `commit` has resolved.
 #[derive(Debug)]
@@ -35,9 +36,9 @@ pub struct Recovery {
 #[derive(Debug, Default)]
 struct Response {
     /// The replica groups whose keys or clocks are lost.
-    incomplete: SortedSet<TreeId>,
+    incomplete: BTreeSet<TreeId>,
     /// The replica groups whose Merkle trees are rebuilt.
-    rebuilt: SortedSet<TreeId>,
+    rebuilt: BTreeSet<TreeId>,
     recounts_hints: bool,
     rebuilds_index: bool,
     resets_watches: bool,
@@ -183,7 +184,7 @@ impl Replica {
         &self,
         batch: &mut Batch,
         table: Table,
-        trees: &SortedSet<TreeId>,
+        trees: &BTreeSet<TreeId>,
     ) -> Result<(), ReadError> {
         for &tree in trees {
             let KeyRange { from, to } = KeyRange::prefixed(&RegisterKey::prefix(tree));

@@ -34,10 +34,10 @@ use crate::key::StoreKey;
 use crate::version::{Actor, Causal, Dot, Draft, KeyState, Sibling, StampClock};
 use bytes::Bytes;
 use chinwag_merkle::{Cut, Element, TreeId};
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::Rng;
 use rand::rngs::StdRng;
 use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 static NO_STATE: KeyState = KeyState::vacant(Causal::EMPTY);
@@ -51,12 +51,12 @@ pub(super) struct Replica {
     pub(super) clocks: ByTree<Causal>,
     /// The actors of whom the disk may say more or less than a tree's clock: what was forgotten, or lost, since it was
     /// stored.
-    pub(super) forgotten: SortedMap<TreeId, SortedSet<Actor>>,
+    pub(super) forgotten: BTreeMap<TreeId, BTreeSet<Actor>>,
     /// The dots of which the disk may say less than a tree's clock: of each actor all from some number on.
     pub(super) unsaved: ByTree<Causal>,
     /// How often records of a tree were found bad, since the store was opened. An exchange that is under way then ends
     /// ([`Swap`](super::Swap)).
-    pub(super) losses: SortedMap<TreeId, u64>,
+    pub(super) losses: BTreeMap<TreeId, u64>,
     /// The copies that are complete, and for which epoch.
     pub(super) filled: ByTree<u64>,
     pub(super) contents: Contents,
@@ -67,7 +67,7 @@ pub(super) struct Replica {
     pub(super) expiries: ExpirySchedule,
     pub(super) backlogs: Backlogs,
     /// Records known to be bad, so that each is counted and reported once.
-    pub(super) bad: SortedSet<(Table, Bytes)>,
+    pub(super) bad: BTreeSet<(Table, Bytes)>,
     pub(super) counters: Counters,
     /// See [`Store::last_corruption`](super::Store::last_corruption).
     pub(super) last_corruption: Option<String>,

@@ -9,6 +9,8 @@
 //! A scan teaches what only records know: which keys are deleted or will expire, and versions that a lost clock no
 //! longer covers.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::Store;
 use super::replica::Replica;
 use super::scan::{Records, element_of, read_state};
@@ -17,7 +19,6 @@ use crate::format::{self, BadRecord, SumBody};
 use crate::version::Causal;
 use bytes::Bytes;
 use chinwag_merkle::{Checkpoint, Entry, Interval, Leaf, Refined, SCHEME, Sum, Tree, TreeId};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 /// What the walk over all records has seen since the store was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -127,7 +128,7 @@ impl Replica {
 
     /// Puts the trees together from what was saved. No record of a key is read but the first of trees of which nothing was.
     /// What a scan would teach the clocks of `forgetful` trees is to be learned.
-    pub(super) fn recover_trees(&mut self, forgetful: &SortedSet<TreeId>) -> Result<(), ReadError> {
+    pub(super) fn recover_trees(&mut self, forgetful: &BTreeSet<TreeId>) -> Result<(), ReadError> {
         let mut marks = self.saved_marks()?;
         let mut sums = self.saved_sums()?;
         for tree in self.contents.layout().trees() {
@@ -144,8 +145,8 @@ impl Replica {
         Ok(())
     }
 
-    fn saved_marks(&mut self) -> Result<SortedMap<TreeId, Vec<Interval>>, ReadError> {
-        let mut marks: SortedMap<_, Vec<_>> = SortedMap::new();
+    fn saved_marks(&mut self) -> Result<BTreeMap<TreeId, Vec<Interval>>, ReadError> {
+        let mut marks: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut records = Records::new(Table::Marks, Bytes::new(), None);
         while let Some((place, _)) = records.next(&*self.engine)? {
             // That it is there is all that a mark says.
@@ -157,8 +158,8 @@ impl Replica {
     }
 
     /// The leaves that were saved, but for those that cannot be read or were hashed otherwise.
-    fn saved_sums(&mut self) -> Result<SortedMap<TreeId, Vec<Leaf>>, ReadError> {
-        let mut sums: SortedMap<_, Vec<_>> = SortedMap::new();
+    fn saved_sums(&mut self) -> Result<BTreeMap<TreeId, Vec<Leaf>>, ReadError> {
+        let mut sums: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut records = Records::new(Table::Sums, Bytes::new(), None);
         let key = self.contents.tree_key().id();
         while let Some((place, record)) = records.next(&*self.engine)? {

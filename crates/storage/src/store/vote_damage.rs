@@ -9,9 +9,9 @@ use crate::format;
 use crate::key::{Layout, RegisterKey};
 use bytes::Bytes;
 use chinwag_merkle::TreeId;
-use chinwag_sorted::SortedMap;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The name of the metadata record.
@@ -47,7 +47,7 @@ pub(super) struct VoteDamage {
 
 #[derive(Debug, Default)]
 struct DamageState {
-    groups: SortedMap<TreeId, GroupDamage>,
+    groups: BTreeMap<TreeId, GroupDamage>,
     /// How often damage was added since the store was opened.
     additions: u64,
 }

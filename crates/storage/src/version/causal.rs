@@ -2,8 +2,8 @@
 //! used for; the callers choose between exact and rounded-up coverage by choosing `insert` or `advance`.
 
 use super::{Actor, Dot};
-use chinwag_sorted::SortedSet;
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
@@ -157,7 +157,7 @@ impl Causal {
     }
 
     /// Whose dots they are.
-    pub(crate) fn actors(&self) -> SortedSet<Actor> {
+    pub(crate) fn actors(&self) -> BTreeSet<Actor> {
         self.runs.iter().map(|(first, _)| first.actor).collect()
     }
 

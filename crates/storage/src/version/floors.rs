@@ -5,15 +5,16 @@
 //!       | runs: n x ( index of the actor | first seq | last - first ), in order of tree and actor
 //! ```
 
+use std::collections::BTreeMap;
+
 use super::{Actor, Causal, Content, Dot, Sibling, Stamp};
 use bytes::Bytes;
 use chinwag_merkle::TreeId;
-use chinwag_sorted::SortedMap;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// What has been seen of each of several trees.
-pub type TreeClocks = SortedMap<TreeId, Causal>;
+pub type TreeClocks = BTreeMap<TreeId, Causal>;
 
 /// Versions that something depends on, in any number of trees.
 ///

@@ -1,6 +1,6 @@
 //! What the clients of one register saw, and whether one copy of it could have shown them that: all orders are tried.
 
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::register::{Ended, Expect, Operation, Outcome, Version, Versioned};
 
@@ -58,7 +58,7 @@ impl History {
     }
 
     pub(super) fn is_linearizable(&self) -> bool {
-        let (mut open, mut tried) = (vec![(0, None, 0)], SortedSet::new());
+        let (mut open, mut tried) = (vec![(0, None, 0)], BTreeSet::new());
         while let Some(prefix @ (done, ..)) = open.pop() {
             if self.ended & !done == 0 {
                 return true;

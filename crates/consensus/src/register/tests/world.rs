@@ -1,10 +1,10 @@
 //! Five members around one register: real proposers and acceptors, a network that delivers what it is told to, and disks that lose
 //! what is not synced.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 
 use super::history::History;
 use crate::Ballot;
@@ -72,7 +72,7 @@ pub(super) struct World {
     pub(super) history: History,
     pub(super) rounds: usize,
     /// What each member proposed last.
-    proposed: SortedMap<usize, Kept>,
+    proposed: BTreeMap<usize, Kept>,
     now: Duration,
 }
 
@@ -125,7 +125,7 @@ impl World {
             network: Vec::new(),
             history: History::default(),
             rounds: 0,
-            proposed: SortedMap::new(),
+            proposed: BTreeMap::new(),
             now: Duration::ZERO,
         }
     }

@@ -1,7 +1,8 @@
 //! What sessions may rely on, by definition: the order of a session's operations, and who returned whose write.
 
+use std::collections::BTreeSet;
+
 use super::{Definitions, Op, may_have_happened};
-use chinwag_sorted::SortedSet;
 
 impl<'a> Definitions<'a> {
     /// Whether one operation came before another in their session.
@@ -51,8 +52,8 @@ impl<'a> Definitions<'a> {
     }
 
     /// The ids of all operations in the causal past of one.
-    fn past(&self, of: Op<'a>) -> SortedSet<u64> {
-        let mut past = SortedSet::new();
+    fn past(&self, of: Op<'a>) -> BTreeSet<u64> {
+        let mut past = BTreeSet::new();
         let mut next = vec![of];
         while let Some(operation) = next.pop() {
             let direct = self.all.iter().filter(|&other| {

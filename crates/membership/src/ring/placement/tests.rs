@@ -1,6 +1,7 @@
 //! The laws of placement, and the ring against a walk written the obvious way.
 
-use chinwag_sorted::SortedMap;
+use std::collections::BTreeMap;
+
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::{Just, Strategy, any, proptest};
 use proptest::{prop_assert_eq, prop_oneof};
@@ -9,7 +10,7 @@ use super::*;
 use crate::identity::Name;
 use crate::ring::tokens::Tokens;
 
-type Tokened = SortedMap<NodeId, Vec<Position>>;
+type Tokened = BTreeMap<NodeId, Vec<Position>>;
 
 /// Positions that often coincide and often are the ends of partitions.
 fn position() -> impl Strategy<Value = Position> {
@@ -21,7 +22,7 @@ fn position() -> impl Strategy<Value = Position> {
 }
 
 fn members() -> impl Strategy<Value = Tokened> {
-    btree_map((0_u64..40).prop_map(NodeId), vec(position(), 1..6), 0..12).prop_map(SortedMap::from_iter)
+    btree_map((0_u64..40).prop_map(NodeId), vec(position(), 1..6), 0..12).prop_map(BTreeMap::from_iter)
 }
 
 fn partitions() -> impl Strategy<Value = Partitions> {

@@ -1,9 +1,8 @@
 //! Seeds and down members: tried for ever, with jittered pauses, so that a healed partition merges and a restarted
 //! seed is found again.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-
-use chinwag_sorted::SortedMap;
 
 use super::Membership;
 use super::exchanging::Purpose;
@@ -23,9 +22,9 @@ const CONTACTS_OPEN_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     /// The seeds, and who was met there last.
-    seeds: SortedMap<SocketAddr, Option<NodeId>>,
+    seeds: BTreeMap<SocketAddr, Option<NodeId>>,
     /// The addresses where nobody alive is known to be.
-    wanted: SortedMap<SocketAddr, Contact>,
+    wanted: BTreeMap<SocketAddr, Contact>,
 }
 
 #[derive(Debug)]

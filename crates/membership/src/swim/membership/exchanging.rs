@@ -1,11 +1,10 @@
 //! Exchanges over reliable streams: who waits for which answer, and the comparison of views.
 
+use std::collections::BTreeMap;
 use std::iter;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-
-use chinwag_sorted::SortedMap;
 
 use super::Membership;
 use super::learning::Source;
@@ -51,7 +50,7 @@ pub(super) enum Purpose {
 #[derive(Debug, Default)]
 pub(super) struct Exchanges {
     opened: u64,
-    open: SortedMap<ExchangeId, (Purpose, SocketAddr)>,
+    open: BTreeMap<ExchangeId, (Purpose, SocketAddr)>,
 }
 
 impl Exchanges {
@@ -236,7 +235,7 @@ impl Membership {
         let (teller, informer, edition) = (sync.record.id(), sync.record.address, sync.record.edition());
         let record = Arc::new(sync.record);
         let source = Source::Exchange { teller, informer, news: true };
-        let mut theirs = SortedMap::new();
+        let mut theirs = BTreeMap::new();
         for update in sync.updates {
             let own = update.subject == teller && update.edition == edition;
             self.learn(now, update, own.then(|| Arc::clone(&record)), source);

@@ -1,9 +1,8 @@
 //! Fetching records: gossip names editions only, and whoever spoke of one can be asked for its record.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
-
-use chinwag_sorted::SortedMap;
 
 use super::Membership;
 use super::exchanging::Purpose;
@@ -30,7 +29,7 @@ const FETCH_JITTER: Duration = Duration::from_millis(10);
 
 /// Editions that were heard of and whose record is still missing. Bounded by [`MEMBERS_MAX`].
 #[derive(Debug, Default)]
-pub(super) struct Wants(SortedMap<NodeId, Want>);
+pub(super) struct Wants(BTreeMap<NodeId, Want>);
 
 #[derive(Debug)]
 struct Want {
@@ -91,7 +90,7 @@ impl Membership {
         let (come, missing): (Vec<NodeId>, Vec<NodeId>) =
             ready.into_iter().partition(|id| self.has_come(*id));
         self.fetched(now, come);
-        let mut asks: SortedMap<SocketAddr, Vec<NodeId>> = SortedMap::new();
+        let mut asks: BTreeMap<SocketAddr, Vec<NodeId>> = BTreeMap::new();
         let mut unanswerable = Vec::new();
         for id in missing {
             let Some(want) = self.wants.0.get_mut(&id) else { continue };

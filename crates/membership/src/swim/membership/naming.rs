@@ -6,11 +6,10 @@
 //! the same data directory is its successor; one with another directory has to wait until the old one counts as down.
 //! Members that were accepted on two sides of a partition are told apart by their generation: the lower one gives way.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-
-use chinwag_sorted::SortedMap;
 
 use super::Membership;
 use super::exchanging::Purpose;
@@ -30,7 +29,7 @@ const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(10);
 /// Evidence counts only for the claimant that caused it. The member may have stopped since, and a later claimant may be its
 /// own next start.
 #[derive(Debug, Default)]
-pub(super) struct Claims(SortedMap<Identification, Evidence>);
+pub(super) struct Claims(BTreeMap<Identification, Evidence>);
 
 /// Whether an edition of a member was there when it was asked.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! Failure detection: one probe round per interval, indirect probes, and the local health that stretches rounds.
 //! SWIM §3.1 and §4.3, Lifeguard §4.1 (local health, nacks).
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use chinwag_sorted::SortedMap;
 use tracing::trace;
 
 use super::Membership;
@@ -33,7 +33,7 @@ pub(super) struct Probing {
     /// The number of the last probe sent, own or for others. Begins at random, so that an answer to a former life
     /// is no answer to this one.
     seq: ProbeNumber,
-    relays: SortedMap<ProbeNumber, Relay>,
+    relays: BTreeMap<ProbeNumber, Relay>,
     health: u8,
     /// When another member was last heard.
     heard: Time,
@@ -61,7 +61,7 @@ struct Relay {
 
 impl Probing {
     pub(super) fn new(seq: u16, now: Time) -> Self {
-        let (round, relays) = (None, SortedMap::new());
+        let (round, relays) = (None, BTreeMap::new());
         Self { round, seq: ProbeNumber(seq), relays, health: 0, heard: now, reached: now }
     }
 

@@ -1,9 +1,8 @@
 //! Records that gossip speaks of: whom they are asked of, how often, and what is believed once they are there.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
-
-use chinwag_sorted::SortedSet;
 
 use crate::identity::NodeId;
 use crate::swim::tests::garbage::introduction;
@@ -55,7 +54,7 @@ fn a_record_is_asked_of_the_informer_and_then_of_others_ever_more_rarely() {
     let stranger = lone.members[21].update;
     lone.hear(3, Message::Gossip, &[stranger]);
     let mut begin = lone.now;
-    let mut others = SortedSet::new();
+    let mut others = BTreeSet::new();
     for pause in [0, 125, 250, 500, 1_000].map(|pause| MILLISECOND * pause) {
         let [asked] = &run(&mut lone, SECOND)[..] else { panic!("once, after {pause:?}") };
         assert_eq!(asked.members, [stranger.subject]);

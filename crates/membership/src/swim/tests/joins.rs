@@ -1,8 +1,7 @@
 //! Starting, joining, leaving, and clusters that are told apart.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
-
-use chinwag_sorted::SortedSet;
 
 use crate::ring::{Partitions, Position, TOKENS_MAX, Tokens};
 use crate::swim::tests::sim::{Cluster, SECOND, founding};
@@ -187,8 +186,8 @@ fn one_newcomer_with_another_founding_does_not_turn_a_cluster_away() {
     let refused = |(_, host, event): &(_, usize, Event)| {
         matches!(event, Event::Refused(Refused::Founding { .. })).then_some(*host)
     };
-    let refused: SortedSet<usize> = cluster.events.iter().filter_map(refused).collect();
-    assert_eq!(refused, SortedSet::from([0]));
+    let refused: BTreeSet<usize> = cluster.events.iter().filter_map(refused).collect();
+    assert_eq!(refused, BTreeSet::from([0]));
 }
 
 #[test]

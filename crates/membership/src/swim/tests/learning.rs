@@ -1,9 +1,8 @@
 //! Which news one member believes, which it passes on, and what it tells those that ask.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-
-use chinwag_sorted::SortedSet;
 
 use crate::identity::NodeId;
 use crate::swim::member::Member;
@@ -159,8 +158,8 @@ fn who_asks_is_told_what_it_does_not_know_and_nothing_else() {
     let introduced: Vec<&str> = knowledge.introduced.iter().map(|it| it.record.name.as_str()).collect();
     assert_eq!(introduced, ["m3", "m4"]);
     // Of m6 there is nothing that would be news: it has been told so itself, and doubts it.
-    let told: SortedSet<NodeId> = knowledge.updates.iter().map(|update| update.subject).collect();
-    assert_eq!(told, SortedSet::from([lone.members[5].id()]));
+    let told: BTreeSet<NodeId> = knowledge.updates.iter().map(|update| update.subject).collect();
+    assert_eq!(told, BTreeSet::from([lone.members[5].id()]));
     assert_eq!(lone.state(6), Some(State::Suspect));
 }
 

@@ -1,10 +1,9 @@
 //! What members tell of themselves: it changes while they run, reaches everybody, and never swells gossip.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-
-use chinwag_sorted::SortedSet;
 
 use crate::identity::NodeId;
 use crate::ring::{Position, Tokens};
@@ -128,7 +127,7 @@ fn long_token_lists_never_swell_gossip() {
         machine.handle(Time::ORIGIN, Input::Datagram { from, bytes: &writer.finish() }).unwrap();
     }
     assert_eq!(machine.members().filter(|member| member.state() == State::Suspect).count(), 999);
-    let mut lengths = SortedSet::new();
+    let mut lengths = BTreeSet::new();
     let end = Time::after_origin(SECOND * 10);
     while let Some(due) = machine.deadline().filter(|due| *due < end) {
         machine.handle_deadline(due);

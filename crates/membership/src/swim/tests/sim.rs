@@ -1,9 +1,9 @@
 //! A simulated cluster: virtual time, latency, loss, partitions, crashes and pauses, all from one seed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -65,12 +65,12 @@ pub(super) struct Cluster {
     pub(super) exchange_bytes: u64,
     loss: f64,
     /// Directed links that carry nothing.
-    blocked: SortedSet<(usize, usize)>,
-    wire: SortedMap<(Time, u64), Delivery>,
+    blocked: BTreeSet<(usize, usize)>,
+    wire: BTreeMap<(Time, u64), Delivery>,
     /// All messages so far, if they are recorded.
     recorded: Option<Vec<Delivery>>,
     /// Requests that were delivered and not answered yet: who asked.
-    asked: SortedMap<ExchangeId, (usize, u64, ExchangeId)>,
+    asked: BTreeMap<ExchangeId, (usize, u64, ExchangeId)>,
     numbers: u64,
     rng: StdRng,
 }
@@ -86,10 +86,10 @@ impl Cluster {
             exchanges: 0,
             exchange_bytes: 0,
             loss,
-            blocked: SortedSet::new(),
-            wire: SortedMap::new(),
+            blocked: BTreeSet::new(),
+            wire: BTreeMap::new(),
             recorded: None,
-            asked: SortedMap::new(),
+            asked: BTreeMap::new(),
             numbers: 0,
             rng: StdRng::seed_from_u64(seed),
         }

@@ -22,6 +22,7 @@ pub(crate) use ledger::Ledger;
 pub(crate) use noting::{check_buckets, note};
 pub(crate) use seating::Unseated;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -30,7 +31,6 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Configuration, Report, Reports, Role, Rule, Slot, Version};
 use chinwag_merkle::TreeId;
-use chinwag_sorted::{SortedMap, SortedSet};
 use chinwag_storage::{Store, WriteError};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -57,9 +57,9 @@ pub(super) struct Chain {
     /// The round of its last ballot. Held while it proposes, so that it does not outbid itself.
     round: tokio::sync::Mutex<u64>,
     /// Whether the last catching up with a member succeeded. Held during the next, which all requests share that need it.
-    catching_up: Mutex<SortedMap<NodeId, Arc<tokio::sync::Mutex<bool>>>>,
+    catching_up: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<bool>>>>,
     /// Those that follow another chain, so that each is spoken of once.
-    foreigners: Mutex<SortedSet<NodeId>>,
+    foreigners: Mutex<BTreeSet<NodeId>>,
     /// See [`Report::trouble`].
     trouble: Mutex<Option<String>>,
     seating: Seating,
@@ -117,8 +117,8 @@ impl Cluster {
     }
 
     /// What this member owns and has yet to compare with all other owners, each with whether its copy was complete before.
-    pub(crate) fn to_fill(&self, view: &View) -> SortedMap<Slot, bool> {
-        let mut to_fill = SortedMap::new();
+    pub(crate) fn to_fill(&self, view: &View) -> BTreeMap<Slot, bool> {
+        let mut to_fill = BTreeMap::new();
         for (slot, placement) in
             view.configuration.placements().filter(|(slot, _)| view.keeps(tree_of(*slot), self.me))
         {
@@ -250,7 +250,7 @@ impl Cluster {
     }
 
     /// Greets those of `members` that can be reached, all at once.
-    pub(crate) async fn poll(&self, members: SortedSet<NodeId>) -> Reports {
+    pub(crate) async fn poll(&self, members: BTreeSet<NodeId>) -> Reports {
         let view = self.view();
         let reachable = members.into_iter().filter(|&it| view.is_reachable(it));
         let greetings = reachable.map(|member| async move { Some((member, self.greet(member).await?)) });

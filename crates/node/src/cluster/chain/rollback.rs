@@ -5,12 +5,12 @@
 //! [`Mark`] and tells them. Before its first vote it asks what they remember. A rollback that takes back no mark, or whose
 //! witnesses are all away, goes unnoticed.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Configuration, Identity, Rule, Seats};
-use chinwag_sorted::SortedMap;
 use chinwag_storage::{Store, WriteError};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ pub(super) struct Rollback {
     /// This member has voted, or its view is another.
     pub(super) due: Notify,
     /// The last mark of each member's directory, this one's too.
-    marks: Mutex<SortedMap<NodeId, (Identity, Mark)>>,
+    marks: Mutex<BTreeMap<NodeId, (Identity, Mark)>>,
     is_ruled_out: AtomicBool,
 }
 

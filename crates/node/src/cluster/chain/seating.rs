@@ -1,10 +1,11 @@
 //! Whether this member votes on the registers of a tree. A vote is given under the lock of the ledger, so that none falls between
 //! a new configuration and the copies that are made under it.
 
+use std::collections::BTreeSet;
+
 use chinwag_membership::chain::{Change, Fence, Reports, Rule, Seat, Seats, Slot};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::Refusal;
-use chinwag_sorted::SortedSet;
 use chinwag_storage::{Recovery, RegisterTables, Store, WriteError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -24,11 +25,11 @@ pub(super) struct Seating {
     /// There may be some, or others than before.
     pub(super) due: Notify,
     /// Those that a proposer has asked for.
-    wanted: Mutex<SortedSet<Slot>>,
+    wanted: Mutex<BTreeSet<Slot>>,
     /// Those whose loss an operator has accepted.
-    salvaged: Mutex<SortedSet<Slot>>,
+    salvaged: Mutex<BTreeSet<Slot>>,
     /// Vacant ones that have got a new epoch since they were lost.
-    pub(super) renewed: Mutex<SortedSet<Slot>>,
+    pub(super) renewed: Mutex<BTreeSet<Slot>>,
 }
 
 impl Seating {

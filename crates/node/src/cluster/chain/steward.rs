@@ -2,11 +2,11 @@
 //!
 //! The steward is the first voter that a member believes to be there. That only saves messages: two at once are safe.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_membership::chain::{Change, Reports, Role};
 use chinwag_membership::{Name, NodeId, Tokens};
-use chinwag_sorted::{SortedMap, SortedSet};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
@@ -19,9 +19,9 @@ const STAY: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct Steward {
     /// Since when each newcomer has answered.
-    waiting: SortedMap<NodeId, Instant>,
+    waiting: BTreeMap<NodeId, Instant>,
     /// The last start of each process in which it had nothing to ask for.
-    content: SortedMap<NodeId, u64>,
+    content: BTreeMap<NodeId, u64>,
 }
 
 impl Steward {
@@ -52,10 +52,10 @@ impl Steward {
     }
 
     /// Those whose reports may make something due.
-    fn awaited(&self, view: &View) -> SortedSet<NodeId> {
+    fn awaited(&self, view: &View) -> BTreeSet<NodeId> {
         let newest = &view.configuration;
         let is_new = |it: &NodeId| self.content.get(it) != view.members.get(it).map(|it| &it.info.generation);
-        let mut awaited: SortedSet<NodeId> = view.reachable().filter(is_new).collect();
+        let mut awaited: BTreeSet<NodeId> = view.reachable().filter(is_new).collect();
         if newest.wants_other_voters() || awaited.iter().any(|&it| !newest.is_present(it)) {
             awaited.extend(newest.present());
         }

@@ -5,12 +5,12 @@
 //! would otherwise report the earlier cluster's keys as absent. It serves again once the survivor has joined this cluster or
 //! was removed from it. `docs/disaster-recovery.md` has the operator's steps.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Configuration, Report, Version};
-use chinwag_sorted::SortedMap;
 use chinwag_storage::Store;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -33,7 +33,7 @@ pub(crate) struct Survivor {
 }
 
 /// All survivors that this node knows of.
-pub(crate) type Survivors = SortedMap<NodeId, Survivor>;
+pub(crate) type Survivors = BTreeMap<NodeId, Survivor>;
 
 /// The survivors that were known when the node last ran. If the record is unreadable, they are found again when they respond.
 pub(crate) fn load(store: &Store) -> Survivors {

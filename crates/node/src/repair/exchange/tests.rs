@@ -1,10 +1,10 @@
 //! Exchanges between two copies in memory, with no member around them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Buf;
 use chinwag_protocol::frame::{Frame, FrameQueue, frame_queue};
-use chinwag_sorted::SortedMap;
 use chinwag_storage::{BucketId, Content, KeyState, MemoryEngine, StoreOptions};
 use futures_util::stream::{self, StreamExt};
 use proptest::prelude::*;
@@ -69,7 +69,7 @@ async fn swap(a: &Exchanges, b: &Exchanges) -> Result<Swapped, ExchangeError> {
     opened
 }
 
-fn contents(copy: &Exchanges) -> SortedMap<StoreKey, Arc<KeyState>> {
+fn contents(copy: &Exchanges) -> BTreeMap<StoreKey, Arc<KeyState>> {
     copy.store.scan(None, 1000).unwrap().states.into_iter().collect()
 }
 

@@ -290,7 +290,7 @@ proptest! {
         is_put in any::<bool>(), needed in 1..=3_usize, answers in answers(),
     ) {
         let mut table = if is_put { Table::put(needed) } else { Table::get(needed) };
-        let mut done = SortedSet::new();
+        let mut done = BTreeSet::new();
         for (index, is_done) in answers {
             let Some(&(tag, target)) = table.asked.get(index) else { continue };
             if is_done && table.pending.asked(tag).is_some() {

@@ -2,16 +2,17 @@
 //!
 //! No warning advises deleting a data directory. A node that does not respond may hold data, and registers are not counted.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Report, Reports};
-use chinwag_sorted::{SortedMap, SortedSet};
 
 use super::Survey;
 use crate::cluster::chain::no_majority;
 
 /// The names of the nodes that follow one cluster, each with its number of keys.
 #[derive(Debug)]
-struct Side(SortedMap<String, u64>);
+struct Side(BTreeMap<String, u64>);
 
 impl Side {
     fn has_keys(&self) -> bool {
@@ -63,7 +64,7 @@ impl Survey<'_> {
     }
 
     fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
-        let names: SortedSet<_> = nodes.into_iter().map(|node| self.view.name(node)).collect();
+        let names: BTreeSet<_> = nodes.into_iter().map(|node| self.view.name(node)).collect();
         Vec::from_iter(names).join(", ")
     }
 
@@ -176,7 +177,7 @@ impl Survey<'_> {
 
     /// Names the members to which their zone gives over 1.5 times the partitions that their weight would, as a misspelt zone does.
     fn unbalanced_zones(&self) -> Option<String> {
-        let zones: SortedSet<_> = self.newest.active().map(|(_, member)| &member.zone).collect();
+        let zones: BTreeSet<_> = self.newest.active().map(|(_, member)| &member.zone).collect();
         let loads: Vec<_> = self.newest.active().map(|(id, _)| (id, self.member(id, false))).collect();
         let all_partitions: u64 = loads.iter().map(|(_, load)| load.partitions).sum();
         let all_weights: u64 = loads.iter().map(|(_, load)| u64::from(load.weight)).sum();
@@ -194,7 +195,7 @@ impl Survey<'_> {
     }
 
     fn differing_settings(&self) -> Vec<String> {
-        let mut nodes_by_value = SortedMap::<String, SortedMap<&str, Vec<NodeId>>>::new();
+        let mut nodes_by_value = BTreeMap::<String, BTreeMap<&str, Vec<NodeId>>>::new();
         for &id in self.reports.keys() {
             let flags = self.settings.get(&id).into_iter().flatten();
             let flags = flags.map(|(flag, value)| (format!("--{flag}"), value));
@@ -205,7 +206,7 @@ impl Survey<'_> {
             }
         }
         let differing = nodes_by_value.into_iter().filter(|(_, values)| values.len() > 1);
-        let warning = |(setting, values): (String, SortedMap<&str, Vec<NodeId>>)| {
+        let warning = |(setting, values): (String, BTreeMap<&str, Vec<NodeId>>)| {
             let values = values.into_iter().map(|(value, nodes)| format!("{value} on {}", self.names(nodes)));
             format!(
                 "{setting} differs between nodes ({}), so guarantees depend on which node serves a request: make it equal",

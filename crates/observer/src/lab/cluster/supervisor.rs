@@ -1,11 +1,11 @@
 //! The supervisor of an experiment's nodes. Like a service manager, it restarts a node that has exited, and does no more.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_fuzz_net::{DiskFault, Host as _, IoProblem};
 use chinwag_node::storage::DiskOptions;
 use chinwag_node::{Failure, Node};
-use chinwag_sorted::{SortedMap, SortedSet};
 use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep_until};
 
@@ -20,9 +20,9 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct Supervisor {
     /// The nodes that should be running and are not.
-    exited: SortedMap<String, Exited>,
+    exited: BTreeMap<String, Exited>,
     /// The nodes whose disks were given a fault that a node may exit on.
-    excused: SortedSet<String>,
+    excused: BTreeSet<String>,
     /// The exits that no injected fault explains, in words.
     unexpected: Vec<String>,
 }
@@ -84,7 +84,12 @@ impl Cluster {
                 self.crash(&name).await?;
                 self.supervisor.schedule_start(&name, reason);
             }
-            for (name, _) in self.supervisor.exited.take_if(|_, exited| exited.next_start <= Instant::now()) {
+            let due: Vec<_> = self
+                .supervisor
+                .exited
+                .extract_if(.., |_, exited| exited.next_start <= Instant::now())
+                .collect();
+            for (name, _) in due {
                 self.ground.table().plug(&name);
                 self.restart(&name).await?;
             }

@@ -1,9 +1,10 @@
 //! Laws of the search on pure predicates, and one small simulated cluster that fails.
 
+use std::collections::BTreeSet;
+
 use chinwag_fuzz_net::{Action, Scenario};
 use chinwag_node::Kind as BucketKind;
 use chinwag_node::membership::Preset;
-use chinwag_sorted::SortedSet;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::{any, proptest};
 
@@ -12,7 +13,7 @@ use super::shrink;
 use crate::history::Level;
 use crate::workload::{Keys, Workload};
 
-fn left_over(steps: &[usize], left_out: &SortedSet<usize>) -> Vec<usize> {
+fn left_over(steps: &[usize], left_out: &BTreeSet<usize>) -> Vec<usize> {
     steps.iter().copied().filter(|step| !left_out.contains(step)).collect()
 }
 
@@ -49,8 +50,8 @@ fn what_fails_without_faults_takes_one_run() {
 
 #[test]
 fn what_needs_every_fault_keeps_every_fault() {
-    assert_eq!(shrink(&[4, 5, 6], |_| false, 40), SortedSet::new());
-    assert_eq!(shrink(&[], |_| panic!("there is nothing to leave out"), 40), SortedSet::new());
+    assert_eq!(shrink(&[4, 5, 6], |_| false, 40), BTreeSet::new());
+    assert_eq!(shrink(&[], |_| panic!("there is nothing to leave out"), 40), BTreeSet::new());
 }
 
 proptest! {
@@ -58,7 +59,7 @@ proptest! {
     fn culprits_are_found_whatever_they_are(count in 1_usize..40, culprits in btree_set(0_usize..40, 0..5)) {
         let steps: Vec<usize> = (0..count).collect();
         let culprits: Vec<usize> = culprits.into_iter().filter(|it| *it < count).collect();
-        let fails = |left_out: &SortedSet<usize>| culprits.iter().all(|it| !left_out.contains(it));
+        let fails = |left_out: &BTreeSet<usize>| culprits.iter().all(|it| !left_out.contains(it));
         let left_out = shrink(&steps, fails, usize::MAX);
         assert_eq!(left_over(&steps, &left_out), culprits);
     }
@@ -70,7 +71,7 @@ proptest! {
         budget in 0_usize..60,
     ) {
         let steps: Vec<usize> = (0..count).collect();
-        let mut failed = SortedSet::from([SortedSet::new()]);
+        let mut failed = BTreeSet::from([BTreeSet::new()]);
         let mut runs = 0;
         let left_out = shrink(
             &steps,
@@ -179,7 +180,7 @@ fn a_shrunk_scenario_fails_when_it_is_read_from_its_file() {
 /// Stands in for an invariant that only several clients can break.
 fn three_sessions_wrote(findings: &Findings) -> bool {
     let writers = findings.history.operations.iter().filter(|op| op.is_acknowledged_write());
-    writers.map(|op| op.session).collect::<SortedSet<_>>().len() >= 3
+    writers.map(|op| op.session).collect::<BTreeSet<_>>().len() >= 3
 }
 
 #[test]

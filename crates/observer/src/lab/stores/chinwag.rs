@@ -1,10 +1,10 @@
 //! A cluster of chinwag's own that runs already: each member as clients ask it, with the experiment's keys apart from all
 //! others. It refuses to know how the members were found, or who may ask them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_client::{Client, Consistency, Context, RequestError};
-use chinwag_sorted::{SortedMap, SortedSet};
 use futures_util::future::join_all;
 
 use super::{Member, StoreError, member_fails};
@@ -24,7 +24,7 @@ pub(super) struct Running {
 }
 
 /// The members by name, each asked by a client of its own.
-pub(super) fn attach(clients: SortedMap<String, Client>, before_keys: &str) -> SortedMap<String, Running> {
+pub(super) fn attach(clients: BTreeMap<String, Client>, before_keys: &str) -> BTreeMap<String, Running> {
     let running = |client| Running { client, before_keys: before_keys.to_owned() };
     clients.into_iter().map(|(name, client)| (name, running(client))).collect()
 }
@@ -34,7 +34,7 @@ impl Running {
         format!("{}{key}", self.before_keys)
     }
 
-    async fn held(&self, key: &str) -> Option<SortedSet<Version>> {
+    async fn held(&self, key: &str) -> Option<BTreeSet<Version>> {
         let value = self.client.get(self.key(key)).local(true).evidence(true).await.ok()?;
         let values = value.siblings.iter().map(|it| (it.dot, Some(name_of(&it.value))));
         let deleted = value.evidence.into_iter().flat_map(|it| it.tombstones).map(|dot| (dot, None));
@@ -46,7 +46,7 @@ impl Member for Running {
     const IS_CHINWAG: bool = true;
 
     /// Where the last writer wins a read gives no context, not even one of a key that nobody wrote.
-    async fn model(members: &SortedMap<String, Self>) -> Result<Model, StoreError> {
+    async fn model(members: &BTreeMap<String, Self>) -> Result<Model, StoreError> {
         let (name, member) = members.iter().next().expect("a store has members");
         let read = member.client.get(member.key("")).consistency(Consistency::One).await;
         let read = read.map_err(|error| member_fails(name, format!("answers no read: {error}")))?;
@@ -54,9 +54,9 @@ impl Member for Running {
     }
 
     async fn homes(
-        members: &SortedMap<String, Self>,
+        members: &BTreeMap<String, Self>,
         keys: &[String],
-    ) -> Result<SortedMap<String, Home>, StoreError> {
+    ) -> Result<BTreeMap<String, Home>, StoreError> {
         let (name, member) = members.iter().next().expect("a store has members");
         let placed: Vec<String> = keys.iter().map(|key| member.key(key)).collect();
         let found = homes(&member.client, &placed).await;
@@ -71,13 +71,13 @@ impl Member for Running {
     }
 
     /// Nothing is there at first: no two experiments have keys that begin alike.
-    async fn prepare(_: &SortedMap<String, Self>, _: &SortedMap<String, Home>) -> Result<(), StoreError> {
+    async fn prepare(_: &BTreeMap<String, Self>, _: &BTreeMap<String, Home>) -> Result<(), StoreError> {
         Ok(())
     }
 
     async fn clear(
-        members: &SortedMap<String, Self>,
-        homes: &SortedMap<String, Home>,
+        members: &BTreeMap<String, Self>,
+        homes: &BTreeMap<String, Home>,
     ) -> Result<(), StoreError> {
         let (name, Self { client, .. }) = members.iter().next().expect("a store has members");
         let delete = async |key: String| {

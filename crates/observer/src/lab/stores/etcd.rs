@@ -2,6 +2,7 @@
 //! at holds at that moment; one at `quorum` is linearizable. A write is always a majority's. Spoken to through its JSON
 //! gateway: its clients for gRPC need a compiler of protocol buffers where they are built. It refuses levels that etcd does not have.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +10,6 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use chinwag_fuzz_net::{FaultTable, TcpRelay};
-use chinwag_sorted::SortedMap;
 use percent_encoding::percent_decode_str;
 use reqwest::Client;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
@@ -80,7 +80,7 @@ pub(super) async fn start(
     table: &FaultTable,
 ) -> Result<Ready<Etcd>, StoreError> {
     program(&[PROGRAM])?;
-    let (mut servers, mut relays, mut members) = (Servers::default(), Vec::new(), SortedMap::new());
+    let (mut servers, mut relays, mut members) = (Servers::default(), Vec::new(), BTreeMap::new());
     let mut places = Vec::new();
     for (number, name) in (1..).zip(names) {
         let room = |source| StoreError::Room { member: name.clone(), source };
@@ -112,7 +112,7 @@ pub(super) async fn start(
 }
 
 /// Waits until every member answers a linearizable read, and so follows a leader.
-async fn led(members: &SortedMap<String, Etcd>, patience: Duration) -> Result<(), StoreError> {
+async fn led(members: &BTreeMap<String, Etcd>, patience: Duration) -> Result<(), StoreError> {
     let deadline = Instant::now() + patience;
     for (name, member) in members {
         while let Err(outcome) = member.ask("kv/range", json!({ "key": key("0") }), ASIDE_TIMEOUT).await {

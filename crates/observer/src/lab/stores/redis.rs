@@ -2,13 +2,13 @@
 //! session sits at, every other by the primary; a write is acknowledged once as many members have it as its level asks for,
 //! the primary among them (`WAIT`). It refuses levels that Redis does not have.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, TcpRelay};
-use chinwag_sorted::SortedMap;
 use parking_lot::{Mutex, MutexGuard};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, ErrorKind, FromRedisValue, Pipeline, RedisError, pipe};
@@ -122,7 +122,7 @@ async fn wait_for_replicas(primary: &Door, replicas: usize) -> Result<(), StoreE
     }
 }
 
-fn members(doors: Vec<Door>) -> SortedMap<String, Redis> {
+fn members(doors: Vec<Door>) -> BTreeMap<String, Redis> {
     let doors: Vec<Arc<Door>> = doors.into_iter().map(Arc::new).collect();
     let member = |here: &Arc<Door>| {
         let member = Redis { here: here.clone(), primary: doors[0].clone(), members: doors.len() };

@@ -1,6 +1,7 @@
 //! The processes of a store that is started for an experiment: each on a port and in a directory of its own, crashed,
 //! paused and restarted as the scenario says, and gone when the experiment is, whatever ends it. It refuses to know what they are.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{ClockOffset, Host};
-use chinwag_sorted::SortedMap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep};
@@ -37,7 +37,7 @@ wait
 /// Processes by the names of their members.
 #[derive(Debug, Default)]
 pub(super) struct Servers {
-    servers: SortedMap<String, Server>,
+    servers: BTreeMap<String, Server>,
 }
 
 #[derive(Debug)]

@@ -5,13 +5,13 @@ mod engine;
 mod runtime;
 mod socket;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_node::Kind as BucketKind;
 use chinwag_node::{Parts, WallClock};
-use chinwag_sorted::SortedSet;
 
 use super::super::cluster::{ClusterPlan, Shape};
 use super::super::experiment::{Experiment, Findings, virtual_time};
@@ -97,8 +97,8 @@ fn trees_aside(mut findings: Findings) -> Findings {
 #[track_caller]
 fn assert_breaks<const N: usize>(findings: &Findings, invariants: [Invariant; N]) {
     let violations = &findings.violations;
-    assert_eq!(findings.broken(), SortedSet::from(invariants), "{violations:#?}");
-    assert!(violations.iter().map(|it| it.invariant).collect::<SortedSet<_>>() == findings.broken());
+    assert_eq!(findings.broken(), BTreeSet::from(invariants), "{violations:#?}");
+    assert!(violations.iter().map(|it| it.invariant).collect::<BTreeSet<_>>() == findings.broken());
 }
 
 /// The same experiments break nothing if nobody lies.

@@ -4,6 +4,7 @@
 //! exhaustively, and [`state_of`] ties the states to the engine's tables, so a new table or bucket kind does not compile
 //! until it has a check here.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ use chinwag_fuzz_net::{
 };
 use chinwag_node::storage::{BackupPage, BackupWriter, Table, restore_backup};
 use chinwag_protocol::codec;
-use chinwag_sorted::{SortedMap, SortedSet};
 use tokio::time::{Instant, sleep};
 
 use crate::lab::cluster::{Cluster, ClusterPlan, Shape};
@@ -88,7 +88,7 @@ struct Fixture {
     /// The subject's data directory.
     data: PathBuf,
     /// A watch of each bucket that began before the operation, and the values that it has reported.
-    watches: Vec<(Watch, SortedMap<Bytes, Vec<Bytes>>)>,
+    watches: Vec<(Watch, BTreeMap<Bytes, Vec<Bytes>>)>,
 }
 
 impl Fixture {
@@ -288,8 +288,8 @@ impl Fixture {
     }
 
     /// The number of nodes that store the value "new", and no other, for each key.
-    async fn copies(&self) -> SortedMap<(String, Bytes), usize> {
-        let mut copies = SortedMap::new();
+    async fn copies(&self) -> BTreeMap<(String, Bytes), usize> {
+        let mut copies = BTreeMap::new();
         for (node, _) in self.cluster.replicas().members().into_iter().filter(|(_, is_running)| *is_running) {
             let page = self.cluster.clients()[&node].dump(None).await.unwrap();
             for entry in page.entries.into_iter().filter(|entry| entry.hint_for.is_none()) {
@@ -370,7 +370,7 @@ fn keeps_all_state(operation: Operation) {
         let mut fixture = Fixture::new().await;
         fixture.fill().await;
         fixture.apply(operation).await;
-        for state in Table::ALL.into_iter().map(state_of).collect::<SortedSet<_>>() {
+        for state in Table::ALL.into_iter().map(state_of).collect::<BTreeSet<_>>() {
             fixture.check(state, operation).await;
         }
         assert_eq!(fixture.cluster.failures(), [""; 0]);

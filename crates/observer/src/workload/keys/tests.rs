@@ -1,8 +1,9 @@
 //! Each chooser against its definition, written down once more, in chi-square tests with fixed seeds; or against what YCSB's
 //! own code drew, in four million draws (seen at d9faaac).
 
+use std::collections::BTreeMap;
+
 use super::{Keys, Spread};
-use chinwag_sorted::SortedMap;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -12,7 +13,7 @@ const DRAWS: usize = 200_000;
 /// How often each key was drawn, by the number in its name.
 fn drawn(mut keys: Keys) -> Vec<f64> {
     let mut rng = StdRng::seed_from_u64(11);
-    let mut counts: SortedMap<usize, u32> = SortedMap::new();
+    let mut counts: BTreeMap<usize, u32> = BTreeMap::new();
     for _ in 0..DRAWS {
         let key = keys.choose(&mut rng).trim_start_matches("key").parse().unwrap();
         *counts.entry(key).or_default() += 1;

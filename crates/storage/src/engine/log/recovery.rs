@@ -16,7 +16,7 @@ use crate::engine::recent::Recent;
 use crate::engine::{Metadata, RecoverySource, Table};
 use crate::format;
 use bytes::Bytes;
-use chinwag_sorted::SortedSet;
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -80,7 +80,7 @@ struct Replay {
     /// The metadata changes so far, each with its batch's number.
     metadata_changes: Vec<(u64, Bytes, Option<Bytes>)>,
     /// The keys of the register table whose last change was in a corrupt batch.
-    lost_votes: SortedSet<Bytes>,
+    lost_votes: BTreeSet<Bytes>,
     /// True if a missing batch may have changed any table.
     has_lost_batch: bool,
     /// True if a missing batch may have changed metadata or any vote.

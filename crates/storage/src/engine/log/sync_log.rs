@@ -15,8 +15,8 @@
 use super::{frame_at, next_frame};
 use crate::engine::{Change, Metadata, RecoverySource};
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// One entry of the sync log. It is stored in a WAL frame, whose number is that of the last batch written so far.
@@ -80,7 +80,7 @@ pub(super) struct SyncHistory {
     /// The newest copy of all metadata, and the number of the last batch that it includes.
     pub(super) metadata: Option<(u64, Metadata)>,
     /// The tracked changes by batch number.
-    pub(super) changes: SortedMap<u64, Vec<TrackedChange>>,
+    pub(super) changes: BTreeMap<u64, Vec<TrackedChange>>,
     /// The batches whose tracked changes are all known, in ascending order.
     described: Vec<RangeInclusive<u64>>,
 }

@@ -8,11 +8,11 @@ use crate::engine::losses::KeyRange;
 use crate::engine::tables::{CATALOG, DATABASE, intact_blocks, split_by_table};
 use crate::format;
 use bytes::Bytes;
-use chinwag_sorted::SortedSet;
 use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::ops::Range;
@@ -55,7 +55,7 @@ pub enum FileKind {
 #[derive(Debug, Clone, Default)]
 pub struct DamagedRecords {
     /// The keys whose states or hints are destroyed.
-    keys: SortedSet<Bytes>,
+    keys: BTreeSet<Bytes>,
     /// The ranges of the register table in which votes may be destroyed.
     registers: Vec<KeyRange>,
 }

@@ -14,7 +14,7 @@ const DAMAGE: [Damage; 4] = [Damage::FlipBit, Damage::ZeroPage, Damage::Truncate
 const FILES: [FileKind; 4] = [FileKind::Wal, FileKind::SyncLog, FileKind::SsTable, FileKind::Manifest];
 
 /// The acknowledged record of each key, or `None` after an acknowledged removal.
-type Model = SortedMap<(Table, Bytes), Option<Bytes>>;
+type Model = BTreeMap<(Table, Bytes), Option<Bytes>>;
 
 fn options() -> DiskOptions {
     DiskOptions {

@@ -11,7 +11,7 @@ fn entries(store: &Store, id: TreeId, interval: Interval) -> Vec<Entry> {
 }
 
 /// Every tree is what would be built from the records, and the records are what was `expected`.
-fn check(store: &Store, expected: &chinwag_sorted::SortedMap<StoreKey, Arc<KeyState>>) {
+fn check(store: &Store, expected: &std::collections::BTreeMap<StoreKey, Arc<KeyState>>) {
     let mut count = 0;
     for partition in 0..4 {
         let directory = store.tree(tree(partition), Directory::clone).unwrap();
@@ -58,7 +58,7 @@ proptest! {
         let home = Home::memory();
         let options = StoreOptions { cache_bytes, ..options() };
         let (store, other) = (Store::open(home.engine(), &options).unwrap(), other_store(7));
-        let mut expected = chinwag_sorted::SortedMap::new();
+        let mut expected = std::collections::BTreeMap::new();
         for (key, here, reads) in &writes {
             let seen = if *reads { store.get(key).unwrap().unwrap_or_default().context().clone() } else { blind() };
             let at = if *here { &store } else { &other };

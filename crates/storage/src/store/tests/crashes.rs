@@ -4,9 +4,9 @@
 use super::*;
 use crate::engine::{Fault, Platter};
 use crate::version::Dot;
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 /// Scripts, and steps of each. Every call of every script fails once in every way.
@@ -58,14 +58,14 @@ struct Member {
     platter: Platter,
     store: Option<Store>,
     /// Every dot ever given, by whom and in which place of the script does not matter: none twice.
-    given: SortedSet<Dot>,
+    given: BTreeSet<Dot>,
     /// States as they went to other replicas: before they were durable here.
-    sent: SortedMap<&'static str, Arc<KeyState>>,
+    sent: BTreeMap<&'static str, Arc<KeyState>>,
 }
 
 impl Member {
     fn new() -> Self {
-        Self { platter: Platter::default(), store: None, given: SortedSet::new(), sent: SortedMap::new() }
+        Self { platter: Platter::default(), store: None, given: BTreeSet::new(), sent: BTreeMap::new() }
     }
 
     fn open(&mut self) -> Done {

@@ -12,9 +12,9 @@ use super::*;
 use crate::Table;
 use crate::format;
 use chinwag_merkle::Entry;
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const SEEDS: u64 = 1000;
@@ -38,7 +38,7 @@ struct Version {
     /// What its writer knew, and what their writers knew.
     past: Set,
     /// Members that said they have it, and whose disks are as they were.
-    copies: SortedSet<usize>,
+    copies: BTreeSet<usize>,
 }
 
 struct Member {
@@ -96,7 +96,7 @@ struct World {
     members: Vec<Member>,
     owners: [usize; 3],
     versions: Vec<Version>,
-    dots: SortedMap<Dot, usize>,
+    dots: BTreeMap<Dot, usize>,
     /// Tombstones that were removed when every owner had seen them and their pasts.
     buried: Set,
     clients: Vec<Vec<(Causal, Set)>>,
@@ -142,7 +142,7 @@ impl World {
             members: Vec::new(),
             owners: [0, 1, 2],
             versions: Vec::new(),
-            dots: SortedMap::new(),
+            dots: BTreeMap::new(),
             buried: 0,
             flying: Vec::new(),
             flown: Vec::new(),
@@ -297,7 +297,7 @@ impl World {
         if self.dots.insert(written.dot, version).is_some() {
             return Err(format!("{:?} was given twice", written.dot));
         }
-        let copies = SortedSet::from([coordinator]);
+        let copies = BTreeSet::from([coordinator]);
         self.versions.push(Version { key, is_tombstone, past, copies });
         self.clients[client][key] = (written.context, past | 1 << version);
         for owner in self.owners.into_iter().filter(|&owner| owner != coordinator) {
@@ -547,7 +547,7 @@ impl World {
         let [here, there] = &mut entries;
         let differ = |ours: &[Entry], others: &[Entry]| {
             let ours = ours.iter().filter(|entry| !others.contains(entry));
-            ours.map(|entry| entry.position).collect::<SortedSet<_>>().into_iter().collect::<Vec<_>>()
+            ours.map(|entry| entry.position).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
         };
         let own = [differ(here, there), differ(there, here)];
         Ok(Stage::Compared { sides, own, clean })
@@ -625,7 +625,7 @@ impl World {
         let known = self.covered(&self.members[self.owners[0]].store.clock(TREE));
         for (number, version) in self.versions.iter_mut().enumerate() {
             version.copies =
-                if known & 1 << number == 0 { SortedSet::new() } else { SortedSet::from(self.owners) };
+                if known & 1 << number == 0 { BTreeSet::new() } else { BTreeSet::from(self.owners) };
         }
         self.disks_lost = 0;
     }

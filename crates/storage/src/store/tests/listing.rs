@@ -5,9 +5,9 @@ use crate::{
     Batch, BucketId, Content, Engine, MemoryEngine, Store, StoreKey, StoreOptions, Table, TreeKey, format,
 };
 use bytes::Bytes;
-use chinwag_sorted::SortedMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const BUCKET: BucketId = BucketId(u32::MAX);
@@ -40,7 +40,7 @@ proptest! {
         limit in 1..5_usize,
     ) {
         let engine = Arc::new(MemoryEngine::new());
-        let (store, mut has_value) = (open(&engine), SortedMap::new());
+        let (store, mut has_value) = (open(&engine), BTreeMap::new());
         for (key, expires_at) in writes {
             let content = match expires_at {
                 0 => Content::Tombstone,

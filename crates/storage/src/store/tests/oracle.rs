@@ -5,8 +5,9 @@
 //! hold exactly the versions that no version known to it has overwritten: a missing one was falsely dominated or lost,
 //! one too many is a false sibling.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::*;
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -19,7 +20,7 @@ const CLIENTS: usize = 4;
 type Version = u32;
 
 /// What a replica or a client truly knows of a key.
-type Past = SortedSet<Version>;
+type Past = BTreeSet<Version>;
 
 struct World {
     stores: Vec<Store>,
@@ -27,7 +28,7 @@ struct World {
     /// By replica and key: the versions that went into its state.
     known: Vec<Vec<Past>>,
     /// By version: what its writer had seen.
-    pasts: SortedMap<Version, Past>,
+    pasts: BTreeMap<Version, Past>,
     /// By client and key: the context it holds and what that truly covers.
     clients: Vec<Vec<(Causal, Past)>>,
 }
@@ -39,7 +40,7 @@ impl World {
             stores: (0..3).map(|replica| other_store(seed * 3 + replica)).collect(),
             keys: spellings.map(key).to_vec(),
             known: vec![vec![Past::new(); KEYS]; 3],
-            pasts: SortedMap::new(),
+            pasts: BTreeMap::new(),
             clients: vec![vec![(blind(), Past::new()); KEYS]; CLIENTS],
         }
     }
@@ -123,7 +124,7 @@ impl World {
 
 thread_local! {
     /// Which version each dot of this run names.
-    static DOTS: RefCell<SortedMap<Dot, Version>> = RefCell::default();
+    static DOTS: RefCell<BTreeMap<Dot, Version>> = RefCell::default();
 }
 
 #[test]

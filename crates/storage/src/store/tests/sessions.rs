@@ -1,9 +1,10 @@
 //! Causal sessions on three stores, in random schedules: states arrive late, twice or never, and exchanges break off. What a session
 //! must see is kept apart from all clocks, as sets of writes. Floors rest on five rules; without any one a read misses something.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::*;
 use crate::version::Floors;
-use chinwag_sorted::{SortedMap, SortedSet};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -21,7 +22,7 @@ enum Mistake {
 }
 
 /// Writes, by their numbers.
-type Writes = SortedSet<usize>;
+type Writes = BTreeSet<usize>;
 
 struct Write {
     key: StoreKey,
@@ -37,7 +38,7 @@ struct Write {
 struct Session {
     floors: Floors,
     past: Writes,
-    contexts: SortedMap<StoreKey, (Causal, Writes)>,
+    contexts: BTreeMap<StoreKey, (Causal, Writes)>,
 }
 
 impl Session {

@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::engine::ends_of_batches;
-use chinwag_sorted::SortedMap;
 use proptest::prelude::*;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
@@ -19,7 +19,7 @@ fn name(index: u32) -> StoreKey {
 
 /// A directory's files, to be written anew for each mishap.
 #[derive(Debug, Clone)]
-struct Image(SortedMap<PathBuf, Vec<u8>>);
+struct Image(BTreeMap<PathBuf, Vec<u8>>);
 
 impl Image {
     fn of(directory: &TempDir) -> Self {

@@ -1,9 +1,10 @@
 //! Random schedules: five members propose changes at once while messages are lost, repeated and reordered, members crash, and
 //! disks are lost. No epoch may be decided twice, and no decision may fail to lead on.
 
+use std::collections::BTreeMap;
+
 use chinwag_membership::chain::{Bucket, Change, Report};
 use chinwag_membership::{Copies, Name, Partitions, Tokens};
-use chinwag_sorted::SortedMap;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -28,7 +29,7 @@ struct World {
     attempts: Vec<(usize, Version, Attempt)>,
     /// Of an attempt, to or from a member.
     network: Vec<(usize, usize, Message)>,
-    known: SortedMap<u64, Value>,
+    known: BTreeMap<u64, Value>,
 }
 
 impl World {
@@ -49,7 +50,7 @@ impl World {
             disks,
             attempts: Vec::new(),
             network: Vec::new(),
-            known: SortedMap::new(),
+            known: BTreeMap::new(),
         };
         let three = world.wish(&founded.configuration, 0b111).unwrap();
         (0..MEMBERS).for_each(|member| world.learn(member, &three).unwrap());
@@ -59,7 +60,7 @@ impl World {
     /// What follows `newest` with these members, a bit each, and unlike what anybody else wishes.
     fn wish(&mut self, newest: &Configuration, members: u8) -> Option<Value> {
         let bucket = Some(Bucket { siblings_max: Some(self.attempts.len()), ..Bucket::new("b") });
-        let (mut change, mut reports) = (Change { bucket, ..Change::default() }, SortedMap::new());
+        let (mut change, mut reports) = (Change { bucket, ..Change::default() }, BTreeMap::new());
         for (at, name) in self.names.iter().enumerate() {
             let (identity, version) = (self.memory[at].identity, newest.version().clone());
             reports.insert(name.id(), Report { identity, version, hints: 1, ..Report::default() });
