@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds the fastest chinwag, by profile-guided optimization, and prints its path: target/pgo/chinwag. It builds with the profile `dist` and
+# Builds the fastest chinwag, by profile-guided optimization, and prints its path: target/pgo/chinwag. It builds with the release profile and
 # counters, lets that binary work for a minute on 127.0.0.1, and builds again by what was counted.
 # Arguments go to rustc. Needs curl, openssl, and rustup's component llvm-tools, which it adds.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=$PWD/target/pgo host=$(rustc --print host-tuple) for_rustc=("$@")
-chinwag=$out/$host/dist/chinwag profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
+chinwag=$out/$host/release/chinwag profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
 hash curl openssl
 [ -x "$profdata" ] || rustup component add llvm-tools
 work=$(mktemp -d)
@@ -13,7 +13,7 @@ trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
 
 # With a target, the flag is kept from what runs in the compiler.
 build() {
-  RUSTFLAGS="${RUSTFLAGS:-} $1" cargo rustc --locked --profile dist --target "$host" --target-dir "$out" \
+  RUSTFLAGS="${RUSTFLAGS:-} $1" cargo rustc --locked --release --target "$host" --target-dir "$out" \
     --package chinwag --bin chinwag -- "${for_rustc[@]}"
 }
 
