@@ -101,7 +101,7 @@ async fn replace(keys: usize) -> Result<String, Failed> {
     let held = status.members.last().and_then(|it| it.holds).map_or(0, |it| it.keys);
     let sent = (loopback_bytes()? - before) as f64;
     let least = (0..keys).map(|it| load::key(it).len() + load::value(0).len()).sum::<usize>() as f64;
-    let at_best = least / chinwag_node::Limits::default().repair_bandwidth as f64;
+    let at_best = least / chinwag_node::NodeLimits::default().repair_bandwidth as f64;
     Ok(format!(
         "{held} of {keys} keys moved in {:.1} s, and deleted where they were after {:.1} s; \
          one member's --repair-bandwidth allows {at_best:.1} s\n\

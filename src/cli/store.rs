@@ -4,7 +4,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use chinwag_node::Notes;
+use chinwag_node::NodeMetadata;
 use chinwag_node::storage::{
     Content, DiskEngine, Inspection, Item, KeyState, OpenError, ReadError, StoreKey, Table, inspect,
 };
@@ -110,12 +110,12 @@ impl Stopped {
         Ok(Self { engine: DiskEngine::open_stopped(data, scratch.path())?, _scratch: scratch })
     }
 
-    fn look(&self) -> Result<(Inspection, Notes), StoreError> {
+    fn look(&self) -> Result<(Inspection, NodeMetadata), StoreError> {
         self.visit(|_| ())
     }
 
     /// Looks through everything; shows how far it is once it takes long.
-    fn visit(&self, mut visit: impl FnMut(&Item<'_>)) -> Result<(Inspection, Notes), StoreError> {
+    fn visit(&self, mut visit: impl FnMut(&Item<'_>)) -> Result<(Inspection, NodeMetadata), StoreError> {
         let bar = Bar::new(self.engine.records_about().unwrap_or_default() as u64);
         let mut seen = 0;
         let found = inspect(&self.engine, |item| {
@@ -124,7 +124,7 @@ impl Stopped {
             bar.at(seen);
         })?;
         bar.finish();
-        let notes = Notes::read(&found.notes);
+        let notes = NodeMetadata::read(&found.notes);
         Ok((found, notes))
     }
 }
@@ -214,7 +214,7 @@ fn what_to_do(found: &Inspection) -> &'static str {
     }
 }
 
-fn stats(found: &Inspection, notes: &Notes) -> String {
+fn stats(found: &Inspection, notes: &NodeMetadata) -> String {
     let unknown = || "unknown".to_owned();
     let mut out = fields(&[
         ("directory", found.identity.map_or_else(unknown, |(directory, _)| format!("{directory:016x}"))),
@@ -253,7 +253,7 @@ fn stats(found: &Inspection, notes: &Notes) -> String {
     out
 }
 
-fn target(target: u64, notes: &Notes) -> String {
+fn target(target: u64, notes: &NodeMetadata) -> String {
     notes.names.get(&target).cloned().unwrap_or_else(|| format!("{target:016x}"))
 }
 
@@ -267,7 +267,7 @@ fn age_seconds(milliseconds: u64) -> u64 {
     now.saturating_sub(Duration::from_millis(milliseconds)).as_secs()
 }
 
-fn stats_json(found: &Inspection, notes: &Notes) -> Json {
+fn stats_json(found: &Inspection, notes: &NodeMetadata) -> Json {
     let size = |it: Table| {
         let size = found.size(it);
         (it.name().to_owned(), json!({ "records": size.records, "bytes": size.bytes }))
@@ -322,7 +322,7 @@ fn dump(data: &Path) -> Result<Exit, Failure> {
 
 /// One key, as `chinwag dump --json` prints it.
 fn line(
-    notes: &Notes,
+    notes: &NodeMetadata,
     key: &StoreKey,
     state: &KeyState,
     partition: Option<u16>,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use chinwag_node::Node;
 use chinwag_node::storage::{DiskEngine, DiskOptions};
 use futures_util::future::join_all;
-use support::{acquainted, client, quiet, start};
+use support::{client, quiet_config, start, until_converged};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
@@ -23,29 +23,31 @@ const SESSIONS: usize = 64;
 const OPERATIONS_EACH: usize = 1000;
 
 fn main() {
-    let (members, directory) = (runtime(), tempfile::tempdir().unwrap());
+    let (node_runtime, directory) = (runtime(), tempfile::tempdir().unwrap());
     let mut nodes = Vec::new();
     for name in ["a", "b", "c"] {
         let engine = DiskEngine::open(directory.path().join(name), DiskOptions::default()).unwrap();
-        nodes.push(members.block_on(start(quiet(name, 3, &Vec::from_iter(&nodes)), Arc::new(engine))));
+        nodes.push(
+            node_runtime.block_on(start(quiet_config(name, 3, &Vec::from_iter(&nodes)), Arc::new(engine))),
+        );
     }
-    members.block_on(acquainted(&Vec::from_iter(&nodes)));
-    for (request, most) in [("put", 40), ("get", 20)] {
+    node_runtime.block_on(until_converged(&Vec::from_iter(&nodes)));
+    for (request, goal) in [("put", 40), ("get", 20)] {
         let (done, is_done) = oneshot::channel();
         let counted = std::thread::scope(|scope| {
             scope.spawn(|| {
-                runtime().block_on(ask(&nodes, request));
+                runtime().block_on(run_clients(&nodes, request));
                 done.send(())
             });
-            allocation_counter::measure(|| members.block_on(is_done).unwrap())
+            allocation_counter::measure(|| node_runtime.block_on(is_done).unwrap())
         });
         let each = counted.count_total as f64 / (SESSIONS * OPERATIONS_EACH) as f64;
-        println!("{request}: {each:.1} allocations (goal: at most {most})");
+        println!("{request}: {each:.1} allocations (goal: at most {goal})");
     }
-    members.block_on(join_all(nodes.into_iter().map(Node::crash)));
+    node_runtime.block_on(join_all(nodes.into_iter().map(Node::crash)));
 }
 
-async fn ask(nodes: &[Node], request: &str) {
+async fn run_clients(nodes: &[Node], request: &str) {
     let clients: Vec<_> = nodes.iter().map(client).collect();
     let session = async |number: usize| {
         let (client, key) = (&clients[number % clients.len()], format!("key{number:012}"));

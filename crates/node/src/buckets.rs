@@ -24,36 +24,38 @@ const NAME_BYTES_MAX: usize = 64;
 /// Most siblings a put may leave in a bucket that has no limit of its own. Each put stores and sends all of them.
 pub const SIBLINGS_MAX: usize = 100;
 
-/// What a put of `value`, or a delete, at `now` writes.
-pub(crate) fn content(bucket: &Bucket, value: Option<Bytes>, now: u64) -> Content {
+/// What a put of `value`, or a delete, at `now_ms` writes.
+pub(crate) fn content(bucket: &Bucket, value: Option<Bytes>, now_ms: u64) -> Content {
     match (value, bucket.ttl) {
         (None, _) => Content::Tombstone,
         (Some(value), None) => Content::Value(value),
         (Some(value), Some(ttl)) => {
-            let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            Content::Expiring { value, expires_at: now.saturating_add(ttl) }
+            let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+            Content::Expiring { value, expires_at: now_ms.saturating_add(ttl_ms) }
         }
     }
 }
 
-fn validate(bucket: &Bucket) -> Result<(), Reason> {
-    let is_plain = |c: u8| c.is_ascii_alphanumeric() || b"._-".contains(&c);
-    if bucket.name.is_empty() || bucket.name.len() > NAME_BYTES_MAX || !bucket.name.bytes().all(is_plain) {
-        return Err(Reason::Name);
+fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
+    let is_allowed = |c: u8| c.is_ascii_alphanumeric() || b"._-".contains(&c);
+    if bucket.name.is_empty() || bucket.name.len() > NAME_BYTES_MAX || !bucket.name.bytes().all(is_allowed) {
+        return Err(InvalidBucketReason::Name);
     }
     if bucket.name == DEFAULT && bucket.n.is_some() {
-        return Err(Reason::DefaultN);
+        return Err(InvalidBucketReason::DefaultN);
     }
     if bucket.ttl.is_some_and(|ttl| ttl < Duration::from_millis(1)) {
-        return Err(Reason::Ttl);
+        return Err(InvalidBucketReason::Ttl);
     }
-    if let Some(bytes) = bucket.value_bytes_max.filter(|it| !(1..=VALUE_BYTES_LIMIT).contains(it)) {
-        return Err(Reason::ValueBytes(bytes));
+    if let Some(bytes) = bucket.value_bytes_max.filter(|limit| !(1..=VALUE_BYTES_LIMIT).contains(limit)) {
+        return Err(InvalidBucketReason::ValueBytes(bytes));
     }
     match (bucket.kind, bucket.siblings_max) {
-        (Kind::Siblings, Some(0)) => Err(Reason::SiblingsNone),
-        (kind @ (Kind::Lww | Kind::Register), Some(_)) => Err(Reason::NoSiblings(kind)),
-        (Kind::Register, None) if bucket.ttl.is_some() => Err(Reason::TtlOfRegister),
+        (Kind::Siblings, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
+        (kind @ (Kind::Lww | Kind::Register), Some(_)) => {
+            Err(InvalidBucketReason::SiblingLimitUnsupported(kind))
+        }
+        (Kind::Register, None) if bucket.ttl.is_some() => Err(InvalidBucketReason::RegisterWithTtl),
         _ => Ok(()),
     }
 }
@@ -67,16 +69,16 @@ pub enum BucketsError {
         /// Which.
         name: String,
         /// Why not.
-        reason: Reason,
+        reason: InvalidBucketReason,
     },
     /// Two have one name.
     #[error("[buckets.{0}] is there twice")]
-    Twice(String),
+    Duplicate(String),
     /// Two have names that hash alike, and would share keys.
     #[error(
         "[buckets.{0}] and [buckets.{1}] have names that cannot be told apart on disk: rename one of them"
     )]
-    SameId(String, String),
+    IdCollision(String, String),
     /// There are more than [`BUCKETS_MAX`].
     #[error("{0} buckets are too many: a cluster has {BUCKETS_MAX} at most")]
     TooMany(usize),
@@ -84,7 +86,7 @@ pub enum BucketsError {
 
 /// What is wrong with a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Reason {
+pub enum InvalidBucketReason {
     /// Its name.
     #[error("a bucket's name has 1 to {NAME_BYTES_MAX} letters, digits, `.`, `_` or `-`")]
     Name,
@@ -99,13 +101,13 @@ pub enum Reason {
     ValueBytes(usize),
     /// Nothing could be put.
     #[error("siblings-max is 1 at least")]
-    SiblingsNone,
+    ZeroSiblingLimit,
     /// There are none to limit.
     #[error("keys of kind {0} have no siblings: leave siblings-max out")]
-    NoSiblings(Kind),
+    SiblingLimitUnsupported(Kind),
     /// Members would not agree on when a value is gone.
     #[error("registers go by no clock, and so do not expire: leave ttl out")]
-    TtlOfRegister,
+    RegisterWithTtl,
 }
 
 /// The table of buckets. `default` is always in it.
@@ -128,9 +130,9 @@ impl Buckets {
         for bucket in buckets {
             validate(&bucket).map_err(|reason| BucketsError::Bucket { name: bucket.name.clone(), reason })?;
             if let Some(other) = table.get(&BucketId::of(&bucket.name)) {
-                let same_id = BucketsError::SameId(other.name.clone(), bucket.name.clone());
-                let is_twice = other.name == bucket.name;
-                return Err(if is_twice { BucketsError::Twice(bucket.name) } else { same_id });
+                let same_id = BucketsError::IdCollision(other.name.clone(), bucket.name.clone());
+                let is_duplicate = other.name == bucket.name;
+                return Err(if is_duplicate { BucketsError::Duplicate(bucket.name) } else { same_id });
             }
             table.insert(BucketId::of(&bucket.name), Arc::new(bucket));
         }
@@ -139,14 +141,15 @@ impl Buckets {
     }
 
     /// Whether there is but `default`.
-    pub fn is_default_alone(&self) -> bool {
+    pub fn has_only_default(&self) -> bool {
         self.0.len() == 1
     }
 
     /// Refuses limits on values above the member's own.
     pub(crate) fn check_value_limit(&self, limit: usize) -> Result<(), ConfigError> {
-        let above = |it: &&Arc<Bucket>| it.value_bytes_max.is_some_and(|bytes| bytes > limit);
-        match self.0.values().find(above) {
+        let exceeds_limit =
+            |candidate: &&Arc<Bucket>| candidate.value_bytes_max.is_some_and(|bytes| bytes > limit);
+        match self.0.values().find(exceeds_limit) {
             Some(bucket) => Err(ConfigError::BucketValueLimit {
                 name: bucket.name.clone(),
                 bytes: bucket.value_bytes_max.unwrap_or(limit),
@@ -156,11 +159,11 @@ impl Buckets {
         }
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<&Arc<Bucket>> {
-        self.with_id(BucketId::of(name)).filter(|it| it.name == name)
+    pub(crate) fn by_name(&self, name: &str) -> Option<&Arc<Bucket>> {
+        self.by_id(BucketId::of(name)).filter(|bucket| bucket.name == name)
     }
 
-    pub(crate) fn with_id(&self, id: BucketId) -> Option<&Arc<Bucket>> {
+    pub(crate) fn by_id(&self, id: BucketId) -> Option<&Arc<Bucket>> {
         self.0.get(&id)
     }
 
@@ -173,12 +176,12 @@ impl Buckets {
 
     /// The name of the bucket that a key is of; its id if the table has none.
     pub(crate) fn name_of(&self, id: BucketId) -> String {
-        self.with_id(id).map_or_else(|| format!("{:08x}", id.0), |it| it.name.clone())
+        self.by_id(id).map_or_else(|| format!("{:08x}", id.0), |it| it.name.clone())
     }
 
     /// How many replicas the keys of each bucket with an N of its own have.
-    pub(crate) fn own_n(&self) -> BTreeMap<BucketId, u8> {
-        self.0.iter().filter_map(|(&id, it)| Some((id, it.n?.get()))).collect()
+    pub(crate) fn replication_overrides(&self) -> BTreeMap<BucketId, u8> {
+        self.0.iter().filter_map(|(&id, bucket)| Some((id, bucket.n?.get()))).collect()
     }
 }
 
@@ -188,14 +191,14 @@ mod tests {
 
     use super::*;
 
-    fn refused(bucket: Bucket) -> String {
+    fn error_message(bucket: Bucket) -> String {
         Buckets::new([bucket]).unwrap_err().to_string()
     }
 
     #[test]
-    fn a_bucket_that_cannot_be_is_named() {
+    fn invalid_buckets_are_rejected_with_name_and_reason() {
         let bucket = || Bucket::new("carts");
-        for (bucket, says) in [
+        for (bucket, expected) in [
             (Bucket::new("a b"), "[buckets.a b]: a bucket's name has 1 to 64 letters"),
             (Bucket::new(""), "letters, digits"),
             (Bucket { n: Some(Copies::default()), ..Bucket::new(DEFAULT) }, "leave n out"),
@@ -204,22 +207,22 @@ mod tests {
             (Bucket { siblings_max: Some(0), ..bucket() }, "1 at least"),
             (Bucket { siblings_max: Some(1), kind: Kind::Lww, ..bucket() }, "have no siblings"),
         ] {
-            assert!(refused(bucket.clone()).contains(says), "{}", refused(bucket));
+            assert!(error_message(bucket.clone()).contains(expected), "{}", error_message(bucket));
         }
         let many = (0..BUCKETS_MAX).map(|i| Bucket::new(format!("b{i}")));
         assert_eq!(Buckets::new(many), Err(BucketsError::TooMany(BUCKETS_MAX + 1)));
-        assert_eq!(Buckets::new([bucket(), bucket()]), Err(BucketsError::Twice("carts".to_owned())));
+        assert_eq!(Buckets::new([bucket(), bucket()]), Err(BucketsError::Duplicate("carts".to_owned())));
     }
 
     /// The ids have 32 bits: among some hundred thousand names two share one.
     #[test]
-    fn names_that_share_an_id_are_refused() {
+    fn names_with_colliding_ids_are_rejected() {
         let mut seen = BTreeMap::new();
         let (one, other) = (0..)
             .map(|i| format!("n{i}"))
             .find_map(|name| seen.insert(BucketId::of(&name), name.clone()).map(|other| (other, name)))
             .unwrap();
         let table = Buckets::new([Bucket::new(one.as_str()), Bucket::new(other.as_str())]);
-        assert_eq!(table, Err(BucketsError::SameId(one, other)));
+        assert_eq!(table, Err(BucketsError::IdCollision(one, other)));
     }
 }

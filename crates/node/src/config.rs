@@ -40,22 +40,22 @@ pub struct Config {
     /// for alone.
     pub more_seeds: bool,
     /// What all members of a cluster share.
-    pub founding: Founding,
+    pub parameters: Founding,
     /// The buckets of a cluster that this member founds. `default` alone unless said otherwise.
     pub buckets: Buckets,
     /// The founders, if all of them are given this list: they own the ring from the start, whether they have met or not.
-    pub listed: Vec<(Name, Tokens)>,
+    pub initial_members: Vec<(Name, Tokens)>,
     /// What it asks of the ring.
-    pub share: Share,
+    pub placement: PlacementConfig,
     /// How it makes replicas equal that are not.
-    pub repairs: Repairs,
+    pub repair: RepairConfig,
     /// How much it takes.
-    pub limits: Limits,
+    pub limits: NodeLimits,
 }
 
 /// What a member asks of the ring.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Share {
+pub struct PlacementConfig {
     /// Its places on the ring; fixed once it is admitted.
     pub tokens: Tokens,
     /// What fails together with it. `None` keeps the zone it has, which is none at first.
@@ -68,7 +68,7 @@ pub struct Share {
 
 /// How a member makes replicas equal that are not: each way can be switched off, so that the others can be studied alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Repairs {
+pub struct RepairConfig {
     /// Whether a get hands what it merged to replicas that had less. On by default.
     pub read_repair: bool,
     /// Whether writes for an unreachable primary are parked and delivered later. On by default.
@@ -77,7 +77,7 @@ pub struct Repairs {
     pub anti_entropy: Option<Duration>,
 }
 
-impl Default for Repairs {
+impl Default for RepairConfig {
     fn default() -> Self {
         Self { read_repair: true, hinted_handoff: true, anti_entropy: Some(Duration::from_secs(10)) }
     }
@@ -85,7 +85,7 @@ impl Default for Repairs {
 
 /// How much a member takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct NodeLimits {
     /// Longest value in bytes, up to [`VALUE_BYTES_LIMIT`]. 1 MiB by default.
     pub value_bytes: usize,
     /// Bytes a second that background repair may send; a quarter of it while requests are being answered. 1 KiB at least,
@@ -96,7 +96,7 @@ pub struct Limits {
     pub memory: u64,
 }
 
-impl Default for Limits {
+impl Default for NodeLimits {
     fn default() -> Self {
         Self { value_bytes: 1 << 20, repair_bandwidth: 16 << 20, memory: 512 << 20 }
     }
@@ -150,17 +150,17 @@ impl Config {
             gossip_listen: None,
             seeds: Vec::new(),
             more_seeds: false,
-            founding: Founding {
+            parameters: Founding {
                 partitions: Partitions::default(),
                 partitioner: Partitioner::Md5,
                 key_space: KeySpace::Bytes,
                 n: Copies::default(),
             },
             buckets: Buckets::default(),
-            listed: Vec::new(),
-            share: Share::default(),
-            repairs: Repairs::default(),
-            limits: Limits::default(),
+            initial_members: Vec::new(),
+            placement: PlacementConfig::default(),
+            repair: RepairConfig::default(),
+            limits: NodeLimits::default(),
         }
     }
 
@@ -169,14 +169,14 @@ impl Config {
     /// # Errors
     /// [`PresetError`] if the name is not one of the preset's.
     pub fn with_preset(mut self, preset: Preset) -> Result<Self, PresetError> {
-        self.share.tokens = preset.tokens(&self.name)?;
-        self.founding = Founding {
+        self.placement.tokens = preset.tokens(&self.name)?;
+        self.parameters = Founding {
             partitions: preset.partitions(),
             partitioner: preset.partitioner(),
             key_space: preset.key_space(),
             n: preset.n(),
         };
-        self.listed = preset.members();
+        self.initial_members = preset.members();
         Ok(self)
     }
 
@@ -186,14 +186,14 @@ impl Config {
     /// [`ConfigError`] says what contradicts what.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let limits = &self.limits;
-        self.share.tokens.validate()?;
+        self.placement.tokens.validate()?;
         if self.listen.ip().is_unspecified() && self.advertise.is_none() {
             return Err(ConfigError::Unspecified(self.listen));
         }
         if !(1..=VALUE_BYTES_LIMIT).contains(&limits.value_bytes) {
             return Err(ConfigError::ValueLimit(limits.value_bytes));
         }
-        if self.founding.key_space == KeySpace::Integers && !self.buckets.is_default_alone() {
+        if self.parameters.key_space == KeySpace::Integers && !self.buckets.has_only_default() {
             return Err(ConfigError::PresetBuckets);
         }
         self.buckets.check_value_limit(limits.value_bytes)?;
@@ -203,7 +203,7 @@ impl Config {
         if limits.memory < MEMORY_MIN_MIB << 20 {
             return Err(ConfigError::Memory(limits.memory));
         }
-        match self.repairs.anti_entropy {
+        match self.repair.anti_entropy {
             Some(interval) if interval < Duration::from_millis(100) => {
                 Err(ConfigError::AntiEntropy(interval))
             }
@@ -212,9 +212,9 @@ impl Config {
     }
 
     /// The cluster that this member founds alone.
-    pub(crate) fn founded(&self, identity: Identity) -> Configuration {
-        let founder = (self.name.clone(), self.share.tokens.clone());
-        Configuration::founded(self.founding.clone(), self.buckets.to_vec(), founder, identity)
+    pub(crate) fn bootstrap_configuration(&self, storage_id: Identity) -> Configuration {
+        let first_member = (self.name.clone(), self.placement.tokens.clone());
+        Configuration::founded(self.parameters.clone(), self.buckets.to_vec(), first_member, storage_id)
     }
 
     /// Where gossip is bound.

@@ -1,42 +1,42 @@
 //! One member of a chinwag cluster: coordinator of requests, replica of partitions, correspondent of the other members.
 //!
-//! A [`Node`] is started with a [`Config`], the cluster's secret, and its [`Parts`]: sockets, clock, randomness and
+//! A [`Node`] is started with a [`Config`], the cluster's secret, and its [`Environment`]: sockets, clock, randomness and
 //! engine are handed in, so that the same code runs in production, in a live experiment and in a simulation. It refuses
 //! to know who hands them in.
 //!
 //! Reading order: [`node`] starts and stops it all. A member has four parts, each the owner of its state: `cluster` is the
-//! other members, `replica` this copy of the data, `requests` runs a client's request over both, `repair` brings copies
-//! together again. `service` answers what `transport` receives. All of them stand on the files beside this one: `ambient`
-//! (tasks, time, randomness), `clocks`, `config` with `buckets` and `place`, `count`, `demand`.
+//! other members, `replica` this copy of the data, `coordinator` runs a client's request over both, `repair` brings copies
+//! together again. `service` answers what `transport` receives. All of them stand on the files beside this one: `context`
+//! (tasks, time, randomness), `cluster_time`, `config` with `buckets` and `key_location`, `counters`, `foreground_load`.
 
-mod ambient;
 pub mod buckets;
-mod clocks;
 mod cluster;
+mod cluster_time;
 pub mod config;
-mod count;
-mod demand;
+mod context;
+mod coordinator;
+mod counters;
+pub mod environment;
+mod foreground_load;
+mod key_location;
+mod metadata;
 pub mod node;
-mod notes;
-pub mod parts;
-mod place;
 mod repair;
 mod replica;
 mod reply;
-mod requests;
 mod service;
+pub mod tracer;
 mod transport;
-pub mod witness;
 
-pub use ambient::Failure;
 pub use buckets::{Bucket, Buckets, BucketsError, Kind, SIBLINGS_MAX};
 pub use chinwag_membership as membership;
 pub use chinwag_storage as storage;
-pub use config::{Config, ConfigError, Limits, Repairs, Share};
-pub use count::QueueLoad;
-pub use node::{Activity, Node, Remains, StartError};
-pub use notes::Notes;
-pub use parts::{Parts, SocketFactory, UdpSockets, WallClock};
-pub use repair::log::Repaired;
+pub use config::{Config, ConfigError, NodeLimits, PlacementConfig, RepairConfig};
+pub use context::NodeFailure;
+pub use counters::QueueLoad;
+pub use environment::{Environment, SocketFactory, UdpSockets, WallClock};
+pub use metadata::NodeMetadata;
+pub use node::{CrashReport, Node, NodeActivity, StartError};
+pub use repair::log::RepairLogEntry;
+pub use tracer::{MergeSource, RequestTracer, TraceEvent};
 pub use transport::endpoint::EndpointError;
-pub use witness::{Moment, Source, Witness};

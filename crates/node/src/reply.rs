@@ -13,31 +13,31 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::ambient::Tasks;
-use crate::count::{Queues, TurnedAway};
+use crate::context::TaskGroup;
+use crate::counters::{QueueHighWaterMarks, RejectionCounters};
 
 /// Of a stream's places for requests, so many are never taken by answers that are held back.
-const PLACES_KEPT_FREE: usize = 128;
+const RESERVED_PERMITS: usize = 128;
 
 /// The stream of a correspondent that asks.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct ResponseStream {
     pub(crate) connection: quinn::Connection,
     pub(crate) frames: FrameSender,
-    pub(crate) queues: Arc<Queues>,
+    pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// Where connections are counted that are closed for what they carried.
-    pub(crate) turned_away: Arc<TurnedAway>,
+    pub(crate) rejections: Arc<RejectionCounters>,
     /// How long the last answer was: as much is expected of the next.
-    pub(crate) answer_bytes: AtomicUsize,
+    pub(crate) last_response_bytes: AtomicUsize,
 }
 
-impl Line {
+impl ResponseStream {
     /// Answers a call, with `too_long` if the answer is longer than the other side would take.
-    pub(crate) fn send<T: Serialize>(&self, call: u64, answer: &T, too_long: impl FnOnce(&str) -> T) {
-        let Self { frames, queues, answer_bytes, .. } = self;
-        queues.answers.note(frames.queued() + 1);
-        match frames.push(call, answer) {
-            Ok(bytes) => answer_bytes.store(bytes, Ordering::Relaxed),
+    pub(crate) fn send<T: Serialize>(&self, call: u64, response: &T, too_long: impl FnOnce(&str) -> T) {
+        let Self { frames, queues, last_response_bytes, .. } = self;
+        queues.response_frames.record(frames.queued() + 1);
+        match frames.push(call, response) {
+            Ok(bytes) => last_response_bytes.store(bytes, Ordering::Relaxed),
             Err(Unsent::TooLong) => {
                 frames.push(call, &too_long("the answer is longer than a message may be")).ok();
             }
@@ -47,72 +47,76 @@ impl Line {
     }
 
     /// Who sends what has no place here loses its connection.
-    pub(crate) fn refuse(&self) {
-        refuse(&self.connection, &self.turned_away);
+    pub(crate) fn close_for_protocol_error(&self) {
+        close_for_protocol_error(&self.connection, &self.rejections);
     }
 }
 
 /// What a request takes as long as it is under way: a place among those of its stream, and memory if it is a client's.
-type Holds = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// The answer that one request waits for. As long as it is held the request is under way.
 #[derive(Debug)]
-pub(crate) struct Reply {
-    line: Arc<Line>,
+pub(crate) struct ReplyHandle {
+    stream: Arc<ResponseStream>,
     call: u64,
-    holds: Option<Holds>,
-    _answering: TaskTrackerToken,
+    permits: Option<Permits>,
+    _in_flight: TaskTrackerToken,
 }
 
-impl Reply {
-    /// See [`Line::send`].
-    pub(crate) fn send<T: Serialize>(self, answer: &T, too_long: impl FnOnce(&str) -> T) {
-        self.line.send(self.call, answer, too_long);
+impl ReplyHandle {
+    /// See [`ResponseStream::send`].
+    pub(crate) fn send<T: Serialize>(self, response: &T, too_long: impl FnOnce(&str) -> T) {
+        self.stream.send(self.call, response, too_long);
     }
 
     /// Whether who asked has gone.
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.line.connection.close_reason().is_some()
+        self.stream.connection.close_reason().is_some()
     }
 
     /// Ends the connection: what came was no request.
-    pub(crate) fn refuse(self) {
-        self.line.refuse();
+    pub(crate) fn close_for_protocol_error(self) {
+        self.stream.close_for_protocol_error();
     }
 }
 
-/// The way back for requests that came together. What is answered at once goes straight to the line, and costs no [`Reply`].
+/// The way back for requests that came together. What is answered at once goes straight to the line, and costs no [`ReplyHandle`].
 #[derive(Debug)]
-pub(crate) struct Replies<'a> {
-    pub(crate) line: &'a Arc<Line>,
+pub(crate) struct ReplyBatch<'a> {
+    pub(crate) stream: &'a Arc<ResponseStream>,
     /// One for each request.
-    places: OwnedSemaphorePermit,
-    answering: &'a Tasks,
+    permits: OwnedSemaphorePermit,
+    request_tasks: &'a TaskGroup,
 }
 
-impl<'a> Replies<'a> {
-    pub(crate) const fn new(line: &'a Arc<Line>, places: OwnedSemaphorePermit, answering: &'a Tasks) -> Self {
-        Self { line, places, answering }
+impl<'a> ReplyBatch<'a> {
+    pub(crate) const fn new(
+        stream: &'a Arc<ResponseStream>,
+        permits: OwnedSemaphorePermit,
+        request_tasks: &'a TaskGroup,
+    ) -> Self {
+        Self { stream, permits, request_tasks }
     }
 
     /// The request in a frame. If it is none the connection ends.
     pub(crate) fn decode<T: DeserializeOwned>(&self, body: Bytes) -> Option<T> {
-        codec::decode(&body).inspect_err(|_malformed| self.line.refuse()).ok()
+        codec::decode(&body).inspect_err(|_malformed| self.stream.close_for_protocol_error()).ok()
     }
 
     /// To be waited for before each request: of whoever does not take its answers no more are taken.
-    pub(crate) async fn room(&self) {
-        self.line.frames.room().await;
+    pub(crate) async fn wait_for_capacity(&self) {
+        self.stream.frames.room().await;
     }
 
     /// For the call with this number, which is answered later.
-    pub(crate) fn later(&mut self, call: u64, memory: Option<OwnedSemaphorePermit>) -> Reply {
-        let place = self.places.split(1).expect("there is a place for each request");
-        Reply {
-            line: self.line.clone(),
+    pub(crate) fn defer(&mut self, call: u64, memory: Option<OwnedSemaphorePermit>) -> ReplyHandle {
+        let permit = self.permits.split(1).expect("there is a place for each request");
+        ReplyHandle {
+            stream: self.stream.clone(),
             call,
-            holds: Some((place, memory)),
-            _answering: self.answering.token(),
+            permits: Some((permit, memory)),
+            _in_flight: self.request_tasks.token(),
         }
     }
 }
@@ -127,64 +131,66 @@ pub(crate) struct ClientReply {
 
 #[derive(Debug)]
 enum Recipient {
-    Stream(Reply),
-    InProcess { answer: oneshot::Sender<Response>, _answering: TaskTrackerToken },
+    Stream(ReplyHandle),
+    InProcess { sender: oneshot::Sender<Response>, _in_flight: TaskTrackerToken },
 }
 
-impl From<Reply> for ClientReply {
-    fn from(reply: Reply) -> Self {
+impl From<ReplyHandle> for ClientReply {
+    fn from(reply: ReplyHandle) -> Self {
         Self { to: Recipient::Stream(reply), began: Instant::now() }
     }
 }
 
 impl ClientReply {
-    pub(crate) fn in_process(answer: oneshot::Sender<Response>, answering: TaskTrackerToken) -> Self {
-        Self { to: Recipient::InProcess { answer, _answering: answering }, began: Instant::now() }
+    pub(crate) fn in_process(sender: oneshot::Sender<Response>, in_flight: TaskTrackerToken) -> Self {
+        Self { to: Recipient::InProcess { sender, _in_flight: in_flight }, began: Instant::now() }
     }
 
     pub(crate) fn send(self, response: Result<Response, Refusal>) {
         let response = response.unwrap_or_else(Response::Refused);
         match self.to {
             Recipient::Stream(reply) => {
-                reply.send(&response, |why| Response::Refused(Refusal::internal(why)))
+                reply.send(&response, |reason| Response::Refused(Refusal::internal(reason)))
             }
-            Recipient::InProcess { answer, .. } => drop(answer.send(response)),
+            Recipient::InProcess { sender, .. } => drop(sender.send(response)),
         }
     }
 
     /// Gives its place and memory to other requests, and waits until the client has gone: for a request that changes nothing, waits
     /// for long, and has a bound of its own.
-    pub(crate) async fn stand_aside(&mut self) {
+    pub(crate) async fn release_and_wait_closed(&mut self) {
         match &mut self.to {
             Recipient::Stream(reply) => {
-                drop(reply.holds.take());
-                reply.line.connection.closed().await;
+                drop(reply.permits.take());
+                reply.stream.connection.closed().await;
             }
-            Recipient::InProcess { answer, .. } => answer.closed().await,
+            Recipient::InProcess { sender, .. } => sender.closed().await,
         }
     }
 
     /// Gives its memory to other requests, and says whether a short answer can be held back without keeping those of its stream waiting.
-    pub(crate) fn make_way(&mut self) -> bool {
-        let Recipient::Stream(Reply { holds: Some((place, memory)), .. }) = &mut self.to else { return true };
+    pub(crate) fn release_memory(&mut self) -> bool {
+        let Recipient::Stream(ReplyHandle { permits: Some((permit, memory)), .. }) = &mut self.to else {
+            return true;
+        };
         *memory = None;
-        place.semaphore().available_permits() >= PLACES_KEPT_FREE
+        permit.semaphore().available_permits() >= RESERVED_PERMITS
     }
 
     /// Whether the client has gone.
     pub(crate) fn is_abandoned(&self) -> bool {
         match &self.to {
             Recipient::Stream(reply) => reply.is_abandoned(),
-            Recipient::InProcess { answer, .. } => answer.is_closed(),
+            Recipient::InProcess { sender, .. } => sender.is_closed(),
         }
     }
 }
 
 /// Closes a connection because of what came over it.
-pub(crate) fn refuse(connection: &quinn::Connection, turned_away: &TurnedAway) {
+pub(crate) fn close_for_protocol_error(connection: &quinn::Connection, rejections: &RejectionCounters) {
     // Requests may come after the one that was refused.
     if connection.close_reason().is_none() {
-        turned_away.connections.increment();
+        rejections.connections.increment();
         tracing::warn!(remote = %connection.remote_address(), "sent bytes that have no place here; disconnecting it");
         connection.close(1u32.into(), b"this has no place here");
     }

@@ -44,7 +44,7 @@ fn run(members: u16, load: f64) {
     let spent = cpu_seconds() - before;
     assert!(findings.violations.is_empty(), "{:?}", findings.violations);
     let clients = real(u64::try_from(findings.history.operations.len()).unwrap());
-    let between: u64 = findings.activity.values().map(|it| it.member_requests).sum();
+    let between: u64 = findings.activity.values().map(|it| it.peer_requests).sum();
     let packets: u64 = findings.links.iter().map(|it| it.stats.sent).sum();
     let requests = clients + real(between);
     let goal = if members == 10 && load == LOADS[0] { format!("  (goal {GOAL:.0})") } else { String::new() };

@@ -10,7 +10,7 @@ use crate::pacing::Load;
 use crate::predict::{Comparison, Settings, Witnessed};
 use crate::registers::Linearizability;
 use crate::sessions::Sessions;
-use chinwag_node::{Activity, QueueLoad};
+use chinwag_node::{NodeActivity, QueueLoad};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -119,7 +119,7 @@ pub struct Repairs {
 
 impl Repairs {
     /// Sums up what members did.
-    pub fn of<'a>(members: impl IntoIterator<Item = &'a Activity>) -> Self {
+    pub fn of<'a>(members: impl IntoIterator<Item = &'a NodeActivity>) -> Self {
         let mut sum = Self::default();
         for activity in members {
             sum += Self {

@@ -20,8 +20,7 @@ use chinwag_node::membership::{
 };
 use chinwag_node::storage::{Appender, DiskEngine, DiskOptions, OpenError};
 use chinwag_node::{
-    Config, ConfigError, EndpointError, Failure as NodeFailure, Node, Parts, StartError, UdpSockets,
-    WallClock,
+    Config, ConfigError, EndpointError, Environment, Node, NodeFailure, StartError, UdpSockets, WallClock,
 };
 use tokio::runtime::Runtime;
 
@@ -151,7 +150,7 @@ impl WallClock for SystemClock {
     }
 
     #[cfg(target_os = "linux")]
-    fn slept(&self) -> Duration {
+    fn time_suspended(&self) -> Duration {
         use rustix::time::{ClockId, clock_gettime};
 
         let [awake, in_all] = [ClockId::Monotonic, ClockId::Boottime].map(|clock| {
@@ -204,7 +203,7 @@ impl NodeCommand {
         let engine = Arc::new(DiskEngine::open(&directory, options).map_err(NodeError::from)?);
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(NoRandomness)?;
-        let parts = Parts {
+        let parts = Environment {
             sockets: Arc::new(UdpSockets),
             runtime: Arc::new(quinn::TokioRuntime),
             gossip_runtime: Arc::new(urgent),
@@ -212,7 +211,7 @@ impl NodeCommand {
             tls: Tls::default(),
             engine: engine.clone(),
             seed,
-            witness: None,
+            tracer: None,
         };
         let started = config.clone();
         let node = Node::start(config, &followed.secret, parts).await.map_err(NodeError::from)?;

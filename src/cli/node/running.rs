@@ -1,6 +1,6 @@
 //! A member between its start and its end: follows its names and files, and tells systemd how it stands.
 
-use chinwag_node::{Failure as NodeFailure, Node};
+use chinwag_node::{Node, NodeFailure};
 use sd_notify::NotifyState;
 
 use super::http::NodeGateway;
@@ -37,7 +37,7 @@ impl Running {
             Some(failure @ (NodeFailure::Store(_) | NodeFailure::Panicked(_))) => {
                 tracing::error!("{failure}; stopping")
             }
-            Some(NodeFailure::Refused(_)) => {}
+            Some(NodeFailure::Rejected(_)) => {}
         }
         let stopping = async {
             if let Some(gateway) = self.gateway {
@@ -49,7 +49,7 @@ impl Running {
             biased;
             stopped = stopping => match failure {
                 Some(NodeFailure::Store(_) | NodeFailure::Panicked(_)) => Ok(Exit::Failed),
-                Some(failure @ NodeFailure::Refused(_)) => Err(failure.into()),
+                Some(failure @ NodeFailure::Rejected(_)) => Err(failure.into()),
                 None => stopped.map(|()| Exit::Done).map_err(NodeError::from),
             },
             () = orders.ending.asked() => Ok(Exit::Failed),
@@ -62,7 +62,7 @@ impl Running {
                 biased;
                 order = orders.next() => order,
                 failure = self.node.failure() => return Some(failure),
-                () = self.node.dismissed() => {
+                () = self.node.decommissioned() => {
                     tracing::info!("this member has left or was removed, and holds nothing: its data directory can be deleted");
                     Order::End
                 }

@@ -217,12 +217,12 @@ impl Settings {
         config.listen = self.listen.unwrap_or(config.listen);
 
         config.gossip_listen = self.gossip_listen;
-        (config.share.zone, config.share.weight) = (self.zone.clone(), self.weight);
-        config.share.joins_manually = self.join == Some(Join::Manual);
-        config.repairs.read_repair = self.read_repair != Some(Switch::Off);
-        config.repairs.hinted_handoff = self.hinted_handoff != Some(Switch::Off);
-        config.repairs.anti_entropy = match self.anti_entropy.as_deref() {
-            None => config.repairs.anti_entropy,
+        (config.placement.zone, config.placement.weight) = (self.zone.clone(), self.weight);
+        config.placement.joins_manually = self.join == Some(Join::Manual);
+        config.repair.read_repair = self.read_repair != Some(Switch::Off);
+        config.repair.hinted_handoff = self.hinted_handoff != Some(Switch::Off);
+        config.repair.anti_entropy = match self.anti_entropy.as_deref() {
+            None => config.repair.anti_entropy,
             Some("off") => None,
             Some(text) => Some(parse_time("anti-entropy", text)?),
         };
@@ -255,16 +255,16 @@ impl Settings {
 
     fn with_ring(&self, mut config: Config) -> Result<Config, NodeError> {
         if let Some(count) = self.partitions {
-            config.founding.partitions = Partitions::new(count)?;
+            config.parameters.partitions = Partitions::new(count)?;
         }
         if let Some(text) = &self.partitioner {
-            config.founding.partitioner = text.parse::<Partitioner>()?;
+            config.parameters.partitioner = text.parse::<Partitioner>()?;
         }
         if let Some(n) = self.n {
-            config.founding.n = Copies::new(n)?;
+            config.parameters.n = Copies::new(n)?;
         }
         if let Some(count) = self.tokens {
-            config.share.tokens = Tokens::Derived { count };
+            config.placement.tokens = Tokens::Derived { count };
         }
         Ok(config)
     }
@@ -338,7 +338,7 @@ fn place(config: &mut Config, path: &Path, preset: Option<Preset>) -> Result<(),
             .check(&replicas)
             .map_err(|source| NodeError::ReplicasOfPreset { path: path.to_owned(), source })?;
     }
-    config.listed = replicas.iter().map(|it| (it.name.clone(), Tokens::default())).collect();
+    config.initial_members = replicas.iter().map(|it| (it.name.clone(), Tokens::default())).collect();
     let (own, others): (Vec<Replica>, Vec<Replica>) =
         replicas.into_iter().partition(|it| it.name == config.name);
     let Some(own) = own.first() else {
@@ -364,7 +364,7 @@ mod tests {
         let both = flags.over(file);
         let config = both.config().unwrap();
         assert_eq!(
-            (config.name.as_str(), config.founding.n.get(), config.repairs.read_repair),
+            (config.name.as_str(), config.parameters.n.get(), config.repair.read_repair),
             ("b", 5, false)
         );
         assert_eq!(both.seed, ["127.0.0.1:1"]);

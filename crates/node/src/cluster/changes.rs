@@ -14,48 +14,48 @@ use tokio_util::sync::CancellationToken;
 use super::Cluster;
 
 /// Changes that are kept. A watcher that is further behind is given the whole table.
-const KEPT_MAX: usize = 1024;
+const RETAINED_MAX: usize = 1024;
 /// A watcher is answered after this long even if it would wait longer.
-const PATIENCE_MAX: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// All changes since the member's start.
 #[derive(Debug)]
-pub(crate) struct Changes {
+pub(crate) struct MembershipChanges {
     /// Tells this start from every other, of this member and of others.
-    run: u64,
-    log: Mutex<Log>,
-    more: Notify,
+    run_id: u64,
+    log: Mutex<MembershipLog>,
+    appended: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Log {
-    seen: u64,
-    kept: VecDeque<(Instant, MemberChange)>,
+struct MembershipLog {
+    total: u64,
+    retained: VecDeque<(Instant, MemberChange)>,
     counts: BTreeMap<ChangeKind, u64>,
 }
 
-impl Changes {
-    pub(crate) fn new(run: u64) -> Self {
-        Self { run, log: Mutex::default(), more: Notify::new() }
+impl MembershipChanges {
+    pub(crate) fn new(run_id: u64) -> Self {
+        Self { run_id, log: Mutex::default(), appended: Notify::new() }
     }
 
     /// Takes in changes that the view shows already, and wakes who waits for them.
-    pub(crate) fn note(&self, changes: Vec<MemberChange>) {
+    pub(crate) fn record(&self, changes: Vec<MemberChange>) {
         if changes.is_empty() {
             return;
         }
         let now = Instant::now();
         let mut log = self.log.lock();
         for change in changes {
-            log.seen += 1;
+            log.total += 1;
             *log.counts.entry(change.kind).or_default() += 1;
-            if log.kept.len() == KEPT_MAX {
-                log.kept.pop_front();
+            if log.retained.len() == RETAINED_MAX {
+                log.retained.pop_front();
             }
-            log.kept.push_back((now, change));
+            log.retained.push_back((now, change));
         }
         drop(log);
-        self.more.notify_waiters();
+        self.appended.notify_waiters();
     }
 
     /// How many changes of this kind there were.
@@ -64,20 +64,20 @@ impl Changes {
     }
 
     /// The changes that are kept, each with the moment at which it was learned.
-    pub(crate) fn kept(&self) -> Vec<(Instant, MemberChange)> {
-        self.log.lock().kept.iter().cloned().collect()
+    pub(crate) fn retained(&self) -> Vec<(Instant, MemberChange)> {
+        self.log.lock().retained.iter().cloned().collect()
     }
 
     fn cursor(&self) -> WatchCursor {
-        WatchCursor { run: self.run, seen: self.log.lock().seen }
+        WatchCursor { run: self.run_id, seen: self.log.lock().total }
     }
 
     /// The changes after the cursor; `None` if they are not, or no longer, known.
     fn after(&self, cursor: WatchCursor) -> Option<Vec<MemberChange>> {
         let log = self.log.lock();
-        let missed = log.seen.checked_sub(cursor.seen).filter(|_| cursor.run == self.run)?;
-        let first = log.kept.len().checked_sub(usize::try_from(missed).ok()?)?;
-        Some(log.kept.range(first..).map(|(_, change)| change.clone()).collect())
+        let missed = log.total.checked_sub(cursor.seen).filter(|_| cursor.run == self.run_id)?;
+        let first = log.retained.len().checked_sub(usize::try_from(missed).ok()?)?;
+        Some(log.retained.range(first..).map(|(_, change)| change.clone()).collect())
     }
 }
 
@@ -87,27 +87,27 @@ impl Cluster {
     pub(crate) async fn watch(
         &self,
         after: Option<WatchCursor>,
-        patience: Duration,
+        wait: Duration,
         closing: &CancellationToken,
     ) -> Watched {
         let changes = &self.changes;
-        let deadline = Instant::now() + patience.min(PATIENCE_MAX);
+        let deadline = Instant::now() + wait.min(WAIT_MAX);
         // Made before the look, so that nothing that happens after it goes unnoticed.
-        let mut more = pin!(changes.more.notified());
-        more.as_mut().enable();
-        if let Some(news) = after.and_then(|cursor| changes.after(cursor))
-            && news.is_empty()
+        let mut appended = pin!(changes.appended.notified());
+        appended.as_mut().enable();
+        if let Some(new_changes) = after.and_then(|cursor| changes.after(cursor))
+            && new_changes.is_empty()
         {
             tokio::select! {
                 biased;
                 () = closing.cancelled() => {}
                 // Time that is up is no error: the answer below is then that nothing happened.
-                _ = timeout_at(deadline, more) => {}
+                _ = timeout_at(deadline, appended) => {}
             }
         }
         let cursor = changes.cursor();
         match after.and_then(|cursor| changes.after(cursor)) {
-            Some(news) => Watched { cursor, news: News::Changes(news) },
+            Some(new_changes) => Watched { cursor, news: News::Changes(new_changes) },
             // The cursor was read first: the table is as new or newer.
             None => Watched { cursor, news: News::Table(self.member_infos()) },
         }
@@ -130,18 +130,18 @@ mod tests {
         }
     }
 
-    fn incarnations(changes: &Changes, cursor: WatchCursor) -> Option<Vec<u64>> {
+    fn incarnations(changes: &MembershipChanges, cursor: WatchCursor) -> Option<Vec<u64>> {
         Some(changes.after(cursor)?.iter().map(|it| it.incarnation).collect())
     }
 
     #[test]
-    fn a_cursor_gives_what_came_after_it_and_only_in_its_own_run() {
-        let changes = Changes::new(7);
+    fn cursor_yields_later_changes_of_the_same_run_only() {
+        let changes = MembershipChanges::new(7);
         let start = changes.cursor();
         assert_eq!(incarnations(&changes, start), Some(Vec::new()));
-        changes.note(vec![change(1), change(2)]);
+        changes.record(vec![change(1), change(2)]);
         let middle = changes.cursor();
-        changes.note(vec![change(3)]);
+        changes.record(vec![change(3)]);
         assert_eq!(incarnations(&changes, start), Some(vec![1, 2, 3]));
         assert_eq!(incarnations(&changes, middle), Some(vec![3]));
         assert_eq!(incarnations(&changes, WatchCursor { run: 8, ..middle }), None);
@@ -151,16 +151,16 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_that_is_too_far_behind_is_told_so() {
-        let changes = Changes::new(7);
+    fn cursor_older_than_the_retained_changes_is_unknown() {
+        let changes = MembershipChanges::new(7);
         let start = changes.cursor();
-        for incarnation in 0..=KEPT_MAX as u64 {
-            changes.note(vec![change(incarnation)]);
+        for incarnation in 0..=RETAINED_MAX as u64 {
+            changes.record(vec![change(incarnation)]);
         }
         assert_eq!(incarnations(&changes, start), None);
         let next = WatchCursor { seen: 1, ..start };
-        assert_eq!(incarnations(&changes, next).map(|it| it.len()), Some(KEPT_MAX));
-        assert_eq!(changes.kept().len(), KEPT_MAX);
-        assert_eq!(changes.count(ChangeKind::Up), KEPT_MAX as u64 + 1);
+        assert_eq!(incarnations(&changes, next).map(|it| it.len()), Some(RETAINED_MAX));
+        assert_eq!(changes.retained().len(), RETAINED_MAX);
+        assert_eq!(changes.count(ChangeKind::Up), RETAINED_MAX as u64 + 1);
     }
 }

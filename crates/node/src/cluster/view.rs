@@ -15,20 +15,20 @@ use chinwag_storage::StoreKey;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::chain::survivors::{self, Survivors};
+use super::topology::survivors::{self, Survivors};
 use crate::buckets::Buckets;
-use crate::place::{Place, slot_of};
+use crate::key_location::{KeyLocation, to_replica_group};
 
 /// For so long after its start a member asks those it remembers for what they own, though it has not heard of them yet.
 /// Otherwise it would take them for down, stand in for them with nothing, and answer that there is nothing.
-const TRUSTING: Duration = Duration::from_secs(1);
+const STARTUP_GRACE: Duration = Duration::from_secs(1);
 
 /// One member in the view.
 #[derive(Debug, Clone)]
 pub(crate) struct KnownMember {
     pub(crate) info: MemberInfo,
     /// Nothing was heard of it since this member started.
-    pub(crate) is_remembered: bool,
+    pub(crate) is_unconfirmed: bool,
     /// Another that is believed alive has its address: whoever answers there might be counted as both.
     is_shadowed: bool,
     pub(crate) record: Arc<MemberRecord>,
@@ -36,7 +36,7 @@ pub(crate) struct KnownMember {
 
 /// An immutable snapshot; a new one is made at each change.
 #[derive(Debug, Clone)]
-pub(crate) struct View {
+pub(crate) struct ClusterView {
     /// All that gossip knows of, admitted or not.
     pub(crate) members: BTreeMap<NodeId, KnownMember>,
     pub(crate) configuration: Arc<Configuration>,
@@ -47,46 +47,49 @@ pub(crate) struct View {
     /// The order in which members stand in.
     ring: Arc<Ring>,
     /// Until then, members that are only remembered are taken to be there.
-    trusting_until: Instant,
+    grace_until: Instant,
 }
 
 /// One for each replica of a key: with the usual three, nothing is allocated.
-pub(crate) type Few<T> = SmallVec<[T; 3]>;
+pub(crate) type PerReplica<T> = SmallVec<[T; 3]>;
 
 /// A replica to ask, and for whom it stands in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Target {
+pub(crate) struct ReplicaTarget {
     pub(crate) replica: NodeId,
     pub(crate) hint_for: Option<NodeId>,
 }
 
 /// Whom a request about one key can go to.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Targets {
+pub(crate) struct PreferenceList {
     /// Owners that can be reached, in preference order.
-    pub(crate) primaries: Few<Target>,
+    pub(crate) primaries: PerReplica<ReplicaTarget>,
     /// Fallbacks for the owners that cannot, in order; none for a strict request.
-    pub(crate) stand_ins: Vec<Target>,
+    pub(crate) fallbacks: Vec<ReplicaTarget>,
     /// Owners that nobody stands in for.
-    pub(crate) unserved: Vec<NodeId>,
+    pub(crate) uncovered: Vec<NodeId>,
 }
 
-impl Targets {
+impl PreferenceList {
     /// How many stand-ins may count towards a quorum: only as many as there are primaries too few. While enough primaries can
     /// be reached, reads and writes meet at them.
-    pub(crate) fn stand_ins_counted(&self, quorum: &Quorum) -> usize {
-        quorum.needed.saturating_sub(among(&self.primaries, quorum)).min(among(&self.stand_ins, quorum))
+    pub(crate) fn countable_fallbacks(&self, quorum: &Quorum) -> usize {
+        quorum
+            .needed
+            .saturating_sub(count_in_quorum(&self.primaries, quorum))
+            .min(count_in_quorum(&self.fallbacks, quorum))
     }
 
     /// How many answers can be counted towards a quorum.
     pub(crate) fn countable(&self, quorum: &Quorum) -> usize {
-        among(&self.primaries, quorum) + self.stand_ins_counted(quorum)
+        count_in_quorum(&self.primaries, quorum) + self.countable_fallbacks(quorum)
     }
 }
 
 /// How many of these are among a quorum's owners, or stand in for one.
-pub(crate) fn among(targets: &[Target], quorum: &Quorum) -> usize {
-    targets.iter().filter(|it| quorum.owners.contains(&it.hint_for.unwrap_or(it.replica))).count()
+pub(crate) fn count_in_quorum(targets: &[ReplicaTarget], quorum: &Quorum) -> usize {
+    targets.iter().filter(|target| quorum.owners.contains(&target.hint_for.unwrap_or(target.replica))).count()
 }
 
 /// A configuration's buckets, which were checked before it was decided.
@@ -94,7 +97,7 @@ pub(crate) fn buckets_of(configuration: &Configuration) -> Buckets {
     Buckets::new(configuration.buckets().iter().cloned()).unwrap_or_default()
 }
 
-impl View {
+impl ClusterView {
     /// Of a member that starts now and knows of nobody.
     pub(crate) fn new(configuration: Arc<Configuration>) -> Self {
         let (buckets, ring) = (buckets_of(&configuration), Arc::new(configuration.ring()));
@@ -104,27 +107,27 @@ impl View {
             survivors: Arc::default(),
             buckets,
             ring,
-            trusting_until: Instant::now() + TRUSTING,
+            grace_until: Instant::now() + STARTUP_GRACE,
         }
     }
 
     /// The same under another configuration.
-    pub(crate) fn under(&self, configuration: Arc<Configuration>) -> Self {
+    pub(crate) fn with_configuration(&self, configuration: Arc<Configuration>) -> Self {
         Self {
             members: self.members.clone(),
-            trusting_until: self.trusting_until,
+            grace_until: self.grace_until,
             survivors: Arc::new(survivors::remaining(Survivors::clone(&self.survivors), &configuration)),
             ..Self::new(configuration)
         }
     }
 
     /// The same with what the machine believes now.
-    pub(crate) fn believing(&self, machine: &Membership) -> Self {
+    pub(crate) fn with_membership(&self, membership: &Membership) -> Self {
         let (mut members, mut live_at) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
-        for member in machine.members().filter(|it| it.is_live()) {
+        for member in membership.members().filter(|it| it.is_live()) {
             *live_at.entry(member.record().address).or_default() += 1;
         }
-        for member in machine.members() {
+        for member in membership.members() {
             let record = member.record().clone();
             let info = MemberInfo {
                 name: record.name.to_string(),
@@ -134,11 +137,11 @@ impl View {
                 generation: record.generation.get(),
                 refuses_writes: None,
             };
-            let is_shadowed = member.id() != machine.id()
+            let is_shadowed = member.id() != membership.id()
                 && live_at.get(&record.address).is_some_and(|&live| live > usize::from(member.is_live()));
             members.insert(
                 member.id(),
-                KnownMember { info, is_remembered: member.is_remembered(), is_shadowed, record },
+                KnownMember { info, is_unconfirmed: member.is_remembered(), is_shadowed, record },
             );
         }
         Self { members, ..self.clone() }
@@ -182,23 +185,29 @@ impl View {
     }
 
     /// Where `key`, as a client writes it, lives.
-    pub(crate) fn place(&self, bucket: Option<&str>, key: &Bytes) -> Result<Place, Refusal> {
-        self.buckets()?.place(self.configuration.founding(), bucket, key)
+    pub(crate) fn locate(&self, bucket: Option<&str>, key: &Bytes) -> Result<KeyLocation, Refusal> {
+        self.buckets()?.locate(self.configuration.founding(), bucket, key)
     }
 
-    /// The tree of a key that another member asks about, if that one goes by the same owners, and `owner` is one of them
+    /// The tree of a key that another member asks about, if that one goes by the same owners, and `primary` is one of them
     /// where it is asked as one: it may have taken over another's address.
-    pub(crate) fn agrees_on(&self, key: &StoreKey, fence: Fence, owner: Option<NodeId>) -> Option<TreeId> {
-        let founding = self.configuration.founding();
-        let n = self.buckets.with_id(key.bucket)?.copies(founding.n).get();
-        let tree = TreeId { partition: founding.partitions.of(Position(key.position)).0, n };
-        let agree = self.fence(tree) == fence && owner.is_none_or(|it| self.is_owner(tree, it));
-        (agree || Rule::Refuse.is_off()).then_some(tree)
+    pub(crate) fn group_if_epoch_matches(
+        &self,
+        key: &StoreKey,
+        epoch_tag: Fence,
+        primary: Option<NodeId>,
+    ) -> Option<TreeId> {
+        let parameters = self.configuration.founding();
+        let n = self.buckets.by_id(key.bucket)?.copies(parameters.n).get();
+        let group = TreeId { partition: parameters.partitions.of(Position(key.position)).0, n };
+        let agree =
+            self.epoch_tag(group) == epoch_tag && primary.is_none_or(|node| self.is_primary(group, node));
+        (agree || Rule::Refuse.is_off()).then_some(group)
     }
 
     /// Those that are members or may become so. One that is none and does not run is nobody's concern.
     pub(crate) fn listed(&self) -> impl Iterator<Item = (NodeId, &KnownMember)> {
-        let all = self.members.iter().map(|(id, it)| (*id, it));
+        let all = self.members.iter().map(|(id, member)| (*id, member));
         all.filter(|&(id, _)| self.is_reachable(id) || self.configuration.is_present(id))
     }
 
@@ -209,17 +218,17 @@ impl View {
 
     /// Whether a request to this member is worth sending: it is not believed down, and did not leave.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        self.members.get(&node).is_some_and(|it| match it.info.state {
-            _ if it.is_shadowed => false,
+        self.members.get(&node).is_some_and(|member| match member.info.state {
+            _ if member.is_shadowed => false,
             MemberState::Alive | MemberState::Suspect => true,
-            MemberState::Down => it.is_remembered && Instant::now() < self.trusting_until,
+            MemberState::Down => member.is_unconfirmed && Instant::now() < self.grace_until,
             MemberState::Left => false,
         })
     }
 
     /// Whether the member runs one of these versions of chinwag.
-    pub(crate) fn runs(&self, node: NodeId, versions: &[&str]) -> bool {
-        self.members.get(&node).is_some_and(|it| versions.contains(&&*it.record.version))
+    pub(crate) fn runs_version(&self, node: NodeId, versions: &[&str]) -> bool {
+        self.members.get(&node).is_some_and(|member| versions.contains(&&*member.record.version))
     }
 
     /// Where the member takes requests.
@@ -229,90 +238,98 @@ impl View {
 
     /// The member's name, or its id if it has never been heard of.
     pub(crate) fn name(&self, node: NodeId) -> String {
-        let admitted = self.configuration.members().get(&node).map(|it| &it.name);
-        let name = admitted.or_else(|| Some(&self.members.get(&node)?.record.name));
+        let configured = self.configuration.members().get(&node).map(|it| &it.name);
+        let name = configured.or_else(|| Some(&self.members.get(&node)?.record.name));
         name.map_or_else(|| node.to_string(), |it| it.as_str().to_owned())
     }
 
-    pub(crate) fn placement(&self, tree: TreeId) -> &Placement {
-        self.configuration.placement(slot_of(tree))
+    pub(crate) fn placement(&self, group: TreeId) -> &Placement {
+        self.configuration.placement(to_replica_group(group))
     }
 
-    /// What requests about `tree` carry.
-    pub(crate) fn fence(&self, tree: TreeId) -> Fence {
-        self.configuration.fence(slot_of(tree))
+    /// What requests about `group` carry.
+    pub(crate) fn epoch_tag(&self, group: TreeId) -> Fence {
+        self.configuration.fence(to_replica_group(group))
     }
 
-    /// The members that own the keys of `tree`, in preference order: while it moves the former and the new ones, and
+    /// The members that own the keys of `group`, in preference order: while it moves the former and the new ones, and
     /// never one that was removed.
-    pub(crate) fn owners(&self, tree: TreeId) -> impl Iterator<Item = NodeId> {
-        self.placement(tree).owners().filter(|&it| self.configuration.is_present(it))
+    pub(crate) fn primaries(&self, group: TreeId) -> impl Iterator<Item = NodeId> {
+        self.placement(group).owners().filter(|&it| self.configuration.is_present(it))
     }
 
     /// Who stands in for them, in order.
-    pub(crate) fn fallbacks(&self, tree: TreeId) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn fallbacks(&self, group: TreeId) -> impl Iterator<Item = NodeId> {
         self.ring
-            .order(PartitionId(tree.partition))
+            .order(PartitionId(group.partition))
             .iter()
             .copied()
-            .filter(move |&it| !self.placement(tree).has(it))
+            .filter(move |&node| !self.placement(group).has(node))
     }
 
-    pub(crate) fn is_owner(&self, tree: TreeId, member: NodeId) -> bool {
-        self.placement(tree).has(member) && self.configuration.is_present(member)
+    pub(crate) fn is_primary(&self, group: TreeId, node: NodeId) -> bool {
+        self.placement(group).has(node) && self.configuration.is_present(node)
     }
 
-    /// Whether a member is to have a copy of `tree`: reads may ask a former owner until the move has ended.
-    pub(crate) fn keeps(&self, tree: TreeId, member: NodeId) -> bool {
-        self.is_owner(tree, member)
-            && (!Rule::DropLate.is_off() || self.placement(tree).replicas().contains(&member))
+    /// Whether a member is to have a copy of `group`: reads may ask a former owner until the move has ended.
+    pub(crate) fn must_keep(&self, group: TreeId, node: NodeId) -> bool {
+        self.is_primary(group, node)
+            && (!Rule::DropLate.is_off() || self.placement(group).replicas().contains(&node))
     }
 
-    /// The owners of `tree` that can be reached, those nobody suspects first.
-    pub(crate) fn reachable_owners(&self, tree: TreeId) -> Vec<NodeId> {
+    /// The owners of `group` that can be reached, those nobody suspects first.
+    pub(crate) fn reachable_primaries(&self, group: TreeId) -> Vec<NodeId> {
         let state = |node: &NodeId| self.members.get(node).map(|it| it.info.state);
-        let mut owners: Vec<_> = self.owners(tree).filter(|&it| self.is_reachable(it)).collect();
-        owners.sort_by_key(|it| state(it) == Some(MemberState::Suspect));
-        owners
+        let mut primaries: Vec<_> = self.primaries(group).filter(|&it| self.is_reachable(it)).collect();
+        primaries.sort_by_key(|node| state(node) == Some(MemberState::Suspect));
+        primaries
     }
 
-    /// The owners in `quorums` as they can be reached now, as if only those could be that are `fit` for the request;
+    /// The owners in `quorums` as they can be reached now, as if only those could be that are `is_eligible` for the request;
     /// `sloppy` lets fallbacks stand in.
-    pub(crate) fn targets(
+    pub(crate) fn preference_list(
         &self,
-        tree: TreeId,
+        group: TreeId,
         quorums: &[Option<Quorum>],
         sloppy: bool,
-        fit: impl Fn(NodeId) -> bool,
-    ) -> Targets {
-        let mut targets = Targets::default();
-        let can_serve = |it| self.is_reachable(it) && self.configuration.is_present(it) && fit(it);
-        let mut fallbacks = self.fallbacks(tree).filter(|&it| can_serve(it));
-        let is_asked = |owner: &NodeId| quorums.iter().flatten().any(|it| it.owners.contains(owner));
-        for owner in self.placement(tree).owners().filter(is_asked) {
-            if can_serve(owner) {
-                targets.primaries.push(Target { replica: owner, hint_for: None });
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> PreferenceList {
+        let mut list = PreferenceList::default();
+        let can_serve =
+            |node| self.is_reachable(node) && self.configuration.is_present(node) && is_eligible(node);
+        let mut fallbacks = self.fallbacks(group).filter(|&it| can_serve(it));
+        let is_in_quorum =
+            |primary: &NodeId| quorums.iter().flatten().any(|quorum| quorum.owners.contains(primary));
+        for primary in self.placement(group).owners().filter(is_in_quorum) {
+            if can_serve(primary) {
+                list.primaries.push(ReplicaTarget { replica: primary, hint_for: None });
             } else if let Some(replica) = fallbacks.next().filter(|_| sloppy) {
-                targets.stand_ins.push(Target { replica, hint_for: Some(owner) });
-            } else if self.configuration.is_present(owner) {
-                targets.unserved.push(owner);
+                list.fallbacks.push(ReplicaTarget { replica, hint_for: Some(primary) });
+            } else if self.configuration.is_present(primary) {
+                list.uncovered.push(primary);
             }
         }
-        targets
+        list
     }
 
-    /// Fallbacks for owners that turned out not to be there, one each, beyond those in `asked`.
-    pub(crate) fn further_stand_ins(
+    /// Fallbacks for owners that turned out not to be there, one each, beyond those in `contacted`.
+    pub(crate) fn extra_fallbacks(
         &self,
-        tree: TreeId,
+        group: TreeId,
         missed: &[NodeId],
-        asked: &[Target],
-        fit: impl Fn(NodeId) -> bool,
-    ) -> Vec<Target> {
-        let is_free =
-            |&it: &NodeId| self.is_reachable(it) && fit(it) && !asked.iter().any(|at| at.replica == it);
-        let fallbacks = self.fallbacks(tree).filter(is_free);
-        fallbacks.zip(missed).map(|(replica, &owner)| Target { replica, hint_for: Some(owner) }).collect()
+        contacted: &[ReplicaTarget],
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Vec<ReplicaTarget> {
+        let is_free = |&node: &NodeId| {
+            self.is_reachable(node)
+                && is_eligible(node)
+                && !contacted.iter().any(|target| target.replica == node)
+        };
+        let fallbacks = self.fallbacks(group).filter(is_free);
+        fallbacks
+            .zip(missed)
+            .map(|(replica, &primary)| ReplicaTarget { replica, hint_for: Some(primary) })
+            .collect()
     }
 }
 
@@ -334,15 +351,15 @@ pub(crate) mod tests {
     use crate::config::Config;
 
     /// Five members on a ring of one partition, in the order of their tokens: three owners, two fallbacks.
-    pub(crate) fn view(states: [MemberState; 5]) -> (View, Vec<NodeId>) {
+    pub(crate) fn view(states: [MemberState; 5]) -> (ClusterView, Vec<NodeId>) {
         let names: Vec<Name> = (0..5).map(|i| Name::new(format!("m{i}")).unwrap()).collect();
         let nodes: Vec<NodeId> = names.iter().map(Name::id).collect();
-        let mut founding = Config::new(names[0].clone(), ([127, 0, 0, 1], 1).into()).founding;
-        founding.partitions = Partitions::new(1).unwrap();
+        let mut parameters = Config::new(names[0].clone(), ([127, 0, 0, 1], 1).into()).parameters;
+        parameters.partitions = Partitions::new(1).unwrap();
         // Clockwise from the end of the ring comes its beginning.
         let tokens = (0..).zip(names).map(|(i, name)| (name, Tokens::Explicit(vec![Position(i)])));
         let buckets = [4, 7].map(|n| Bucket { n: Copies::new(n).ok(), ..Bucket::new(format!("n{n}")) });
-        let configuration = Configuration::listed(founding, buckets.into(), tokens);
+        let configuration = Configuration::listed(parameters, buckets.into(), tokens);
         let member = |state| KnownMember {
             info: MemberInfo {
                 name: String::new(),
@@ -352,19 +369,19 @@ pub(crate) mod tests {
                 generation: 1,
                 refuses_writes: None,
             },
-            is_remembered: false,
+            is_unconfirmed: false,
             is_shadowed: false,
             record: record("any", 1, 1),
         };
         let members = nodes.iter().copied().zip(states.map(member)).collect();
-        (View { members, ..View::new(Arc::new(configuration)) }, nodes)
+        (ClusterView { members, ..ClusterView::new(Arc::new(configuration)) }, nodes)
     }
 
-    fn targets(view: &View, tree: TreeId, sloppy: bool) -> Targets {
-        view.targets(tree, &view.placement(tree).write_quorums(2), sloppy, |_| true)
+    fn preference_list(view: &ClusterView, group: TreeId, sloppy: bool) -> PreferenceList {
+        view.preference_list(group, &view.placement(group).write_quorums(2), sloppy, |_| true)
     }
 
-    pub(crate) const ALL: TreeId = TreeId { partition: 0, n: 3 };
+    pub(crate) const GROUP: TreeId = TreeId { partition: 0, n: 3 };
 
     fn record(name: &str, generation: u64, port: u16) -> Arc<MemberRecord> {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
@@ -381,106 +398,107 @@ pub(crate) mod tests {
     }
 
     /// A machine of `a` that remembers `b` as it was.
-    fn machine(config: &Config, b: Arc<MemberRecord>) -> Membership {
+    fn membership(config: &Config, b: Arc<MemberRecord>) -> Membership {
         let settings = chinwag_membership::Config::default().validate().unwrap();
         let me = MemberRecord::clone(&record("a", 1, 1));
         let known = vec![Remembered { record: b, left: false }];
-        Membership::new(settings, me, config.founding.clone(), known, 1, Time::ORIGIN).unwrap()
+        Membership::new(settings, me, config.parameters.clone(), known, 1, Time::ORIGIN).unwrap()
     }
 
     #[test]
-    fn fallbacks_stand_in_for_unreachable_owners_in_order_each_once() {
+    fn each_fallback_replaces_one_unreachable_primary_in_ring_order() {
         use MemberState::{Alive, Down, Left, Suspect};
         let (view, nodes) = view([Suspect, Down, Left, Alive, Alive]);
-        let target = |replica: usize, hint_for: Option<usize>| Target {
+        let target = |replica: usize, hint_for: Option<usize>| ReplicaTarget {
             replica: nodes[replica],
             hint_for: hint_for.map(|it| nodes[it]),
         };
-        let sloppy = targets(&view, ALL, true);
+        let sloppy = preference_list(&view, GROUP, true);
         assert_eq!(sloppy.primaries[..], [target(0, None)]);
-        assert_eq!(sloppy.stand_ins, [target(3, Some(1)), target(4, Some(2))]);
-        assert_eq!(sloppy.unserved, []);
-        let strict = targets(&view, ALL, false);
+        assert_eq!(sloppy.fallbacks, [target(3, Some(1)), target(4, Some(2))]);
+        assert_eq!(sloppy.uncovered, []);
+        let strict = preference_list(&view, GROUP, false);
         assert_eq!(
-            (strict.primaries.to_vec(), strict.unserved),
+            (strict.primaries.to_vec(), strict.uncovered),
             (vec![target(0, None)], vec![nodes[1], nodes[2]])
         );
-        assert_eq!(strict.stand_ins, []);
+        assert_eq!(strict.fallbacks, []);
     }
 
     #[test]
-    fn fallbacks_that_were_not_asked_yet_stand_in_for_owners_that_did_not_answer() {
+    fn unused_fallbacks_replace_primaries_that_did_not_respond() {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
-        let asked = targets(&view, ALL, true);
-        let asked = [asked.primaries.to_vec(), asked.stand_ins].concat();
-        let further = view.further_stand_ins(ALL, &[nodes[2], nodes[0]], &asked, |_| true);
-        assert_eq!(further, [Target { replica: nodes[4], hint_for: Some(nodes[2]) }]);
-        assert_eq!(view.further_stand_ins(ALL, &[nodes[2]], &asked, |it| it != nodes[4]), []);
+        let contacted = preference_list(&view, GROUP, true);
+        let contacted = [contacted.primaries.to_vec(), contacted.fallbacks].concat();
+        let extra = view.extra_fallbacks(GROUP, &[nodes[2], nodes[0]], &contacted, |_| true);
+        assert_eq!(extra, [ReplicaTarget { replica: nodes[4], hint_for: Some(nodes[2]) }]);
+        assert_eq!(view.extra_fallbacks(GROUP, &[nodes[2]], &contacted, |node| node != nodes[4]), []);
     }
 
     #[test]
-    fn stand_ins_count_only_where_primaries_are_too_few() {
+    fn fallbacks_count_only_when_primaries_cannot_form_a_quorum() {
         use MemberState::{Alive, Down};
         let (view, _) = view([Alive, Alive, Down, Alive, Alive]);
-        let targets = targets(&view, ALL, true);
+        let list = preference_list(&view, GROUP, true);
         let counted = |needed| {
-            let quorum = view.placement(ALL).read_quorum(needed);
-            (targets.stand_ins_counted(&quorum), targets.countable(&quorum))
+            let quorum = view.placement(GROUP).read_quorum(needed);
+            (list.countable_fallbacks(&quorum), list.countable(&quorum))
         };
         assert_eq!([counted(1), counted(2), counted(3)], [(0, 2), (0, 2), (1, 3)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn members_that_are_only_remembered_are_asked_at_first() {
+    async fn persisted_members_are_reachable_during_startup_grace() {
         let config = Config::new(Name::new("a").unwrap(), SocketAddr::from(([127, 0, 0, 1], 1)));
-        let machine = machine(&config, record("b", 1, 2));
+        let membership = membership(&config, record("b", 1, 2));
         let b = Name::new("b").unwrap().id();
-        let view = View::new(Arc::new(Configuration::none(config.founding))).believing(&machine);
+        let view =
+            ClusterView::new(Arc::new(Configuration::none(config.parameters))).with_membership(&membership);
         assert_eq!(view.members[&b].info.state, MemberState::Down);
         assert!(view.is_reachable(b));
-        tokio::time::advance(TRUSTING).await;
-        assert!(!view.is_reachable(b) && !view.believing(&machine).is_reachable(b));
+        tokio::time::advance(STARTUP_GRACE).await;
+        assert!(!view.is_reachable(b) && !view.with_membership(&membership).is_reachable(b));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_taken_for_the_member_whose_address_it_has() {
+    async fn node_is_not_mistaken_for_a_member_with_the_same_address() {
         let config = Config::new(Name::new("a").unwrap(), SocketAddr::from(([127, 0, 0, 1], 1)));
         let (view, nodes) = view([MemberState::Alive; 5]);
-        let both_here = view.believing(&machine(&config, record("b", 1, 1)));
-        assert_eq!(Vec::from_iter(both_here.reachable()), [config.name.id()]);
-        let key = view.place(None, &Bytes::from_static(b"key")).unwrap().key;
+        let shared_address = view.with_membership(&membership(&config, record("b", 1, 1)));
+        assert_eq!(Vec::from_iter(shared_address.reachable()), [config.name.id()]);
+        let key = view.locate(None, &Bytes::from_static(b"key")).unwrap().key;
         assert_eq!(
-            [0, 3].map(|it| view.agrees_on(&key, view.fence(ALL), Some(nodes[it]))),
-            [Some(ALL), None]
+            [0, 3].map(|index| view.group_if_epoch_matches(&key, view.epoch_tag(GROUP), Some(nodes[index]))),
+            [Some(GROUP), None]
         );
     }
 
     #[test]
-    fn owners_that_no_fallback_can_stand_in_for_are_named() {
+    fn primaries_without_fallback_are_listed_as_uncovered() {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Down, Down, Alive, Down, Alive]);
-        let targets = targets(&view, ALL, true);
-        assert_eq!(targets.unserved, [nodes[1]]);
-        assert_eq!((targets.primaries.len(), targets.stand_ins.len()), (1, 1));
+        let list = preference_list(&view, GROUP, true);
+        assert_eq!(list.uncovered, [nodes[1]]);
+        assert_eq!((list.primaries.len(), list.fallbacks.len()), (1, 1));
     }
 
     #[test]
-    fn a_bucket_with_more_copies_has_more_owners_and_fewer_fallbacks() {
+    fn higher_replication_factor_gives_more_primaries_and_fewer_fallbacks() {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
-        let four = TreeId { n: 4, ..ALL };
-        assert_eq!(Vec::from_iter(view.owners(four)), nodes[..4]);
+        let four = TreeId { n: 4, ..GROUP };
+        assert_eq!(Vec::from_iter(view.primaries(four)), nodes[..4]);
         assert_eq!(Vec::from_iter(view.fallbacks(four)), nodes[4..]);
-        assert!(view.is_owner(four, nodes[3]) && !view.is_owner(ALL, nodes[3]));
-        assert_eq!(targets(&view, four, true).stand_ins[0].replica, nodes[4]);
-        assert_eq!(view.owners(TreeId { n: 7, ..ALL }).count(), 5, "no more than there are");
+        assert!(view.is_primary(four, nodes[3]) && !view.is_primary(GROUP, nodes[3]));
+        assert_eq!(preference_list(&view, four, true).fallbacks[0].replica, nodes[4]);
+        assert_eq!(view.primaries(TreeId { n: 7, ..GROUP }).count(), 5, "no more than there are");
     }
 
     #[test]
-    fn suspects_are_asked_to_coordinate_last() {
+    fn suspected_primaries_are_ordered_last() {
         use MemberState::{Alive, Down, Suspect};
         let (view, nodes) = view([Suspect, Alive, Alive, Alive, Down]);
-        assert_eq!(view.reachable_owners(ALL), [nodes[1], nodes[2], nodes[0]]);
+        assert_eq!(view.reachable_primaries(GROUP), [nodes[1], nodes[2], nodes[0]]);
     }
 }

@@ -17,90 +17,107 @@ use chinwag_storage::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::clocks::Told;
+use crate::cluster_time::TimeResponse;
 
-/// A request from one member to another. One with a `fence` is served only by who goes by the same owners.
+/// A request from one member to another. One with a `epoch_tag` is served only by who goes by the same owners.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum MemberRequest {
-    /// What do you hold of this key, hints for others included? `seen` is the element of the record that the asker holds. `trace` is
+pub(crate) enum PeerRequest {
+    /// What do you hold of this key, hints for others included? `known_hash` is the element of the record that the asker holds. `trace` is
     /// the number of the client's request, if an instrument follows it.
-    Read { key: StoreKey, fence: Fence, reading: Reading, seen: Option<Element>, trace: Option<u64> },
+    Read {
+        key: StoreKey,
+        epoch_tag: Fence,
+        options: ReadOptions,
+        known_hash: Option<Element>,
+        trace: Option<u64>,
+    },
     /// Take in `state`; for an absent primary, keep it as a hint until that one is back. `trace` as in `Read`.
-    Write { key: StoreKey, fence: Fence, state: Arc<KeyState>, hint_for: Option<NodeId>, trace: Option<u64> },
+    Write {
+        key: StoreKey,
+        epoch_tag: Fence,
+        state: Arc<KeyState>,
+        hint_for: Option<NodeId>,
+        trace: Option<u64>,
+    },
     /// Coordinate this put: you are a replica of the key and I am not.
     Coordinate(ForwardedPut, Fence),
     /// One push/pull of the membership protocol.
     Membership(Bytes),
     /// Which of these trees differ from yours? Those that do not tell each what the other has seen.
-    Compare { from: NodeId, fence: Fence, roots: Roots },
+    CompareRoots { from: NodeId, epoch_tag: Fence, roots: Roots },
     /// You said that you take no writes: do you now?
-    Admit,
+    CheckWritable,
     /// What time is it?
     Time,
     /// This is my newest configuration, whole if you lack it. Which is yours, and how do you stand?
-    Greet { version: Version, configuration: Option<Arc<Configuration>> },
+    SyncConfiguration { version: Version, configuration: Option<Arc<Configuration>> },
     /// Vote on the configuration that follows this one, if you are `voter`: an address may have changed hands.
-    Vote { voter: NodeId, after: Version, ask: Ask<Arc<Configuration>> },
+    Vote { voter: NodeId, after: Version, request: Ask<Arc<Configuration>> },
     /// How much do you hold?
-    Sizes,
+    StorageUsage,
     /// What have you seen of these actors, if you are `member`?
-    Clocks { member: NodeId, fence: Fence, actors: Vec<(TreeId, Actor)> },
+    ReplicaClocks { member: NodeId, epoch_tag: Fence, actors: Vec<(TreeId, Actor)> },
     /// These versions are lost, and so is any configuration up to this one that you lack: let no session wait for them.
-    GiveUp { versions: TreeClocks, epoch: Epoch },
+    AbandonVersions { versions: TreeClocks, epoch: Epoch },
     /// Answer this as an acceptor of the register.
-    Register { key: RegisterKey, fence: Fence, ask: register::Ask },
+    Register { key: RegisterKey, epoch_tag: Fence, request: register::Ask },
     /// What do you hold of a tree's registers beyond this place, if you are `member`?
-    Fetch { member: NodeId, tree: TreeId, fence: Fence, after: Option<Bytes> },
+    FetchRegisters { member: NodeId, group: TreeId, epoch_tag: Fence, after: Option<Bytes> },
     /// An operator lets the registers of these slots go on from whatever copies are left.
     Salvage(Vec<Slot>),
-    /// This directory had `found` at its start, and has `mark` now. Have you known it to be further?
-    Mark { member: NodeId, identity: Identity, found: Mark, mark: Mark },
+    /// This directory had `at_startup` at its start, and has `watermark` now. Have you known it to be further?
+    VoteWatermark {
+        member: NodeId,
+        storage_id: Identity,
+        at_startup: VoteWatermark,
+        watermark: VoteWatermark,
+    },
     /// How stale were your answers?
     Staleness,
     /// Answer this of a bucket, if you are `member`.
-    Scan { member: NodeId, fence: Fence, bucket: String, scan: Scan },
+    Scan { member: NodeId, epoch_tag: Fence, bucket: String, scan: ScanRequest },
     /// My journal of this bucket has grown since you read it.
-    JournalGrew(BucketId),
+    ChangeLogGrew(BucketId),
     /// As a `Write` to an owner, without the siblings that you should have already.
-    Add { key: StoreKey, fence: Fence, delta: Box<Delta>, trace: Option<u64> },
+    WriteDelta { key: StoreKey, epoch_tag: Fence, delta: Box<Delta>, trace: Option<u64> },
     /// Requests the node's [`Settings`]. Since version 0.2.0.
     Settings,
 }
 
-impl MemberRequest {
+impl PeerRequest {
     /// The key whose state it reads or writes.
     pub(crate) const fn key(&self) -> Option<&StoreKey> {
         match self {
-            Self::Read { key, .. } | Self::Write { key, .. } | Self::Add { key, .. } => Some(key),
+            Self::Read { key, .. } | Self::Write { key, .. } | Self::WriteDelta { key, .. } => Some(key),
             _ => None,
         }
     }
 
     /// Whether it is about a key or a register, and no housekeeping.
-    pub(crate) const fn is_for_data(&self) -> bool {
+    pub(crate) const fn is_foreground(&self) -> bool {
         self.key().is_some() || matches!(self, Self::Coordinate(..) | Self::Register { .. })
     }
 }
 
 /// A question about many keys, as they are stored.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum Scan {
+pub(crate) enum ScanRequest {
     /// Which have a value?
     Index { prefix: Bytes, after: Bytes, limit: usize },
     /// Which have changed? Tell `reader` once there is more.
-    Journal { keys: Keys, after: Option<Offset>, reader: NodeId },
+    ChangeLog { keys: Keys, after: Option<Offset>, reader: NodeId },
 }
 
-/// The answer to a [`Scan`].
+/// The answer to a [`ScanRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum Scanned {
+pub(crate) enum ScanResponse {
     Index(IndexPage),
-    Journal(Excerpt),
+    ChangeLog(Excerpt),
 }
 
 /// How far a data directory has come in voting on registers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct VoteWatermark {
     /// The start in which it was made.
     pub(crate) generation: u64,
     /// Goes up soon after any vote.
@@ -109,29 +126,29 @@ pub(crate) struct Mark {
 
 /// Some of what a member holds of a tree's registers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Fetched {
-    pub(crate) seat: Seat,
+pub(crate) struct FetchRegistersResponse {
+    pub(crate) status: Seat,
     pub(crate) page: RegisterPage<register::Record>,
-    pub(crate) floor: register::Floor,
+    pub(crate) gc_watermark: register::Floor,
 }
 
 /// On what terms a replica is read.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct Reading {
+pub(crate) struct ReadOptions {
     /// Owners alone count, and only those that know their ring to be the newest.
     pub(crate) is_strict: bool,
     /// An owner is to tell what it holds itself, and the clock of the key's tree.
-    pub(crate) is_of_session: bool,
+    pub(crate) is_session_read: bool,
     /// The session has asked in vain before: the owner is to fetch what the others have.
-    pub(crate) pulls: bool,
+    pub(crate) requests_repair: bool,
 }
 
 /// What a member has seen of some actors.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Clocks {
+pub(crate) struct ReplicaClocksResponse {
     pub(crate) seen: TreeClocks,
     /// Whether it surely has nothing else of them, not as a hint either.
-    pub(crate) is_all: bool,
+    pub(crate) is_complete: bool,
 }
 
 /// A put on its way to a replica that coordinates it.
@@ -151,74 +168,74 @@ pub(crate) struct ForwardedPut {
     pub(crate) session: Option<WireToken>,
 }
 
-/// The answer to a [`MemberRequest`].
+/// The answer to a [`PeerRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum MemberResponse {
+pub(crate) enum PeerResponse {
     /// To `Read`: the whole state; without siblings if nothing is held, and then with all that is over in its context.
     State(Arc<KeyState>),
     /// To `Read`: the same as the asker.
     Same,
-    /// To `Write`: it is as durable as this member is configured to make it. To `Admit`: writes are taken. To `GiveUp`,
-    /// `Salvage` and `JournalGrew`.
+    /// To `Write`: it is as durable as this member is configured to make it. To `CheckWritable`: writes are taken. To `AbandonVersions`,
+    /// `Salvage` and `ChangeLogGrew`.
     Stored,
     /// To `Coordinate`.
     Coordinated(Result<Written, Refusal>),
     /// To `Membership`.
     Membership(Bytes),
-    /// To `Compare`: the trees that differ, and those of which this member cannot say what it held at the cut, or neither owns
+    /// To `CompareRoots`: the trees that differ, and those of which this member cannot say what it held at the cut, or neither owns
     /// nor holds anything. The others are equal.
-    Compared { differing: Vec<TreeId>, unsure: Vec<TreeId> },
-    /// To `Compare`: writes of after this cut may still be on their way to this member. Ask again as of it.
-    Earlier(Cut),
+    RootsCompared { differing: Vec<TreeId>, unknown: Vec<TreeId> },
+    /// To `CompareRoots`: writes of after this cut may still be on their way to this member. Ask again as of it.
+    EarlierCutoff(Cut),
     /// It could not be done, for a person to read.
     Failed(String),
-    /// To `Write`, `Coordinate` and `Admit`: the disk is full, nothing was changed, and nothing will be until there is
+    /// To `Write`, `Coordinate` and `CheckWritable`: the disk is full, nothing was changed, and nothing will be until there is
     /// space. For a person to read.
     NoSpace(String),
     /// To `Time`.
-    Time(Told),
+    Time(TimeResponse),
     /// To what has a fence, and to `Vote`: this member goes by another configuration. Nothing counts; greet it and ask anew.
-    OtherEpoch,
+    EpochMismatch,
     /// To `Read`: what an owner holds whose copy is not complete.
     Incomplete(Arc<KeyState>),
-    /// To `Greet`, with the configuration if the asker may lack it.
-    Greeted { member: NodeId, report: Box<Report>, configuration: Option<Arc<Configuration>> },
+    /// To `SyncConfiguration`, with the configuration if the asker may lack it.
+    ConfigurationSynced { member: NodeId, report: Box<Report>, configuration: Option<Arc<Configuration>> },
     /// To `Vote`.
     Voted(Answer<Arc<Configuration>>),
-    /// To `Sizes`.
-    Sizes(Sizes),
+    /// To `StorageUsage`.
+    StorageUsage(StorageUsage),
     /// To the `Read` of a session, from a complete copy: the state unless it is the asker's, and the clock of its tree.
-    Vouched(Option<Arc<KeyState>>, Causal),
-    /// To `Clocks`.
-    Clocks(Clocks),
+    StateWithClock(Option<Arc<KeyState>>, Causal),
+    /// To `ReplicaClocks`.
+    ReplicaClocks(ReplicaClocksResponse),
     /// To `Register`, from the acceptor with this number.
-    Register { acceptor: u8, answer: register::Answer },
-    /// To `Fetch`.
-    Fetched(Box<Fetched>),
-    /// To `Mark`.
+    Register { acceptor: u8, response: register::Answer },
+    /// To `FetchRegisters`.
+    RegistersFetched(Box<FetchRegistersResponse>),
+    /// To `VoteWatermark`.
     RolledBack(bool),
     /// To `Staleness`.
     Staleness(Vec<StaleReads>),
-    /// To `Scan`, with the partitions of which its copy is not complete.
-    Scanned(Box<Scanned>, Vec<u16>),
-    /// To `Add`: this member lacks some of the other siblings. Nothing was changed.
-    NeedsAll,
+    /// To `ScanRequest`, with the partitions of which its copy is not complete.
+    Scanned(Box<ScanResponse>, Vec<u16>),
+    /// To `WriteDelta`: this member lacks some of the other siblings. Nothing was changed.
+    NeedFullState,
     /// To `Settings`.
-    Settings(Settings),
+    Settings(NodeSettings),
 }
 
 /// The settings that should be equal on all nodes: the name of each flag, and its value as text.
-pub(crate) type Settings = BTreeMap<String, String>;
+pub(crate) type NodeSettings = BTreeMap<String, String>;
 
-impl MemberResponse {
-    pub(crate) fn failed(why: &str) -> Self {
-        Self::Failed(why.to_owned())
+impl PeerResponse {
+    pub(crate) fn failed(reason: &str) -> Self {
+        Self::Failed(reason.to_owned())
     }
 }
 
 /// How much a member holds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Sizes {
+pub(crate) struct StorageUsage {
     /// Of each tree that has any.
     pub(crate) keys: Vec<(TreeId, u64)>,
     /// Of a key with its values: the mean of a sample.
@@ -230,9 +247,9 @@ pub(crate) struct Sizes {
 pub(crate) enum ExchangeFrame {
     /// The initiator's first word: who it is, which tree, as of which cut, the tree's clock as it stands, and what of
     /// that is younger than the cut.
-    Open { from: NodeId, tree: TreeId, fence: Fence, cut: Cut, clock: Causal, young: Causal },
+    Open { from: NodeId, group: TreeId, epoch_tag: Fence, cutoff: Cut, clock: Causal, recent_dots: Causal },
     /// The responder's first word: its clock as it stands, and what of that is younger than the cut.
-    Accepted { clock: Causal, young: Causal },
+    Accepted { clock: Causal, recent_dots: Causal },
     /// The responder is in another exchange; ask again later.
     Busy,
     /// A step of the tree exchange, either way.
@@ -240,20 +257,20 @@ pub(crate) enum ExchangeFrame {
     /// Whole states for the other side to take in, as `repair/page.rs` packs them.
     States(Bytes),
     /// That was a page of what is offered. The other side answers with what it does not hold alike of it: any number of
-    /// `States` and `Gone`, then `Answered`.
-    Offered,
+    /// `States` and `Purged`, then `EndOfResponse`.
+    EndOfOffer,
     /// Keys that were offered and of which nothing is left here.
-    Gone(Vec<StoreKey>),
+    Purged(Vec<StoreKey>),
     /// The end of an answer.
-    Answered,
+    EndOfResponse,
     /// That was all that this side offers; it is the other's turn. Instead of positions the responder is to offer all it
     /// holds, if the initiator lacks most of that.
-    Over { everything: bool },
+    EndOfTurn { everything: bool },
     /// All that was found was swapped. Said by both; if the exchange was whole, each now takes in the other's clock.
-    Complete { is_whole: bool },
+    Finished { is_complete: bool },
     /// Many keys share this position, and some of them differ. What follows of `Tree` is an exchange over these keys alone,
     /// opened by who says this, before it offers what it found there.
-    Place(#[serde(with = "postcard::fixint::le")] u128),
+    Collision(#[serde(with = "postcard::fixint::le")] u128),
 }
 
 #[cfg(test)]
@@ -265,10 +282,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_message_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let bytes = [&[PROTOCOL_VERSION], &bytes[..]].concat();
-            decode::<MemberRequest>(&bytes).ok();
-            decode::<MemberResponse>(&bytes).ok();
+            decode::<PeerRequest>(&bytes).ok();
+            decode::<PeerResponse>(&bytes).ok();
             decode::<ExchangeFrame>(&bytes).ok();
         }
     }

@@ -19,16 +19,16 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::{sleep, timeout};
 
-use super::Repair;
-use super::exchange::{ExchangeError, Swapped};
-use super::tending;
-use crate::cluster::view::View;
-use crate::cluster::wire::MemberResponse;
-use crate::cluster::{Compared, MEMBER_TIMEOUT};
-use crate::place::tree_of;
+use super::RepairService;
+use super::exchange::{ExchangeError, ExchangeOutcome};
+use super::scrubber;
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::PeerResponse;
+use crate::cluster::{PEER_TIMEOUT, RootComparison};
+use crate::key_location::to_tree_id;
 
 /// Exchanges over different trees that run side by side, with the one partner of a round.
-pub(crate) const EXCHANGES_AT_ONCE: usize = 8;
+pub(crate) const CONCURRENT_EXCHANGES_MAX: usize = 8;
 /// A member that is in another round is asked again after this long, for a while.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 const BUSY_RETRIES: u32 = 50;
@@ -37,7 +37,7 @@ const BUSY_RETRIES: u32 = 50;
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A version that is younger may still be on its way to some replica: no write and no hint that is not late takes longer.
-const GRACE_MILLIS: u64 = 5_000;
+const IN_FLIGHT_GRACE_MS: u64 = 5_000;
 
 /// Records of expired values are removed this long after they expired: what one member's clock has removed is over for
 /// all, so that a clock ahead by less ends no value early.
@@ -45,30 +45,30 @@ const EXPIRY_GRACE: Duration = Duration::from_secs(60);
 
 /// Runs rounds until this member stops: with one that is owed a write for which no hint could be kept, or with a random
 /// one.
-pub(crate) async fn run(repair: Arc<Repair>) {
-    let (Some(interval), ambient) = (repair.config.repairs.anti_entropy, &repair.ambient) else { return };
+pub(crate) async fn run(repair: Arc<RepairService>) {
+    let (Some(interval), context) = (repair.config.repair.anti_entropy, &repair.context) else { return };
     loop {
-        let pause = ambient.draw(|rng| interval.mul_f64(rng.random_range(0.5..1.5)));
-        let Some(()) = ambient.unless_stopped(sleep(pause)).await else { return };
-        let (mut partners, view) = (partners(&repair), repair.cluster.view());
-        partners.retain(|&it| !repair.cluster.is_in_doubt(&view, it));
-        let owed = repair.replica.first_owed(&partners);
-        let partner = owed.or_else(|| ambient.draw(|rng| partners.choose(rng).copied()));
-        let Some(partner) = partner else { continue };
-        let Some(()) = ambient.unless_stopped(background_round(&repair, partner)).await else { return };
+        let pause = context.with_rng(|rng| interval.mul_f64(rng.random_range(0.5..1.5)));
+        let Some(()) = context.run_until_cancelled(sleep(pause)).await else { return };
+        let (mut peers, view) = (repair_peers(&repair), repair.cluster.view());
+        peers.retain(|&peer| !repair.cluster.is_connection_failing(&view, peer));
+        let behind = repair.replica.first_with_missed_writes(&peers);
+        let peer = behind.or_else(|| context.with_rng(|rng| peers.choose(rng).copied()));
+        let Some(peer) = peer else { continue };
+        let Some(()) = context.run_until_cancelled(background_round(&repair, peer)).await else { return };
     }
 }
 
-async fn background_round(repair: &Repair, partner: NodeId) {
-    let name = repair.cluster.view().name(partner);
+async fn background_round(repair: &RepairService, peer: NodeId) {
+    let name = repair.cluster.view().name(peer);
     let mut report = RepairReport::default();
-    let cut = background_cut(repair);
-    let trees = shared_trees(repair, partner);
-    match round(repair, partner, cut, &trees, &mut report).await {
-        Ok(()) => repair.replica.no_longer_owes(partner),
+    let cutoff = background_cutoff(repair);
+    let groups = shared_groups(repair, peer);
+    match run_round(repair, peer, cutoff, &groups, &mut report).await {
+        Ok(()) => repair.replica.clear_missed_writes(peer),
         Err(reason) => tracing::debug!(member = %name, %reason, "round of anti-entropy broke off"),
     }
-    purge(repair).await;
+    purge_tombstones(repair).await;
     if report.keys_sent + report.keys_received > 0 {
         let RepairReport { keys_sent, keys_received, partitions_differed, .. } = report;
         tracing::info!(member = %name, partitions_differed, keys_sent, keys_received, "anti-entropy repaired");
@@ -77,7 +77,7 @@ async fn background_round(repair: &Repair, partner: NodeId) {
 
 /// One round with each member that may hold what this one lacks, or with the one that is named, over everything, however
 /// young. Those that are not there are reported: what they alone hold is missing.
-pub(crate) async fn repair(repair: &Repair, scope: &RepairScope) -> Result<RepairReport, Refusal> {
+pub(crate) async fn repair(repair: &RepairService, scope: &RepairScope) -> Result<RepairReport, Refusal> {
     let view = repair.cluster.view();
     if !view.configuration.is_present(repair.cluster.me) {
         return Err(Refusal::unavailable(
@@ -87,45 +87,46 @@ pub(crate) async fn repair(repair: &Repair, scope: &RepairScope) -> Result<Repai
     let mut others: Vec<NodeId> =
         view.configuration.present().filter(|&it| it != repair.cluster.me).collect();
     if let Some(name) = &scope.with {
-        others.retain(|&it| view.name(it) == *name);
+        others.retain(|&peer| view.name(peer) == *name);
         if others.is_empty() {
             return Err(Refusal::invalid(format!("there is no other member named {name}")));
         }
     }
-    let count = repair.config.founding.partitions.count();
-    let is_off = |&(first, last): &(u16, u16)| first > last || u32::from(last) >= count;
-    if let Some((first, last)) = scope.partitions.filter(is_off) {
+    let count = repair.config.parameters.partitions.count();
+    let is_out_of_range = |&(first, last): &(u16, u16)| first > last || u32::from(last) >= count;
+    if let Some((first, last)) = scope.partitions.filter(is_out_of_range) {
         return Err(Refusal::invalid(format!(
             "there are no partitions {first} to {last}: there are {count}, from 0"
         )));
     }
-    if let Err(error) = tending::mend(repair).await {
+    if let Err(error) = scrubber::rebuild_dirty_leaves(repair).await {
         return Err(Refusal::internal(error.to_string()));
     }
-    let in_scope =
-        |tree: &TreeId| scope.partitions.is_none_or(|(first, last)| (first..=last).contains(&tree.partition));
-    let shared = |other| (other, Vec::from_iter(shared_trees(repair, other).into_iter().filter(in_scope)));
-    let peers: Vec<_> = others.into_iter().map(shared).filter(|(_, trees)| !trees.is_empty()).collect();
+    let in_scope = |group: &TreeId| {
+        scope.partitions.is_none_or(|(first, last)| (first..=last).contains(&group.partition))
+    };
+    let shared = |other| (other, Vec::from_iter(shared_groups(repair, other).into_iter().filter(in_scope)));
+    let peers: Vec<_> = others.into_iter().map(shared).filter(|(_, groups)| !groups.is_empty()).collect();
     // Rounds run one at a time, so an unreachable peer must not get one.
     let pings = join_all(peers.iter().map(|(other, _)| check_reachable(repair, *other))).await;
     let mut report = RepairReport::default();
-    for ((other, trees), ping) in peers.into_iter().zip(pings) {
+    for ((other, groups), ping) in peers.into_iter().zip(pings) {
         let compared = match ping {
-            Ok(()) => round(repair, other, Cut::NONE, &trees, &mut report).await,
+            Ok(()) => run_round(repair, other, Cut::NONE, &groups, &mut report).await,
             Err(reason) => Err(reason),
         };
         if let Err(reason) = compared {
-            let partitions: BTreeSet<u16> = trees.iter().map(|tree| tree.partition).collect();
+            let partitions: BTreeSet<u16> = groups.iter().map(|group| group.partition).collect();
             let (member, partitions) = (repair.cluster.view().name(other), partitions.len() as u64);
             report.failed.push(NotCompared { member, partitions, reason });
         }
     }
-    purge(repair).await;
+    purge_tombstones(repair).await;
     Ok(report)
 }
 
 /// Fails with the reason if `peer` is down, or if it does not respond to this node.
-async fn check_reachable(repair: &Repair, peer: NodeId) -> Result<(), String> {
+async fn check_reachable(repair: &RepairService, peer: NodeId) -> Result<(), String> {
     if let Some(reason) = why_unreachable(&repair.cluster.view(), peer) {
         return Err(reason.to_owned());
     }
@@ -135,11 +136,11 @@ async fn check_reachable(repair: &Repair, peer: NodeId) -> Result<(), String> {
     }
 }
 
-fn why_unreachable(view: &View, member: NodeId) -> Option<&'static str> {
-    if view.is_reachable(member) {
+fn why_unreachable(view: &ClusterView, peer: NodeId) -> Option<&'static str> {
+    if view.is_reachable(peer) {
         return None;
     }
-    Some(match view.members.get(&member).map(|it| it.info.state) {
+    Some(match view.members.get(&peer).map(|it| it.info.state) {
         Some(MemberState::Left) => "it has left",
         Some(MemberState::Alive | MemberState::Suspect | MemberState::Down) => "it is down",
         None => "it was never met",
@@ -147,125 +148,137 @@ fn why_unreachable(view: &View, member: NodeId) -> Option<&'static str> {
 }
 
 /// Answers which of another member's trees differ from this one's, once what it says of this one is durable.
-pub(crate) async fn compare(repair: &Repair, from: NodeId, fence: Fence, roots: &Roots) -> MemberResponse {
-    if fence != repair.cluster.view().configuration.version().fence() && !Rule::FillSealed.is_off() {
-        return MemberResponse::OtherEpoch;
+pub(crate) async fn handle_compare_roots(
+    repair: &RepairService,
+    from: NodeId,
+    epoch_tag: Fence,
+    roots: &Roots,
+) -> PeerResponse {
+    if epoch_tag != repair.cluster.view().configuration.version().fence() && !Rule::FillSealed.is_off() {
+        return PeerResponse::EpochMismatch;
     }
-    let (cut, latest) = (roots.cut(), background_cut(repair));
-    if cut != Cut::NONE && latest < cut {
-        return MemberResponse::Earlier(latest);
+    let (cutoff, latest) = (roots.cut(), background_cutoff(repair));
+    if cutoff != Cut::NONE && latest < cutoff {
+        return PeerResponse::EarlierCutoff(latest);
     }
     // Whoever asks for everything waits for it; in the background what is not sure yet is left to the next round.
-    if cut == Cut::NONE
-        && let Err(error) = tending::mend(repair).await
+    if cutoff == Cut::NONE
+        && let Err(error) = scrubber::rebuild_dirty_leaves(repair).await
     {
-        return MemberResponse::Failed(error.to_string());
+        return PeerResponse::Failed(error.to_string());
     }
-    let mut seen = Seen::new(repair);
+    let mut compared_clocks = ComparedClocks::new(repair);
     let view = repair.cluster.view();
-    let (mut known, mut unsure) = (Vec::new(), Vec::new());
-    let compared = roots.differing(repair.exchanges.tree_key.id(), |tree| {
-        let root =
-            if view.is_owner(tree, repair.cluster.me) { repair.root(tree, cut, &mut seen) } else { None };
-        if root.is_some() { &mut known } else { &mut unsure }.push(tree);
+    let (mut known, mut unknown) = (Vec::new(), Vec::new());
+    let compared = roots.differing(repair.exchanges.tree_key.id(), |group| {
+        let root = if view.is_primary(group, repair.cluster.me) {
+            repair.root(group, cutoff, &mut compared_clocks)
+        } else {
+            None
+        };
+        if root.is_some() { &mut known } else { &mut unknown }.push(group);
         root
     });
     let differing = match compared {
         Ok(differing) => differing,
-        Err(mismatch) => return MemberResponse::Failed(mismatch.to_string()),
+        Err(mismatch) => return PeerResponse::Failed(mismatch.to_string()),
     };
     if let Err(error) = repair.store.barrier().await {
-        return MemberResponse::Failed(error.to_string());
+        return PeerResponse::Failed(error.to_string());
     }
-    repair.pairs.compared(from, &known, &differing);
-    seen.by(repair, from, &differing);
-    MemberResponse::Compared { differing, unsure }
+    repair.exchange_status.record_comparison(from, &known, &differing);
+    compared_clocks.record_for_peer(repair, from, &differing);
+    PeerResponse::RootsCompared { differing, unknown }
 }
 
 /// Reachable members with which some partition is to be compared.
-fn partners(repair: &Repair) -> Vec<NodeId> {
+fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
     let view = repair.cluster.view();
-    let others = view.members.keys().copied().filter(|&it| it != repair.cluster.me && view.is_reachable(it));
-    others.filter(|&it| !shared_trees(repair, it).is_empty()).collect()
+    let others =
+        view.members.keys().copied().filter(|&node| node != repair.cluster.me && view.is_reachable(node));
+    others.filter(|&peer| !shared_groups(repair, peer).is_empty()).collect()
 }
 
-/// The trees that this member and `partner` both own.
-fn shared_trees(repair: &Repair, partner: NodeId) -> Vec<TreeId> {
+/// The trees that this member and `peer` both own.
+fn shared_groups(repair: &RepairService, peer: NodeId) -> Vec<TreeId> {
     let view = repair.cluster.view();
-    trees_of(&view, repair.cluster.me).filter(|&it| view.is_owner(it, partner)).collect()
+    groups_of(&view, repair.cluster.me).filter(|&group| view.is_primary(group, peer)).collect()
 }
 
 /// Each tree that this member owns with each other owner: what is to be equal.
-pub(crate) fn owned_pairs(repair: &Repair) -> Vec<(TreeId, NodeId)> {
+pub(crate) fn owned_pairs(repair: &RepairService) -> Vec<(TreeId, NodeId)> {
     let view = repair.cluster.view();
     let me = repair.cluster.me;
-    let others = |tree| view.owners(tree).filter(move |&it| it != me).map(move |it| (tree, it));
-    trees_of(&view, me).flat_map(others).collect()
+    let others = |group| view.primaries(group).filter(move |&peer| peer != me).map(move |peer| (group, peer));
+    groups_of(&view, me).flat_map(others).collect()
 }
 
-fn trees_of(view: &View, member: NodeId) -> impl Iterator<Item = TreeId> {
+fn groups_of(view: &ClusterView, node: NodeId) -> impl Iterator<Item = TreeId> {
     view.configuration
         .placements()
-        .map(|(slot, _)| tree_of(slot))
-        .filter(move |&it| view.is_owner(it, member))
+        .map(|(group, _)| to_tree_id(group))
+        .filter(move |&group| view.is_primary(group, node))
 }
 
 /// The cut of rounds in the background.
-pub(super) fn background_cut(repair: &Repair) -> Cut {
-    Cut::at(repair.ambient.clocks.now(), GRACE_MILLIS)
+pub(super) fn background_cutoff(repair: &RepairService) -> Cut {
+    Cut::at(repair.context.cluster_time.now_ms(), IN_FLIGHT_GRACE_MS)
 }
 
 /// One round, when its turn has come.
-async fn round(
-    repair: &Repair,
-    partner: NodeId,
-    cut: Cut,
-    trees: &[TreeId],
+async fn run_round(
+    repair: &RepairService,
+    peer: NodeId,
+    cutoff: Cut,
+    groups: &[TreeId],
     report: &mut RepairReport,
 ) -> Result<(), String> {
-    let _turn = repair.rounds.acquire().await.map_err(|_closed| "the member is stopping".to_owned())?;
+    let _permit =
+        repair.round_permit.acquire().await.map_err(|_closed| "the member is stopping".to_owned())?;
     report.exchanges += 1;
-    repair.counts.rounds.increment();
-    reconcile(repair, partner, cut, trees, report, &mut Vec::new()).await
+    repair.counters.rounds.increment();
+    reconcile(repair, peer, cutoff, groups, report, &mut Vec::new()).await
 }
 
-/// Compares `trees` with `partner`, as of `cut` or the partner's if that is earlier, and repairs those that differ. Adds those to
-/// `whole` of which each now has all that the other had.
+/// Compares `groups` with `peer`, as of `cutoff` or the partner's if that is earlier, and repairs those that differ. Adds those to
+/// `completed` of which each now has all that the other had.
 pub(super) async fn reconcile(
-    repair: &Repair,
-    partner: NodeId,
-    cut: Cut,
-    trees: &[TreeId],
+    repair: &RepairService,
+    peer: NodeId,
+    cutoff: Cut,
+    groups: &[TreeId],
     report: &mut RepairReport,
-    whole: &mut Vec<TreeId>,
+    completed: &mut Vec<TreeId>,
 ) -> Result<(), String> {
     let mut first_error = None;
-    for trees in trees.chunks(ROOTS_MAX) {
-        let (cut, differing) = match ask_differing(repair, partner, cut, trees, whole).await? {
-            Compared::Trees { differing, .. } => (cut, differing),
-            Compared::Earlier(cut) => match ask_differing(repair, partner, cut, trees, whole).await? {
-                Compared::Trees { differing, .. } => (cut, differing),
-                Compared::Earlier(_) => return Err("its clock goes back".to_owned()),
-            },
+    for groups in groups.chunks(ROOTS_MAX) {
+        let (cutoff, differing) = match find_differing(repair, peer, cutoff, groups, completed).await? {
+            RootComparison::Groups { differing, .. } => (cutoff, differing),
+            RootComparison::EarlierCutoff(cutoff) => {
+                match find_differing(repair, peer, cutoff, groups, completed).await? {
+                    RootComparison::Groups { differing, .. } => (cutoff, differing),
+                    RootComparison::EarlierCutoff(_) => return Err("its clock goes back".to_owned()),
+                }
+            }
         };
         report.partitions_differed += differing.len() as u64;
         // Without a cut all that is on its way differs, and in a move everything does.
-        let spaced = stream::iter(differing).then(|tree| async move {
-            if cut == Cut::NONE {
-                repair.exchanges.budget.make_way().await;
+        let spaced = stream::iter(differing).then(|group| async move {
+            if cutoff == Cut::NONE {
+                repair.exchanges.throttle.yield_to_requests().await;
             }
-            tree
+            group
         });
         let exchanges = spaced
             .boxed()
-            .map(|tree| async move { (tree, exchange_whole(repair, partner, tree, cut).await) });
-        let mut exchanges = exchanges.buffer_unordered(EXCHANGES_AT_ONCE);
-        while let Some((tree, (swapped, ended))) = exchanges.next().await {
-            whole.extend(swapped.is_whole.then_some(tree));
-            report.keys_sent += swapped.sent;
-            report.keys_received += swapped.received;
+            .map(|group| async move { (group, exchange_group(repair, peer, group, cutoff).await) });
+        let mut exchanges = exchanges.buffer_unordered(CONCURRENT_EXCHANGES_MAX);
+        while let Some((group, (outcome, result))) = exchanges.next().await {
+            completed.extend(outcome.is_complete.then_some(group));
+            report.keys_sent += outcome.sent;
+            report.keys_received += outcome.received;
             // One tree that cannot be repaired is no reason to leave the others.
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 first_error.get_or_insert(error);
             }
         }
@@ -273,29 +286,30 @@ pub(super) async fn reconcile(
     first_error.map_or(Ok(()), |error| Err(error.to_string()))
 }
 
-/// Asks which of `trees` differ at `partner` as of `cut`; adds the others to `equal`.
-async fn ask_differing(
-    repair: &Repair,
-    partner: NodeId,
-    cut: Cut,
-    trees: &[TreeId],
+/// Asks which of `groups` differ at `peer` as of `cutoff`; adds the others to `equal`.
+async fn find_differing(
+    repair: &RepairService,
+    peer: NodeId,
+    cutoff: Cut,
+    groups: &[TreeId],
     equal: &mut Vec<TreeId>,
-) -> Result<Compared, String> {
-    let salt = repair.ambient.draw(|rng| rng.random());
-    let mut seen = Seen::new(repair);
-    let totals = trees.iter().filter_map(|&it| Some((it, repair.root(it, cut, &mut seen)?)));
-    let totals: Vec<(TreeId, Sum)> = totals.collect();
-    let roots = Roots::new(repair.exchanges.tree_key.id(), cut, salt, totals.iter().copied());
+) -> Result<RootComparison, String> {
+    let salt = repair.context.with_rng(|rng| rng.random());
+    let mut compared_clocks = ComparedClocks::new(repair);
+    let digests =
+        groups.iter().filter_map(|&group| Some((group, repair.root(group, cutoff, &mut compared_clocks)?)));
+    let digests: Vec<(TreeId, Sum)> = digests.collect();
+    let roots = Roots::new(repair.exchanges.tree_key.id(), cutoff, salt, digests.iter().copied());
     repair.store.barrier().await.map_err(|error| error.to_string())?;
-    let answer = timeout(MEMBER_TIMEOUT, repair.cluster.compare(partner, roots)).await;
-    let answer = answer.map_err(|_elapsed| "no answer in time".to_owned())?;
-    let compared = answer.map_err(|error| error.to_string())?;
-    if let Compared::Trees { differing, unsure } = &compared {
-        let known = totals.iter().map(|(tree, _)| *tree).filter(|tree| !unsure.contains(tree));
-        equal.extend(known.clone().filter(|tree| !differing.contains(tree)));
-        repair.pairs.compared(partner, &known.collect::<Vec<_>>(), differing);
-        seen.clocks.retain(|tree, _| !unsure.contains(tree));
-        seen.by(repair, partner, differing);
+    let response = timeout(PEER_TIMEOUT, repair.cluster.compare_roots(peer, roots)).await;
+    let response = response.map_err(|_elapsed| "no answer in time".to_owned())?;
+    let compared = response.map_err(|error| error.to_string())?;
+    if let RootComparison::Groups { differing, unknown } = &compared {
+        let known = digests.iter().map(|(group, _)| *group).filter(|group| !unknown.contains(group));
+        equal.extend(known.clone().filter(|group| !differing.contains(group)));
+        repair.exchange_status.record_comparison(peer, &known.collect::<Vec<_>>(), differing);
+        compared_clocks.clocks.retain(|group, _| !unknown.contains(group));
+        compared_clocks.record_for_peer(repair, peer, differing);
     }
     Ok(compared)
 }
@@ -303,30 +317,30 @@ async fn ask_differing(
 /// Exchanges over one tree until all of it was looked at; what was swapped before an error counts.
 ///
 /// Without a cut it goes on until one exchange was whole. In the background that is left to the next round.
-async fn exchange_whole(
-    repair: &Repair,
-    partner: NodeId,
-    tree: TreeId,
-    cut: Cut,
-) -> (Swapped, Result<(), ExchangeError>) {
-    let mut total = Swapped::default();
+async fn exchange_group(
+    repair: &RepairService,
+    peer: NodeId,
+    group: TreeId,
+    cutoff: Cut,
+) -> (ExchangeOutcome, Result<(), ExchangeError>) {
+    let mut total = ExchangeOutcome::default();
 
-    let mut busy = 0;
+    let mut busy_retries = 0;
     loop {
-        match repair.exchange(partner, tree, cut, total.resume).await {
-            Ok(swapped) => {
-                repair.pairs.exchanged(partner, tree, &swapped);
-                repair.counts.bytes.add(swapped.bytes);
-                repair.counts.round_trips.add(swapped.round_trips);
-                total.add(&swapped);
-                (total.resume, total.is_whole) = (swapped.resume, swapped.is_whole);
-                if swapped.is_whole || swapped.resume.is_none() && cut != Cut::NONE {
+        match repair.exchange(peer, group, cutoff, total.resume).await {
+            Ok(outcome) => {
+                repair.exchange_status.record_exchange(peer, group, &outcome);
+                repair.counters.bytes.add(outcome.bytes);
+                repair.counters.round_trips.add(outcome.round_trips);
+                total.add(&outcome);
+                (total.resume, total.is_complete) = (outcome.resume, outcome.is_complete);
+                if outcome.is_complete || outcome.resume.is_none() && cutoff != Cut::NONE {
                     return (total, Ok(()));
                 }
             }
-            Err(ExchangeError::Busy) if busy < BUSY_RETRIES => {
-                busy += 1;
-                sleep(repair.ambient.draw(|rng| BUSY_PAUSE.mul_f64(rng.random_range(0.5..1.5)))).await;
+            Err(ExchangeError::Busy) if busy_retries < BUSY_RETRIES => {
+                busy_retries += 1;
+                sleep(repair.context.with_rng(|rng| BUSY_PAUSE.mul_f64(rng.random_range(0.5..1.5)))).await;
             }
             Err(error) => return (total, Err(error)),
         }
@@ -334,21 +348,22 @@ async fn exchange_whole(
 }
 
 /// Removes what tombstones can go.
-async fn purge(repair: &Repair) {
-    for tree in repair.store.trees_with_tombstones(repair.surely_over()) {
-        let Some(others) = repair.lives_of_other_owners(tree) else { continue };
-        if let Err(error) = purge_tree(repair, tree, &others).await {
+async fn purge_tombstones(repair: &RepairService) {
+    for group in repair.store.trees_with_tombstones(repair.purge_horizon_ms()) {
+        let Some(others) = repair.other_primary_generations(group) else { continue };
+        if let Err(error) = purge_group(repair, group, &others).await {
             tracing::debug!(%error, "tombstones stay");
             return;
         }
     }
 }
 
-async fn purge_tree(repair: &Repair, tree: TreeId, others: &[Life]) -> Result<(), WriteError> {
+async fn purge_group(repair: &RepairService, group: TreeId, others: &[Life]) -> Result<(), WriteError> {
     loop {
-        let purged =
-            repair.store.purge(tree, others, repair.surely_over(), |it| repair.replica.settled.frees(it))?;
-        repair.counts.tombstones_purged.add(purged.keys);
+        let purged = repair.store.purge(group, others, repair.purge_horizon_ms(), |state| {
+            repair.replica.stable_versions.allows_purge(state)
+        })?;
+        repair.counters.tombstones_purged.add(purged.keys);
         if !purged.more {
             return Ok(());
         }
@@ -359,56 +374,56 @@ async fn purge_tree(repair: &Repair, tree: TreeId, others: &[Life]) -> Result<()
 /// The clocks that went into roots, of trees whose tombstones wait for others to have seen them. A member whose
 /// root is the same has seen the same.
 #[derive(Debug)]
-struct Seen {
+struct ComparedClocks {
     wanted: BTreeSet<TreeId>,
     clocks: BTreeMap<TreeId, Causal>,
 }
 
-impl Seen {
-    fn new(repair: &Repair) -> Self {
-        let wanted = repair.store.trees_with_tombstones(repair.surely_over()).into_iter().collect();
+impl ComparedClocks {
+    fn new(repair: &RepairService) -> Self {
+        let wanted = repair.store.trees_with_tombstones(repair.purge_horizon_ms()).into_iter().collect();
         Self { wanted, clocks: BTreeMap::new() }
     }
 
-    /// Notes that `member` has seen all of them but those of the trees that differ.
-    fn by(mut self, repair: &Repair, member: NodeId, differing: &[TreeId]) {
-        for tree in differing {
-            self.clocks.remove(tree);
+    /// Notes that `peer` has seen all of them but those of the trees that differ.
+    fn record_for_peer(mut self, repair: &RepairService, peer: NodeId, differing: &[TreeId]) {
+        for group in differing {
+            self.clocks.remove(group);
         }
-        for (tree, clock) in self.clocks {
-            repair.hear_clock(tree, member, &clock);
+        for (group, clock) in self.clocks {
+            repair.record_peer_clock(group, peer, &clock);
         }
     }
 }
 
-impl Repair {
+impl RepairService {
     /// The wall time by which what expired is over for every member whose clock is not off by more than may be.
-    fn surely_over(&self) -> u64 {
-        self.ambient.now().saturating_sub(u64::try_from(EXPIRY_GRACE.as_millis()).unwrap_or(u64::MAX))
+    fn purge_horizon_ms(&self) -> u64 {
+        self.context.now_ms().saturating_sub(u64::try_from(EXPIRY_GRACE.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// What the replicas of a tree compare: all its keys, and its clock as one more, since clocks are
     /// brought together by exchanges too.
-    fn root(&self, tree: TreeId, cut: Cut, seen: &mut Seen) -> Option<Sum> {
-        let (mut sum, clock) = self.store.root(tree, cut)?;
+    fn root(&self, group: TreeId, cutoff: Cut, compared_clocks: &mut ComparedClocks) -> Option<Sum> {
+        let (mut digest, clock) = self.store.root(group, cutoff)?;
         let bytes = postcard::to_stdvec(&clock).expect("a clock always serializes");
-        sum.add(element(&self.exchanges.tree_key, b"clock", &bytes));
-        if seen.wanted.contains(&tree) {
-            seen.clocks.insert(tree, clock);
+        digest.add(element(&self.exchanges.tree_key, b"clock", &bytes));
+        if compared_clocks.wanted.contains(&group) {
+            compared_clocks.clocks.insert(group, clock);
         }
-        Some(sum)
+        Some(digest)
     }
 
     /// The owners of a tree but this member, whether they are there or not; `None` if one was never met, or this is none.
-    fn lives_of_other_owners(&self, tree: TreeId) -> Option<Vec<Life>> {
+    fn other_primary_generations(&self, group: TreeId) -> Option<Vec<Life>> {
         let view = self.cluster.view();
-        let (me, placement) = (self.cluster.me, view.placement(tree));
-        let is_awaited = |it: &NodeId| {
-            let is_new = placement.replicas().contains(it)
+        let (me, placement) = (self.cluster.me, view.placement(group));
+        let is_awaited = |node: &NodeId| {
+            let is_new = placement.replicas().contains(node)
                 && (placement.prev().is_empty() || !Rule::PurgeNew.is_off());
-            *it != me && (is_new || placement.prev().contains(it) && !Rule::PurgeOld.is_off())
+            *node != me && (is_new || placement.prev().contains(node) && !Rule::PurgeOld.is_off())
         };
-        view.is_owner(tree, me)
-            .then(|| view.owners(tree).filter(is_awaited).map(|it| self.life_of(it)).collect())?
+        view.is_primary(group, me)
+            .then(|| view.primaries(group).filter(is_awaited).map(|it| self.generation_of(it)).collect())?
     }
 }

@@ -24,21 +24,21 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::Counts;
-use super::anti_entropy::EXCHANGES_AT_ONCE;
-use super::budget::Budget;
-use super::crowd::Crowd;
+use super::RepairCounters;
+use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
+use super::collisions::CollisionSet;
 use super::log::{self, RepairLog};
 use super::page;
-use super::stream::{Frames, Stream};
-use crate::ambient::Ambient;
-use crate::cluster::AskError;
+use super::stream::{ExchangeStream, InboundFrames};
+use super::throttle::RepairThrottle;
+use crate::cluster::RpcError;
 use crate::cluster::wire::ExchangeFrame;
+use crate::context::NodeContext;
 use crate::replica::Replica;
-use crate::witness::Source;
+use crate::tracer::MergeSource;
 
 /// Keys swapped at once: requests wait for no more.
-pub(super) const SWAP_KEYS: usize = 32;
+pub(super) const KEYS_PER_STEP: usize = 32;
 
 /// An exchange broke off. What it had repaired stays repaired; no clock was taken in. The next round tries again.
 #[derive(Debug, thiserror::Error)]
@@ -46,9 +46,9 @@ pub(crate) enum ExchangeError {
     #[error("the member is in another exchange")]
     Busy,
     #[error("this member still reads what it holds of the partition")]
-    Unsure,
+    TreeNotReady,
     #[error(transparent)]
-    Ask(#[from] AskError),
+    Rpc(#[from] RpcError),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -62,33 +62,33 @@ pub(crate) enum ExchangeError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error("what came is no page of keys")]
-    NoPage,
+    MalformedPage,
     #[error("the member said something out of turn")]
-    OutOfTurn,
+    UnexpectedFrame,
     #[error(transparent)]
     Tree(#[from] chinwag_merkle::ExchangeError),
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    Swap(#[from] SwapError),
+    StateExchange(#[from] SwapError),
     #[error(transparent)]
     Commit(#[from] CommitError),
 }
 
 impl ExchangeError {
     /// Whether what came was no exchange: whoever sent it loses the connection.
-    pub(super) fn is_garbage(&self) -> bool {
-        matches!(self, Self::Decode(_) | Self::NoPage | Self::Frame(FrameError::TooLong(_)))
+    pub(super) fn is_protocol_error(&self) -> bool {
+        matches!(self, Self::Decode(_) | Self::MalformedPage | Self::Frame(FrameError::TooLong(_)))
     }
 }
 
 /// What an exchange did.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Swapped {
+pub(crate) struct ExchangeOutcome {
     /// Whether there was no difference.
-    pub(crate) clean: bool,
+    pub(crate) was_in_sync: bool,
     /// Whether each side now has all that the other had at the cut.
-    pub(crate) is_whole: bool,
+    pub(crate) is_complete: bool,
     /// Bytes of all frames, in both directions.
     pub(crate) bytes: u64,
     /// Turns of both sides.
@@ -101,7 +101,7 @@ pub(crate) struct Swapped {
     pub(crate) resume: Option<u128>,
 }
 
-impl Swapped {
+impl ExchangeOutcome {
     /// Adds what another exchange took.
     pub(crate) const fn add(&mut self, other: &Self) {
         self.bytes += other.bytes;
@@ -113,198 +113,219 @@ impl Swapped {
 
 /// What all exchanges of this member work on, those it opens and those it serves.
 #[derive(Debug)]
-pub(super) struct Exchanges {
+pub(super) struct ExchangeContext {
     pub(super) tree_key: TreeKey,
     /// What they changed here.
     pub(super) log: RepairLog,
     me: NodeId,
-    pub(super) ambient: Arc<Ambient>,
+    pub(super) context: Arc<NodeContext>,
     replica: Arc<Replica>,
     pub(super) store: Arc<Store>,
-    counts: Arc<Counts>,
-    pub(super) budget: Budget,
+    counters: Arc<RepairCounters>,
+    pub(super) throttle: RepairThrottle,
     /// As many are served as one round of another member opens.
-    serving: Semaphore,
+    serving_permits: Semaphore,
     /// The trees that are getting their first copy.
-    first_copies: Mutex<BTreeSet<TreeId>>,
+    initial_copies: Mutex<BTreeSet<TreeId>>,
 }
 
 /// As long as it is held no other exchange over the tree begins: each owner would send all of it.
-pub(super) struct FirstCopy<'a>(&'a Exchanges, TreeId);
+pub(super) struct InitialCopyGuard<'a>(&'a ExchangeContext, TreeId);
 
-impl Drop for FirstCopy<'_> {
+impl Drop for InitialCopyGuard<'_> {
     fn drop(&mut self) {
-        self.0.first_copies.lock().remove(&self.1);
+        self.0.initial_copies.lock().remove(&self.1);
     }
 }
 
 /// An exchange that this member is about to open: its replica as it stood at a cut.
-pub(super) struct Opening {
+pub(super) struct PreparedExchange {
     from: NodeId,
-    tree: TreeId,
-    cut: Cut,
-    outset: Outset,
+    group: TreeId,
+    cutoff: Cut,
+    snapshot: Outset,
 }
 
-impl Opening {
+impl PreparedExchange {
     /// The first frame's body.
-    pub(super) fn message(&self, fence: Fence) -> Bytes {
-        let &Self { from, tree, cut, ref outset } = self;
-        let (clock, young) = (outset.clock.clone(), outset.young.clone());
-        codec::encode(&ExchangeFrame::Open { from, tree, fence, cut, clock, young })
+    pub(super) fn opening_frame(&self, epoch_tag: Fence) -> Bytes {
+        let &Self { from, group, cutoff, ref snapshot } = self;
+        let (clock, recent_dots) = (snapshot.clock.clone(), snapshot.young.clone());
+        codec::encode(&ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots })
     }
 }
 
-impl Exchanges {
+impl ExchangeContext {
     pub(super) fn new(
         me: NodeId,
-        ambient: Arc<Ambient>,
+        context: Arc<NodeContext>,
         replica: Arc<Replica>,
         store: Arc<Store>,
-        counts: Arc<Counts>,
+        counters: Arc<RepairCounters>,
         tree_key: TreeKey,
         bytes_per_second: u64,
     ) -> Self {
-        let (log, budget) = (RepairLog::default(), Budget::new(bytes_per_second, ambient.demand.clone()));
-        let serving = Semaphore::new(EXCHANGES_AT_ONCE);
+        let (log, throttle) =
+            (RepairLog::default(), RepairThrottle::new(bytes_per_second, context.foreground_load.clone()));
+        let serving_permits = Semaphore::new(CONCURRENT_EXCHANGES_MAX);
         Self {
             tree_key,
             log,
             me,
-            ambient,
+            context,
             replica,
             store,
-            counts,
-            budget,
-            serving,
-            first_copies: Mutex::default(),
+            counters,
+            throttle,
+            serving_permits,
+            initial_copies: Mutex::default(),
         }
     }
 
     /// Lets an exchange over a tree begin, unless it is getting its first copy in another.
-    pub(super) fn enter(&self, tree: TreeId) -> Result<Option<FirstCopy<'_>>, ExchangeError> {
-        let mut first_copies = self.first_copies.lock();
-        if first_copies.contains(&tree) {
+    pub(super) fn admit(&self, group: TreeId) -> Result<Option<InitialCopyGuard<'_>>, ExchangeError> {
+        let mut initial_copies = self.initial_copies.lock();
+        if initial_copies.contains(&group) {
             return Err(ExchangeError::Busy);
         }
-        let is_first = self.store.filled(tree).is_none() && self.store.keys_in(tree) == 0;
-        Ok((is_first && first_copies.insert(tree)).then(|| FirstCopy(self, tree)))
+        let is_first = self.store.filled(group).is_none() && self.store.keys_in(group) == 0;
+        Ok((is_first && initial_copies.insert(group)).then(|| InitialCopyGuard(self, group)))
     }
 
     /// Makes ready to open an exchange over a tree as of a cut.
-    pub(super) async fn open(&self, tree: TreeId, cut: Cut) -> Result<Opening, ExchangeError> {
-        Ok(Opening { from: self.me, tree, cut, outset: self.outset(tree, cut).await? })
+    pub(super) async fn prepare(
+        &self,
+        group: TreeId,
+        cutoff: Cut,
+    ) -> Result<PreparedExchange, ExchangeError> {
+        Ok(PreparedExchange {
+            from: self.me,
+            group,
+            cutoff,
+            snapshot: self.durable_snapshot(group, cutoff).await?,
+        })
     }
 
-    /// Runs an exchange from `start` on that was opened over these frames. `hear` is told what the partner has seen of the tree.
+    /// Runs an exchange from `start` on that was opened over these frames. `on_clock` is told what the partner has seen of the tree.
     pub(super) async fn initiate(
         &self,
-        partner: NodeId,
-        opening: Opening,
-        frames: Frames,
+        peer: NodeId,
+        opening: PreparedExchange,
+        frames: InboundFrames,
         writer: FrameSender,
         start: Option<u128>,
-        hear: impl FnOnce(&Causal) + Send,
-    ) -> Result<Swapped, ExchangeError> {
-        let Opening { tree, cut, outset, .. } = opening;
-        let mut stream = Stream::new(&self.budget, frames, writer);
-        let (clock, young) = match stream.next().await? {
-            ExchangeFrame::Accepted { clock, young } => (clock, young),
+        on_clock: impl FnOnce(&Causal) + Send,
+    ) -> Result<ExchangeOutcome, ExchangeError> {
+        let PreparedExchange { group, cutoff, snapshot, .. } = opening;
+        let mut stream = ExchangeStream::new(&self.throttle, frames, writer);
+        let (clock, recent_dots) = match stream.next().await? {
+            ExchangeFrame::Accepted { clock, recent_dots } => (clock, recent_dots),
             ExchangeFrame::Busy => return Err(ExchangeError::Busy),
-            _ => return Err(ExchangeError::OutOfTurn),
+            _ => return Err(ExchangeError::UnexpectedFrame),
         };
-        hear(&clock);
-        let swap = Swap::new(&outset, clock, young);
-        let salt = self.ambient.draw(|rng| rng.random());
-        let (exchange, first) = Exchange::initiate(tree, outset.tree, self.tree_key.id(), salt, start);
-        let mut exchange = exchange.exact(cut == Cut::NONE);
-        let mut side = Side::new(self, (partner, tree), cut, stream, swap);
-        let mut steps = Steps::new(Held::Tree(tree, cut), true, first);
-        steps.carry_through(&mut side, &mut exchange).await?;
-        if !steps.is_clean() {
-            match steps.bulk {
-                Some(merkle::Side::Here) => side.offer_everything().await?,
+        on_clock(&clock);
+        let state_exchange = Swap::new(&snapshot, clock, recent_dots);
+        let salt = self.context.with_rng(|rng| rng.random());
+        let (exchange, first) = Exchange::initiate(group, snapshot.tree, self.tree_key.id(), salt, start);
+        let mut exchange = exchange.exact(cutoff == Cut::NONE);
+        let mut session = ExchangeSession::new(self, (peer, group), cutoff, stream, state_exchange);
+        let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), true, first);
+        comparison.run_to_completion(&mut session, &mut exchange).await?;
+        if !comparison.was_in_sync() {
+            match comparison.bulk {
+                Some(merkle::Side::Here) => session.offer_everything().await?,
                 Some(merkle::Side::There) => {}
-                None => side.offer(&steps.own).await?,
+                None => session.offer(&comparison.differing).await?,
             }
-            let everything = steps.bulk == Some(merkle::Side::There);
-            side.stream.send(&ExchangeFrame::Over { everything }).await?;
-            side.take_offers().await?;
+            let everything = comparison.bulk == Some(merkle::Side::There);
+            session.stream.send(&ExchangeFrame::EndOfTurn { everything }).await?;
+            session.receive_offers().await?;
         }
-        let resume = steps.over.filter(|_| steps.bulk.is_none()).and_then(|done| done.resume);
-        let clean = steps.is_clean();
-        let is_whole =
-            clean || cut == Cut::NONE && start.is_none() && resume.is_none() && steps.bulk.is_none();
-        side.swap.check(&self.store)?;
-        side.stream.send(&ExchangeFrame::Complete { is_whole }).await?;
-        let ExchangeFrame::Complete { .. } = side.stream.next().await? else {
-            return Err(ExchangeError::OutOfTurn);
+        let resume = comparison.done.filter(|_| comparison.bulk.is_none()).and_then(|done| done.resume);
+        let was_in_sync = comparison.was_in_sync();
+        let is_complete = was_in_sync
+            || cutoff == Cut::NONE && start.is_none() && resume.is_none() && comparison.bulk.is_none();
+        session.state_exchange.check(&self.store)?;
+        session.stream.send(&ExchangeFrame::Finished { is_complete }).await?;
+        let ExchangeFrame::Finished { .. } = session.stream.next().await? else {
+            return Err(ExchangeError::UnexpectedFrame);
         };
-        side.swap.conclude(&self.store, is_whole)?.await?;
-        let Stream { bytes, turns, .. } = side.stream;
-        Ok(Swapped { resume, bytes, round_trips: turns.div_ceil(2), clean, is_whole, ..side.swapped })
+        session.state_exchange.conclude(&self.store, is_complete)?.await?;
+        let ExchangeStream { bytes, turns, .. } = session.stream;
+        Ok(ExchangeOutcome {
+            resume,
+            bytes,
+            round_trips: turns.div_ceil(2),
+            was_in_sync,
+            is_complete,
+            ..session.outcome
+        })
     }
 
     /// This replica as it stood at a cut, once it is durable: others act upon what they are told of it.
-    async fn outset(&self, tree: TreeId, cut: Cut) -> Result<Outset, ExchangeError> {
-        let outset = self.store.outset(tree, cut).ok_or(ExchangeError::Unsure)?;
+    async fn durable_snapshot(&self, group: TreeId, cutoff: Cut) -> Result<Outset, ExchangeError> {
+        let snapshot = self.store.outset(group, cutoff).ok_or(ExchangeError::TreeNotReady)?;
         self.store.barrier().await?;
-        Ok(outset)
+        Ok(snapshot)
     }
 
-    /// Serves an exchange that another member opened. `hear` is told what that member has seen of which tree, and
+    /// Serves an exchange that another member opened. `on_clock` is told what that member has seen of which tree, and
     /// says whether the two go by the same owners.
     pub(super) async fn respond(
         &self,
         opening: &Bytes,
-        frames: Frames,
+        frames: InboundFrames,
         writer: FrameSender,
-        hear: impl FnOnce(TreeId, Fence, NodeId, &Causal) -> bool + Send,
+        on_clock: impl FnOnce(TreeId, Fence, NodeId, &Causal) -> bool + Send,
     ) -> Result<(), ExchangeError> {
-        let ExchangeFrame::Open { from, tree, fence, cut, clock, young } = codec::decode(opening)? else {
-            return Err(ExchangeError::OutOfTurn);
+        let ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots } =
+            codec::decode(opening)?
+        else {
+            return Err(ExchangeError::UnexpectedFrame);
         };
-        let mut stream = Stream::new(&self.budget, frames, writer);
-        if !hear(tree, fence, from, &clock) {
-            return Err(AskError::OtherEpoch.into());
+        let mut stream = ExchangeStream::new(&self.throttle, frames, writer);
+        if !on_clock(group, epoch_tag, from, &clock) {
+            return Err(RpcError::EpochMismatch.into());
         }
-        let (Ok(_turn), Ok(_first)) = (self.serving.try_acquire(), self.enter(tree)) else {
+        let (Ok(_permit), Ok(_initial_copy)) = (self.serving_permits.try_acquire(), self.admit(group)) else {
             return stream.send(&ExchangeFrame::Busy).await;
         };
-        let outset = self.outset(tree, cut).await?;
-        let accepted = ExchangeFrame::Accepted { clock: outset.clock.clone(), young: outset.young.clone() };
+        let snapshot = self.durable_snapshot(group, cutoff).await?;
+        let accepted =
+            ExchangeFrame::Accepted { clock: snapshot.clock.clone(), recent_dots: snapshot.young.clone() };
         stream.send(&accepted).await?;
 
-        let swap = Swap::new(&outset, clock, young);
-        let mut exchange = Exchange::respond(tree, outset.tree, self.tree_key.id()).exact(cut == Cut::NONE);
-        let mut side = Side::new(self, (from, tree), cut, stream, swap);
-        let mut steps = Steps::new(Held::Tree(tree, cut), false, Vec::new());
+        let state_exchange = Swap::new(&snapshot, clock, recent_dots);
+        let mut exchange =
+            Exchange::respond(group, snapshot.tree, self.tree_key.id()).exact(cutoff == Cut::NONE);
+        let mut session = ExchangeSession::new(self, (from, group), cutoff, stream, state_exchange);
+        let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), false, Vec::new());
         loop {
-            match side.stream.next().await? {
+            match session.stream.next().await? {
                 ExchangeFrame::Tree(message) => {
-                    steps.todo.extend(exchange.on(Input::Message(message))?);
-                    steps.carry_out(&mut side, &mut exchange).await?;
+                    comparison.actions.extend(exchange.on(Input::Message(message))?);
+                    comparison.execute_actions(&mut session, &mut exchange).await?;
                 }
-                ExchangeFrame::States(states) => drop(side.take_in(&states).await?),
-                ExchangeFrame::Offered => side.answer().await?,
-                ExchangeFrame::Place(position) => side.answer_crowd(position).await?,
-                ExchangeFrame::Over { everything } => {
+                ExchangeFrame::States(states) => drop(session.merge_page(&states).await?),
+                ExchangeFrame::EndOfOffer => session.respond_to_offer().await?,
+                ExchangeFrame::Collision(position) => session.serve_collisions(position).await?,
+                ExchangeFrame::EndOfTurn { everything } => {
                     if everything {
-                        side.offer_everything().await?;
+                        session.offer_everything().await?;
                     } else {
-                        side.offer(&steps.own).await?;
+                        session.offer(&comparison.differing).await?;
                     }
-                    side.stream.send(&ExchangeFrame::Over { everything: false }).await?;
+                    session.stream.send(&ExchangeFrame::EndOfTurn { everything: false }).await?;
                 }
-                ExchangeFrame::Complete { is_whole } => {
-                    side.swap.conclude(&self.store, is_whole)?.await?;
-                    return side.stream.send(&ExchangeFrame::Complete { is_whole }).await;
+                ExchangeFrame::Finished { is_complete } => {
+                    session.state_exchange.conclude(&self.store, is_complete)?.await?;
+                    return session.stream.send(&ExchangeFrame::Finished { is_complete }).await;
                 }
                 ExchangeFrame::Open { .. }
                 | ExchangeFrame::Accepted { .. }
                 | ExchangeFrame::Busy
-                | ExchangeFrame::Gone(_)
-                | ExchangeFrame::Answered => return Err(ExchangeError::OutOfTurn),
+                | ExchangeFrame::Purged(_)
+                | ExchangeFrame::EndOfResponse => return Err(ExchangeError::UnexpectedFrame),
             }
         }
     }
@@ -312,66 +333,66 @@ impl Exchanges {
 
 /// What an exchange of trees is about.
 #[derive(Debug)]
-pub(super) enum Held<'a> {
+pub(super) enum ComparisonScope<'a> {
     /// A tree, as of a cut.
-    Tree(TreeId, Cut),
+    Group(TreeId, Cut),
     /// The keys at one position.
-    Crowd(&'a Crowd),
+    Collisions(&'a CollisionSet),
 }
 
 /// What the tree exchange asked for and found.
 #[derive(Debug)]
-pub(super) struct Steps<'a> {
-    held: Held<'a>,
-    todo: VecDeque<Action>,
+pub(super) struct TreeComparison<'a> {
+    scope: ComparisonScope<'a>,
+    actions: VecDeque<Action>,
     /// Where this side holds what the other does not hold alike.
-    pub(super) own: Vec<u128>,
+    pub(super) differing: Vec<u128>,
     /// Whether this side decides how to go on.
     leads: bool,
     /// Who is to hand over everything instead, if the other side lacks most of it.
     bulk: Option<merkle::Side>,
-    over: Option<merkle::Done>,
+    done: Option<merkle::Done>,
 }
 
-impl<'a> Steps<'a> {
-    pub(super) fn new(held: Held<'a>, leads: bool, first: Vec<Action>) -> Self {
-        Self { held, todo: first.into(), own: Vec::new(), leads, bulk: None, over: None }
+impl<'a> TreeComparison<'a> {
+    pub(super) fn new(scope: ComparisonScope<'a>, leads: bool, first: Vec<Action>) -> Self {
+        Self { scope, actions: first.into(), differing: Vec::new(), leads, bulk: None, done: None }
     }
 
     /// Takes turns with the other side until there is nothing more to find out.
-    pub(super) async fn carry_through(
+    pub(super) async fn run_to_completion(
         &mut self,
-        side: &mut Side<'_>,
+        session: &mut ExchangeSession<'_>,
         exchange: &mut Exchange,
     ) -> Result<(), ExchangeError> {
-        while !self.carry_out(side, exchange).await? {
-            let ExchangeFrame::Tree(message) = side.stream.next().await? else {
-                return Err(ExchangeError::OutOfTurn);
+        while !self.execute_actions(session, exchange).await? {
+            let ExchangeFrame::Tree(message) = session.stream.next().await? else {
+                return Err(ExchangeError::UnexpectedFrame);
             };
-            self.todo.extend(exchange.on(Input::Message(message))?);
+            self.actions.extend(exchange.on(Input::Message(message))?);
         }
         Ok(())
     }
 
     /// Does what is asked until the other side's turn; true once there is nothing more to find out.
-    async fn carry_out(
+    async fn execute_actions(
         &mut self,
-        side: &mut Side<'_>,
+        session: &mut ExchangeSession<'_>,
         exchange: &mut Exchange,
     ) -> Result<bool, ExchangeError> {
-        let store = &side.here.store;
-        while let Some(action) = self.todo.pop_front() {
+        let store = &session.shared.store;
+        while let Some(action) = self.actions.pop_front() {
             match action {
                 Action::Send(message) => {
-                    side.swap.check(store)?;
-                    side.stream.send(&ExchangeFrame::Tree(message)).await?;
+                    session.state_exchange.check(store)?;
+                    session.stream.send(&ExchangeFrame::Tree(message)).await?;
                 }
                 Action::Scan(interval) => {
-                    let entries = match self.held {
-                        Held::Tree(tree, cut) => store.entries(tree, interval, cut)?,
-                        Held::Crowd(crowd) => crowd.entries(interval),
+                    let entries = match self.scope {
+                        ComparisonScope::Group(group, cutoff) => store.entries(group, interval, cutoff)?,
+                        ComparisonScope::Collisions(collisions) => collisions.entries(interval),
                     };
-                    self.todo.extend(exchange.on(Input::Scanned { interval, entries })?);
+                    self.actions.extend(exchange.on(Input::Scanned { interval, entries })?);
                     // Requests go first, but the other side waits for all scans of a step.
                     yield_now().await;
                 }
@@ -380,66 +401,77 @@ impl<'a> Steps<'a> {
                     return Ok(true);
                 }
                 Action::Bulk(_) => {}
-                Action::Differ(positions) => self.own.extend(positions),
-                Action::Done(done) => self.over = Some(done),
+                Action::Differ(positions) => self.differing.extend(positions),
+                Action::Done(done) => self.done = Some(done),
             }
         }
-        Ok(self.over.is_some())
+        Ok(self.done.is_some())
     }
 
     /// Whether both trees were equal at the cut.
-    fn is_clean(&self) -> bool {
-        self.over.is_some_and(|done| done.clean)
+    fn was_in_sync(&self) -> bool {
+        self.done.is_some_and(|done| done.clean)
     }
 }
 
 /// One side of the swap and what it is carried over.
-pub(super) struct Side<'a> {
-    pub(super) here: &'a Exchanges,
+pub(super) struct ExchangeSession<'a> {
+    pub(super) shared: &'a ExchangeContext,
     /// The other side, and the tree the exchange is over.
-    pub(super) of: (NodeId, TreeId),
+    pub(super) peer_and_group: (NodeId, TreeId),
     /// Whether no difference may be missed: in the background the next round finds it.
     pub(super) is_exact: bool,
-    pub(super) stream: Stream<'a>,
-    swap: Swap,
+    pub(super) stream: ExchangeStream<'a>,
+    state_exchange: Swap,
     /// The keys that differ, of each position whose keys were compared one by one.
     pub(super) compared: BTreeMap<u128, Vec<StoreKey>>,
-    swapped: Swapped,
-    logged: log::Logged,
+    outcome: ExchangeOutcome,
+    log_position: log::RepairLogPosition,
 }
 
-impl<'a> Side<'a> {
-    fn new(here: &'a Exchanges, of: (NodeId, TreeId), cut: Cut, stream: Stream<'a>, swap: Swap) -> Self {
-        let (swapped, logged) = (Swapped::default(), log::Logged::default());
+impl<'a> ExchangeSession<'a> {
+    fn new(
+        shared: &'a ExchangeContext,
+        peer_and_group: (NodeId, TreeId),
+        cutoff: Cut,
+        stream: ExchangeStream<'a>,
+        state_exchange: Swap,
+    ) -> Self {
+        let (outcome, log_position) = (ExchangeOutcome::default(), log::RepairLogPosition::default());
         Self {
-            here,
-            of,
-            is_exact: cut == Cut::NONE,
+            shared,
+            peer_and_group,
+            is_exact: cutoff == Cut::NONE,
             stream,
-            swap,
+            state_exchange,
             compared: BTreeMap::new(),
-            swapped,
-            logged,
+            outcome,
+            log_position,
         }
     }
 
     /// Hands over all that this side holds at `positions`, a page at a time, and takes in what becomes of it. Where many
     /// keys share one, those that differ are found first.
     async fn offer(&mut self, positions: &[u128]) -> Result<(), ExchangeError> {
-        let (crowded, positions): (Vec<u128>, Vec<u128>) =
-            positions.iter().partition(|position| self.is_crowded(**position));
-        for position in crowded {
+        let (colliding, positions): (Vec<u128>, Vec<u128>) =
+            positions.iter().partition(|position| self.has_collisions(**position));
+        for position in colliding {
             let keys = match self.compared.remove(&position) {
                 Some(keys) => keys,
-                None => self.compare_crowd(position).await?,
+                None => self.compare_collisions(position).await?,
             };
             self.offer_keys(keys).await?;
         }
-        for positions in positions.chunks(SWAP_KEYS) {
+        for positions in positions.chunks(KEYS_PER_STEP) {
             let mut after = None;
             loop {
                 let began = Instant::now();
-                let page = self.swap.offer(&self.here.store, positions, after.as_ref(), SWAP_KEYS)?;
+                let page = self.state_exchange.offer(
+                    &self.shared.store,
+                    positions,
+                    after.as_ref(),
+                    KEYS_PER_STEP,
+                )?;
                 after = self.offer_page(page, began).await?;
                 if after.is_none() {
                     break;
@@ -454,7 +486,7 @@ impl<'a> Side<'a> {
         let mut keys = keys.into_iter();
         while keys.len() > 0 {
             let began = Instant::now();
-            let page = self.swap.offer_keys(&self.here.store, &mut keys, SWAP_KEYS)?;
+            let page = self.state_exchange.offer_keys(&self.shared.store, &mut keys, KEYS_PER_STEP)?;
             self.offer_page(page, began).await?;
         }
         Ok(())
@@ -465,7 +497,7 @@ impl<'a> Side<'a> {
         let mut after = None;
         loop {
             let began = Instant::now();
-            let page = self.swap.offer_all(&self.here.store, after.as_ref(), SWAP_KEYS)?;
+            let page = self.state_exchange.offer_all(&self.shared.store, after.as_ref(), KEYS_PER_STEP)?;
             after = self.offer_page(page, began).await?;
             if after.is_none() {
                 return Ok(());
@@ -479,93 +511,95 @@ impl<'a> Side<'a> {
         page: StatePage,
         began: Instant,
     ) -> Result<Option<StoreKey>, ExchangeError> {
-        self.here.budget.worked(began).await;
+        self.shared.throttle.charge_work(began).await;
         if !page.states.is_empty() {
-            self.swapped.sent += page.states.len() as u64;
+            self.outcome.sent += page.states.len() as u64;
             self.stream.send_states(page.states).await?;
-            self.stream.send(&ExchangeFrame::Offered).await?;
-            self.take_answer().await?;
+            self.stream.send(&ExchangeFrame::EndOfOffer).await?;
+            self.receive_response().await?;
         }
         Ok(page.next)
     }
 
-    async fn take_answer(&mut self) -> Result<(), ExchangeError> {
+    async fn receive_response(&mut self) -> Result<(), ExchangeError> {
         loop {
             match self.stream.next().await? {
-                ExchangeFrame::States(states) => self.swapped.received += self.take_in(&states).await?,
-                ExchangeFrame::Gone(keys) => self.swapped.received += self.let_go(&keys)?,
-                ExchangeFrame::Answered => return Ok(()),
-                _ => return Err(ExchangeError::OutOfTurn),
+                ExchangeFrame::States(states) => self.outcome.received += self.merge_page(&states).await?,
+                ExchangeFrame::Purged(keys) => self.outcome.received += self.apply_purged(&keys)?,
+                ExchangeFrame::EndOfResponse => return Ok(()),
+                _ => return Err(ExchangeError::UnexpectedFrame),
             }
         }
     }
 
     /// Takes in what the other side offers, until that is all.
-    async fn take_offers(&mut self) -> Result<(), ExchangeError> {
+    async fn receive_offers(&mut self) -> Result<(), ExchangeError> {
         loop {
             match self.stream.next().await? {
-                ExchangeFrame::States(states) => self.swapped.received += self.take_in(&states).await?,
-                ExchangeFrame::Offered => self.answer().await?,
-                ExchangeFrame::Place(position) => self.answer_crowd(position).await?,
-                ExchangeFrame::Over { .. } => return Ok(()),
-                _ => return Err(ExchangeError::OutOfTurn),
+                ExchangeFrame::States(states) => self.outcome.received += self.merge_page(&states).await?,
+                ExchangeFrame::EndOfOffer => self.respond_to_offer().await?,
+                ExchangeFrame::Collision(position) => self.serve_collisions(position).await?,
+                ExchangeFrame::EndOfTurn { .. } => return Ok(()),
+                _ => return Err(ExchangeError::UnexpectedFrame),
             }
         }
     }
 
     /// Answers what this side does not hold as the other offered it.
-    async fn answer(&mut self) -> Result<(), ExchangeError> {
+    async fn respond_to_offer(&mut self) -> Result<(), ExchangeError> {
         loop {
             let began = Instant::now();
-            let Some(answer) = self.swap.answer(&self.here.store, SWAP_KEYS)? else { break };
-            self.here.budget.worked(began).await;
-            self.swapped.sent += answer.states.len() as u64;
-            self.stream.send_states(answer.states).await?;
-            if !answer.gone.is_empty() {
-                self.stream.send(&ExchangeFrame::Gone(answer.gone)).await?;
+            let Some(response) = self.state_exchange.answer(&self.shared.store, KEYS_PER_STEP)? else {
+                break;
+            };
+            self.shared.throttle.charge_work(began).await;
+            self.outcome.sent += response.states.len() as u64;
+            self.stream.send_states(response.states).await?;
+            if !response.gone.is_empty() {
+                self.stream.send(&ExchangeFrame::Purged(response.gone)).await?;
             }
         }
-        self.stream.send(&ExchangeFrame::Answered).await
+        self.stream.send(&ExchangeFrame::EndOfResponse).await
     }
 
     /// Merges another replica's states; returns how many changed what is held here.
-    async fn take_in(&mut self, states: &[u8]) -> Result<u64, ExchangeError> {
+    async fn merge_page(&mut self, states: &[u8]) -> Result<u64, ExchangeError> {
         let (began, mut changed) = (Instant::now(), 0);
         for (key, state) in page::unpack(states)? {
             // Of a bucket that this member has yet to hear of.
-            if self.here.store.tree_of(&key) != self.of.1 {
-                return Err(AskError::OtherEpoch.into());
+            if self.shared.store.tree_of(&key) != self.peer_and_group.1 {
+                return Err(RpcError::EpochMismatch.into());
             }
-            let merge = || self.swap.accept(&self.here.store, key.clone(), &state);
-            let merged = self.here.ambient.clocks.merge_surely(merge).await?;
-            self.here.replica.took_in(&key, &merged, Source::Exchange);
-            changed += self.count(&merged);
+            let merge = || self.state_exchange.accept(&self.shared.store, key.clone(), &state);
+            let merged = self.shared.context.cluster_time.merge_with_time_check(merge).await?;
+            self.shared.replica.trace_merge(&key, &merged, MergeSource::Exchange);
+            changed += self.record_merge(&merged);
         }
-        self.here.budget.worked(began).await;
+        self.shared.throttle.charge_work(began).await;
         Ok(changed)
     }
 
     /// Drops what the other side has seen the end of; returns of how many keys something was.
-    fn let_go(&mut self, keys: &[StoreKey]) -> Result<u64, ExchangeError> {
+    fn apply_purged(&mut self, keys: &[StoreKey]) -> Result<u64, ExchangeError> {
         let mut changed = 0;
         for key in keys {
-            let merged = self.swap.gone(&self.here.store, key)?;
-            changed += self.count(&merged);
+            let merged = self.state_exchange.gone(&self.shared.store, key)?;
+            changed += self.record_merge(&merged);
         }
         Ok(changed)
     }
 
     /// Counts what became of one key. One whose tombstone the other side has removed already is not repaired, it is
     /// done with.
-    fn count(&mut self, merged: &Merged) -> u64 {
-        let (partner, tree) = self.of;
-        let counts = &self.here.counts;
+    fn record_merge(&mut self, merged: &Merged) -> u64 {
+        let (peer, group) = self.peer_and_group;
+        let counters = &self.shared.counters;
         match merged.change {
             Change::None | Change::Past => {}
-            Change::Tidied => counts.tombstones_purged.increment(),
+            Change::Tidied => counters.tombstones_purged.increment(),
             Change::Versions => {
-                counts.keys_repaired.increment();
-                self.here.log.note(&mut self.logged, partner, tree);
+                counters.keys_repaired.increment();
+                self.shared.log.record_change(&mut self.log_position, peer, group);
             }
         }
         u64::from(merged.change != Change::None)

@@ -17,76 +17,79 @@ use futures_util::future::join_all;
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Repair;
+use super::RepairService;
 
-use crate::cluster::{AskError, MEMBER_TIMEOUT};
+use crate::cluster::{PEER_TIMEOUT, RpcError};
 
 /// Hints are tried this often even if nobody was seen to come back: a member may miss a write and never be suspected.
 const RETRY: Duration = Duration::from_secs(1);
 /// Hints read at once.
-const PAGE: usize = 64;
+const PAGE_HINTS: usize = 64;
 /// Hints under way at once, when nothing else is to be done and the target keeps up.
 const WINDOW_MAX: usize = 32;
 /// A target that takes this many times as long as at its best has enough to do.
-const SLOWER_MAX: u32 = 2;
+const SLOWDOWN_MAX: u32 = 2;
 
 /// Delivers hints until the member stops.
-pub(crate) async fn run(repair: Arc<Repair>) {
+pub(crate) async fn run(repair: Arc<RepairService>) {
     // The configuration by which each absent target's hints were last looked through for keys that are no longer its own.
-    let mut sorted = BTreeMap::new();
-    let (ambient, cluster) = (&repair.ambient, &repair.cluster);
+    let mut rerouted = BTreeMap::new();
+    let (context, cluster) = (&repair.context, &repair.cluster);
     loop {
-        let pause = ambient.draw(|rng| RETRY.mul_f64(rng.random_range(0.5..1.5)));
+        let pause = context.with_rng(|rng| RETRY.mul_f64(rng.random_range(0.5..1.5)));
         tokio::select! {
             biased;
-            () = ambient.stop.cancelled() => return,
-            () = cluster.returned.notified() => {}
+            () = context.stop.cancelled() => return,
+            () = cluster.peer_returned.notified() => {}
             () = sleep(pause) => {}
         }
-        let Some(()) = ambient.unless_stopped(cluster.ask_full_members()).await else { return };
-        let Some(()) = ambient.unless_stopped(deliver_all(&repair, &mut sorted)).await else { return };
+        let Some(()) = context.run_until_cancelled(cluster.poll_full_peers()).await else { return };
+        let Some(()) = context.run_until_cancelled(deliver_all(&repair, &mut rerouted)).await else { return };
     }
 }
 
-impl Repair {
+impl RepairService {
     /// Hints kept for members that are believed alive or are gone for good: those that need not wait.
-    pub(crate) fn hints_owed(&self) -> u64 {
+    pub(crate) fn deliverable_hints(&self) -> u64 {
         let view = self.cluster.view();
-        let alive =
-            |target| view.members.get(&NodeId(target)).is_some_and(|it| it.info.state == MemberState::Alive);
+        let alive = |target| {
+            view.members.get(&NodeId(target)).is_some_and(|member| member.info.state == MemberState::Alive)
+        };
         self.store
             .backlogs()
             .iter()
-            .filter(|it| alive(it.target) || !view.configuration.is_present(NodeId(it.target)))
+            .filter(|backlog| alive(backlog.target) || !view.configuration.is_present(NodeId(backlog.target)))
             .map(|it| it.hints)
             .sum()
     }
 }
 
-async fn deliver_all(repair: &Repair, sorted: &mut BTreeMap<NodeId, Fence>) {
+async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Fence>) {
     let backlogs = repair.store.backlogs();
-    sorted.retain(|member, _| backlogs.iter().any(|it| it.target == member.0));
+    rerouted.retain(|target, _| backlogs.iter().any(|backlog| backlog.target == target.0));
     for backlog in backlogs {
-        let member = NodeId(backlog.target);
+        let target = NodeId(backlog.target);
         let view = repair.cluster.view();
-        let is_alive = view.members.get(&member).is_some_and(|it| it.info.state == MemberState::Alive)
-            && repair.cluster.takes_writes(member)
-            && !repair.cluster.is_in_doubt(&view, member);
-        if !is_alive && sorted.get(&member) == Some(&view.configuration.version().fence()) {
+        let is_alive =
+            view.members.get(&target).is_some_and(|member| member.info.state == MemberState::Alive)
+                && repair.cluster.accepts_writes(target)
+                && !repair.cluster.is_connection_failing(&view, target);
+        if !is_alive && rerouted.get(&target) == Some(&view.configuration.version().fence()) {
             continue;
         }
-        let delivered = Delivery { repair, member, is_alive, pace: Pace::default() }.run().await;
+        let delivered =
+            HintDelivery { repair, target, is_alive, pacer: DeliveryPacer::default() }.run().await;
         match delivered {
-            Ok(Delivered { hints, stuck }) => {
+            Ok(DeliveryOutcome { hints, stuck }) => {
                 if hints > 0 {
-                    tracing::info!(member = %view.name(member), hints, "delivered hints");
+                    tracing::info!(member = %view.name(target), hints, "delivered hints");
                 }
                 if !is_alive && !stuck {
-                    sorted.insert(member, view.configuration.version().fence());
+                    rerouted.insert(target, view.configuration.version().fence());
                 }
             }
             Err(reason) => {
-                tracing::debug!(member = %view.name(member), %reason, "hints stay parked");
+                tracing::debug!(member = %view.name(target), %reason, "hints stay parked");
             }
         }
     }
@@ -94,7 +97,7 @@ async fn deliver_all(repair: &Repair, sorted: &mut BTreeMap<NodeId, Fence>) {
 
 /// What a pass over a target's hints came to.
 #[derive(Debug, Default)]
-struct Delivered {
+struct DeliveryOutcome {
     hints: u64,
     /// True if some could not be stored where they belong now.
     stuck: bool,
@@ -102,67 +105,71 @@ struct Delivered {
 
 /// One pass over a target's hints, in order.
 #[derive(Debug)]
-struct Delivery<'a> {
-    repair: &'a Repair,
-    member: NodeId,
+struct HintDelivery<'a> {
+    repair: &'a RepairService,
+    target: NodeId,
     /// And takes writes, as far as is known. If not, only what others own by now is delivered.
     is_alive: bool,
-    pace: Pace,
+    pacer: DeliveryPacer,
 }
 
-impl Delivery<'_> {
+impl HintDelivery<'_> {
     /// Delivers until all hints were tried. One that a member cannot store stays parked; if a member cannot be reached all
     /// the rest do.
-    async fn run(mut self) -> Result<Delivered, String> {
-        let mut all = Delivered::default();
+    async fn run(mut self) -> Result<DeliveryOutcome, String> {
+        let mut outcome = DeliveryOutcome::default();
         let mut after = None;
         loop {
-            let page = self.repair.store.hints(self.member.0, after.as_ref(), PAGE);
+            let page = self.repair.store.hints(self.target.0, after.as_ref(), PAGE_HINTS);
             let page = page.map_err(|error| error.to_string())?;
             let mut rest = &page.states[..];
             while !rest.is_empty() {
-                let (batch, later) = rest.split_at(rest.len().min(self.pace.window));
+                let (batch, later) = rest.split_at(rest.len().min(self.pacer.window));
                 rest = later;
                 let started = Instant::now();
-                for stored in join_all(batch.iter().map(|(key, state)| self.settle(key, state))).await {
+                for stored in join_all(batch.iter().map(|(key, state)| self.deliver(key, state))).await {
                     match stored? {
-                        Some(true) => all.hints += 1,
-                        Some(false) => all.stuck = true,
+                        Some(true) => outcome.hints += 1,
+                        Some(false) => outcome.stuck = true,
                         None => {}
                     }
                 }
-                let pause = self.pace.after(started.elapsed(), self.repair.answering.len() > 0);
+                let pause = self.pacer.record_batch(started.elapsed(), self.repair.request_tasks.len() > 0);
                 if !pause.is_zero() {
                     sleep(pause).await;
                 }
             }
             match page.next {
                 Some(next) => after = Some(next),
-                None => return Ok(all),
+                None => return Ok(outcome),
             }
         }
     }
 
     /// Stores one hint where it belongs and forgets it; false if it stays although it could have gone, `None` if it has
     /// to wait for its target.
-    async fn settle(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, String> {
-        let (cluster, tree) = (&self.repair.cluster, self.repair.store.tree_of(key));
+    async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, String> {
+        let (cluster, group) = (&self.repair.cluster, self.repair.store.tree_of(key));
         let view = cluster.view();
-        let owners = match view.is_owner(tree, self.member) || Rule::Reroute.is_off() {
-            true if self.is_alive => vec![self.member],
+        let primaries = match view.is_primary(group, self.target) || Rule::Reroute.is_off() {
+            true if self.is_alive => vec![self.target],
             true => return Ok(None),
-            false => view.owners(tree).collect(),
+            false => view.primaries(group).collect(),
         };
-        if owners.is_empty() || !owners.iter().all(|&it| view.is_reachable(it) && cluster.takes_writes(it)) {
+        if primaries.is_empty()
+            || !primaries.iter().all(|&node| view.is_reachable(node) && cluster.accepts_writes(node))
+        {
             return Ok(Some(false));
         }
-        if owners.contains(&cluster.me) {
+        if primaries.contains(&cluster.me) {
             self.repair.replica.write(key, state, None, None).await?;
         }
-        for owner in owners.into_iter().filter(|&it| it != cluster.me) {
-            match timeout(MEMBER_TIMEOUT, cluster.write(owner, view.fence(tree), key.clone(), state)).await {
+        for primary in primaries.into_iter().filter(|&it| it != cluster.me) {
+            match timeout(PEER_TIMEOUT, cluster.write(primary, view.epoch_tag(group), key.clone(), state))
+                .await
+            {
                 Ok(Ok(())) => {}
-                Ok(Err(AskError::Failed(reason))) => {
+                Ok(Err(RpcError::Failed(reason))) => {
                     tracing::debug!(%reason, "a hint stays parked");
                     return Ok(Some(false));
                 }
@@ -171,11 +178,11 @@ impl Delivery<'_> {
             }
         }
         // A put that arrived meanwhile has grown the hint: then it stays for the next pass.
-        let unparked = self.repair.store.unpark(self.member.0, key, state);
-        if let Some(commit) = unparked.map_err(|error| error.to_string())? {
+        let deletion = self.repair.store.unpark(self.target.0, key, state);
+        if let Some(commit) = deletion.map_err(|error| error.to_string())? {
             commit.await.map_err(|error| error.to_string())?;
         }
-        self.repair.counts.hints_delivered.increment();
+        self.repair.counters.hints_delivered.increment();
         Ok(Some(true))
     }
 }
@@ -183,23 +190,23 @@ impl Delivery<'_> {
 /// How many hints are under way at once: one more after each batch that was taken readily, half as many after one that
 /// was not, or that had to share this member with requests.
 #[derive(Debug)]
-struct Pace {
+struct DeliveryPacer {
     window: usize,
     /// The shortest time a batch has taken.
     best: Duration,
 }
 
-impl Default for Pace {
+impl Default for DeliveryPacer {
     fn default() -> Self {
         Self { window: 1, best: Duration::MAX }
     }
 }
 
-impl Pace {
+impl DeliveryPacer {
     /// Takes in how long a batch took; gives how long to leave the member to others.
-    fn after(&mut self, took: Duration, is_busy: bool) -> Duration {
+    fn record_batch(&mut self, took: Duration, is_busy: bool) -> Duration {
         self.best = self.best.min(took);
-        if is_busy || took > self.best.saturating_mul(SLOWER_MAX) {
+        if is_busy || took > self.best.saturating_mul(SLOWDOWN_MAX) {
             self.window = (self.window / 2).max(1);
             return took;
         }
@@ -213,19 +220,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_grows_one_by_one_and_halves_when_others_need_the_member() {
+    fn window_grows_additively_and_halves_under_load() {
         const QUICK: Duration = Duration::from_millis(10);
-        let mut pace = Pace::default();
+        let mut pacer = DeliveryPacer::default();
         for window in 2..=WINDOW_MAX {
-            assert_eq!((pace.after(QUICK, false), pace.window), (Duration::ZERO, window));
+            assert_eq!((pacer.record_batch(QUICK, false), pacer.window), (Duration::ZERO, window));
         }
-        assert_eq!((pace.after(QUICK, false), pace.window), (Duration::ZERO, WINDOW_MAX));
-        assert_eq!((pace.after(QUICK, true), pace.window), (QUICK, WINDOW_MAX / 2), "requests are under way");
+        assert_eq!((pacer.record_batch(QUICK, false), pacer.window), (Duration::ZERO, WINDOW_MAX));
+        assert_eq!(
+            (pacer.record_batch(QUICK, true), pacer.window),
+            (QUICK, WINDOW_MAX / 2),
+            "requests are under way"
+        );
         let slow = QUICK * 3;
-        assert_eq!((pace.after(slow, false), pace.window), (slow, WINDOW_MAX / 4), "the target is slow");
+        assert_eq!(
+            (pacer.record_batch(slow, false), pacer.window),
+            (slow, WINDOW_MAX / 4),
+            "the target is slow"
+        );
         for _ in 0..WINDOW_MAX {
-            pace.after(slow, true);
+            pacer.record_batch(slow, true);
         }
-        assert_eq!(pace.window, 1, "it never stops");
+        assert_eq!(pacer.window, 1, "it never stops");
     }
 }

@@ -8,15 +8,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Exchanges that are kept.
-const KEPT_MAX: usize = 1024;
+const RETAINED_MAX: usize = 1024;
 
 /// An exchange of anti-entropy that changed something on this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Repaired {
+pub struct RepairLogEntry {
     /// When it first did.
     pub at: Instant,
     /// With which member.
-    pub with: String,
+    pub peer: String,
     /// Over which partition.
     pub partition: u16,
     /// Key states that it changed here.
@@ -25,53 +25,53 @@ pub struct Repaired {
 
 /// The exchanges that changed something since the member's start.
 #[derive(Debug, Default)]
-pub(crate) struct RepairLog(Mutex<Log>);
+pub(crate) struct RepairLog(Mutex<RepairLogState>);
 
 #[derive(Debug, Default)]
-struct Log {
-    begun: u64,
-    kept: VecDeque<Entry>,
+struct RepairLogState {
+    total: u64,
+    retained: VecDeque<RetainedExchange>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct RetainedExchange {
     at: Instant,
-    with: NodeId,
-    tree: TreeId,
+    peer: NodeId,
+    group: TreeId,
     keys: u64,
 }
 
 /// Where an exchange stands in the list, once it has changed something.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Logged(Option<u64>);
+pub(crate) struct RepairLogPosition(Option<u64>);
 
 impl RepairLog {
-    /// Notes that the exchange at `at`, which is with a member and over a tree, changed one key more.
-    pub(crate) fn note(&self, at: &mut Logged, with: NodeId, tree: TreeId) {
+    /// Notes that the exchange at `position`, which is with a member and over a tree, changed one key more.
+    pub(crate) fn record_change(&self, position: &mut RepairLogPosition, peer: NodeId, group: TreeId) {
         let mut log = self.0.lock();
-        let first_kept = log.begun - log.kept.len() as u64;
-        let kept = at.0.and_then(|it| usize::try_from(it.checked_sub(first_kept)?).ok());
-        if let Some(entry) = kept.and_then(|at| log.kept.get_mut(at)) {
+        let first_retained = log.total - log.retained.len() as u64;
+        let index = position.0.and_then(|number| usize::try_from(number.checked_sub(first_retained)?).ok());
+        if let Some(entry) = index.and_then(|index| log.retained.get_mut(index)) {
             entry.keys += 1;
             return;
         }
-        if log.kept.len() == KEPT_MAX {
-            log.kept.pop_front();
+        if log.retained.len() == RETAINED_MAX {
+            log.retained.pop_front();
         }
-        log.kept.push_back(Entry { at: Instant::now(), with, tree, keys: 1 });
-        *at = Logged(Some(log.begun));
-        log.begun += 1;
+        log.retained.push_back(RetainedExchange { at: Instant::now(), peer, group, keys: 1 });
+        *position = RepairLogPosition(Some(log.total));
+        log.total += 1;
     }
 
     /// Those that are kept, in the order in which they first changed something.
-    pub(crate) fn kept(&self, name: impl Fn(NodeId) -> String) -> Vec<Repaired> {
-        let entry = |&Entry { at, with, tree, keys }: &Entry| Repaired {
+    pub(crate) fn entries(&self, name: impl Fn(NodeId) -> String) -> Vec<RepairLogEntry> {
+        let entry = |&RetainedExchange { at, peer, group, keys }: &RetainedExchange| RepairLogEntry {
             at,
-            with: name(with),
-            partition: tree.partition,
+            peer: name(peer),
+            partition: group.partition,
             keys,
         };
-        self.0.lock().kept.iter().map(entry).collect()
+        self.0.lock().retained.iter().map(entry).collect()
     }
 }
 
@@ -79,37 +79,37 @@ impl RepairLog {
 mod tests {
     use super::*;
 
-    const MEMBER: NodeId = NodeId(7);
+    const PEER: NodeId = NodeId(7);
 
     fn keys(log: &RepairLog) -> Vec<(u16, u64)> {
-        log.kept(|it| it.0.to_string()).iter().map(|it| (it.partition, it.keys)).collect()
+        log.entries(|it| it.0.to_string()).iter().map(|it| (it.partition, it.keys)).collect()
     }
 
-    fn tree(partition: u16) -> TreeId {
+    fn group(partition: u16) -> TreeId {
         TreeId { partition, n: 3 }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_exchange_has_one_entry_however_often_it_changes_something() {
+    async fn each_exchange_has_one_entry_for_all_its_changes() {
         let log = RepairLog::default();
-        let (mut one, mut other) = (Logged::default(), Logged::default());
-        log.note(&mut one, MEMBER, tree(1));
-        log.note(&mut other, MEMBER, tree(2));
-        log.note(&mut one, MEMBER, tree(1));
+        let (mut one, mut other) = (RepairLogPosition::default(), RepairLogPosition::default());
+        log.record_change(&mut one, PEER, group(1));
+        log.record_change(&mut other, PEER, group(2));
+        log.record_change(&mut one, PEER, group(1));
         assert_eq!(keys(&log), [(1, 2), (2, 1)]);
-        assert_eq!(log.kept(|it| it.0.to_string())[0].with, "7");
+        assert_eq!(log.entries(|it| it.0.to_string())[0].peer, "7");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_are_kept() {
+    async fn only_the_most_recent_entries_are_retained() {
         let log = RepairLog::default();
-        let mut first = Logged::default();
-        log.note(&mut first, MEMBER, tree(0));
-        for _ in 0..KEPT_MAX {
-            log.note(&mut Logged::default(), MEMBER, tree(1));
+        let mut first = RepairLogPosition::default();
+        log.record_change(&mut first, PEER, group(0));
+        for _ in 0..RETAINED_MAX {
+            log.record_change(&mut RepairLogPosition::default(), PEER, group(1));
         }
-        assert_eq!(keys(&log), [(1, 1)].repeat(KEPT_MAX));
-        log.note(&mut first, MEMBER, tree(0));
-        assert_eq!((keys(&log).len(), keys(&log).last()), (KEPT_MAX, Some(&(0, 1))), "a new entry");
+        assert_eq!(keys(&log), [(1, 1)].repeat(RETAINED_MAX));
+        log.record_change(&mut first, PEER, group(0));
+        assert_eq!((keys(&log).len(), keys(&log).last()), (RETAINED_MAX, Some(&(0, 1))), "a new entry");
     }
 }

@@ -1,24 +1,24 @@
 //! Brings replicas together again: hints after an absence, anti-entropy always. Read repair is the coordinator's.
 //!
-//! Reading order: `anti_entropy` (which partitions differ), `exchange` (what differs in one, and swapping it), `crowd` (many
-//! keys at one position), `handover` (partitions that
-//! change hands), `refill` (their registers), `recovery` (disk damage), `pull` (what sessions wait for), `hints`, `tending` (trees and records beside the traffic), and what is kept of it all: `pairs`,
-//! `log`, `budget`.
+//! Reading order: `anti_entropy` (which partitions differ), `exchange` (what differs in one, and swapping it), `collisions` (many
+//! keys at one position), `handoff` (partitions that
+//! change hands), `state_transfer` (their registers), `recovery` (disk damage), `on_demand` (what sessions wait for), `hints`, `scrubber` (trees and records beside the traffic), and what is kept of it all: `exchange_status`,
+//! `log`, `throttle`.
 
 pub(crate) mod anti_entropy;
-mod budget;
-mod crowd;
+mod collisions;
 mod exchange;
-pub(crate) mod handover;
+mod exchange_status;
+pub(crate) mod handoff;
 pub(crate) mod hints;
 pub(crate) mod log;
+pub(crate) mod on_demand;
 mod page;
-mod pairs;
-pub(crate) mod pull;
 pub(crate) mod recovery;
-pub(crate) mod refill;
+pub(crate) mod scrubber;
+pub(crate) mod state_transfer;
 mod stream;
-pub(crate) mod tending;
+mod throttle;
 
 use std::sync::Arc;
 
@@ -30,36 +30,36 @@ use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_storage::{Causal, Life, Store};
 use tokio::sync::Semaphore;
 
-use crate::ambient::{Ambient, Tasks};
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::count::Counter;
+use crate::context::{NodeContext, TaskGroup};
+use crate::counters::Counter;
 use crate::replica::Replica;
-use exchange::{ExchangeError, Exchanges, Swapped};
+use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
+use exchange_status::ExchangeStatus;
 use log::RepairLog;
-use pairs::Pairs;
 
 /// This member's part in keeping replicas alike.
 #[derive(Debug)]
-pub(crate) struct Repair {
-    pub(crate) counts: Arc<Counts>,
+pub(crate) struct RepairService {
+    pub(crate) counters: Arc<RepairCounters>,
     /// When trees were last equal to those of other members.
-    pub(crate) pairs: Pairs,
+    pub(crate) exchange_status: ExchangeStatus,
     config: Arc<Config>,
-    ambient: Arc<Ambient>,
+    context: Arc<NodeContext>,
     cluster: Arc<Cluster>,
     replica: Arc<Replica>,
     store: Arc<Store>,
-    exchanges: Exchanges,
+    exchanges: ExchangeContext,
     /// One round at a time that this member opened.
-    rounds: Semaphore,
+    round_permit: Semaphore,
     /// Requests being answered: hints make way for them.
-    answering: Tasks,
+    request_tasks: TaskGroup,
 }
 
 /// What repair has done since the member's start.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct RepairCounters {
     pub(crate) hints_delivered: Counter,
     /// Rounds that this member opened.
     pub(crate) rounds: Counter,
@@ -72,32 +72,43 @@ pub(crate) struct Counts {
     pub(crate) round_trips: Counter,
 }
 
-impl Repair {
+impl RepairService {
     pub(crate) fn new(
         config: Arc<Config>,
-        ambient: Arc<Ambient>,
+        context: Arc<NodeContext>,
         cluster: Arc<Cluster>,
         replica: Arc<Replica>,
         store: Arc<Store>,
         tree_key: TreeKey,
-        answering: Tasks,
+        request_tasks: TaskGroup,
     ) -> Self {
-        let counts = Arc::new(Counts::default());
-        let exchanges = Exchanges::new(
+        let counters = Arc::new(RepairCounters::default());
+        let exchanges = ExchangeContext::new(
             cluster.me,
-            ambient.clone(),
+            context.clone(),
             replica.clone(),
             store.clone(),
-            counts.clone(),
+            counters.clone(),
             tree_key,
             config.limits.repair_bandwidth,
         );
-        let (pairs, rounds) = (Pairs::default(), Semaphore::new(1));
-        Self { counts, pairs, config, ambient, cluster, replica, store, exchanges, rounds, answering }
+        let (exchange_status, round_permit) = (ExchangeStatus::default(), Semaphore::new(1));
+        Self {
+            counters,
+            exchange_status,
+            config,
+            context,
+            cluster,
+            replica,
+            store,
+            exchanges,
+            round_permit,
+            request_tasks,
+        }
     }
 
     pub(crate) fn set_bandwidth(&self, bytes_per_second: u64) {
-        self.exchanges.budget.set(bytes_per_second);
+        self.exchanges.throttle.set_bandwidth(bytes_per_second);
     }
 
     /// What exchanges changed here.
@@ -108,16 +119,16 @@ impl Repair {
     /// Opens an exchange with another member, over a tree as of a cut, from `start` on.
     async fn exchange(
         &self,
-        partner: NodeId,
-        tree: TreeId,
-        cut: Cut,
+        peer: NodeId,
+        group: TreeId,
+        cutoff: Cut,
         start: Option<u128>,
-    ) -> Result<Swapped, ExchangeError> {
-        let (_first, fence) = (self.exchanges.enter(tree)?, self.cluster.view().fence(tree));
-        let opening = self.exchanges.open(tree, cut).await?;
-        let (reader, writer) = self.cluster.open_exchange(partner, opening.message(fence)).await?;
-        let hear = |clock: &Causal| self.hear_clock(tree, partner, clock);
-        self.exchanges.initiate(partner, opening, stream::frames(reader), writer, start, hear).await
+    ) -> Result<ExchangeOutcome, ExchangeError> {
+        let (_initial_copy, epoch_tag) = (self.exchanges.admit(group)?, self.cluster.view().epoch_tag(group));
+        let opening = self.exchanges.prepare(group, cutoff).await?;
+        let (reader, writer) = self.cluster.open_exchange(peer, opening.opening_frame(epoch_tag)).await?;
+        let on_clock = |clock: &Causal| self.record_peer_clock(group, peer, clock);
+        self.exchanges.initiate(peer, opening, stream::frames(reader), writer, start, on_clock).await
     }
 
     /// Serves an exchange that another member opened with `opening`; `None` if what came over it is no exchange.
@@ -127,30 +138,30 @@ impl Repair {
         reader: FrameReader,
         writer: FrameSender,
     ) -> Option<()> {
-        let hear = |tree, fence, partner, clock: &Causal| {
-            let agree = self.cluster.view().fence(tree) == fence || Rule::FillSealed.is_off();
+        let on_clock = |group, epoch_tag, peer, clock: &Causal| {
+            let agree = self.cluster.view().epoch_tag(group) == epoch_tag || Rule::FillSealed.is_off();
             if agree {
-                self.hear_clock(tree, partner, clock);
+                self.record_peer_clock(group, peer, clock);
             }
             agree
         };
-        let served = self.exchanges.respond(opening, stream::frames(reader), writer, hear).await;
+        let served = self.exchanges.respond(opening, stream::frames(reader), writer, on_clock).await;
         if let Err(error) = &served {
             tracing::debug!(%error, "an exchange broke off");
         }
-        let is_garbage = served.is_err_and(|error| error.is_garbage());
-        (!is_garbage).then_some(())
+        let is_protocol_error = served.is_err_and(|error| error.is_protocol_error());
+        (!is_protocol_error).then_some(())
     }
 
     /// Tells the store what another member has seen of a tree, in the life in which it is known now.
-    fn hear_clock(&self, tree: TreeId, member: NodeId, clock: &Causal) {
-        if let Some(life) = self.life_of(member) {
-            self.store.hear_clock(tree, life, clock);
+    fn record_peer_clock(&self, group: TreeId, peer: NodeId, clock: &Causal) {
+        if let Some(generation) = self.generation_of(peer) {
+            self.store.hear_clock(group, generation, clock);
         }
     }
 
-    fn life_of(&self, member: NodeId) -> Option<Life> {
-        let generation = self.cluster.view().members.get(&member)?.info.generation;
-        Some(Life { member: member.0, generation })
+    fn generation_of(&self, peer: NodeId) -> Option<Life> {
+        let generation = self.cluster.view().members.get(&peer)?.info.generation;
+        Some(Life { member: peer.0, generation })
     }
 }

@@ -12,33 +12,34 @@ use lz4_flex::block::{compress_prepend_size, decompress, uncompressed_size};
 use super::exchange::ExchangeError;
 
 /// Keys with their states.
-pub(super) type States = Vec<(StoreKey, Arc<KeyState>)>;
+pub(super) type KeyStates = Vec<(StoreKey, Arc<KeyState>)>;
 
 /// A key's bucket, its position unless that is its MD5, the key, and its state.
-type Entry = (BucketId, Option<u128>, Bytes, Arc<KeyState>);
+type PageEntry = (BucketId, Option<u128>, Bytes, Arc<KeyState>);
 
 fn md5(key: &[u8]) -> u128 {
     Partitioner::Md5.position(key).0
 }
 
-pub(super) fn pack(states: States) -> Result<Bytes, ExchangeError> {
+pub(super) fn pack(states: KeyStates) -> Result<Bytes, ExchangeError> {
     let entry = |(StoreKey { bucket, position, key }, state)| {
-        (bucket, Some(position).filter(|&it| it != md5(&key)), key, state)
+        (bucket, Some(position).filter(|&position| position != md5(&key)), key, state)
     };
-    let bytes = codec::encode(&states.into_iter().map(entry).collect::<Vec<Entry>>());
+    let bytes = codec::encode(&states.into_iter().map(entry).collect::<Vec<PageEntry>>());
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(ExchangeError::TooLong(bytes.len()));
     }
     Ok(compress_prepend_size(&bytes).into())
 }
 
-pub(super) fn unpack(packed: &[u8]) -> Result<States, ExchangeError> {
+pub(super) fn unpack(packed: &[u8]) -> Result<KeyStates, ExchangeError> {
     let sized = uncompressed_size(packed).ok().filter(|(size, _)| *size <= MESSAGE_BYTES_MAX);
-    let bytes = sized.and_then(|(size, rest)| decompress(rest, size).ok()).ok_or(ExchangeError::NoPage)?;
-    let state = |(bucket, position, key, state): Entry| {
+    let bytes =
+        sized.and_then(|(size, rest)| decompress(rest, size).ok()).ok_or(ExchangeError::MalformedPage)?;
+    let state = |(bucket, position, key, state): PageEntry| {
         (StoreKey::new(bucket, position.unwrap_or_else(|| md5(&key)), key), state)
     };
-    Ok(codec::decode::<Vec<Entry>>(&bytes)?.into_iter().map(state).collect())
+    Ok(codec::decode::<Vec<PageEntry>>(&bytes)?.into_iter().map(state).collect())
 }
 
 #[cfg(test)]
@@ -46,15 +47,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_keep_their_positions_and_what_is_no_page_is_garbage() {
-        let states: States =
-            [md5(b"key"), 7].map(|at| (StoreKey::new(BucketId(3), at, "key"), Arc::default())).into();
+    fn page_round_trips_and_malformed_pages_are_rejected() {
+        let states: KeyStates = [md5(b"key"), 7]
+            .map(|position| (StoreKey::new(BucketId(3), position, "key"), Arc::default()))
+            .into();
         let packed = pack(states.clone()).unwrap();
         assert_eq!(unpack(&packed).unwrap(), states);
-        assert!((0..packed.len()).all(|cut| unpack(&packed[..cut]).unwrap_err().is_garbage()));
+        assert!((0..packed.len()).all(|length| unpack(&packed[..length]).unwrap_err().is_protocol_error()));
         assert!(matches!(
             unpack(&compress_prepend_size(&vec![0; MESSAGE_BYTES_MAX + 1])),
-            Err(ExchangeError::NoPage)
+            Err(ExchangeError::MalformedPage)
         ));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use chinwag_storage::{Recovery, WriteError};
 use tokio::time::{Instant, sleep};
 
-use super::Repair;
+use super::RepairService;
 
 /// How often the engine is asked for new losses. Reads of a lost range fail until then.
 const POLL: Duration = Duration::from_millis(250);
@@ -21,7 +21,7 @@ const SCRUB_BYTES: u64 = 256 << 10;
 const SCRUB_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
-pub(crate) async fn run(repair: Arc<Repair>) {
+pub(crate) async fn run(repair: Arc<RepairService>) {
     let started = Instant::now();
     let recovering = async {
         loop {
@@ -34,10 +34,10 @@ pub(crate) async fn run(repair: Arc<Repair>) {
             }
         }
     };
-    repair.ambient.unless_stopped(recovering).await;
+    repair.context.run_until_cancelled(recovering).await;
 }
 
-async fn recover(repair: &Repair) -> Result<(), WriteError> {
+async fn recover(repair: &RepairService) -> Result<(), WriteError> {
     loop {
         if let Some(Recovery { losses, commit }) = repair.cluster.recover_store()?
             && commit.await.is_ok()

@@ -7,9 +7,9 @@ use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::time::timeout;
 
-use super::budget::Budget;
 use super::exchange::ExchangeError;
-use super::page::{self, States};
+use super::page::{self, KeyStates};
+use super::throttle::RepairThrottle;
 use crate::cluster::wire::ExchangeFrame;
 
 /// The other side gets this long for one step: it may have to wait for its budget a few times.
@@ -17,18 +17,18 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The call number of all frames after the opening one.
 const CALL: u64 = 1;
 
-pub(super) type Frames = BoxStream<'static, Result<Frame, FrameError>>;
+pub(super) type InboundFrames = BoxStream<'static, Result<Frame, FrameError>>;
 
 /// The frames of a stream as they come.
-pub(super) fn frames(reader: FrameReader) -> Frames {
+pub(super) fn frames(reader: FrameReader) -> InboundFrames {
     let next = async |mut reader: FrameReader| reader.next().await.transpose().map(|frame| (frame, reader));
     stream::unfold(reader, next).boxed()
 }
 
 /// The two halves of an exchange's stream, and what went over it.
-pub(super) struct Stream<'a> {
-    budget: &'a Budget,
-    frames: Frames,
+pub(super) struct ExchangeStream<'a> {
+    throttle: &'a RepairThrottle,
+    frames: InboundFrames,
     writer: FrameSender,
     pub(super) bytes: u64,
     /// How often the direction changed.
@@ -36,13 +36,17 @@ pub(super) struct Stream<'a> {
     sent_last: bool,
 }
 
-impl<'a> Stream<'a> {
+impl<'a> ExchangeStream<'a> {
     /// A stream on which the initiator has spoken.
-    pub(super) const fn new(budget: &'a Budget, frames: Frames, writer: FrameSender) -> Self {
-        Self { budget, frames, writer, bytes: 0, turns: 1, sent_last: true }
+    pub(super) const fn new(
+        throttle: &'a RepairThrottle,
+        frames: InboundFrames,
+        writer: FrameSender,
+    ) -> Self {
+        Self { throttle, frames, writer, bytes: 0, turns: 1, sent_last: true }
     }
 
-    pub(super) async fn send_states(&mut self, states: States) -> Result<(), ExchangeError> {
+    pub(super) async fn send_states(&mut self, states: KeyStates) -> Result<(), ExchangeError> {
         if states.is_empty() { Ok(()) } else { self.send(&ExchangeFrame::States(page::pack(states)?)).await }
     }
 
@@ -53,7 +57,7 @@ impl<'a> Stream<'a> {
             return Err(ExchangeError::TooLong(body.len()));
         }
         self.count(body.len(), true);
-        self.budget.spend(body.len()).await;
+        self.throttle.charge_bytes(body.len()).await;
         Ok(self.writer.send(Frame { call: CALL, body }).await?)
     }
 

@@ -1,10 +1,10 @@
 //! This member's copy of the data, as requests use it: what it answers and takes in, the versions it gives, and whom it owes
 //! a write. Refuses to ask another member.
 
-mod durable;
+mod commit_queue;
+pub(crate) mod hlc;
 pub(crate) mod registers;
-pub(crate) mod settled;
-pub(crate) mod stamps;
+pub(crate) mod stability;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,69 +22,69 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::Instrument;
 
-use crate::ambient::Ambient;
 use crate::buckets::{Kind, SIBLINGS_MAX, content};
 use crate::config::VALUE_BYTES_LIMIT;
-use crate::count::{Counter, HighWater};
-use crate::place::Place;
-use crate::witness::{Moment, Source, Witness};
-use durable::Durable;
-use registers::Registers;
-use settled::Settled;
-use stamps::Stamps;
+use crate::context::NodeContext;
+use crate::counters::{Counter, HighWaterMark};
+use crate::key_location::KeyLocation;
+use crate::tracer::{MergeSource, RequestTracer, TraceEvent};
+use commit_queue::CommitQueue;
+use hlc::HybridLogicalClock;
+use registers::RegisterAcceptor;
+use stability::StableVersions;
 
 /// What a sibling takes besides its value, at most: its dot and its length.
-const SIBLING_BYTES: usize = 32;
+const SIBLING_OVERHEAD_BYTES: usize = 32;
 /// With so many siblings of a key there is a program that does not reconcile, and it is time to say so.
-const SIBLINGS_MANY: u64 = 25;
+const SIBLING_WARNING_THRESHOLD: u64 = 25;
 
 /// The copy of this member.
 #[derive(Debug)]
 pub(crate) struct Replica {
     me: NodeId,
-    ambient: Arc<Ambient>,
+    context: Arc<NodeContext>,
     store: Arc<Store>,
-    stamps: Arc<Stamps>,
-    witness: Option<Arc<dyn Witness>>,
+    hlc: Arc<HybridLogicalClock>,
+    tracer: Option<Arc<dyn RequestTracer>>,
     /// Members that miss a write for which no hint could be kept.
-    owed: Mutex<BTreeSet<NodeId>>,
+    missed_writes: Mutex<BTreeSet<NodeId>>,
     /// Trees that a session waits for, and the news that there are any.
-    wanted: (Mutex<BTreeSet<TreeId>>, Notify),
-    durable: Durable,
+    repair_requests: (Mutex<BTreeSet<TreeId>>, Notify),
+    commit_queue: CommitQueue,
     /// The most siblings that a put has left here.
-    pub(crate) siblings: HighWater,
+    pub(crate) peak_siblings: HighWaterMark,
     /// Writes that came without the siblings that were here already.
     pub(crate) deltas: Counter,
-    pub(crate) settled: Arc<Settled>,
-    pub(crate) registers: Registers,
+    pub(crate) stable_versions: Arc<StableVersions>,
+    pub(crate) registers: RegisterAcceptor,
 }
 
 impl Replica {
     pub(crate) fn new(
         me: NodeId,
-        ambient: Arc<Ambient>,
+        context: Arc<NodeContext>,
         store: Arc<Store>,
-        stamps: Arc<Stamps>,
-        witness: Option<Arc<dyn Witness>>,
+        hlc: Arc<HybridLogicalClock>,
+        tracer: Option<Arc<dyn RequestTracer>>,
     ) -> Self {
         Self {
             me,
-            ambient,
-            registers: Registers::new(store.registers()),
+            context,
+            registers: RegisterAcceptor::new(store.registers()),
             store,
-            stamps,
-            witness,
-            owed: Mutex::default(),
-            wanted: Default::default(),
-            durable: Durable::new(),
-            siblings: HighWater::default(),
+            hlc,
+            tracer,
+            missed_writes: Mutex::default(),
+            repair_requests: Default::default(),
+            commit_queue: CommitQueue::new(),
+            peak_siblings: HighWaterMark::default(),
             deltas: Counter::default(),
-            settled: Arc::default(),
+            stable_versions: Arc::default(),
         }
     }
 
     /// Tells this start from all others, also from those of a copy of the directory.
-    pub(crate) fn boot(&self) -> u64 {
+    pub(crate) fn boot_id(&self) -> u64 {
         self.store.identity().actor.0
     }
 
@@ -95,63 +95,63 @@ impl Replica {
         key: &StoreKey,
         trace: Option<u64>,
     ) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
-        let held = self.known_of(key)?;
-        self.saw(trace, self.me, Moment::Served);
-        Ok(held)
+        let result = self.read_with_hints(key)?;
+        self.trace_message(trace, self.me, TraceEvent::Served);
+        Ok(result)
     }
 
-    fn known_of(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+    fn read_with_hints(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
         let mut hinted = KeyState::default();
         for backlog in self.store.backlogs() {
             if let Some(state) = self.store.hinted(backlog.target, key)? {
-                hinted.take_answer(&state, self.last_stamp());
+                hinted.take_answer(&state, self.max_timestamp());
             }
         }
         if hinted.siblings().is_empty() {
             return self.store.read_with_element(key);
         }
         if let Some(state) = self.store.get(key)? {
-            hinted.take_answer(&state, self.last_stamp());
+            hinted.take_answer(&state, self.max_timestamp());
         }
         Ok((Arc::new(hinted), None))
     }
 
     /// As [`Replica::read`], without what it keeps for others.
-    pub(crate) fn read_own(&self, key: &StoreKey) -> Result<Arc<KeyState>, ReadError> {
+    pub(crate) fn read_without_hints(&self, key: &StoreKey) -> Result<Arc<KeyState>, ReadError> {
         self.store.read(key)
     }
 
     /// The same with the clock of the key's tree, for a session. A hint may be of what has been deleted since.
-    pub(crate) fn vouch(
+    pub(crate) fn read_with_clock(
         &self,
         key: &StoreKey,
         trace: Option<u64>,
     ) -> Result<(Arc<KeyState>, Option<Element>, Causal), ReadError> {
-        let held = self.store.read_with_clock(key)?;
-        self.saw(trace, self.me, Moment::Served);
-        Ok(held)
+        let result = self.store.read_with_clock(key)?;
+        self.trace_message(trace, self.me, TraceEvent::Served);
+        Ok(result)
     }
 
     /// The state that `delta` stands for, if its other siblings are here.
-    pub(crate) fn complete(&self, key: &StoreKey, delta: Delta) -> Option<KeyState> {
+    pub(crate) fn expand_delta(&self, key: &StoreKey, delta: Delta) -> Option<KeyState> {
         delta.complete(&*self.store.get(key).ok()??).inspect(|_| self.deltas.increment())
     }
 
     /// Notes that a session waits for something of a tree.
-    pub(crate) fn want(&self, tree: TreeId) {
-        self.wanted.0.lock().insert(tree);
-        self.wanted.1.notify_one();
+    pub(crate) fn request_repair(&self, group: TreeId) {
+        self.repair_requests.0.lock().insert(group);
+        self.repair_requests.1.notify_one();
     }
 
     /// The trees that were wanted since the last call, once there are any.
-    pub(crate) async fn wanted(&self) -> BTreeSet<TreeId> {
-        self.wanted.1.notified().await;
-        std::mem::take(&mut self.wanted.0.lock())
+    pub(crate) async fn next_repair_requests(&self) -> BTreeSet<TreeId> {
+        self.repair_requests.1.notified().await;
+        std::mem::take(&mut self.repair_requests.0.lock())
     }
 
     /// Makes the stamps of all further writes later than this one, unless it is from too far ahead.
-    pub(crate) fn write_after(&self, stamp: Stamp) {
-        self.stamps.take(stamp);
+    pub(crate) fn observe_timestamp(&self, timestamp: Stamp) {
+        self.hlc.observe(timestamp);
     }
 
     /// Takes in `state`, or keeps it as a hint for an absent primary; returns once it is durable. A version whose stamp is
@@ -163,109 +163,115 @@ impl Replica {
         hint_for: Option<NodeId>,
         trace: Option<u64>,
     ) -> Result<(), String> {
-        let settled = self.ambient.clocks.settled();
-        let mut taken = self.take(key, state, hint_for, trace);
-        if let Err(WriteError::TimeInDoubt) = taken {
-            settled.await;
-            taken = self.take(key, state, hint_for, trace);
+        let confirmation = self.context.cluster_time.next_confirmation();
+        let mut result = self.merge_or_store_hint(key, state, hint_for, trace);
+        if let Err(WriteError::TimeInDoubt) = result {
+            confirmation.await;
+            result = self.merge_or_store_hint(key, state, hint_for, trace);
         }
-        self.until_durable(taken.map_err(|error| error.to_string())??).await
+        self.until_durable(result.map_err(|error| error.to_string())??).await
     }
 
-    /// The same for who does not wait: `then` is told what came of it.
-    pub(crate) fn write_then(
+    /// The same for who does not wait: `on_done` is told what came of it.
+    pub(crate) fn write_with_callback(
         self: &Arc<Self>,
         key: &StoreKey,
         state: &Arc<KeyState>,
         hint_for: Option<NodeId>,
         trace: Option<u64>,
-        then: impl FnOnce(Result<(), String>) + Send + 'static,
+        on_done: impl FnOnce(Result<(), String>) + Send + 'static,
     ) {
-        match self.take(key, state, hint_for, trace) {
-            Ok(Ok(commit)) => self.after(commit, then),
-            Ok(Err(refused)) => then(Err(refused)),
+        match self.merge_or_store_hint(key, state, hint_for, trace) {
+            Ok(Ok(commit)) => self.on_durable(commit, on_done),
+            Ok(Err(reason)) => on_done(Err(reason)),
             Err(WriteError::TimeInDoubt) => {
                 let (this, key, state) = (self.clone(), key.clone(), state.clone());
-                let writing = async move { then(this.write(&key, &state, hint_for, trace).await) };
-                self.ambient.tasks.spawn(writing.in_current_span());
+                let writing = async move { on_done(this.write(&key, &state, hint_for, trace).await) };
+                self.context.tasks.spawn(writing.in_current_span());
             }
-            Err(error) => then(Err(error.to_string())),
+            Err(error) => on_done(Err(error.to_string())),
         }
     }
 
     /// Takes in `state`, or keeps it as a hint; what resolves once it is durable, or why it does not count.
-    fn take(
+    fn merge_or_store_hint(
         &self,
         key: &StoreKey,
         state: &KeyState,
         hint_for: Option<NodeId>,
         trace: Option<u64>,
     ) -> Result<Result<Commit, String>, WriteError> {
-        if let Some(stamp) = state.stamp() {
-            self.stamps.take(stamp);
+        if let Some(timestamp) = state.stamp() {
+            self.hlc.observe(timestamp);
         }
         let commit = match hint_for {
             None => {
                 let merged = self.store.merge(key, state)?;
-                self.took_in(key, &merged, trace.map_or(Source::Hint, Source::Request));
-                if let Some(stamp) = merged.ahead {
-                    return Ok(Err(self.too_far_ahead(stamp)));
+                self.trace_merge(key, &merged, trace.map_or(MergeSource::Hint, MergeSource::Request));
+                if let Some(timestamp) = merged.ahead {
+                    return Ok(Err(self.too_far_ahead(timestamp)));
                 }
                 merged.commit
             }
             Some(primary) => {
-                if let Some(stamp) = state.stamp().filter(|it| it.is_ahead_of(self.last_stamp())) {
-                    return Ok(Err(self.too_far_ahead(stamp)));
+                if let Some(timestamp) =
+                    state.stamp().filter(|timestamp| timestamp.is_ahead_of(self.max_timestamp()))
+                {
+                    return Ok(Err(self.too_far_ahead(timestamp)));
                 }
-                match self.store.park(primary.0, key, state, self.ambient.now()) {
-                    Ok(parked) => parked.commit,
+                match self.store.park(primary.0, key, state, self.context.now_ms()) {
+                    Ok(hint) => hint.commit,
                     Err(ParkError::Write(error)) => return Err(error),
                     Err(error @ ParkError::Quota { .. }) => {
-                        self.owed.lock().insert(primary);
+                        self.missed_writes.lock().insert(primary);
                         return Ok(Err(error.to_string()));
                     }
                 }
             }
         };
-        self.saw(trace, self.me, Moment::Served);
+        self.trace_message(trace, self.me, TraceEvent::Served);
         Ok(Ok(commit))
     }
 
-    fn too_far_ahead(&self, stamp: Stamp) -> String {
-        let ahead = Duration::from_millis(stamp.millis().saturating_sub(self.ambient.clocks.now()));
+    fn too_far_ahead(&self, timestamp: Stamp) -> String {
+        let ahead =
+            Duration::from_millis(timestamp.millis().saturating_sub(self.context.cluster_time.now_ms()));
         format!("the version's stamp is {ahead:?} ahead of the cluster's time: compare the members' clocks")
     }
 
     /// Gives a write its version, as the kind of its bucket has it.
     pub(crate) fn put(
         &self,
-        place: &Place,
+        location: &KeyLocation,
         context: &Causal,
         value: Option<Bytes>,
         dependencies: Bytes,
     ) -> Result<Written, Refusal> {
-        let now = self.ambient.clocks.now();
-        let draft = Draft { content: content(&place.bucket, value, self.ambient.now()), dependencies };
-        if place.bucket.kind == Kind::Siblings {
-            let value_bytes = draft.content.value_bytes();
-            let may = |state: &KeyState| check_siblings(place, state, context, value_bytes);
-            let written = self.store.put_if(&place.key, context, draft, now, may);
+        let now_ms = self.context.cluster_time.now_ms();
+        let version =
+            Draft { content: content(&location.bucket, value, self.context.now_ms()), dependencies };
+        if location.bucket.kind == Kind::Siblings {
+            let value_bytes = version.content.value_bytes();
+            let check = |state: &KeyState| check_siblings(location, state, context, value_bytes);
+            let written = self.store.put_if(&location.key, context, version, now_ms, check);
             let written = written.map_err(|error| cannot_write(&error))??;
-            self.note_siblings(&place.bucket.name, written.state.siblings().len());
+            self.record_sibling_count(&location.bucket.name, written.state.siblings().len());
             return Ok(written);
         }
-        let written = self.store.put_latest(&place.key, draft).map_err(|error| cannot_write(&error))?;
-        if let Some(stamp) = written.state.stamp() {
-            self.stamps.take(stamp);
+        let written = self.store.put_latest(&location.key, version).map_err(|error| cannot_write(&error))?;
+        if let Some(timestamp) = written.state.stamp() {
+            self.hlc.observe(timestamp);
         }
         Ok(written)
     }
 
     /// Warns once of keys whose siblings pile up.
-    fn note_siblings(&self, bucket: &str, siblings: usize) {
-        let most = self.siblings.value();
-        self.siblings.note(siblings);
-        if most < SIBLINGS_MANY && self.siblings.value() >= SIBLINGS_MANY {
+    fn record_sibling_count(&self, bucket: &str, siblings: usize) {
+        let previous_peak = self.peak_siblings.value();
+        self.peak_siblings.record(siblings);
+        if previous_peak < SIBLING_WARNING_THRESHOLD
+            && self.peak_siblings.value() >= SIBLING_WARNING_THRESHOLD
+        {
             tracing::warn!(
                 bucket,
                 siblings,
@@ -275,33 +281,33 @@ impl Replica {
     }
 
     /// The last stamp that can have been given by now; `None` while the cluster's time is not known.
-    pub(crate) fn last_stamp(&self) -> Option<Stamp> {
-        self.stamps.last()
+    pub(crate) fn max_timestamp(&self) -> Option<Stamp> {
+        self.hlc.last()
     }
 
     /// The first of these members that misses a write for which no hint could be kept: it is the next to be compared with.
-    pub(crate) fn first_owed(&self, members: &[NodeId]) -> Option<NodeId> {
-        let owed = self.owed.lock();
-        members.iter().copied().find(|it| owed.contains(it))
+    pub(crate) fn first_with_missed_writes(&self, peers: &[NodeId]) -> Option<NodeId> {
+        let missed_writes = self.missed_writes.lock();
+        peers.iter().copied().find(|it| missed_writes.contains(it))
     }
 
-    /// Notes that `member` was compared with.
-    pub(crate) fn no_longer_owes(&self, member: NodeId) {
-        self.owed.lock().remove(&member);
+    /// Notes that `peer` was compared with.
+    pub(crate) fn clear_missed_writes(&self, peer: NodeId) {
+        self.missed_writes.lock().remove(&peer);
     }
 
     /// Tells the witness, if there is one and the request is traced.
-    pub(crate) fn saw(&self, trace: Option<u64>, replica: NodeId, moment: Moment) {
-        if let (Some(trace), Some(witness)) = (trace, &self.witness) {
-            witness.saw(trace, replica, moment);
+    pub(crate) fn trace_message(&self, trace: Option<u64>, replica: NodeId, event: TraceEvent) {
+        if let (Some(trace), Some(tracer)) = (trace, &self.tracer) {
+            tracer.on_message(trace, replica, event);
         }
     }
 
     /// Tells the witness, if there is one, of what this replica took in.
-    pub(crate) fn took_in(&self, key: &StoreKey, merged: &Merged, source: Source) {
-        if let Some(witness) = self.witness.as_ref().filter(|_| merged.change == Change::Versions) {
-            let dots = merged.state.siblings().iter().map(|it| (it.dot.actor.0, it.dot.seq));
-            witness.took_in(self.me, &key.key, dots.collect(), source);
+    pub(crate) fn trace_merge(&self, key: &StoreKey, merged: &Merged, source: MergeSource) {
+        if let Some(tracer) = self.tracer.as_ref().filter(|_| merged.change == Change::Versions) {
+            let dots = merged.state.siblings().iter().map(|sibling| (sibling.dot.actor.0, sibling.dot.seq));
+            tracer.on_merge(self.me, &key.key, dots.collect(), source);
         }
     }
 }
@@ -309,17 +315,20 @@ impl Replica {
 /// Refuses a put that would leave more siblings than its bucket allows, or than can travel together. One that reconciles
 /// them is taken.
 fn check_siblings(
-    place: &Place,
+    location: &KeyLocation,
     state: &KeyState,
     context: &Causal,
     value_bytes: usize,
 ) -> Result<(), Refusal> {
-    let left = state.siblings().iter().filter(|it| !context.covers(it.dot));
-    let (count, bytes) = left.fold((0, 0), |(count, bytes), it| {
-        (count + 1, bytes + SIBLING_BYTES + it.content.value_bytes() + it.dependencies.len())
+    let remaining = state.siblings().iter().filter(|sibling| !context.covers(sibling.dot));
+    let (count, bytes) = remaining.fold((0, 0), |(count, bytes), sibling| {
+        (
+            count + 1,
+            bytes + SIBLING_OVERHEAD_BYTES + sibling.content.value_bytes() + sibling.dependencies.len(),
+        )
     });
-    let is_few = count < place.bucket.siblings_max.unwrap_or(SIBLINGS_MAX);
-    if count == 0 || is_few && bytes + value_bytes <= VALUE_BYTES_LIMIT {
+    let is_below_limit = count < location.bucket.siblings_max.unwrap_or(SIBLINGS_MAX);
+    if count == 0 || is_below_limit && bytes + value_bytes <= VALUE_BYTES_LIMIT {
         return Ok(());
     }
     Err(Refusal::invalid(format!(

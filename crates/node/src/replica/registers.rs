@@ -11,43 +11,49 @@ use chinwag_storage::{
 };
 use parking_lot::Mutex;
 
-use crate::count::Counter;
+use crate::counters::Counter;
 
 /// The acceptor's side of all registers.
 #[derive(Debug)]
-pub(crate) struct Registers {
+pub(crate) struct RegisterAcceptor {
     pub(crate) tables: RegisterTables,
     /// Records that were dropped since the start because they held nothing.
-    pub(crate) forgotten: Counter,
+    pub(crate) collected: Counter,
     /// As they are stored, once they were read.
-    floors: Mutex<BTreeMap<TreeId, Floor>>,
+    gc_watermarks: Mutex<BTreeMap<TreeId, Floor>>,
     /// The trees that may have records without a value; `None` for all.
-    to_sweep: Mutex<Option<BTreeSet<TreeId>>>,
+    gc_candidates: Mutex<Option<BTreeSet<TreeId>>>,
 }
 
-impl Registers {
+impl RegisterAcceptor {
     pub(super) fn new(tables: RegisterTables) -> Self {
-        Self { tables, forgotten: Counter::default(), floors: Mutex::default(), to_sweep: Mutex::default() }
+        Self {
+            tables,
+            collected: Counter::default(),
+            gc_watermarks: Mutex::default(),
+            gc_candidates: Mutex::default(),
+        }
     }
 
-    /// The answer to a proposer, and what it must wait for. `now` is wall time in milliseconds.
-    pub(crate) fn answer(
+    /// The answer to a proposer, and what it must wait for. `now_ms` is wall time in milliseconds.
+    pub(crate) fn handle_request(
         &self,
         key: &RegisterKey,
-        ask: Ask,
-        now: u64,
+        request: Ask,
+        now_ms: u64,
     ) -> Result<(Answer, Commit), WriteError> {
-        let (mut record, mut floor) = (self.tables.get(key)?, self.floor(key.tree())?);
+        let (mut record, mut gc_watermark) = (self.tables.get(key)?, self.gc_watermark(key.tree())?);
         let before = record.clone();
-        let effect = register::answer(&mut record, &mut floor, ask);
+        let effect = register::answer(&mut record, &mut gc_watermark, request);
         let mut stored = None;
         if effect.is_changed {
             let mut batch = RegisterBatch::default();
-            self.set(&mut batch, key, record.as_ref(), before.as_ref(), now);
+            self.set(&mut batch, key, record.as_ref(), before.as_ref(), now_ms);
             stored = Some(if record.is_some() {
                 self.tables.commit(batch)?
             } else {
-                self.commit_with_floor(batch, key.tree(), floor).inspect(|_| self.forgotten.increment())?
+                self.commit_with_watermark(batch, key.tree(), gc_watermark)
+                    .inspect(|_| self.collected.increment())?
             });
         }
         let commit = if effect.awaits_sync {
@@ -61,50 +67,50 @@ impl Registers {
     /// A page of a replica group's votes for an acceptor to copy, the group's floor, and how far both can be trusted.
     pub(crate) fn page(
         &self,
-        tree: TreeId,
+        group: TreeId,
         after: Option<Bytes>,
     ) -> Result<(RegisterPage<Record>, Floor, Integrity), ReadError> {
         // The floor is read first, because reading a corrupt one changes the integrity of the first page.
-        let floor = unless_damaged(self.floor(tree))?;
-        let (page, integrity) = self.tables.votes(tree, after)?;
-        Ok((page, floor, integrity))
+        let gc_watermark = default_if_corrupt(self.gc_watermark(group))?;
+        let (page, integrity) = self.tables.votes(group, after)?;
+        Ok((page, gc_watermark, integrity))
     }
 
     /// Merges another acceptor's votes into this node's. A corrupt record of its own counts as missing.
-    pub(crate) fn copy(
+    pub(crate) fn merge_records(
         &self,
-        tree: TreeId,
+        group: TreeId,
         records: Vec<(RegisterKey, Record)>,
-        mut floor: Floor,
-        now: u64,
+        mut gc_watermark: Floor,
+        now_ms: u64,
     ) -> Result<Commit, WriteError> {
         let mut batch = RegisterBatch::default();
-        for (key, other) in records.into_iter().filter(|(key, _)| key.tree() == tree) {
-            let own: Option<Record> = unless_damaged(self.tables.get(&key))?;
+        for (key, other) in records.into_iter().filter(|(key, _)| key.tree() == group) {
+            let own: Option<Record> = default_if_corrupt(self.tables.get(&key))?;
             if let Some(better) = register::copy(own.as_ref(), other) {
-                self.set(&mut batch, &key, Some(&better), own.as_ref(), now);
+                self.set(&mut batch, &key, Some(&better), own.as_ref(), now_ms);
             }
         }
-        floor.raise(unless_damaged(self.floor(tree))?);
-        self.commit_with_floor(batch, tree, floor)
+        gc_watermark.raise(default_if_corrupt(self.gc_watermark(group))?);
+        self.commit_with_watermark(batch, group, gc_watermark)
     }
 
-    /// Raises the versions of all registers of `tree`, present and future, to at least `version`. See
-    /// [`register::raise_version`]. This node must not be voting on `tree`.
+    /// Raises the versions of all registers of `group`, present and future, to at least `version`. See
+    /// [`register::raise_version`]. This node must not be voting on `group`.
     pub(crate) async fn raise_versions(
         &self,
-        tree: TreeId,
+        group: TreeId,
         version: Version,
         epoch: u64,
         now_ms: u64,
     ) -> Result<(), WriteError> {
         let mut after = None;
         loop {
-            let (page, ..) = self.page(tree, after)?;
+            let (page, ..) = self.page(group, after)?;
             let raise = |(key, record)| Some((key, register::raise_version(&record, version, epoch)?));
             let raised = page.records.into_iter().filter_map(raise).collect();
             // After a failed commit the store rejects every later write, including the one that lets this node vote.
-            self.copy(tree, raised, Floor::of_version(version), now_ms)?.await.ok();
+            self.merge_records(group, raised, Floor::of_version(version), now_ms)?.await.ok();
             after = page.next;
             if after.is_none() {
                 return Ok(());
@@ -115,13 +121,13 @@ impl Registers {
     /// Drops the registers beyond `after` and up to `until`, or only the damaged ones, of a tree that this member does not vote on.
     pub(crate) async fn drop_range(
         &self,
-        tree: TreeId,
+        group: TreeId,
         mut after: Option<Bytes>,
         until: Option<&Bytes>,
-        only_damaged: bool,
+        only_corrupt: bool,
     ) -> Result<(), WriteError> {
         loop {
-            let (next, commit) = self.tables.drop_page(tree, after, until, only_damaged)?;
+            let (next, commit) = self.tables.drop_page(group, after, until, only_corrupt)?;
             after = next;
             if after.is_none() {
                 return Ok(());
@@ -132,25 +138,25 @@ impl Registers {
     }
 
     /// Drops all of such a tree.
-    pub(crate) async fn drop_tree(&self, tree: TreeId) -> Result<(), WriteError> {
-        self.drop_range(tree, None, None, false).await?;
+    pub(crate) async fn drop_group(&self, group: TreeId) -> Result<(), WriteError> {
+        self.drop_range(group, None, None, false).await?;
         let mut batch = RegisterBatch::default();
-        batch.set_floor(tree, None::<&Floor>);
-        self.floors.lock().remove(&tree);
+        batch.set_floor(group, None::<&Floor>);
+        self.gc_watermarks.lock().remove(&group);
         self.tables.commit(batch).map(drop)
     }
 
     /// The trees that may have got records without a value since the last call.
-    pub(crate) fn take_trees_to_sweep(&self) -> Vec<TreeId> {
-        let mut to_sweep = self.to_sweep.lock();
-        let trees = to_sweep.take().map(Vec::from_iter).or_else(|| self.tables.trees().ok());
-        *to_sweep = trees.as_ref().map(|_| BTreeSet::new());
-        trees.unwrap_or_default()
+    pub(crate) fn take_gc_candidates(&self) -> Vec<TreeId> {
+        let mut gc_candidates = self.gc_candidates.lock();
+        let groups = gc_candidates.take().map(Vec::from_iter).or_else(|| self.tables.trees().ok());
+        *gc_candidates = groups.as_ref().map(|_| BTreeSet::new());
+        groups.unwrap_or_default()
     }
 
-    pub(crate) fn sweep_later(&self, tree: TreeId) {
-        if let Some(trees) = &mut *self.to_sweep.lock() {
-            trees.insert(tree);
+    pub(crate) fn add_gc_candidate(&self, group: TreeId) {
+        if let Some(groups) = &mut *self.gc_candidates.lock() {
+            groups.insert(group);
         }
     }
 
@@ -160,38 +166,38 @@ impl Registers {
         key: &RegisterKey,
         record: Option<&Record>,
         before: Option<&Record>,
-        now: u64,
+        now_ms: u64,
     ) {
         batch.set(key, record);
-        let [was, is] = [before, record].map(|it| register::value(it?));
-        if was != is {
-            batch.note_change(key, was.is_some(), is.is_some());
+        let [old_value, new_value] = [before, record].map(|it| register::value(it?));
+        if old_value != new_value {
+            batch.note_change(key, old_value.is_some(), new_value.is_some());
         }
         if record.is_some_and(is_absent) {
-            batch.set_absence(key, Some(now));
-            self.sweep_later(key.tree());
+            batch.set_absence(key, Some(now_ms));
+            self.add_gc_candidate(key.tree());
         } else if before.is_some_and(is_absent) {
             batch.set_absence(key, None);
         }
     }
 
-    fn floor(&self, tree: TreeId) -> Result<Floor, ReadError> {
-        let mut floors = self.floors.lock();
-        if let Some(floor) = floors.get(&tree) {
-            return Ok(*floor);
+    fn gc_watermark(&self, group: TreeId) -> Result<Floor, ReadError> {
+        let mut gc_watermarks = self.gc_watermarks.lock();
+        if let Some(gc_watermark) = gc_watermarks.get(&group) {
+            return Ok(*gc_watermark);
         }
-        Ok(*floors.entry(tree).or_insert(self.tables.floor(tree)?.unwrap_or_default()))
+        Ok(*gc_watermarks.entry(group).or_insert(self.tables.floor(group)?.unwrap_or_default()))
     }
 
-    fn commit_with_floor(
+    fn commit_with_watermark(
         &self,
         mut batch: RegisterBatch,
-        tree: TreeId,
-        floor: Floor,
+        group: TreeId,
+        gc_watermark: Floor,
     ) -> Result<Commit, WriteError> {
-        batch.set_floor(tree, Some(&floor));
+        batch.set_floor(group, Some(&gc_watermark));
         let commit = self.tables.commit(batch)?;
-        self.floors.lock().insert(tree, floor);
+        self.gc_watermarks.lock().insert(group, gc_watermark);
         Ok(commit)
     }
 }
@@ -202,7 +208,7 @@ pub(crate) fn has_value(record: &[u8]) -> bool {
 }
 
 /// Replaces a corrupt record by the default. The store has marked its replica group as damaged by then.
-fn unless_damaged<T: Default>(read: Result<T, ReadError>) -> Result<T, ReadError> {
+fn default_if_corrupt<T: Default>(read: Result<T, ReadError>) -> Result<T, ReadError> {
     match read {
         Err(ReadError::Damaged { .. }) => Ok(T::default()),
         read => read,

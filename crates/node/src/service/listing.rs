@@ -6,11 +6,11 @@ use chinwag_protocol::listing::{ListRequest, Listed, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::Refusal;
 use chinwag_storage::IndexPage;
 
-use super::Member;
+use super::NodeService;
 use crate::buckets::Kind;
-use crate::cluster::wire::{Scan, Scanned};
+use crate::cluster::wire::{ScanRequest, ScanResponse};
 
-impl Member {
+impl NodeService {
     pub(super) async fn list(
         &self,
         ListRequest { coverage, prefix, after, limit }: ListRequest,
@@ -18,19 +18,25 @@ impl Member {
         if !(1..=PAGE_KEYS_MAX).contains(&limit) {
             return Err(Refusal::invalid(format!("a page has 1 to {PAGE_KEYS_MAX} keys")));
         }
-        let scan =
-            Scan::Index { prefix: self.stored_prefix(&prefix)?, after: self.stored_key(&after)?, limit };
-        let covered = self.cover(&coverage, |_| scan.clone()).await?;
-        let pages = covered.answers.iter().filter_map(|(&owner, answer)| match answer {
-            Ok((Scanned::Index(page), _)) => Some((owner, page)),
+        let scan = ScanRequest::Index {
+            prefix: self.stored_prefix(&prefix)?,
+            after: self.stored_key(&after)?,
+            limit,
+        };
+        let result = self.coverage_query(&coverage, |_| scan.clone()).await?;
+        let pages = result.responses.iter().filter_map(|(&primary, response)| match response {
+            Ok((ScanResponse::Index(page), _)) => Some((primary, page)),
             Ok(_) | Err(_) => None,
         });
-        let (keys, next) = merge(&Vec::from_iter(pages), &covered.witnesses(), limit);
+        let (keys, next) = merge(&Vec::from_iter(pages), &result.counted_replicas(), limit);
         Ok(Listed {
-            keys: keys.into_iter().map(|(key, is_sure)| (self.written_key(key), is_sure)).collect(),
-            next: next.map(|it| self.written_key(it)),
-            incomplete: covered.shortfall(None),
-            has_registers: covered.bucket.kind == Kind::Register,
+            keys: keys
+                .into_iter()
+                .map(|(key, is_on_all_replicas)| (self.client_key(key), is_on_all_replicas))
+                .collect(),
+            next: next.map(|key| self.client_key(key)),
+            incomplete: result.shortfall(None),
+            has_registers: result.bucket.kind == Kind::Register,
         })
     }
 }
@@ -38,21 +44,22 @@ impl Member {
 /// The first keys, each with whether all witnesses of its partition have it, and after which key to go on.
 fn merge<'a>(
     pages: &[(NodeId, &'a IndexPage)],
-    witnesses: &[Vec<NodeId>],
+    replicas: &[Vec<NodeId>],
     limit: usize,
 ) -> (Vec<(&'a Bytes, bool)>, Option<&'a Bytes>) {
     // Of later keys some owner has not told yet.
     let horizon = pages.iter().filter_map(|(_, page)| page.next.as_ref()).min();
-    let mut held = Vec::new();
-    for (owner, page) in pages {
-        for (key, partition) in page.keys.iter().take_while(|(key, _)| horizon.is_none_or(|it| key <= it)) {
-            let witnesses = witnesses.get(usize::from(*partition)).filter(|it| it.contains(owner));
-            held.extend(witnesses.map(|it| (key, it.len())));
+    let mut entries = Vec::new();
+    for (primary, page) in pages {
+        for (key, partition) in page.keys.iter().take_while(|(key, _)| horizon.is_none_or(|last| key <= last))
+        {
+            let replicas = replicas.get(usize::from(*partition)).filter(|it| it.contains(primary));
+            entries.extend(replicas.map(|it| (key, it.len())));
         }
     }
-    held.sort_unstable();
+    entries.sort_unstable();
     let mut keys: Vec<_> =
-        held.chunk_by(|a, b| a == b).map(|copies| (copies[0].0, copies.len() == copies[0].1)).collect();
+        entries.chunk_by(|a, b| a == b).map(|copies| (copies[0].0, copies.len() == copies[0].1)).collect();
     let next = if keys.len() > limit { Some(keys[limit - 1].0) } else { horizon };
     keys.truncate(limit);
     (keys, next)
@@ -63,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_ends_where_the_first_owners_page_does_and_has_nothing_of_former_owners() {
+    fn page_ends_with_the_shortest_replica_page_and_ignores_former_primaries() {
         let page = |keys: &[&'static str], next: Option<&'static str>| IndexPage {
             keys: keys.iter().map(|&it| (it.into(), 0)).collect(),
             next: next.map(Bytes::from),

@@ -6,36 +6,36 @@ use chinwag_protocol::metrics::{Metric, MetricKind, Sample, sample};
 use chinwag_protocol::wire::{ChangeKind, MemberState};
 use chinwag_storage::Backlog;
 
-use super::Member;
+use super::NodeService;
 use crate::cluster::gossip;
-use crate::count::{HighWater, QueueLoad};
+use crate::coordinator::StalenessCounts;
+use crate::coordinator::outcomes::OutcomeCounters;
+use crate::counters::{HighWaterMark, QueueLoad};
 use crate::repair::anti_entropy::owned_pairs;
-use crate::requests::StalenessCounts;
-use crate::requests::outcomes::Outcome;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::serve;
 
 /// All metrics of a member, in an order that never changes.
-pub(crate) async fn metrics(member: &Member) -> Vec<Metric> {
-    let mut metrics = Metrics::default();
-    requests(member, &mut metrics);
-    staleness(member, &mut metrics);
-    membership(member, &mut metrics);
-    clocks(member, &mut metrics);
-    refused(member, &mut metrics).await;
-    transport(member, &mut metrics);
-    ring(member, &mut metrics);
-    registers(member, &mut metrics);
-    repair(member, &mut metrics);
-    hints(member, &mut metrics);
-    anti_entropy(member, &mut metrics);
-    storage(member, &mut metrics);
-    queues(member, &mut metrics);
+pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
+    let mut metrics = MetricsBuilder::default();
+    requests(service, &mut metrics);
+    staleness(service, &mut metrics);
+    membership(service, &mut metrics);
+    clocks(service, &mut metrics);
+    membership_rejections(service, &mut metrics).await;
+    transport(service, &mut metrics);
+    ring(service, &mut metrics);
+    registers(service, &mut metrics);
+    repair(service, &mut metrics);
+    hints(service, &mut metrics);
+    anti_entropy(service, &mut metrics);
+    storage(service, &mut metrics);
+    queues(service, &mut metrics);
     metrics.0
 }
 
-fn requests(member: &Member, metrics: &mut Metrics) {
-    let outcomes = &member.requests.outcomes;
+fn requests(service: &NodeService, metrics: &mut MetricsBuilder) {
+    let outcomes = &service.coordinator.outcomes;
     let kinds = [
         ("get", &outcomes.gets),
         ("put", &outcomes.puts),
@@ -44,7 +44,7 @@ fn requests(member: &Member, metrics: &mut Metrics) {
         ("register_change", &outcomes.register_changes),
     ];
     let samples = kinds.into_iter().flat_map(|(kind, outcome)| {
-        let Outcome {
+        let OutcomeCounters {
             ok,
             invalid,
             unavailable,
@@ -85,19 +85,19 @@ fn requests(member: &Member, metrics: &mut Metrics) {
         "chinwag_requests_hops_total",
         "Requests of clients for keys that this member does not own, and had to ask others for: programs that go on asking find \
          the owners, unless they cannot reach them.",
-        member.requests.hops.value(),
+        service.coordinator.non_primary_requests.value(),
     );
 }
 
-fn staleness(member: &Member, metrics: &mut Metrics) {
-    let samples = member.requests.staleness(StalenessCounts::reads).into_iter().flat_map(|it| {
-        let counts = [
-            ("fresh", it.verdicts.fresh),
-            ("stale", it.verdicts.stale),
-            ("unverified", it.verdicts.unverified),
+fn staleness(service: &NodeService, metrics: &mut MetricsBuilder) {
+    let samples = service.coordinator.staleness(StalenessCounts::reads).into_iter().flat_map(|reads| {
+        let counts_by_verdict = [
+            ("fresh", reads.verdicts.fresh),
+            ("stale", reads.verdicts.stale),
+            ("unverified", reads.verdicts.unverified),
         ];
-        counts.map(|(verdict, count)| {
-            sample(&[("bucket", &it.bucket), ("level", &it.level), ("verdict", verdict)], count)
+        counts_by_verdict.map(|(verdict, count)| {
+            sample(&[("bucket", &reads.bucket), ("level", &reads.level), ("verdict", verdict)], count)
         })
     });
     metrics.counters("chinwag_reads_total", "Gets that this member answered; stale: a later reply held more; unverified: none did, but not all owners replied.", samples.collect());
@@ -105,12 +105,12 @@ fn staleness(member: &Member, metrics: &mut Metrics) {
         "chinwag_stale_read_age_seconds",
         "How long before a stale get the oldest version that it missed was written.",
         MetricKind::Histogram,
-        member.requests.staleness(StalenessCounts::ages),
+        service.coordinator.staleness(StalenessCounts::ages),
     );
 }
 
-fn membership(member: &Member, metrics: &mut Metrics) {
-    let view = member.cluster.view();
+fn membership(service: &NodeService, metrics: &mut MetricsBuilder) {
+    let view = service.cluster.view();
     let states = [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left];
     let members = states.map(|state| {
         let count = view.members.values().filter(|it| it.info.state == state).count();
@@ -122,13 +122,13 @@ fn membership(member: &Member, metrics: &mut Metrics) {
         members.into(),
     );
     let events = ChangeKind::ALL
-        .map(|kind| sample(&[("event", &kind.to_string())], member.cluster.changes.count(kind)));
+        .map(|kind| sample(&[("event", &kind.to_string())], service.cluster.changes.count(kind)));
     metrics.counters(
         "chinwag_membership_events_total",
         "What became of members in this one's view; accused: others gave this member up, and it refuted that.",
         events.into(),
     );
-    if let Some(me) = view.members.get(&member.cluster.me) {
+    if let Some(me) = view.members.get(&service.cluster.me) {
         metrics.gauge(
             "chinwag_membership_incarnation",
             "How often this member has refuted a rumour of its death since its start.",
@@ -137,17 +137,18 @@ fn membership(member: &Member, metrics: &mut Metrics) {
     }
 }
 
-fn clocks(member: &Member, metrics: &mut Metrics) {
+fn clocks(service: &NodeService, metrics: &mut MetricsBuilder) {
     metrics.gauge(
         "chinwag_clock_agreed",
         "Whether this member goes by a time that it agreed on with others (1), or by its own clock (0).",
-        u64::from(member.ambient.clocks.agreed().is_some()),
+        u64::from(service.context.cluster_time.agreed_ms().is_some()),
     );
-    let view = member.cluster.view();
-    let samples = member.ambient.clocks.offsets(member.cluster.me).into_iter().map(|(member, ahead)| {
-        let way = if ahead > 0 { "ahead" } else { "behind" };
-        sample(&[("member", &view.name(member)), ("way", way)], ahead.unsigned_abs())
-    });
+    let view = service.cluster.view();
+    let samples =
+        service.context.cluster_time.offsets_ms(service.cluster.me).into_iter().map(|(node, ahead_ms)| {
+            let way = if ahead_ms > 0 { "ahead" } else { "behind" };
+            sample(&[("member", &view.name(node)), ("way", way)], ahead_ms.unsigned_abs())
+        });
     metrics.gauges(
         "chinwag_clock_offset_milliseconds",
         "How far each member's wall clock is off the time that most of them show, or off this member's while too few can tell.",
@@ -157,20 +158,20 @@ fn clocks(member: &Member, metrics: &mut Metrics) {
         "chinwag_clock_written_again_total",
         "Versions in buckets of kind lww that were written again here, as one from a clock that was ahead would have taken \
          their place.",
-        member.store.counters().written_again,
+        service.store.counters().written_again,
     );
 }
 
-async fn refused(member: &Member, metrics: &mut Metrics) {
+async fn membership_rejections(service: &NodeService, metrics: &mut MetricsBuilder) {
     // A member that stops has no machine to ask any more.
-    let Some(report) = member.cluster.report().await else { return };
+    let Some(stats) = service.cluster.gossip_stats().await else { return };
     metrics.gauge(
         "chinwag_membership_health",
         "Doubts this member has of itself, from 0 (none): it misses answers that others get.",
-        report.health.into(),
+        stats.health.into(),
     );
-    let counters = report.counters;
-    let refused = [
+    let counters = stats.counters;
+    let rejected = [
         ("malformed", counters.malformed),
         ("oversized", counters.oversized),
         ("absurd", counters.absurd),
@@ -185,14 +186,17 @@ async fn refused(member: &Member, metrics: &mut Metrics) {
         "Messages and news of the membership protocol that were not taken in: not readable, longer than any, of values no \
          member has, of a cluster founded otherwise, for another member, answers nobody waits for, news older than what \
          is known, members and records that break a rule.",
-        refused.map(|(reason, count)| sample(&[("reason", reason)], count)).into(),
+        rejected.map(|(reason, count)| sample(&[("reason", reason)], count)).into(),
     );
 }
 
-fn transport(member: &Member, metrics: &mut Metrics) {
+fn transport(service: &NodeService, metrics: &mut MetricsBuilder) {
     let each = |value: &dyn Fn(&Endpoint) -> u64| {
-        let samples =
-            member.doors.endpoints.iter().map(|it| sample(&[("channel", it.channel.label())], value(it)));
+        let samples = service
+            .listeners
+            .endpoints
+            .iter()
+            .map(|endpoint| sample(&[("channel", endpoint.channel.label())], value(endpoint)));
         samples.collect::<Vec<_>>()
     };
     metrics.gauges(
@@ -207,25 +211,26 @@ fn transport(member: &Member, metrics: &mut Metrics) {
     );
     metrics.counters( "chinwag_transport_handshakes_failed_total",
         "Incoming connections that did not complete their handshake: strangers have no certificate of the cluster.",
-        each(&|it| it.turned_away.handshakes.value()),
+        each(&|it| it.rejections.handshakes.value()),
     );
     metrics.counters(
         "chinwag_transport_connections_refused_total",
         "Connections that were closed because something came over them that has no place there.",
-        each(&|it| it.turned_away.connections.value()),
+        each(&|it| it.rejections.connections.value()),
     );
     metrics.counter(
         "chinwag_transport_requests_refused_total",
         "Requests of clients that were refused because as much was under way as the memory allows.",
-        member.doors.endpoints.iter().map(|it| it.turned_away.requests.value()).sum(),
+        service.listeners.endpoints.iter().map(|it| it.rejections.requests.value()).sum(),
     );
-    let drops = |it: &Endpoint| Some(sample(&[("channel", it.channel.label())], it.drops()?));
+    let drops =
+        |endpoint: &Endpoint| Some(sample(&[("channel", endpoint.channel.label())], endpoint.drops()?));
     metrics.counters(
         "chinwag_transport_udp_drops_total",
         "Datagrams that Linux dropped because the socket's buffer was full: raise net.core.rmem_max.",
-        member.doors.endpoints.iter().filter_map(drops).collect(),
+        service.listeners.endpoints.iter().filter_map(drops).collect(),
     );
-    let datagrams = &member.doors.datagrams;
+    let datagrams = &service.listeners.datagrams;
     let samples =
         [("sent", &datagrams.sent), ("received", &datagrams.received), ("dropped", &datagrams.dropped)];
     metrics.counters(
@@ -235,8 +240,8 @@ fn transport(member: &Member, metrics: &mut Metrics) {
     );
 }
 
-fn ring(member: &Member, metrics: &mut Metrics) {
-    let report = member.cluster.own_report();
+fn ring(service: &NodeService, metrics: &mut MetricsBuilder) {
+    let report = service.cluster.own_report();
     metrics.gauge(
         "chinwag_ring_epoch",
         "Of the newest configuration that this member knows.",
@@ -255,50 +260,51 @@ fn ring(member: &Member, metrics: &mut Metrics) {
     metrics.counter(
         "chinwag_ring_keys_dropped_total",
         "Keys that this member deleted once their new owners had them.",
-        member.repair.counts.keys_dropped.value(),
+        service.repair.counters.keys_dropped.value(),
     );
 }
 
-fn registers(member: &Member, metrics: &mut Metrics) {
-    metrics.counter("chinwag_register_rounds_total", "Times this member asked the owners of a register: more than one for each request means that members compete for keys.", member.requests.voting.rounds.value());
+fn registers(service: &NodeService, metrics: &mut MetricsBuilder) {
+    metrics.counter("chinwag_register_rounds_total", "Times this member asked the owners of a register: more than one for each request means that members compete for keys.", service.coordinator.paxos.rounds.value());
     metrics.counter(
         "chinwag_register_forgotten_total",
         "Registers without a value of which this member has dropped its record.",
-        member.replica.registers.forgotten.value(),
+        service.replica.registers.collected.value(),
     );
     metrics.gauge(
         "chinwag_register_partitions_to_refill",
         "Partitions on whose registers this member does not vote until it has copied them.",
-        member.cluster.unseated().len() as u64,
+        service.cluster.pending_acceptors().len() as u64,
     );
 }
 
-fn repair(member: &Member, metrics: &mut Metrics) {
-    let counts = &member.repair.counts;
+fn repair(service: &NodeService, metrics: &mut MetricsBuilder) {
+    let counters = &service.repair.counters;
     metrics.counter(
         "chinwag_repair_read_repairs_total",
         "Key states handed to a replica that a read found lagging.",
-        member.requests.read_repairs.value(),
+        service.coordinator.read_repairs.value(),
     );
     metrics.counter(
         "chinwag_repair_rounds_total",
         "Rounds of anti-entropy that this member opened.",
-        counts.rounds.value(),
+        counters.rounds.value(),
     );
     metrics.counter(
         "chinwag_repair_keys_total",
         "Key states that anti-entropy changed here, but for tombstones that went.",
-        counts.keys_repaired.value(),
+        counters.keys_repaired.value(),
     );
 }
 
-fn hints(member: &Member, metrics: &mut Metrics) {
-    let view = member.cluster.view();
-    let backlogs = member.store.backlogs();
-    let now_ms = member.ambient.now();
+fn hints(service: &NodeService, metrics: &mut MetricsBuilder) {
+    let view = service.cluster.view();
+    let backlogs = service.store.backlogs();
+    let now_ms = service.context.now_ms();
     let each = |value: &dyn Fn(&Backlog) -> u64| {
-        let samples =
-            backlogs.iter().map(|it| sample(&[("target", &view.name(NodeId(it.target)))], value(it)));
+        let samples = backlogs
+            .iter()
+            .map(|backlog| sample(&[("target", &view.name(NodeId(backlog.target)))], value(backlog)));
         samples.collect::<Vec<_>>()
     };
     metrics.gauges(
@@ -315,35 +321,35 @@ fn hints(member: &Member, metrics: &mut Metrics) {
     metrics.gauge(
         "chinwag_hints_due",
         "Hints for members that are believed alive: they are being delivered, or cannot be.",
-        member.repair.hints_owed(),
+        service.repair.deliverable_hints(),
     );
     metrics.counter(
         "chinwag_hints_delivered_total",
         "Hints delivered to a member that came back.",
-        member.repair.counts.hints_delivered.value(),
+        service.repair.counters.hints_delivered.value(),
     );
 }
 
-fn anti_entropy(member: &Member, metrics: &mut Metrics) {
-    let counts = &member.repair.counts;
+fn anti_entropy(service: &NodeService, metrics: &mut MetricsBuilder) {
+    let counters = &service.repair.counters;
     metrics.counter(
         "chinwag_repair_bytes_total",
         "Bytes of exchanges that this member opened, in both directions.",
-        counts.bytes.value(),
+        counters.bytes.value(),
     );
     metrics.counter(
         "chinwag_repair_round_trips_total",
         "Round trips of exchanges that this member opened.",
-        counts.round_trips.value(),
+        counters.round_trips.value(),
     );
-    if let Some(age) = member.repair.pairs.oldest_clean(owned_pairs(&member.repair)) {
+    if let Some(age) = service.repair.exchange_status.longest_unsynced_secs(owned_pairs(&service.repair)) {
         metrics.gauge(
             "chinwag_anti_entropy_oldest_clean_age_seconds",
             "Since when some partition was not found equal to another owner's.",
             age,
         );
     }
-    let scrubbed = member.store.scrubbed();
+    let scrubbed = service.store.scrubbed();
     metrics.counter(
         "chinwag_scrub_keys_total",
         "Records read by the scrubber, which looks for rot.",
@@ -361,28 +367,28 @@ fn anti_entropy(member: &Member, metrics: &mut Metrics) {
     );
 }
 
-fn storage(member: &Member, metrics: &mut Metrics) {
+fn storage(service: &NodeService, metrics: &mut MetricsBuilder) {
     metrics.gauge(
         "chinwag_storage_siblings_most",
         "The most siblings of a key that a put has left here since the start: many mean that a program does not reconcile.",
-        member.replica.siblings.value(),
+        service.replica.peak_siblings.value(),
     );
-    let counters = member.store.counters();
+    let counters = service.store.counters();
     metrics.counter(
         "chinwag_storage_deltas_total",
         "Writes that came as one version, without the siblings that were here already.",
-        member.replica.deltas.value(),
+        service.replica.deltas.value(),
     );
-    metrics.gauge("chinwag_storage_keys", "Keys with a record, deleted ones included.", member.store.len());
+    metrics.gauge("chinwag_storage_keys", "Keys with a record, deleted ones included.", service.store.len());
     metrics.gauge(
         "chinwag_storage_tombstones",
         "Deleted keys that still have a record: not all owners are known to have seen the delete.",
-        member.store.tombstones(),
+        service.store.tombstones(),
     );
     metrics.counter(
         "chinwag_storage_tombstones_purged_total",
         "Records of deleted keys removed, all owners having seen the delete.",
-        member.repair.counts.tombstones_purged.value(),
+        service.repair.counters.tombstones_purged.value(),
     );
     metrics.counter(
         "chinwag_storage_bad_records_total",
@@ -401,10 +407,10 @@ fn storage(member: &Member, metrics: &mut Metrics) {
     );
 }
 
-fn queues(member: &Member, metrics: &mut Metrics) {
-    let loads = member.queue_loads();
+fn queues(service: &NodeService, metrics: &mut MetricsBuilder) {
+    let loads = service.queue_loads();
     let each = |value: &dyn Fn(&QueueLoad) -> u64| {
-        loads.iter().map(|it| sample(&[("queue", it.name)], value(it))).collect::<Vec<_>>()
+        loads.iter().map(|load| sample(&[("queue", load.name)], value(load))).collect::<Vec<_>>()
     };
     metrics.gauges(
         "chinwag_queue_high_water",
@@ -418,21 +424,21 @@ fn queues(member: &Member, metrics: &mut Metrics) {
     );
 }
 
-impl Member {
+impl NodeService {
     /// Its bounded queues, each with the most that ever waited in it.
     pub(crate) fn queue_loads(&self) -> Vec<QueueLoad> {
-        let load = |name, high_water: &HighWater, bound: usize| QueueLoad {
+        let load = |name, high_water: &HighWaterMark, bound: usize| QueueLoad {
             name,
             high_water: high_water.value(),
             bound: bound as u64,
         };
-        let (queues, frames) = (&self.ambient.queues, chinwag_protocol::frame::QUEUE_MAX);
+        let (queues, frames) = (&self.context.queues, chinwag_protocol::frame::QUEUE_MAX);
         let (hints, hints_bound) = self.store.hint_bytes();
         vec![
             load("gossip inputs", &queues.gossip_inputs, gossip::INPUTS_MAX),
             load("gossip datagrams", &queues.datagrams, gossip::DATAGRAMS_MAX),
-            load("frames of calls, per stream", &queues.calls, frames),
-            load("frames of answers, per stream", &queues.answers, frames),
+            load("frames of calls, per stream", &queues.request_frames, frames),
+            load("frames of answers, per stream", &queues.response_frames, frames),
             load("requests under way, per stream", &queues.requests, serve::REQUESTS_PER_STREAM_MAX),
             QueueLoad { name: "bytes of hints, per target", high_water: hints, bound: hints_bound },
         ]
@@ -441,9 +447,9 @@ impl Member {
 
 /// Metrics in the making.
 #[derive(Debug, Default)]
-struct Metrics(Vec<Metric>);
+struct MetricsBuilder(Vec<Metric>);
 
-impl Metrics {
+impl MetricsBuilder {
     fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.counters(name, help, vec![sample(&[], value)]);
     }

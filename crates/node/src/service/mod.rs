@@ -11,7 +11,7 @@ mod pages;
 mod status;
 mod watches;
 
-pub(crate) use watches::Watches;
+pub(crate) use watches::WatchRegistry;
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,36 +33,36 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use crate::ambient::{Ambient, Tasks};
 use crate::buckets::Kind;
 use crate::cluster::Cluster;
-use crate::cluster::gossip::Answer;
-use crate::cluster::wire::{ForwardedPut, MemberRequest, MemberResponse, Reading};
+use crate::cluster::gossip::PushPullOutcome;
+use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse, ReadOptions};
 use crate::config::Config;
-use crate::repair::{Repair, anti_entropy, refill};
+use crate::context::{NodeContext, TaskGroup};
+use crate::coordinator::outcomes::Responder;
+use crate::coordinator::{ClientGet, Coordinator, StalenessCounts};
+use crate::repair::{RepairService, anti_entropy, state_transfer};
 use crate::replica::Replica;
-use crate::reply::{ClientReply, Replies, Reply};
-use crate::requests::outcomes::Asker;
-use crate::requests::{Get, Requests, StalenessCounts};
+use crate::reply::{ClientReply, ReplyBatch, ReplyHandle};
+use crate::tracer::TraceEvent;
 use crate::transport::endpoint::Endpoint;
-use crate::transport::gossip::Datagrams;
-use crate::transport::serve::Service;
-use crate::witness::Moment;
+use crate::transport::gossip::DatagramCounters;
+use crate::transport::serve::StreamService;
 
 /// A running member: all its parts, and the doors through which it is asked.
-pub(crate) struct Member {
+pub(crate) struct NodeService {
     pub(crate) config: Arc<Config>,
-    pub(crate) ambient: Arc<Ambient>,
+    pub(crate) context: Arc<NodeContext>,
     pub(crate) store: Arc<Store>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) replica: Arc<Replica>,
-    pub(crate) requests: Arc<Requests>,
-    pub(crate) repair: Arc<Repair>,
-    pub(crate) watches: Watches,
-    pub(crate) doors: Doors,
+    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) repair: Arc<RepairService>,
+    pub(crate) watches: WatchRegistry,
+    pub(crate) listeners: Listeners,
 }
 
-impl fmt::Debug for Member {
+impl fmt::Debug for NodeService {
     /// All that is behind it would fill pages, and take seconds to compile.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Member").field("name", &self.config.name).finish_non_exhaustive()
@@ -71,60 +71,60 @@ impl fmt::Debug for Member {
 
 /// Where others come in.
 #[derive(Debug)]
-pub(crate) struct Doors {
+pub(crate) struct Listeners {
     /// For data and clients, and for gossip.
     pub(crate) endpoints: [Endpoint; 2],
-    pub(crate) datagrams: Arc<Datagrams>,
+    pub(crate) datagrams: Arc<DatagramCounters>,
     /// Requests being answered.
-    pub(crate) answering: Tasks,
+    pub(crate) request_tasks: TaskGroup,
     /// Streams that have not said goodbye.
-    pub(crate) streams: Tasks,
+    pub(crate) streams: TaskGroup,
     /// No more requests are taken.
     pub(crate) closing: CancellationToken,
 }
 
-impl Service for Member {
-    async fn take_from_member(
+impl StreamService for NodeService {
+    async fn dispatch_peer_batch(
         self: &Arc<Self>,
         frames: Drain<'_, Frame>,
-        mut replies: Replies<'_>,
+        mut replies: ReplyBatch<'_>,
     ) -> Option<()> {
-        let mut requests: Vec<(u64, MemberRequest)> = Vec::with_capacity(frames.len());
+        let mut requests: Vec<(u64, PeerRequest)> = Vec::with_capacity(frames.len());
         for Frame { call, body } in frames {
             requests.push((call, replies.decode(body)?));
         }
-        if requests.iter().any(|(_, it)| it.is_for_data()) {
-            self.ambient.demand.asked(Instant::now());
-            self.store.prefetch(requests.iter().filter_map(|(_, it)| it.key()));
+        if requests.iter().any(|(_, request)| request.is_foreground()) {
+            self.context.foreground_load.record_request(Instant::now());
+            self.store.prefetch(requests.iter().filter_map(|(_, request)| request.key()));
         }
         for (call, request) in requests {
-            replies.room().await;
+            replies.wait_for_capacity().await;
             match request {
-                MemberRequest::Read { key, fence, reading, seen, trace } => {
-                    replies.line.send(
+                PeerRequest::Read { key, epoch_tag, options, known_hash, trace } => {
+                    replies.stream.send(
                         call,
-                        &self.read(&key, fence, reading, seen, trace),
-                        MemberResponse::failed,
+                        &self.handle_read(&key, epoch_tag, options, known_hash, trace),
+                        PeerResponse::failed,
                     );
                 }
-                request => self.take_members(request, replies.later(call, None)),
+                request => self.handle_peer_request(request, replies.defer(call, None)),
             }
         }
         Some(())
     }
 
-    fn take_from_client(self: &Arc<Self>, request: Request, reply: Reply) {
-        self.take_clients(request, reply.into());
+    fn dispatch_client_request(self: &Arc<Self>, request: Request, reply: ReplyHandle) {
+        self.handle_client_request(request, reply.into());
     }
 
-    fn refuse_for_memory(&self, reply: Reply) {
-        let refusal = Refusal::unavailable(
+    fn reject_overloaded(&self, reply: ReplyHandle) {
+        let error = Refusal::unavailable(
             "overloaded: as much is under way at this member as its memory allows: try again a little later, or another member",
         );
-        ClientReply::from(reply).send(Err(refusal));
+        ClientReply::from(reply).send(Err(error));
     }
 
-    async fn exchange(
+    async fn serve_exchange(
         &self,
         role: Role,
         opening: Bytes,
@@ -138,230 +138,258 @@ impl Service for Member {
     }
 }
 
-impl Ask for Member {
+impl Ask for NodeService {
     fn ask(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
-        let (answer, answered) = oneshot::channel();
-        let reply = ClientReply::in_process(answer, self.doors.answering.token());
-        if self.doors.closing.is_cancelled() {
+        let (sender, receiver) = oneshot::channel();
+        let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
+        if self.listeners.closing.is_cancelled() {
             reply.send(Err(Refusal::unavailable("this member is stopping: ask another")));
         } else {
-            self.take_clients(request, reply);
+            self.handle_client_request(request, reply);
         }
-        answered
+        receiver
     }
 }
 
-impl Member {
+impl NodeService {
     /// Takes a member's request in hand that is not answered at once. Those for data are answered by whoever waits for the disk or the
     /// replicas; the others have a task each.
-    fn take_members(self: &Arc<Self>, request: MemberRequest, reply: Reply) {
+    fn handle_peer_request(self: &Arc<Self>, request: PeerRequest, reply: ReplyHandle) {
         let me = self.cluster.me;
         match request {
-            MemberRequest::Write { key, fence, state, hint_for, trace } => {
+            PeerRequest::Write { key, epoch_tag, state, hint_for, trace } => {
                 let view = self.cluster.view();
-                let Some(tree) = view.agrees_on(&key, fence, hint_for.is_none().then_some(me)) else {
-                    return answer(reply, &MemberResponse::OtherEpoch);
+                let Some(group) =
+                    view.group_if_epoch_matches(&key, epoch_tag, hint_for.is_none().then_some(me))
+                else {
+                    return respond(reply, &PeerResponse::EpochMismatch);
                 };
-                if let Some(reason) = self.no_space() {
-                    return answer(reply, &MemberResponse::NoSpace(reason));
+                if let Some(reason) = self.write_rejection_reason() {
+                    return respond(reply, &PeerResponse::NoSpace(reason));
                 }
                 if hint_for.is_some() && !view.configuration.is_present(me) {
-                    return answer(
+                    return respond(
                         reply,
-                        &MemberResponse::Failed("it is no member, and may end at any time".to_owned()),
+                        &PeerResponse::Failed("it is no member, and may end at any time".to_owned()),
                     );
                 }
-                let (cluster, fence) = (self.cluster.clone(), view.fence(tree));
-                self.replica.write_then(&key, &state, hint_for, trace, move |stored| {
+                let (cluster, epoch_tag) = (self.cluster.clone(), view.epoch_tag(group));
+                self.replica.write_with_callback(&key, &state, hint_for, trace, move |stored| {
                     let response = match stored {
                         // It may have waited for the time, and was stored after a new owner had copied.
-                        Ok(()) if cluster.view().fence(tree) != fence => MemberResponse::OtherEpoch,
-                        Ok(()) => MemberResponse::Stored,
-                        Err(reason) => MemberResponse::Failed(reason),
+                        Ok(()) if cluster.view().epoch_tag(group) != epoch_tag => PeerResponse::EpochMismatch,
+                        Ok(()) => PeerResponse::Stored,
+                        Err(reason) => PeerResponse::Failed(reason),
                     };
-                    answer(reply, &response);
+                    respond(reply, &response);
                 });
             }
-            MemberRequest::Add { key, fence, delta, trace } => match self.replica.complete(&key, *delta) {
-                Some(state) => self.take_members(
-                    MemberRequest::Write { key, fence, state: state.into(), hint_for: None, trace },
-                    reply,
-                ),
-                None => answer(reply, &MemberResponse::NeedsAll),
-            },
-            MemberRequest::Coordinate(put, fence) => {
-                let view = self.cluster.view();
-                let agree =
-                    view.place(put.bucket.as_deref(), &put.key).is_ok_and(|it| view.fence(it.tree) == fence);
-                match self.no_space() {
-                    _ if !agree => answer(reply, &MemberResponse::OtherEpoch),
-                    Some(reason) => answer(reply, &MemberResponse::NoSpace(reason)),
-                    None => self.requests.put_forwarded(put, Asker::Member { reply }),
+            PeerRequest::WriteDelta { key, epoch_tag, delta, trace } => {
+                match self.replica.expand_delta(&key, *delta) {
+                    Some(state) => self.handle_peer_request(
+                        PeerRequest::Write { key, epoch_tag, state: state.into(), hint_for: None, trace },
+                        reply,
+                    ),
+                    None => respond(reply, &PeerResponse::NeedFullState),
                 }
             }
-            MemberRequest::Register { key, fence, ask } => {
-                self.requests.voting.answer(&key, fence, ask, move |response| answer(reply, &response));
+            PeerRequest::Coordinate(put, epoch_tag) => {
+                let view = self.cluster.view();
+                let agree = view
+                    .locate(put.bucket.as_deref(), &put.key)
+                    .is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
+                match self.write_rejection_reason() {
+                    _ if !agree => respond(reply, &PeerResponse::EpochMismatch),
+                    Some(reason) => respond(reply, &PeerResponse::NoSpace(reason)),
+                    None => self.coordinator.put_forwarded(put, Responder::Peer { reply }),
+                }
+            }
+            PeerRequest::Register { key, epoch_tag, request: paxos_request } => {
+                self.coordinator.paxos.handle_request(&key, epoch_tag, paxos_request, move |response| {
+                    respond(reply, &response)
+                });
             }
             request => {
                 let this = self.clone();
-                let answering = async move {
-                    match this.answer_member(request).await {
-                        Some(response) => answer(reply, &response),
-                        None => reply.refuse(),
+                let task = async move {
+                    match this.handle_control_request(request).await {
+                        Some(response) => respond(reply, &response),
+                        None => reply.close_for_protocol_error(),
                     }
                 };
-                self.ambient.tasks.spawn(answering.in_current_span());
+                self.context.tasks.spawn(task.in_current_span());
             }
         }
     }
 
-    /// The answer to [`MemberRequest::Read`].
-    fn read(
+    /// The answer to [`PeerRequest::Read`].
+    fn handle_read(
         &self,
         key: &StoreKey,
-        fence: Fence,
-        reading: Reading,
-        seen: Option<Element>,
+        epoch_tag: Fence,
+        options: ReadOptions,
+        known_hash: Option<Element>,
         trace: Option<u64>,
-    ) -> MemberResponse {
-        let (view, as_owner) = (self.cluster.view(), reading.is_strict || reading.is_of_session);
-        let Some(tree) = view.agrees_on(key, fence, as_owner.then_some(self.cluster.me)) else {
-            return MemberResponse::OtherEpoch;
+    ) -> PeerResponse {
+        let (view, as_primary) = (self.cluster.view(), options.is_strict || options.is_session_read);
+        let Some(group) = view.group_if_epoch_matches(key, epoch_tag, as_primary.then_some(self.cluster.me))
+        else {
+            return PeerResponse::EpochMismatch;
         };
-        if !reading.is_of_session
-            && seen.is_some_and(|it| self.store.surely_holds(key, it))
-            && self.cluster.is_complete(&view, tree, reading.is_strict) == Ok(true)
+        if !options.is_session_read
+            && known_hash.is_some_and(|hash| self.store.surely_holds(key, hash))
+            && self.cluster.is_complete(&view, group, options.is_strict) == Ok(true)
         {
-            self.replica.saw(trace, self.cluster.me, Moment::Served);
-            return MemberResponse::Same;
+            self.replica.trace_message(trace, self.cluster.me, TraceEvent::Served);
+            return PeerResponse::Same;
         }
-        match self.requests.read_here(&view, tree, key, reading, trace) {
-            Ok((MemberResponse::State(_), held @ Some(_))) if held == seen => MemberResponse::Same,
-            Ok((MemberResponse::Vouched(_, clock), held @ Some(_))) if held == seen => {
-                MemberResponse::Vouched(None, clock)
+        match self.coordinator.read_local(&view, group, key, options, trace) {
+            Ok((PeerResponse::State(_), local_hash @ Some(_))) if local_hash == known_hash => {
+                PeerResponse::Same
+            }
+            Ok((PeerResponse::StateWithClock(_, clock), local_hash @ Some(_)))
+                if local_hash == known_hash =>
+            {
+                PeerResponse::StateWithClock(None, clock)
             }
             Ok((response, _)) => response,
-            Err(reason) => MemberResponse::Failed(reason),
+            Err(reason) => PeerResponse::Failed(reason),
         }
     }
 
     /// The answer to a member that asks for no data; `None` if what it asked is nothing a member asks.
-    async fn answer_member(&self, request: MemberRequest) -> Option<MemberResponse> {
+    async fn handle_control_request(&self, request: PeerRequest) -> Option<PeerResponse> {
         Some(match request {
-            MemberRequest::Time => MemberResponse::Time(self.cluster.tell_time()),
-            MemberRequest::Admit => self.no_space().map_or(MemberResponse::Stored, MemberResponse::NoSpace),
-            MemberRequest::Membership(bytes) => match self.cluster.answer_gossip(bytes).await {
-                Answer::Reply(bytes) => MemberResponse::Membership(bytes),
-                Answer::Silence => {
-                    MemberResponse::Failed("the member is stopping or has nothing to say".to_owned())
+            PeerRequest::Time => PeerResponse::Time(self.cluster.time_response()),
+            PeerRequest::CheckWritable => {
+                self.write_rejection_reason().map_or(PeerResponse::Stored, PeerResponse::NoSpace)
+            }
+            PeerRequest::Membership(bytes) => match self.cluster.handle_push_pull(bytes).await {
+                PushPullOutcome::Reply(bytes) => PeerResponse::Membership(bytes),
+                PushPullOutcome::NoReply => {
+                    PeerResponse::Failed("the member is stopping or has nothing to say".to_owned())
                 }
-                Answer::Garbage => return None,
+                PushPullOutcome::Malformed => return None,
             },
-            MemberRequest::Compare { from, fence, roots } => {
-                anti_entropy::compare(&self.repair, from, fence, &roots).await
+            PeerRequest::CompareRoots { from, epoch_tag, roots } => {
+                anti_entropy::handle_compare_roots(&self.repair, from, epoch_tag, &roots).await
             }
-            MemberRequest::Greet { version, configuration } => {
-                self.cluster.answer_greeting(&version, configuration).await
+            PeerRequest::SyncConfiguration { version, configuration } => {
+                self.cluster.handle_sync_configuration(&version, configuration).await
             }
-            MemberRequest::Vote { voter, after, ask } if voter == self.cluster.me => {
-                self.cluster.vote(&after, ask).await
+            PeerRequest::Vote { voter, after, request: paxos_request } if voter == self.cluster.me => {
+                self.cluster.vote(&after, paxos_request).await
             }
-            MemberRequest::Clocks { member, fence, actors } if member == self.cluster.me => {
-                self.cluster.tell_clocks(fence, &actors).await
+            PeerRequest::ReplicaClocks { member, epoch_tag, actors } if member == self.cluster.me => {
+                self.cluster.handle_replica_clocks(epoch_tag, &actors).await
             }
-            MemberRequest::Fetch { member, tree, fence, after } if member == self.cluster.me => {
-                refill::serve(&self.repair, tree, fence, after).await
+            PeerRequest::FetchRegisters { member, group, epoch_tag, after } if member == self.cluster.me => {
+                state_transfer::serve(&self.repair, group, epoch_tag, after).await
             }
-            MemberRequest::Scan { member, fence, bucket, scan } if member == self.cluster.me => {
-                self.answer_scan(fence, &bucket, scan).await
+            PeerRequest::Scan { member, epoch_tag, bucket, scan } if member == self.cluster.me => {
+                self.handle_scan(epoch_tag, &bucket, scan).await
             }
-            MemberRequest::JournalGrew(bucket) => {
+            PeerRequest::ChangeLogGrew(bucket) => {
                 self.watches.wake(bucket);
-                MemberResponse::Stored
+                PeerResponse::Stored
             }
-            MemberRequest::Scan { .. }
-            | MemberRequest::Vote { .. }
-            | MemberRequest::Clocks { .. }
-            | MemberRequest::Fetch { .. } => MemberResponse::Failed("this is another member".to_owned()),
-            MemberRequest::GiveUp { versions, epoch } => {
-                self.requests.tokens.give_up(versions, epoch);
-                MemberResponse::Stored
+            PeerRequest::Scan { .. }
+            | PeerRequest::Vote { .. }
+            | PeerRequest::ReplicaClocks { .. }
+            | PeerRequest::FetchRegisters { .. } => PeerResponse::Failed("this is another member".to_owned()),
+            PeerRequest::AbandonVersions { versions, epoch } => {
+                self.coordinator.session_tokens.abandon(versions, epoch);
+                PeerResponse::Stored
             }
-            MemberRequest::Salvage(slots) => {
-                self.cluster.accept_loss(&slots);
-                MemberResponse::Stored
+            PeerRequest::Salvage(groups) => {
+                self.cluster.accept_loss(&groups);
+                PeerResponse::Stored
             }
-            MemberRequest::Mark { member, identity, found, mark } => {
-                MemberResponse::RolledBack(self.cluster.hear_mark(member, identity, found, mark))
+            PeerRequest::VoteWatermark { member, storage_id, at_startup, watermark } => {
+                PeerResponse::RolledBack(
+                    self.cluster.handle_watermark(member, storage_id, at_startup, watermark),
+                )
             }
-            MemberRequest::Staleness => {
-                MemberResponse::Staleness(self.requests.staleness(StalenessCounts::reads))
+            PeerRequest::Staleness => {
+                PeerResponse::Staleness(self.coordinator.staleness(StalenessCounts::reads))
             }
-            MemberRequest::Settings => MemberResponse::Settings(self.settings()),
-            MemberRequest::Sizes => MemberResponse::Sizes(self.sizes()),
-            MemberRequest::Read { .. }
-            | MemberRequest::Write { .. }
-            | MemberRequest::Add { .. }
-            | MemberRequest::Coordinate(..)
-            | MemberRequest::Register { .. } => {
+            PeerRequest::Settings => PeerResponse::Settings(self.settings()),
+            PeerRequest::StorageUsage => PeerResponse::StorageUsage(self.storage_usage()),
+            PeerRequest::Read { .. }
+            | PeerRequest::Write { .. }
+            | PeerRequest::WriteDelta { .. }
+            | PeerRequest::Coordinate(..)
+            | PeerRequest::Register { .. } => {
                 return None;
             }
         })
     }
 
     /// What a write is refused with while the disk is full, or does not answer.
-    fn no_space(&self) -> Option<String> {
+    fn write_rejection_reason(&self) -> Option<String> {
         match self.store.admit() {
-            Err(refusal @ (StoreRefusal::NoSpace { .. } | StoreRefusal::Hangs { .. })) => {
-                Some(refusal.to_string())
+            Err(error @ (StoreRefusal::NoSpace { .. } | StoreRefusal::Hangs { .. })) => {
+                Some(error.to_string())
             }
             Err(StoreRefusal::Busy | StoreRefusal::Poisoned | StoreRefusal::Closed) | Ok(()) => None,
         }
     }
 
     /// Takes a client's request in hand, likewise.
-    fn take_clients(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
-        self.ambient.demand.clients.increment();
+    fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
+        self.context.foreground_load.client_requests.increment();
         match request {
-            Request::Get { bucket, key, options, local, evidence, session, accept_loss } => {
-                self.ambient.demand.asked(reply.began);
-                let asker = Asker::Get { reply, evidence };
-                self.requests.get(&Get { bucket, key, options, local, session, accept_loss }, asker);
+            Request::Get {
+                bucket,
+                key,
+                options,
+                local,
+                evidence: include_metadata,
+                session,
+                accept_loss,
+            } => {
+                self.context.foreground_load.record_request(reply.began);
+                let responder = Responder::Get { reply, include_metadata };
+                self.coordinator
+                    .get(&ClientGet { bucket, key, options, local, session, accept_loss }, responder);
             }
             Request::Put { bucket, key, value, context, options, session } => {
-                self.ambient.demand.asked(reply.began);
-                let asker = Asker::Put { reply, is_delete: value.is_none() };
-                self.requests.put(ForwardedPut { bucket, key, value, context, options, session }, asker);
+                self.context.foreground_load.record_request(reply.began);
+                let responder = Responder::Put { reply, is_delete: value.is_none() };
+                self.coordinator
+                    .put(ForwardedPut { bucket, key, value, context, options, session }, responder);
             }
             Request::Register(request) => {
-                self.ambient.demand.asked(reply.began);
-                self.requests.register(request, reply);
+                self.context.foreground_load.record_request(reply.began);
+                self.coordinator.register(request, reply);
             }
             Request::Changes(request) => {
                 let this = self.clone();
-                self.ambient.tasks.spawn(async move {
+                self.context.tasks.spawn(async move {
                     tokio::select! {
                         biased;
-                        () = this.ambient.stop.cancelled() => {}
+                        () = this.context.stop.cancelled() => {}
                         changed = this.changes(request) => reply.send(changed.map(Response::Changed)),
-                        () = reply.stand_aside() => {}
+                        () = reply.release_and_wait_closed() => {}
                     }
                 });
             }
             request => {
                 let this = self.clone();
-                let answering = async move {
-                    if let Some(response) = this.ambient.unless_stopped(this.answer_client(request)).await {
+                let task = async move {
+                    if let Some(response) =
+                        this.context.run_until_cancelled(this.handle_admin_request(request)).await
+                    {
                         reply.send(response);
                     }
                 };
-                self.ambient.tasks.spawn(answering.in_current_span());
+                self.context.tasks.spawn(task.in_current_span());
             }
         }
     }
 
     /// The answer to a client that does not ask for a key's data.
-    async fn answer_client(&self, request: Request) -> Result<Response, Refusal> {
+    async fn handle_admin_request(&self, request: Request) -> Result<Response, Refusal> {
         match request {
             Request::Get { .. } | Request::Put { .. } | Request::Register(_) | Request::Changes(_) => {
                 Err(Refusal::internal("this is no such request"))
@@ -370,12 +398,17 @@ impl Member {
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => {
                 let view = self.cluster.view();
-                let place = view.place(bucket.as_deref(), &key)?;
+                let location = view.locate(bucket.as_deref(), &key)?;
                 Ok(Response::Located(Located {
-                    position: place.key.position,
-                    partition: place.tree.partition,
-                    owners: view.placement(place.tree).readers().iter().map(|&it| view.name(it)).collect(),
-                    fallbacks: view.fallbacks(place.tree).map(|it| view.name(it)).collect(),
+                    position: location.key.position,
+                    partition: location.group.partition,
+                    owners: view
+                        .placement(location.group)
+                        .readers()
+                        .iter()
+                        .map(|&node| view.name(node))
+                        .collect(),
+                    fallbacks: view.fallbacks(location.group).map(|node| view.name(node)).collect(),
                 }))
             }
             Request::Ready => self.check_ready().map(|()| Response::Ready),
@@ -387,8 +420,8 @@ impl Member {
                 Ok(self.status().await)
             }
             Request::FirstId => Ok(Response::FirstId(OperationId {
-                born: self.ambient.clocks.now().saturating_mul(1000),
-                client: self.ambient.draw(|rng| rng.random()),
+                born: self.context.cluster_time.now_ms().saturating_mul(1000),
+                client: self.context.with_rng(|rng| rng.random()),
             })),
             Request::Salvage { dry_run } => self.salvage(dry_run).await.map(Response::Salvaged),
             Request::Buckets => self.buckets(),
@@ -403,13 +436,13 @@ impl Member {
             }
             Request::AntiEntropy { partition } => {
                 let (view, owned) = (self.cluster.view(), anti_entropy::owned_pairs(&self.repair));
-                let status = self.repair.pairs.status(owned, partition, |member| view.name(member));
+                let status = self.repair.exchange_status.status(owned, partition, |member| view.name(member));
                 Ok(Response::AntiEntropy(status))
             }
             Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),
-            Request::Watch { after, patience_ms } => {
-                let patience = Duration::from_millis(patience_ms.into());
-                let watched = self.cluster.watch(after, patience, &self.doors.closing).await;
+            Request::Watch { after, patience_ms: timeout_ms } => {
+                let timeout = Duration::from_millis(timeout_ms.into());
+                let watched = self.cluster.watch(after, timeout, &self.listeners.closing).await;
                 Ok(Response::Watched(watched))
             }
         }
@@ -427,24 +460,26 @@ impl Member {
 
     /// Whom reads ask for the keys of a bucket.
     fn ring_info(&self, bucket: Option<&str>) -> Result<RingInfo, Refusal> {
-        let (view, founding) = (self.cluster.view(), &self.config.founding);
+        let (view, parameters) = (self.cluster.view(), &self.config.parameters);
         let bucket = view.buckets()?.bucket(bucket)?;
-        let n = bucket.copies(founding.n).get();
+        let n = bucket.copies(parameters.n).get();
         let nodes: Vec<_> = view.configuration.present().collect();
         let index = |node| u16::try_from(nodes.binary_search(node).ok()?).ok();
         let placements = coverage::placements(&view, bucket);
         Ok(RingInfo {
-            partitioner: founding.partitioner.to_string(),
+            partitioner: parameters.partitioner.to_string(),
             n,
-            integer_keys: founding.key_space == KeySpace::Integers,
+            integer_keys: parameters.key_space == KeySpace::Integers,
             has_registers: bucket.kind == Kind::Register,
-            members: nodes.iter().map(|&it| view.name(it)).collect(),
-            owners: placements.map(|(_, it)| it.readers().iter().filter_map(index).collect()).collect(),
+            members: nodes.iter().map(|&node| view.name(node)).collect(),
+            owners: placements
+                .map(|(_, placement)| placement.readers().iter().filter_map(index).collect())
+                .collect(),
         })
     }
 }
 
 /// Answers another member.
-fn answer(reply: Reply, response: &MemberResponse) {
-    reply.send(response, MemberResponse::failed);
+fn respond(reply: ReplyHandle, response: &PeerResponse) {
+    reply.send(response, PeerResponse::failed);
 }

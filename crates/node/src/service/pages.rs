@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::Member;
+use super::NodeService;
 
 /// Most records of one page of a dump.
 const DUMP_PAGE: usize = 256;
@@ -21,28 +21,28 @@ const SALVAGE_POLL: Duration = Duration::from_millis(100);
 
 /// Where a dump goes on: after a record, or after a hint.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-enum Cursor {
+enum DumpCursor {
     Record(StoreKey),
     Hint(u64, Option<StoreKey>),
 }
 
-impl Member {
+impl NodeService {
     /// Its records in order, then the hints it keeps.
     pub(super) async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, Refusal> {
         let cursor = read_cursor(after)?;
         after_salvage(|| self.dump_page(cursor.clone())).await
     }
 
-    fn dump_page(&self, cursor: Option<Cursor>) -> Result<DumpPage, ReadError> {
+    fn dump_page(&self, cursor: Option<DumpCursor>) -> Result<DumpPage, ReadError> {
         let (after_record, after_hint) = match cursor {
             None => (None, None),
-            Some(Cursor::Record(key)) => (Some(key), None),
-            Some(Cursor::Hint(target, key)) => (None, Some((target, key))),
+            Some(DumpCursor::Record(key)) => (Some(key), None),
+            Some(DumpCursor::Hint(target, key)) => (None, Some((target, key))),
         };
         if after_hint.is_none() {
             let page = self.store.scan(after_record.as_ref(), DUMP_PAGE)?;
             let entries = page.states.iter().map(|(key, state)| self.entry(key, state, None)).collect();
-            let next = page.next.map_or(Cursor::Hint(0, None), Cursor::Record);
+            let next = page.next.map_or(DumpCursor::Hint(0, None), DumpCursor::Record);
             return Ok(DumpPage { entries, next: Some(codec::encode(&next)) });
         }
         let (first, after_key) = after_hint.unwrap_or_default();
@@ -55,20 +55,20 @@ impl Member {
         let entries =
             page.states.iter().map(|(key, state)| self.entry(key, state, Some(name.clone()))).collect();
         let next = match page.next {
-            Some(key) => Some(Cursor::Hint(target, Some(key))),
-            None => targets.next().map(|target| Cursor::Hint(target, None)),
+            Some(key) => Some(DumpCursor::Hint(target, Some(key))),
+            None => targets.next().map(|target| DumpCursor::Hint(target, None)),
         };
         Ok(DumpPage { entries, next: next.map(|it| codec::encode(&it)) })
     }
 
     fn entry(&self, key: &StoreKey, state: &KeyState, hint_for: Option<String>) -> DumpEntry {
-        let (founding, now) = (&self.config.founding, self.ambient.now());
+        let (parameters, now_ms) = (&self.config.parameters, self.context.now_ms());
         DumpEntry {
             bucket: self.cluster.view().bucket_name(key),
-            key: founding.key_space.display(&key.key).into(),
-            partition: founding.partitions.of(Position(key.position)).0,
+            key: parameters.key_space.display(&key.key).into(),
+            partition: parameters.partitions.of(Position(key.position)).0,
             hint_for,
-            versions: state.siblings().iter().map(|it| version(it, now)).collect(),
+            versions: state.siblings().iter().map(|sibling| version(sibling, now_ms)).collect(),
         }
     }
 
@@ -98,6 +98,6 @@ fn read_cursor<T: DeserializeOwned>(after: Option<Bytes>) -> Result<Option<T>, R
     cursor.map_err(|error| Refusal::invalid(format!("no page of these ended with this cursor: {error}")))
 }
 
-fn version(sibling: &Sibling, now: u64) -> (WireDot, Option<Bytes>) {
-    ((sibling.dot.actor.0, sibling.dot.seq), sibling.content.value_at(now).cloned())
+fn version(sibling: &Sibling, now_ms: u64) -> (WireDot, Option<Bytes>) {
+    ((sibling.dot.actor.0, sibling.dot.seq), sibling.content.value_at(now_ms).cloned())
 }

@@ -15,31 +15,31 @@ use chinwag_storage::Durability;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::Member;
-use crate::cluster::chain::is_foreign;
-use crate::cluster::view::View;
-use crate::cluster::wire::Settings;
-use crate::requests::StalenessCounts;
+use super::NodeService;
+use crate::cluster::topology::has_diverged;
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::NodeSettings;
+use crate::coordinator::StalenessCounts;
 
 /// How long a member that has just reported may take to tell how stale it was, and its settings.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Member {
+impl NodeService {
     pub(super) async fn status(&self) -> Response {
-        let (view, reports) = self.cluster.poll_all().await;
+        let (view, reports) = self.cluster.collect_all_reports().await;
         let newest = &*view.configuration;
-        let (foreign, reports) =
-            reports.into_iter().partition(|(_, it)| is_foreign(newest.version(), &it.version));
+        let (diverged, reports) =
+            reports.into_iter().partition(|(_, report)| has_diverged(newest.version(), &report.version));
         let (staleness, settings) =
             tokio::join!(biased; self.staleness(&reports), self.settings_of(&reports));
-        let clock_offsets_ms = self.ambient.clocks.wrong_offsets(self.cluster.me);
-        let survey = Survey { view: &view, newest, reports, foreign, settings, clock_offsets_ms };
-        Response::Status(Box::new(survey.status(self.cluster.me, staleness)))
+        let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.cluster.me);
+        let snapshot = StatusSnapshot { view: &view, newest, reports, diverged, settings, clock_offsets_ms };
+        Response::Status(Box::new(snapshot.status(self.cluster.me, staleness)))
     }
 
     /// This node's settings that should be equal on all nodes.
-    pub(super) fn settings(&self) -> Settings {
-        let repairs = &self.config.repairs;
+    pub(super) fn settings(&self) -> NodeSettings {
+        let repairs = &self.config.repair;
         let switch = |is_on| if is_on { "on" } else { "off" }.to_owned();
         let durability = self.store.durability().map(|durability| match durability {
             Durability::Buffered => "buffered".to_owned(),
@@ -57,12 +57,12 @@ impl Member {
     }
 
     /// The settings of each node in `reports` that tells them in time.
-    async fn settings_of(&self, reports: &Reports) -> BTreeMap<NodeId, Settings> {
+    async fn settings_of(&self, reports: &Reports) -> BTreeMap<NodeId, NodeSettings> {
         let requests = reports.keys().map(|&node| async move {
             if node == self.cluster.me {
                 return Some((node, self.settings()));
             }
-            Some((node, timeout(PATIENCE, self.cluster.settings(node)).await.ok()?.ok()?))
+            Some((node, timeout(DETAILS_TIMEOUT, self.cluster.settings(node)).await.ok()?.ok()?))
         });
         join_all(requests).await.into_iter().flatten().collect()
     }
@@ -70,14 +70,15 @@ impl Member {
     /// Sums up how stale the answers of these members were.
     async fn staleness(&self, reports: &Reports) -> Vec<StaleReads> {
         let others = reports.keys().filter(|&&it| it != self.cluster.me);
-        let answers = join_all(others.map(|&it| timeout(PATIENCE, self.cluster.staleness(it)))).await;
+        let responses =
+            join_all(others.map(|&peer| timeout(DETAILS_TIMEOUT, self.cluster.staleness(peer)))).await;
         let mut sums = BTreeMap::<_, Verdicts>::new();
-        for reads in answers
+        for reads in responses
             .into_iter()
             .flatten()
             .flatten()
             .flatten()
-            .chain(self.requests.staleness(StalenessCounts::reads))
+            .chain(self.coordinator.staleness(StalenessCounts::reads))
         {
             *sums.entry((reads.bucket, reads.level)).or_default() += reads.verdicts;
         }
@@ -85,31 +86,33 @@ impl Member {
     }
 }
 
-struct Survey<'a> {
-    view: &'a View,
+struct StatusSnapshot<'a> {
+    view: &'a ClusterView,
     newest: &'a Configuration,
     reports: Reports,
     /// Of those that follow another chain.
-    foreign: Reports,
-    settings: BTreeMap<NodeId, Settings>,
+    diverged: Reports,
+    settings: BTreeMap<NodeId, NodeSettings>,
     /// The nodes whose wall clocks are wrong, and how far each is ahead.
     clock_offsets_ms: BTreeMap<NodeId, i64>,
 }
 
-impl Survey<'_> {
+impl StatusSnapshot<'_> {
     fn status(&self, me: NodeId, staleness: Vec<StaleReads>) -> Status {
-        let answering = self.reports.keys().chain(self.foreign.keys()).copied();
-        let all: BTreeSet<NodeId> = self.newest.present().chain(self.strangers()).chain(answering).collect();
+        let responding = self.reports.keys().chain(self.diverged.keys()).copied();
+        let all: BTreeSet<NodeId> =
+            self.newest.present().chain(self.unjoined_nodes()).chain(responding).collect();
         let joining = self.newest.joining();
         let mut members: Vec<MemberStatus> =
-            all.into_iter().map(|it| self.member(it, joining.contains(&it))).collect();
+            all.into_iter().map(|node| self.member(node, joining.contains(&node))).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let (mut moving, mut moved) = (0, 0);
-        for (slot, placement) in self.newest.placements().filter(|(_, it)| it.phase() != Phase::Resting) {
-            for newcomer in placement.replicas().iter().filter(|it| !placement.prev().contains(it)) {
+        for (group, placement) in self.newest.placements().filter(|(_, it)| it.phase() != Phase::Resting) {
+            for new_replica in placement.replicas().iter().filter(|it| !placement.prev().contains(it)) {
                 moving += 1;
-                moved +=
-                    u64::from(self.reports.get(newcomer).is_some_and(|it| !it.to_fill.contains_key(&slot)));
+                moved += u64::from(
+                    self.reports.get(new_replica).is_some_and(|it| !it.to_fill.contains_key(&group)),
+                );
             }
         }
         Status {
@@ -119,9 +122,10 @@ impl Survey<'_> {
             members,
             moving,
             moved,
-            under_replicated: self
-                .partitions(|slot, it| self.holders(slot, it).count() < usize::from(slot.n)),
-            under_way: self.under_way(),
+            under_replicated: self.partitions(|group, placement| {
+                self.serving_replicas(group, placement).count() < usize::from(group.n)
+            }),
+            under_way: self.in_progress(),
             obstacles: self.warnings(),
             unsafe_to_stop: self.unsafe_to_stop(me),
             staleness,
@@ -132,9 +136,10 @@ impl Survey<'_> {
         let (report, member) =
             (self.reports.get(&id), self.newest.members().get(&id).filter(|it| !it.is_gone()));
         let n = self.newest.founding().n.get();
-        let partitions = self.partitions(|slot, it| slot.n == n && it.replicas().contains(&id));
-        let standing = match member.map(|it| it.role) {
-            _ if self.foreign.contains_key(&id) => Standing::Foreign,
+        let partitions =
+            self.partitions(|group, placement| group.n == n && placement.replicas().contains(&id));
+        let status = match member.map(|it| it.role) {
+            _ if self.diverged.contains_key(&id) => Standing::Foreign,
             Some(Role::Leaving) => Standing::Leaving,
             Some(_) if is_joining => Standing::Joining,
             Some(_) => Standing::Member,
@@ -143,7 +148,7 @@ impl Survey<'_> {
         };
         MemberStatus {
             name: self.view.name(id),
-            standing,
+            standing: status,
             is_voter: self.newest.voters().any(|it| it == id),
             zone: member
                 .map_or_else(|| report?.zone.as_ref(), |it| it.zone.as_ref())
@@ -151,69 +156,71 @@ impl Survey<'_> {
             weight: member.map(|it| it.weight).or_else(|| report?.weight).map_or(1, NonZeroU16::get),
             partitions,
             holds: report
-                .or_else(|| self.foreign.get(&id))
+                .or_else(|| self.diverged.get(&id))
                 .map(|it| Holdings { keys: it.keys, hints: it.hints }),
         }
     }
 
     /// Those that gossip takes for alive, and that never were members.
-    fn strangers(&self) -> impl Iterator<Item = NodeId> {
+    fn unjoined_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.view.reachable().filter(|&it| self.newest.role(it).is_none())
     }
 
     /// How many partitions have such a slot.
-    fn partitions(&self, is_such: impl Fn(Slot, &Placement) -> bool) -> u64 {
-        let such = self.newest.placements().filter(|&(slot, it)| is_such(slot, it));
-        such.map(|(slot, _)| slot.partition).collect::<BTreeSet<_>>().len() as u64
+    fn partitions(&self, predicate: impl Fn(Slot, &Placement) -> bool) -> u64 {
+        let matching = self.newest.placements().filter(|&(group, placement)| predicate(group, placement));
+        matching.map(|(group, _)| group.partition).collect::<BTreeSet<_>>().len() as u64
     }
 
     /// Those that would answer a read of a slot now.
-    fn holders(&self, slot: Slot, placement: &Placement) -> impl Iterator<Item = NodeId> {
-        let holds = move |id: &NodeId| {
+    fn serving_replicas(&self, group: Slot, placement: &Placement) -> impl Iterator<Item = NodeId> {
+        let can_serve = move |id: &NodeId| {
             self.newest.is_present(*id)
-                && self.reports.get(id).is_some_and(|it| self.newest.is_complete(slot, it))
+                && self.reports.get(id).is_some_and(|it| self.newest.is_complete(group, it))
         };
-        placement.readers().iter().copied().filter(holds)
+        placement.readers().iter().copied().filter(can_serve)
     }
 
-    fn under_way(&self) -> Vec<String> {
+    fn in_progress(&self) -> Vec<String> {
         if self.newest.members().is_empty() {
             return vec!["this member waits to hear from a cluster".to_owned()];
         }
         let phase = Some(self.newest.phase()).filter(|it| *it != Phase::Resting);
-        let mut under_way = Vec::from_iter(phase.map(|it| it.to_string()));
+        let mut in_progress = Vec::from_iter(phase.map(|it| it.to_string()));
         for id in self.newest.present().filter(|&it| self.newest.role(it) == Some(Role::Leaving)) {
-            under_way.push(format!("{} is leaving", self.view.name(id)));
+            in_progress.push(format!("{} is leaving", self.view.name(id)));
         }
         for (&id, report) in &self.reports {
             let name = self.view.name(id);
             if self.newest.awaits_admission(id, report) {
-                under_way.push(format!("{name} is about to be admitted"));
+                in_progress.push(format!("{name} is about to be admitted"));
             } else if report.to_hand_over > 0 {
-                under_way.push(format!("{name} hands over {} partitions", report.to_hand_over));
+                in_progress.push(format!("{name} hands over {} partitions", report.to_hand_over));
             } else if phase.is_none() && !report.to_fill.is_empty() {
-                under_way.push(format!("{name} fills {} partitions", report.to_fill.len()));
+                in_progress.push(format!("{name} fills {} partitions", report.to_fill.len()));
             }
             if let count @ 1.. =
-                self.partitions(|slot, _| self.newest.unseated(slot, &self.reports).any(|it| it == id))
+                self.partitions(|group, _| self.newest.unseated(group, &self.reports).any(|it| it == id))
             {
-                under_way.push(format!(
+                in_progress.push(format!(
                     "{name} does not vote on the registers of {count} partitions until it has copied them"
                 ));
             }
         }
-        if under_way.is_empty() && matches!(self.newest.after(&Change::default(), &self.reports), Ok(Some(_)))
+        if in_progress.is_empty()
+            && matches!(self.newest.after(&Change::default(), &self.reports), Ok(Some(_)))
         {
-            under_way.push("a decision is due".to_owned());
+            in_progress.push("a decision is due".to_owned());
         }
-        under_way
+        in_progress
     }
 
     fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {
         let mut reasons = Vec::new();
-        let needs_me = |slot: Slot, it: &Placement| {
-            it.readers().contains(&me)
-                && self.holders(slot, it).filter(|&it| it != me).count() <= usize::from(slot.n / 2)
+        let needs_me = |group: Slot, placement: &Placement| {
+            placement.readers().contains(&me)
+                && self.serving_replicas(group, placement).filter(|&it| it != me).count()
+                    <= usize::from(group.n / 2)
         };
         if let count @ 1.. = self.partitions(needs_me) {
             reasons.push(format!("{count} partitions have no quorum without it"));
@@ -224,7 +231,7 @@ impl Survey<'_> {
             reasons.push("the voters have no majority without it".to_owned());
         }
         let takes_part = self.newest.is_present(me) || own.is_some_and(|it| it.to_hand_over > 0);
-        if takes_part && !self.under_way().is_empty() {
+        if takes_part && !self.in_progress().is_empty() {
             reasons.push("a change is under way, and would wait for it".to_owned());
         }
         reasons

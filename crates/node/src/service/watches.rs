@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Member;
+use super::NodeService;
 use crate::buckets::Kind;
-use crate::cluster::wire::{Scan, Scanned};
+use crate::cluster::wire::{ScanRequest, ScanResponse};
 
 /// Most requests that wait at one member, and for how long: their clients may have gone.
 const WAITING_MAX: usize = 1024;
-const PATIENCE_MAX: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The journals are read this often even if nobody calls back: a call may be lost, and so may an owner.
 const RECHECK: Duration = Duration::from_secs(2);
 /// From a call back until the journals are read, so that the copies of one write are found together and told once. It doubles
@@ -38,36 +38,36 @@ const EXPIRY_DELAY_MS: u64 = 1000;
 
 /// Who waits for changes at this member.
 #[derive(Debug)]
-pub(crate) struct Watches {
-    journals: Arc<Journals>,
-    grown: Arc<Grown>,
+pub(crate) struct WatchRegistry {
+    change_logs: Arc<Journals>,
+    grown: Arc<ChangeLogWaker>,
     /// The members to call back, each once the journal is beyond this entry.
     readers: Mutex<BTreeMap<(BucketId, NodeId), u64>>,
     /// Where the requests of clients wait for such a call.
     waiting: Mutex<BTreeMap<BucketId, Arc<Notify>>>,
-    seats: Semaphore,
+    wait_permits: Semaphore,
 }
 
 /// Some journal has grown.
 #[derive(Debug, Default)]
-struct Grown(Notify);
+struct ChangeLogWaker(Notify);
 
-impl Wake for Grown {
+impl Wake for ChangeLogWaker {
     fn wake(self: Arc<Self>) {
         self.0.notify_one();
     }
 }
 
-impl Watches {
-    pub(crate) fn new(journals: Arc<Journals>) -> Self {
-        let grown = Arc::<Grown>::default();
-        journals.on_change(grown.clone().into());
+impl WatchRegistry {
+    pub(crate) fn new(change_logs: Arc<Journals>) -> Self {
+        let grown = Arc::<ChangeLogWaker>::default();
+        change_logs.on_change(grown.clone().into());
         Self {
-            journals,
+            change_logs,
             grown,
             readers: Mutex::default(),
             waiting: Mutex::default(),
-            seats: Semaphore::new(WAITING_MAX),
+            wait_permits: Semaphore::new(WAITING_MAX),
         }
     }
 
@@ -79,10 +79,12 @@ impl Watches {
         after: Option<Offset>,
         reader: Option<NodeId>,
     ) -> Result<Excerpt, ReadError> {
-        let read =
-            after.map(|it| self.journals.after(bucket, it, EXCERPT_ENTRIES_MAX)).transpose()?.flatten();
+        let read = after
+            .map(|offset| self.change_logs.after(bucket, offset, EXCERPT_ENTRIES_MAX))
+            .transpose()?
+            .flatten();
         let Some((mut end, read)) = after.zip(read) else {
-            return Ok(Excerpt { entries: None, end: self.journals.end(bucket)?, has_more: false });
+            return Ok(Excerpt { entries: None, end: self.change_logs.end(bucket)?, has_more: false });
         };
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (offset, key) in read {
@@ -98,7 +100,7 @@ impl Watches {
         if let Some(reader) = reader {
             self.readers.lock().entry((bucket, reader)).or_insert(end.0);
         }
-        Ok(Excerpt { entries: Some(entries), end, has_more: self.journals.head(bucket) > Some(end.0) })
+        Ok(Excerpt { entries: Some(entries), end, has_more: self.change_logs.head(bucket) > Some(end.0) })
     }
 
     /// Takes a call back.
@@ -107,21 +109,23 @@ impl Watches {
     }
 }
 
-impl Member {
+impl NodeService {
     /// Calls readers back, until the member stops.
-    pub(crate) async fn tell_of_changes(self: Arc<Self>) {
-        let Watches { journals, grown, readers, .. } = &self.watches;
-        while self.ambient.unless_stopped(grown.0.notified()).await.is_some() {
+    pub(crate) async fn notify_readers(self: Arc<Self>) {
+        let WatchRegistry { change_logs, grown, readers, .. } = &self.watches;
+        while self.context.run_until_cancelled(grown.0.notified()).await.is_some() {
             let due: Vec<_> = readers
                 .lock()
-                .extract_if(.., |(bucket, _), read| journals.head(*bucket) > Some(*read))
+                .extract_if(.., |(bucket, _), read| change_logs.head(*bucket) > Some(*read))
                 .collect();
             for ((bucket, reader), _) in due {
                 if reader == self.cluster.me {
                     self.watches.wake(bucket);
                 } else {
                     let cluster = self.cluster.clone();
-                    self.ambient.tasks.spawn(async move { cluster.journal_grew(reader, bucket).await });
+                    self.context
+                        .tasks
+                        .spawn(async move { cluster.notify_change_log_grew(reader, bucket).await });
                 }
             }
         }
@@ -141,12 +145,13 @@ impl Member {
                 }
             }
         };
-        self.ambient.unless_stopped(recording).await;
+        self.context.run_until_cancelled(recording).await;
     }
 
     /// Returns true if there is more to do at once.
     fn record_some_expiries(&self) -> Result<bool, WriteError> {
-        let mut has_more = self.store.record_expiries(self.ambient.now().saturating_sub(EXPIRY_DELAY_MS))?;
+        let mut has_more =
+            self.store.record_expiries(self.context.now_ms().saturating_sub(EXPIRY_DELAY_MS))?;
         for bucket in self.cluster.view().configuration.buckets().iter().filter(|bucket| bucket.ttl.is_some())
         {
             has_more |= self.store.schedule_stored_expiries(BucketId::of(&bucket.name))?;
@@ -156,34 +161,37 @@ impl Member {
 
     /// Answers once there is something to tell, the client's patience is over, or the member closes.
     pub(super) async fn changes(&self, mut request: ChangesRequest) -> Result<Changed, Refusal> {
-        let _seat = self.watches.seats.try_acquire().map_err(|_full| {
+        let _permit = self.watches.wait_permits.try_acquire().map_err(|_full| {
             Refusal::unavailable(format!(
                 "overloaded: {WAITING_MAX} watches wait at this member: ask another"
             ))
         })?;
-        let deadline = Instant::now() + PATIENCE_MAX.min(Duration::from_millis(request.patience_ms.into()));
+        let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.patience_ms.into()));
         let bucket =
             BucketId::of(&self.cluster.view().buckets()?.bucket(request.coverage.bucket.as_deref())?.name);
         let (waiting, mut linger) = (self.watches.waiting.lock().entry(bucket).or_default().clone(), LINGER);
         loop {
             // Made before the look, so that no call after it goes unnoticed.
-            let called = waiting.notified();
-            let changed = self.read_journals(&request).await?;
-            let has_news = changed
+            let notified = waiting.notified();
+            let changed = self.read_change_logs(&request).await?;
+            let has_changes = changed
                 .journals
                 .values()
                 .flatten()
                 .any(|it| it.has_more || it.entries.as_ref().is_some_and(|it| !it.is_empty()));
-            if has_news || changed.has_gap(&request.after) || Instant::now() >= deadline {
+            if has_changes || changed.has_gap(&request.after) || Instant::now() >= deadline {
                 return Ok(changed);
             }
-            request
-                .after
-                .extend(changed.journals.iter().filter_map(|(&owner, it)| Some((owner, it.as_ref()?.end))));
+            request.after.extend(
+                changed
+                    .journals
+                    .iter()
+                    .filter_map(|(&primary, excerpt)| Some((primary, excerpt.as_ref()?.end))),
+            );
             match self
-                .doors
+                .listeners
                 .closing
-                .run_until_cancelled(timeout_at(deadline.min(Instant::now() + RECHECK), called))
+                .run_until_cancelled(timeout_at(deadline.min(Instant::now() + RECHECK), notified))
                 .await
             {
                 Some(Ok(())) => {
@@ -197,31 +205,31 @@ impl Member {
     }
 
     /// Refused if too few owners answer: that nothing has changed would then be a guess.
-    async fn read_journals(
+    async fn read_change_logs(
         &self,
         ChangesRequest { coverage, keys, after, .. }: &ChangesRequest,
     ) -> Result<Changed, Refusal> {
         let (keys, only) = match keys {
             Keys::Prefix(prefix) => (Keys::Prefix(self.stored_prefix(prefix)?), None),
             Keys::One(key) => {
-                let place = self.cluster.view().place(coverage.bucket.as_deref(), key)?;
-                (Keys::One(place.key.key), Some(place.tree.partition))
+                let location = self.cluster.view().locate(coverage.bucket.as_deref(), key)?;
+                (Keys::One(location.key.key), Some(location.group.partition))
             }
         };
-        let scan = |owner: NodeId| Scan::Journal {
+        let scan = |primary: NodeId| ScanRequest::ChangeLog {
             keys: keys.clone(),
-            after: after.get(&owner.0).copied(),
+            after: after.get(&primary.0).copied(),
             reader: self.cluster.me,
         };
-        let covered = self.cover(coverage, scan).await?;
-        if let Some(reason) = covered.shortfall(only) {
+        let result = self.coverage_query(coverage, scan).await?;
+        if let Some(reason) = result.shortfall(only) {
             return Err(Refusal::unavailable(reason));
         }
-        let journals = covered.answers.into_iter().map(|(owner, answer)| {
-            let Ok((Scanned::Journal(mut excerpt), _)) = answer else { return (owner.0, None) };
-            excerpt.entries.iter_mut().flatten().for_each(|(_, key)| *key = self.written_key(key));
-            (owner.0, Some(excerpt))
+        let change_logs = result.responses.into_iter().map(|(primary, response)| {
+            let Ok((ScanResponse::ChangeLog(mut excerpt), _)) = response else { return (primary.0, None) };
+            excerpt.entries.iter_mut().flatten().for_each(|(_, key)| *key = self.client_key(key));
+            (primary.0, Some(excerpt))
         });
-        Ok(Changed { journals: journals.collect(), has_registers: covered.bucket.kind == Kind::Register })
+        Ok(Changed { journals: change_logs.collect(), has_registers: result.bucket.kind == Kind::Register })
     }
 }

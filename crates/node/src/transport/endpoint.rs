@@ -14,22 +14,22 @@ use quinn::{AckFrequencyConfig, IdleTimeout, TimeSource, VarInt};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use crate::count::TurnedAway;
-use crate::parts::{Parts, SocketFactory, WallClock};
+use crate::counters::RejectionCounters;
+use crate::environment::{Environment, SocketFactory, WallClock};
 
 /// Datagrams that wait to be sent on one connection, in bytes.
 pub(crate) const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
 /// The two endpoints of a member.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Channel {
+pub(crate) enum EndpointKind {
     /// Datagrams of the membership protocol.
     Gossip,
     /// Streams: members' requests, exchanges, clients.
     Data,
 }
 
-impl Channel {
+impl EndpointKind {
     fn credential(
         self,
         secret: &ClusterSecret,
@@ -74,66 +74,72 @@ pub enum EndpointError {
 /// A listening endpoint and what is needed to dial from it.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
-    pub(crate) channel: Channel,
+    pub(crate) channel: EndpointKind,
     pub(crate) quic: quinn::Endpoint,
     /// What runs its tasks.
     pub(crate) runtime: Arc<dyn quinn::Runtime>,
     sockets: Arc<dyn SocketFactory>,
-    handshakes: Arc<Mutex<Handshakes>>,
-    pub(crate) turned_away: Arc<TurnedAway>,
+    handshake_config: Arc<Mutex<HandshakeConfig>>,
+    pub(crate) rejections: Arc<RejectionCounters>,
 }
 
 /// What the next handshakes go by.
 #[derive(Debug)]
-struct Handshakes {
+struct HandshakeConfig {
     secret: ClusterSecret,
     tls: Tls,
     server: quinn::ServerConfig,
     client: quinn::ClientConfig,
     /// When the certificate in these was minted, since 1970.
-    minted: Duration,
+    issued_at: Duration,
 }
 
 impl Endpoint {
     /// Binds `address` and listens.
     pub(crate) fn open(
-        channel: Channel,
+        channel: EndpointKind,
         name: &str,
         address: SocketAddr,
         secret: &ClusterSecret,
-        parts: &Parts,
+        environment: &Environment,
         rng: &mut StdRng,
     ) -> Result<Self, EndpointError> {
-        let minted = parts.clock.now();
-        let credential = channel.credential(secret, &parts.tls, minted, rng)?;
+        let issued_at = environment.clock.now();
+        let credential = channel.credential(secret, &environment.tls, issued_at, rng)?;
         let bind = |source| EndpointError::Bind { address, channel: channel.label(), source };
-        let socket = parts.sockets.bind(address).map_err(bind)?;
+        let socket = environment.sockets.bind(address).map_err(bind)?;
 
         let token_key =
             ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&rng.random::<[u8; 32]>());
         let mut server = quinn::ServerConfig::new(Arc::new(credential.quic_server()?), Arc::new(token_key));
-        server.time_source(Arc::new(TokenTime(parts.clock.clone())));
-        let has_jumbos = matches!(channel, Channel::Data) && parts.sockets.may_carry_jumbos();
+        server.time_source(Arc::new(TokenTime(environment.clock.clone())));
+        let has_jumbos =
+            matches!(channel, EndpointKind::Data) && environment.sockets.may_support_jumbo_frames();
         server.transport_config(Arc::new(transport(channel, has_jumbos)));
         let client = client_config(&credential, &server, rng)?;
         let mut config = endpoint_config(channel, name, secret, rng);
         let socket = if has_jumbos { take_jumbos(&mut config, socket) } else { socket };
         let runtime = match channel {
-            Channel::Gossip => parts.gossip_runtime.clone(),
-            Channel::Data => parts.runtime.clone(),
+            EndpointKind::Gossip => environment.gossip_runtime.clone(),
+            EndpointKind::Data => environment.runtime.clone(),
         };
         let quic =
             quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), socket, runtime.clone())
                 .map_err(bind)?;
-        let handshakes =
-            Handshakes { secret: secret.clone(), tls: parts.tls.clone(), server, client, minted };
+        let handshake_config = HandshakeConfig {
+            secret: secret.clone(),
+            tls: environment.tls.clone(),
+            server,
+            client,
+            issued_at,
+        };
         Ok(Self {
             channel,
             quic,
             runtime,
-            sockets: parts.sockets.clone(),
-            handshakes: Arc::new(Mutex::new(handshakes)),
-            turned_away: Arc::default(),
+            sockets: environment.sockets.clone(),
+            handshake_config: Arc::new(Mutex::new(handshake_config)),
+            rejections: Arc::default(),
         })
     }
 
@@ -144,13 +150,13 @@ impl Endpoint {
         now: Duration,
         rng: &mut StdRng,
     ) -> Result<(), CredentialError> {
-        let it = &mut *self.handshakes.lock();
-        let secret = secret.unwrap_or(&it.secret).clone();
-        let credential = self.channel.credential(&secret, &it.tls, now, rng)?;
-        (it.server.crypto, it.client) =
-            (Arc::new(credential.quic_server()?), client_config(&credential, &it.server, rng)?);
-        (it.secret, it.minted) = (secret, now);
-        self.quic.set_server_config(Some(it.server.clone()));
+        let config = &mut *self.handshake_config.lock();
+        let secret = secret.unwrap_or(&config.secret).clone();
+        let credential = self.channel.credential(&secret, &config.tls, now, rng)?;
+        (config.server.crypto, config.client) =
+            (Arc::new(credential.quic_server()?), client_config(&credential, &config.server, rng)?);
+        (config.secret, config.issued_at) = (secret, now);
+        self.quic.set_server_config(Some(config.server.clone()));
         Ok(())
     }
 
@@ -161,14 +167,14 @@ impl Endpoint {
 
     /// When its certificate ends, since 1970.
     pub(crate) fn expires(&self) -> Duration {
-        self.handshakes.lock().minted + VALIDITY
+        self.handshake_config.lock().issued_at + VALIDITY
     }
 
     /// Shakes hands with the member at `address`.
     pub(crate) async fn dial(&self, address: SocketAddr) -> Result<quinn::Connection, DialError> {
         let connecting = self
             .quic
-            .connect_with(self.handshakes.lock().client.clone(), address, Role::Member.server_name())
+            .connect_with(self.handshake_config.lock().client.clone(), address, Role::Member.server_name())
             .map_err(|error| DialError::Failed(error.to_string()))?;
         connecting.await.map_err(DialError::from)
     }
@@ -187,7 +193,7 @@ fn client_config(
 
 /// The reset key is fixed per member, so that a restarted one can end its predecessor's connections.
 fn endpoint_config(
-    channel: Channel,
+    channel: EndpointKind,
     name: &str,
     secret: &ClusterSecret,
     rng: &mut StdRng,
@@ -209,7 +215,7 @@ impl TimeSource for TokenTime {
     }
 }
 
-fn transport(channel: Channel, has_jumbos: bool) -> quinn::TransportConfig {
+fn transport(channel: EndpointKind, has_jumbos: bool) -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
     if has_jumbos {
         try_jumbos(&mut transport);
@@ -218,13 +224,13 @@ fn transport(channel: Channel, has_jumbos: bool) -> quinn::TransportConfig {
     // across a lossy or just healed link take seconds.
     transport.initial_rtt(Duration::from_millis(100));
     match channel {
-        Channel::Gossip => {
+        EndpointKind::Gossip => {
             // Probes are the keep-alive. A full buffer drops the oldest datagram: keep little, so that what leaves is fresh.
             transport.max_idle_timeout(Some(idle(Duration::from_secs(600))));
             transport.datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES);
             transport.datagram_receive_buffer_size(Some(256 << 10));
         }
-        Channel::Data => {
+        EndpointKind::Data => {
             // Longer than a short partition, so that service resumes at once when it heals.
             transport.max_idle_timeout(Some(idle(Duration::from_secs(30))));
             // The default of 25 ms is the tail of every lost packet.

@@ -17,21 +17,21 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
 
-use crate::ambient::{Ambient, Tasks};
-use crate::count::Counter;
-use crate::reply::refuse;
+use crate::context::{NodeContext, TaskGroup};
+use crate::counters::Counter;
+use crate::reply::close_for_protocol_error;
 use crate::transport::endpoint::{DATAGRAM_BUFFER_BYTES, Endpoint};
 use crate::transport::serve::{accept_loop, role_of};
 
 /// A connection that another has replaced is read for this long: datagrams are on their way over it.
-const RETIREMENT: Duration = Duration::from_millis(500);
+const DRAIN_PERIOD: Duration = Duration::from_millis(500);
 
 /// A datagram that arrived, with the gossip address it came from.
-pub(crate) type Received = (SocketAddr, Bytes);
+pub(crate) type ReceivedDatagram = (SocketAddr, Bytes);
 
 /// What became of datagrams since the member's start.
 #[derive(Debug, Default)]
-pub(crate) struct Datagrams {
+pub(crate) struct DatagramCounters {
     pub(crate) sent: Counter,
     pub(crate) received: Counter,
     /// Those that this member dropped: too long for the path, or its own membership task lagged behind.
@@ -40,49 +40,49 @@ pub(crate) struct Datagrams {
 
 /// Sends and receives datagrams.
 #[derive(Debug, Clone)]
-pub(crate) struct Gossip {
+pub(crate) struct GossipTransport {
     endpoint: Endpoint,
     me: SocketAddr,
     /// A dial that takes longer than a probe may is of no use to the probe; a closed port would take 30 s.
     dial_timeout: Duration,
-    ambient: Arc<Ambient>,
-    received: mpsc::Sender<Received>,
-    slots: Arc<Mutex<BTreeMap<SocketAddr, Slot>>>,
-    pub(crate) datagrams: Arc<Datagrams>,
+    context: Arc<NodeContext>,
+    received: mpsc::Sender<ReceivedDatagram>,
+    peers: Arc<Mutex<BTreeMap<SocketAddr, GossipPeerState>>>,
+    pub(crate) datagrams: Arc<DatagramCounters>,
 }
 
 #[derive(Debug)]
-enum Slot {
+enum GossipPeerState {
     /// A handshake is under way; the newest datagram waits for it.
     Dialling(Bytes),
-    Open(Open),
+    Open(GossipConnection),
 }
 
 /// The connection that is used to a member.
 #[derive(Debug, Clone)]
-struct Open {
+struct GossipConnection {
     connection: quinn::Connection,
     /// Whether this member dialled it.
     dialled: bool,
     since: Instant,
 }
 
-impl Gossip {
+impl GossipTransport {
     /// Listens at `me`, which is what the others call it; what arrives goes to `received`, and is dropped while that queue
     /// is full.
     pub(crate) fn start(
         endpoint: Endpoint,
         me: SocketAddr,
         dial_timeout: Duration,
-        ambient: Arc<Ambient>,
-        received: mpsc::Sender<Received>,
+        context: Arc<NodeContext>,
+        received: mpsc::Sender<ReceivedDatagram>,
     ) -> Self {
-        let (slots, datagrams) = (Arc::default(), Arc::default());
-        let gossip = Self { endpoint, me, dial_timeout, ambient, received, slots, datagrams };
+        let (peers, datagrams) = (Arc::default(), Arc::default());
+        let gossip = Self { endpoint, me, dial_timeout, context, received, peers, datagrams };
         let accepting = gossip.clone();
         let accept = accept_loop(
             gossip.endpoint.clone(),
-            gossip.ambient.stop.clone(),
+            gossip.context.stop.clone(),
             gossip.tasks(),
             move |role, connection| {
                 let gossip = accepting.clone();
@@ -91,7 +91,7 @@ impl Gossip {
                         gossip.adopt(connection.clone(), false);
                         gossip.receive(connection).await;
                     } else {
-                        refuse(&connection, &gossip.endpoint.turned_away);
+                        close_for_protocol_error(&connection, &gossip.endpoint.rejections);
                     }
                 }
             },
@@ -102,16 +102,18 @@ impl Gossip {
 
     /// Sends one datagram to the gossip address of a member. Never waits, never fails: it may be lost.
     pub(crate) fn send(&self, to: SocketAddr, datagram: Bytes) {
-        let mut slots = self.slots.lock();
-        match slots.get_mut(&to) {
-            Some(Slot::Open(Open { connection, .. })) if connection.close_reason().is_none() => {
-                self.hand_over(connection, datagram);
+        let mut peers = self.peers.lock();
+        match peers.get_mut(&to) {
+            Some(GossipPeerState::Open(GossipConnection { connection, .. }))
+                if connection.close_reason().is_none() =>
+            {
+                self.send_on(connection, datagram);
             }
-            Some(Slot::Dialling(waiting)) => *waiting = datagram,
-            Some(Slot::Open(_)) | None => {
-                slots.insert(to, Slot::Dialling(datagram));
+            Some(GossipPeerState::Dialling(waiting)) => *waiting = datagram,
+            Some(GossipPeerState::Open(_)) | None => {
+                peers.insert(to, GossipPeerState::Dialling(datagram));
                 let gossip = self.clone();
-                let stop = self.ambient.stop.clone();
+                let stop = self.context.stop.clone();
                 let dialling = async move {
                     tokio::select! { biased; () = stop.cancelled() => {}, () = gossip.dial(to) => {} }
                 };
@@ -123,34 +125,34 @@ impl Gossip {
     /// Waits until every datagram handed in has left, or was lost with its connection.
     pub(crate) async fn flush(&self) {
         const POLL: Duration = Duration::from_millis(2);
-        let pending = |slot: &Slot| match slot {
-            Slot::Dialling(_) => true,
-            Slot::Open(Open { connection, .. }) => {
+        let pending = |state: &GossipPeerState| match state {
+            GossipPeerState::Dialling(_) => true,
+            GossipPeerState::Open(GossipConnection { connection, .. }) => {
                 connection.close_reason().is_none()
                     && connection.datagram_send_buffer_space() < DATAGRAM_BUFFER_BYTES
             }
         };
-        while self.slots.lock().values().any(pending) {
+        while self.peers.lock().values().any(pending) {
             sleep(POLL).await;
         }
     }
 
     /// Closes the connection to `address`: the member there is down, or a newer one has taken its place.
     pub(crate) fn disconnect(&self, address: SocketAddr) {
-        if let Some(Slot::Open(open)) = self.slots.lock().remove(&address) {
+        if let Some(GossipPeerState::Open(open)) = self.peers.lock().remove(&address) {
             open.connection.close(0u32.into(), b"gone");
         }
     }
 
     /// Closes the connection to `address`, because of what came over it.
-    pub(crate) fn refuse(&self, address: SocketAddr) {
-        if let Some(Slot::Open(open)) = self.slots.lock().remove(&address) {
-            refuse(&open.connection, &self.endpoint.turned_away);
+    pub(crate) fn close_for_protocol_error(&self, address: SocketAddr) {
+        if let Some(GossipPeerState::Open(open)) = self.peers.lock().remove(&address) {
+            close_for_protocol_error(&open.connection, &self.endpoint.rejections);
         }
     }
 
-    fn tasks(&self) -> Tasks {
-        self.ambient.tasks.on(self.endpoint.runtime.clone())
+    fn tasks(&self) -> TaskGroup {
+        self.context.tasks.with_runtime(self.endpoint.runtime.clone())
     }
 
     async fn dial(&self, to: SocketAddr) {
@@ -160,9 +162,9 @@ impl Gossip {
                 self.receive(connection).await;
             }
             Ok(Ok(_)) | Ok(Err(_)) | Err(_) => {
-                let mut slots = self.slots.lock();
-                if let Some(Slot::Dialling(_)) = slots.get(&to) {
-                    slots.remove(&to);
+                let mut peers = self.peers.lock();
+                if let Some(GossipPeerState::Dialling(_)) = peers.get(&to) {
+                    peers.remove(&to);
                 }
             }
         }
@@ -172,12 +174,12 @@ impl Gossip {
     /// round, if the two members dialled each other at the same time and both keep the other.
     fn adopt(&self, connection: quinn::Connection, dialled: bool) {
         let remote = connection.remote_address();
-        let mut slots = self.slots.lock();
-        let previous = slots.remove(&remote);
-        let mut open = Open { connection, dialled, since: Instant::now() };
+        let mut peers = self.peers.lock();
+        let previous = peers.remove(&remote);
+        let mut open = GossipConnection { connection, dialled, since: Instant::now() };
         match previous {
-            Some(Slot::Dialling(waiting)) => self.hand_over(&open.connection, waiting),
-            Some(Slot::Open(before)) if before.connection.close_reason().is_none() => {
+            Some(GossipPeerState::Dialling(waiting)) => self.send_on(&open.connection, waiting),
+            Some(GossipPeerState::Open(before)) if before.connection.close_reason().is_none() => {
                 let apart = before.since.elapsed();
                 if keeps_older(self.me < remote, before.dialled, dialled, apart, self.dial_timeout) {
                     self.retire(std::mem::replace(&mut open, before));
@@ -185,22 +187,22 @@ impl Gossip {
                     self.retire(before);
                 }
             }
-            Some(Slot::Open(_)) | None => {}
+            Some(GossipPeerState::Open(_)) | None => {}
         }
-        slots.insert(remote, Slot::Open(open));
+        peers.insert(remote, GossipPeerState::Open(open));
     }
 
     /// Closes a connection that is no longer used, once what is under way over it has arrived.
-    fn retire(&self, open: Open) {
-        let stop = self.ambient.stop.clone();
+    fn retire(&self, open: GossipConnection) {
+        let stop = self.context.stop.clone();
         let retiring = async move {
-            tokio::select! { biased; () = stop.cancelled() => {}, () = sleep(RETIREMENT) => {} }
+            tokio::select! { biased; () = stop.cancelled() => {}, () = sleep(DRAIN_PERIOD) => {} }
             open.connection.close(0u32.into(), b"replaced");
         };
         self.tasks().spawn(retiring.in_current_span());
     }
 
-    fn hand_over(&self, connection: &quinn::Connection, datagram: Bytes) {
+    fn send_on(&self, connection: &quinn::Connection, datagram: Bytes) {
         match connection.send_datagram(datagram) {
             Ok(()) => self.datagrams.sent.increment(),
             Err(error) => {
@@ -218,13 +220,13 @@ impl Gossip {
                 self.datagrams.dropped.increment();
                 tracing::debug!(%remote, "datagram dropped: the membership task lags behind");
             }
-            self.ambient.queues.datagrams.note_channel(&self.received);
+            self.context.queues.datagrams.record_channel(&self.received);
         }
-        let mut slots = self.slots.lock();
-        if let Some(Slot::Open(open)) = slots.get(&remote)
+        let mut peers = self.peers.lock();
+        if let Some(GossipPeerState::Open(open)) = peers.get(&remote)
             && open.connection.stable_id() == connection.stable_id()
         {
-            slots.remove(&remote);
+            peers.remove(&remote);
         }
     }
 }
@@ -249,7 +251,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(500);
 
     #[test]
-    fn members_that_dialled_each_other_keep_the_same_connection_whichever_they_saw_first() {
+    fn simultaneous_dials_keep_the_same_connection_on_both_sides() {
         for (am_smaller, dialled_first) in [(true, true), (true, false), (false, true), (false, false)] {
             let older = keeps_older(am_smaller, dialled_first, !dialled_first, TIMEOUT / 2, TIMEOUT);
             let kept_was_dialled_here = if older { dialled_first } else { !dialled_first };
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn otherwise_the_newest_wins() {
+    fn newest_connection_wins_without_a_simultaneous_dial() {
         for dialled in [true, false] {
             for am_smaller in [true, false] {
                 let long_ago = keeps_older(am_smaller, dialled, !dialled, TIMEOUT, TIMEOUT);

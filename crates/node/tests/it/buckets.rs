@@ -13,7 +13,9 @@ use chinwag_node::membership::Copies;
 use chinwag_node::storage::MemoryEngine;
 use chinwag_node::{Bucket, Buckets, Config, Kind, Node, SIBLINGS_MAX, StartError};
 
-use super::support::{HandClock, acquainted, client, parts_on, quiet, secret, start, start_at};
+use super::support::{
+    ManualClock, client, environment_with, quiet_config, secret, start, start_with_clock, until_converged,
+};
 
 const KEYS: usize = 30;
 /// More rounds than it takes members to agree, and to know that of each other.
@@ -24,16 +26,16 @@ fn memory() -> Arc<MemoryEngine> {
     Arc::new(MemoryEngine::new())
 }
 
-fn table(buckets: impl IntoIterator<Item = Bucket>) -> Buckets {
+fn bucket_table(buckets: impl IntoIterator<Item = Bucket>) -> Buckets {
     Buckets::new(buckets).unwrap()
 }
 
-fn with(buckets: &Buckets, mut config: Config) -> Config {
+fn with_buckets(buckets: &Buckets, mut config: Config) -> Config {
     config.buckets = buckets.clone();
     config
 }
 
-fn own_n(name: &str, n: u8) -> Bucket {
+fn bucket_with_n(name: &str, n: u8) -> Bucket {
     Bucket { n: Some(Copies::new(n).unwrap()), ..Bucket::new(name) }
 }
 
@@ -58,7 +60,7 @@ async fn dump(node: &Node) -> Vec<DumpEntry> {
 }
 
 /// The keys of a bucket that a member holds.
-async fn held(node: &Node, bucket: &str) -> BTreeSet<Bytes> {
+async fn stored_keys(node: &Node, bucket: &str) -> BTreeSet<Bytes> {
     dump(node).await.into_iter().filter(|it| it.bucket == bucket).map(|it| it.key).collect()
 }
 
@@ -78,7 +80,7 @@ async fn repair_until_equal(nodes: &[&Node]) {
     }
 }
 
-async fn owned(at: &Client, name: &str) -> BTreeSet<Bytes> {
+async fn owned_keys(at: &Client, name: &str) -> BTreeSet<Bytes> {
     let mut owned = BTreeSet::new();
     for number in 0..KEYS {
         let key = Bytes::from(format!("k{number}"));
@@ -90,14 +92,14 @@ async fn owned(at: &Client, name: &str) -> BTreeSet<Bytes> {
 }
 
 #[tokio::test]
-async fn each_bucket_lives_on_as_many_members_as_its_n_and_is_repaired_on_all_of_them() {
-    let buckets = table([own_n("wide", 4), own_n("narrow", 1)]);
-    let config = |name, seeds: &[&Node]| with(&buckets, quiet(name, 2, seeds));
+async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
+    let buckets = bucket_table([bucket_with_n("wide", 4), bucket_with_n("narrow", 1)]);
+    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 2, seeds));
     let a = start(config("a", &[]), memory()).await;
     let b = start(config("b", &[&a]), memory()).await;
     let c = start(config("c", &[&a]), memory()).await;
     let d = start(config("d", &[&a]), memory()).await;
-    acquainted(&[&a, &b, &c, &d]).await;
+    until_converged(&[&a, &b, &c, &d]).await;
     let at = |node: &Node, bucket: &str| client(node).bucket(bucket);
     for number in 0..KEYS {
         for (bucket, copies) in [("default", 2), ("wide", 4), ("narrow", 1)] {
@@ -108,40 +110,43 @@ async fn each_bucket_lives_on_as_many_members_as_its_n_and_is_repaired_on_all_of
     for (bucket, copies) in [("default", 2), ("wide", 4), ("narrow", 1)] {
         assert_eq!(at(&b, bucket).ring().await.unwrap().n, copies);
         for level in [at_least(copies + 1), at_least(7)] {
-            let refused = at(&b, bucket).get("k1").consistency(level).await.unwrap_err();
-            let says = format!("keys have N = {copies} in the bucket {bucket}");
-            assert!(matches!(&refused, RequestError::Invalid(text) if text.contains(&says)), "{refused}");
+            let error = at(&b, bucket).get("k1").consistency(level).await.unwrap_err();
+            let expected_message = format!("keys have N = {copies} in the bucket {bucket}");
+            assert!(
+                matches!(&error, RequestError::Invalid(text) if text.contains(&expected_message)),
+                "{error}"
+            );
         }
     }
 
     // A disk is lost: what others hold too comes back, for each N to its own owners, and to nobody else.
     d.crash().await;
-    let d = start_at(config("d", &[&a]), memory(), HandClock::off_by(5000)).await;
-    acquainted(&[&a, &b, &c, &d]).await;
+    let d = start_with_clock(config("d", &[&a]), memory(), ManualClock::off_by(5000)).await;
+    until_converged(&[&a, &b, &c, &d]).await;
     repair_until_equal(&[&a, &b, &c, &d]).await;
-    for (bucket, is_elsewhere) in [("default", true), ("wide", true), ("narrow", false)] {
-        let owned = owned(&at(&a, bucket), "d").await;
+    for (bucket, has_other_replicas) in [("default", true), ("wide", true), ("narrow", false)] {
+        let owned = owned_keys(&at(&a, bucket), "d").await;
         assert!(!owned.is_empty());
-        let expected = if is_elsewhere { owned } else { BTreeSet::new() };
-        assert_eq!(held(&d, bucket).await, expected, "{bucket}");
+        let expected = if has_other_replicas { owned } else { BTreeSet::new() };
+        assert_eq!(stored_keys(&d, bucket).await, expected, "{bucket}");
     }
-    assert_eq!(held(&d, "wide").await.len(), KEYS);
+    assert_eq!(stored_keys(&d, "wide").await.len(), KEYS);
     for node in [&a, &b, &c, &d] {
-        assert_eq!(node.wrong_trees().unwrap(), [0; 0]);
+        assert_eq!(node.partitions_with_wrong_trees().unwrap(), [0; 0]);
         let got = at(node, "wide").get("k7").consistency(at_least(4)).await.unwrap();
         assert_eq!(got.siblings[0].value, "wide", "the same key is another one in another bucket");
     }
 }
 
 #[tokio::test]
-async fn the_last_writer_wins_everywhere_although_clocks_differ() {
-    let buckets = table([lww()]);
-    let config = |name, seeds: &[&Node]| with(&buckets, quiet(name, 3, seeds));
-    let a = start_at(config("a", &[]), memory(), HandClock::off_by(400)).await;
-    let b = start_at(config("b", &[&a]), memory(), HandClock::off_by(0)).await;
-    let c = start_at(config("c", &[&a]), memory(), HandClock::off_by(-400)).await;
+async fn lww_converges_despite_clock_skew() {
+    let buckets = bucket_table([lww()]);
+    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 3, seeds));
+    let a = start_with_clock(config("a", &[]), memory(), ManualClock::off_by(400)).await;
+    let b = start_with_clock(config("b", &[&a]), memory(), ManualClock::off_by(0)).await;
+    let c = start_with_clock(config("c", &[&a]), memory(), ManualClock::off_by(-400)).await;
     let nodes = [&a, &b, &c];
-    acquainted(&nodes).await;
+    until_converged(&nodes).await;
     let clients = nodes.map(|node| client(node).bucket("seen"));
     for number in 0..KEYS {
         let key = format!("k{number}");
@@ -179,12 +184,12 @@ async fn the_last_writer_wins_everywhere_although_clocks_differ() {
 }
 
 /// Waits until a metric of a member is as it should be.
-async fn until_metric(node: &Node, name: &str, is_right: impl Fn(&Sample) -> bool) {
+async fn until_metric(node: &Node, name: &str, predicate: impl Fn(&Sample) -> bool) {
     let client = client(node);
     loop {
         let metrics = client.metrics().await.unwrap();
         let metric = metrics.iter().find(|it| it.name == name).unwrap();
-        if metric.samples.iter().any(&is_right) {
+        if metric.samples.iter().any(&predicate) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -192,22 +197,22 @@ async fn until_metric(node: &Node, name: &str, is_right: impl Fn(&Sample) -> boo
 }
 
 /// Waits until members go by a time that they agreed on.
-async fn agreed_on_the_time(nodes: &[&Node]) {
+async fn until_cluster_time_is_known(nodes: &[&Node]) {
     for node in nodes {
         until_metric(node, "chinwag_clock_agreed", |it| it.value == 1).await;
     }
 }
 
 #[tokio::test]
-async fn a_member_whose_clock_is_wrong_takes_writes_by_the_time_of_the_others() {
-    let buckets = table([lww()]);
-    let config = |name, seeds: &[&Node]| with(&buckets, quiet(name, 3, seeds));
+async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
+    let buckets = bucket_table([lww()]);
+    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 3, seeds));
     let a = start(config("a", &[]), memory()).await;
     let b = start(config("b", &[&a]), memory()).await;
-    acquainted(&[&a, &b]).await;
-    agreed_on_the_time(&[&a, &b]).await;
-    let ahead = start_at(config("c", &[&a]), memory(), HandClock::off_by(3_600_000)).await;
-    acquainted(&[&a, &b, &ahead]).await;
+    until_converged(&[&a, &b]).await;
+    until_cluster_time_is_known(&[&a, &b]).await;
+    let ahead = start_with_clock(config("c", &[&a]), memory(), ManualClock::off_by(3_600_000)).await;
+    until_converged(&[&a, &b, &ahead]).await;
     let [at_a, at_ahead] = [&a, &ahead].map(|node| client(node).bucket("seen"));
     at_ahead.put("k", "at the one ahead").consistency(Consistency::All).await.unwrap();
     at_a.put("k", "now").await.unwrap();
@@ -217,20 +222,20 @@ async fn a_member_whose_clock_is_wrong_takes_writes_by_the_time_of_the_others() 
         assert_eq!(got.unwrap().siblings[0].value, "now");
     }
     // It is said whose clock is off. Those of the tests stand still, so that all fall behind a little.
-    let is_said = |it: &Sample| {
-        let labels: Vec<&str> = it.labels.iter().map(|(_, value)| value.as_str()).collect();
-        labels == ["c", "ahead"] && it.value.abs_diff(3_600_000) < 600_000
+    let is_reported = |sample: &Sample| {
+        let labels: Vec<&str> = sample.labels.iter().map(|(_, value)| value.as_str()).collect();
+        labels == ["c", "ahead"] && sample.value.abs_diff(3_600_000) < 600_000
     };
-    until_metric(&a, "chinwag_clock_offset_milliseconds", is_said).await;
+    until_metric(&a, "chinwag_clock_offset_milliseconds", is_reported).await;
 }
 
 /// Started alone and an hour ahead, it takes a write; then its clock is set right and it meets the others.
 #[tokio::test]
-async fn what_a_member_stored_alone_an_hour_ahead_undoes_no_acknowledged_write() {
-    let buckets = table([lww()]);
-    let config = |name, seeds: &[&Node]| with(&buckets, quiet(name, 3, seeds));
+async fn writes_with_future_timestamps_do_not_undo_acknowledged_writes() {
+    let buckets = bucket_table([lww()]);
+    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 3, seeds));
     let disk = memory();
-    let alone = start_at(config("c", &[]), disk.clone(), HandClock::off_by(3_600_000)).await;
+    let alone = start_with_clock(config("c", &[]), disk.clone(), ManualClock::off_by(3_600_000)).await;
     for key in ["written", "deleted", "frozen"] {
         client(&alone).bucket("seen").put(key, "future").consistency(Consistency::One).await.unwrap();
     }
@@ -238,14 +243,14 @@ async fn what_a_member_stored_alone_an_hour_ahead_undoes_no_acknowledged_write()
 
     let a = start(config("a", &[]), memory()).await;
     let b = start(config("b", &[&a]), memory()).await;
-    acquainted(&[&a, &b]).await;
+    until_converged(&[&a, &b]).await;
     let at_a = client(&a).bucket("seen");
     at_a.put("written", "now").await.unwrap();
     at_a.delete("deleted", None).await.unwrap();
     let c = start(config("c", &[&a]), Arc::new(disk.reopen())).await;
     let nodes = [&a, &b, &c];
-    acquainted(&nodes).await;
-    agreed_on_the_time(&nodes).await;
+    until_converged(&nodes).await;
+    until_cluster_time_is_known(&nodes).await;
     repair_until_equal(&nodes).await;
     at_a.put("frozen", "next").consistency(Consistency::All).await.unwrap();
     for node in nodes {
@@ -258,14 +263,14 @@ async fn what_a_member_stored_alone_an_hour_ahead_undoes_no_acknowledged_write()
 }
 
 #[tokio::test]
-async fn what_has_expired_reads_as_deleted_and_does_not_come_back() {
-    let buckets = table([Bucket { ttl: Some(TTL), ..Bucket::new("sessions") }]);
-    let config = |name, seeds: &[&Node]| with(&buckets, quiet(name, 3, seeds));
-    let clocks = [0, 300, -300].map(HandClock::off_by);
-    let a = start_at(config("a", &[]), memory(), clocks[0].clone()).await;
-    let b = start_at(config("b", &[&a]), memory(), clocks[1].clone()).await;
-    let c = start_at(config("c", &[&a]), memory(), clocks[2].clone()).await;
-    acquainted(&[&a, &b, &c]).await;
+async fn expired_value_reads_as_deleted_and_is_not_resurrected() {
+    let buckets = bucket_table([Bucket { ttl: Some(TTL), ..Bucket::new("sessions") }]);
+    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 3, seeds));
+    let clocks = [0, 300, -300].map(ManualClock::off_by);
+    let a = start_with_clock(config("a", &[]), memory(), clocks[0].clone()).await;
+    let b = start_with_clock(config("b", &[&a]), memory(), clocks[1].clone()).await;
+    let c = start_with_clock(config("c", &[&a]), memory(), clocks[2].clone()).await;
+    until_converged(&[&a, &b, &c]).await;
     let sessions = client(&a).bucket("sessions");
     for key in ["ends", "renewed"] {
         sessions.put(key, "v").consistency(Consistency::All).await.unwrap();
@@ -289,30 +294,34 @@ async fn what_has_expired_reads_as_deleted_and_does_not_come_back() {
         assert_eq!(ends.versions[0].1, None, "every member says the same");
     }
     repair_until_equal(&[&a, &b, &c]).await;
-    assert_eq!(held(&a, "sessions").await.len(), 2, "clocks differ: its record is not removed at once");
+    assert_eq!(
+        stored_keys(&a, "sessions").await.len(),
+        2,
+        "clocks differ: its record is not removed at once"
+    );
 
     // One member has lost its disk when the others remove the record: it learns of no value that could come back.
     advance(Duration::from_secs(120));
     repair_until_equal(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
         client(node).repair().await.unwrap();
-        assert_eq!(held(node, "sessions").await, BTreeSet::from(["renewed".into()]));
+        assert_eq!(stored_keys(node, "sessions").await, BTreeSet::from(["renewed".into()]));
     }
     c.crash().await;
-    let c = start_at(config("c", &[&a]), memory(), clocks[2].clone()).await;
-    acquainted(&[&a, &b, &c]).await;
+    let c = start_with_clock(config("c", &[&a]), memory(), clocks[2].clone()).await;
+    until_converged(&[&a, &b, &c]).await;
     repair_until_equal(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
-        assert_eq!(held(node, "sessions").await, BTreeSet::from(["renewed".into()]));
+        assert_eq!(stored_keys(node, "sessions").await, BTreeSet::from(["renewed".into()]));
         assert_eq!(client(node).bucket("sessions").get("ends").await.unwrap().siblings, []);
     }
     assert_eq!(client(&c).get("for ever").await.unwrap().siblings.len(), 1);
 }
 
 #[tokio::test]
-async fn what_a_bucket_does_not_take_is_refused_in_words() {
+async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
     let small = Bucket { value_bytes_max: Some(3), siblings_max: Some(2), ..Bucket::new("small") };
-    let config = with(&table([lww(), small]), quiet("a", 1, &[]));
+    let config = with_buckets(&bucket_table([lww(), small]), quiet_config("a", 1, &[]));
     let a = start(config, memory()).await;
     let (default, seen, small) = (client(&a), client(&a).bucket("seen"), client(&a).bucket("small"));
 
@@ -320,37 +329,34 @@ async fn what_a_bucket_does_not_take_is_refused_in_words() {
     assert_eq!(nowhere.to_string(), "there is no bucket \"sene\": there are default, seen, small");
 
     let context = default.put("k", "v").await.unwrap().context;
-    for refused in [
+    for error in [
         seen.put("k", "v").context(context.clone()).await.unwrap_err(),
         seen.delete("k", context.clone()).await.unwrap_err(),
     ] {
         assert!(
-            matches!(&refused, RequestError::WrongKind(text) if text.contains("the bucket seen")),
-            "{refused}"
+            matches!(&error, RequestError::WrongKind(text) if text.contains("the bucket seen")),
+            "{error}"
         );
-        assert!(refused.nothing_changed());
+        assert!(error.nothing_changed());
     }
-    let refused = default.delete("k", None).await.unwrap_err();
-    assert!(refused.to_string().contains("needs the context"), "{refused}");
-    let refused = small.put("k", "v").context(context).await.unwrap_err();
-    assert!(
-        refused.to_string().contains("was not made for this key"),
-        "a context is its bucket's: {refused}"
-    );
+    let error = default.delete("k", None).await.unwrap_err();
+    assert!(error.to_string().contains("needs the context"), "{error}");
+    let error = small.put("k", "v").context(context).await.unwrap_err();
+    assert!(error.to_string().contains("was not made for this key"), "a context is its bucket's: {error}");
 
     for value in 0..SIBLINGS_MAX {
         default.put("hot", value.to_string()).await.unwrap();
     }
-    let refused = default.put("hot", "one more").await.unwrap_err();
-    assert!(refused.to_string().starts_with("the key already has 100 siblings"), "{refused}");
+    let error = default.put("hot", "one more").await.unwrap_err();
+    assert!(error.to_string().starts_with("the key already has 100 siblings"), "{error}");
 
-    let refused = small.put("k", "1234").await.unwrap_err();
-    assert_eq!(refused.to_string(), "the value has 4 bytes, the limit is 3");
+    let error = small.put("k", "1234").await.unwrap_err();
+    assert_eq!(error.to_string(), "the value has 4 bytes, the limit is 3");
     for value in ["1", "2"] {
         small.put("k", value).await.unwrap();
     }
-    let refused = small.put("k", "3").await.unwrap_err();
-    assert!(refused.to_string().contains("already has 2 siblings") && refused.nothing_changed(), "{refused}");
+    let error = small.put("k", "3").await.unwrap_err();
+    assert!(error.to_string().contains("already has 2 siblings") && error.nothing_changed(), "{error}");
     let got = small.get("k").await.unwrap();
     assert_eq!(got.siblings.len(), 2, "nothing was lost");
     small.put("k", "12").context(got.context).await.unwrap();
@@ -358,10 +364,10 @@ async fn what_a_bucket_does_not_take_is_refused_in_words() {
 }
 
 #[tokio::test]
-async fn a_cluster_keeps_its_buckets_whatever_a_member_is_started_with() {
+async fn node_settings_cannot_change_existing_buckets() {
     let engine = MemoryEngine::new();
-    let config = |buckets| with(&buckets, quiet("a", 3, &[]));
-    let first = config(table([own_n("carts", 2)]));
+    let config = |buckets| with_buckets(&buckets, quiet_config("a", 3, &[]));
+    let first = config(bucket_table([bucket_with_n("carts", 2)]));
     let put_and_stop = async |config: &Config, bucket: &str| {
         let a = start(config.clone(), Arc::new(engine.reopen())).await;
         client(&a).bucket(bucket).put("k", "v").consistency(Consistency::One).await.unwrap();
@@ -369,14 +375,24 @@ async fn a_cluster_keeps_its_buckets_whatever_a_member_is_started_with() {
     };
     put_and_stop(&first, "default").await;
     put_and_stop(&first, "carts").await;
-    for (buckets, says) in [
-        (table([Bucket { kind: Kind::Lww, ..own_n("carts", 2) }]), "started with kind lww and n 2"),
-        (table([own_n("carts", 5)]), "started with kind siblings and n 5"),
-        (table([own_n("carts", 2), Bucket { kind: Kind::Lww, ..Bucket::new("default") }]), "bucket default"),
+    for (buckets, expected_message) in [
+        (
+            bucket_table([Bucket { kind: Kind::Lww, ..bucket_with_n("carts", 2) }]),
+            "started with kind lww and n 2",
+        ),
+        (bucket_table([bucket_with_n("carts", 5)]), "started with kind siblings and n 5"),
+        (
+            bucket_table([bucket_with_n("carts", 2), Bucket { kind: Kind::Lww, ..Bucket::new("default") }]),
+            "bucket default",
+        ),
     ] {
-        let refused = Node::start(config(buckets), &secret(), parts_on(Arc::new(engine.reopen()))).await;
-        let error = refused.map(drop).unwrap_err();
-        assert!(matches!(error, StartError::Bucket { .. }) && error.to_string().contains(says), "{error}");
+        let result =
+            Node::start(config(buckets), &secret(), environment_with(Arc::new(engine.reopen()))).await;
+        let error = result.map(drop).unwrap_err();
+        assert!(
+            matches!(error, StartError::Bucket { .. }) && error.to_string().contains(expected_message),
+            "{error}"
+        );
     }
     put_and_stop(&config(Buckets::default()), "carts").await;
 }

@@ -12,8 +12,10 @@ use chinwag_node::storage::{
     StoreOptions, Table,
 };
 
-use super::holdings;
-use super::support::{HandClock, acquainted, client, of_two, quiet, start, start_at, until};
+use super::dump_all;
+use super::support::{
+    ManualClock, client, quiet_config, start, start_with_clock, two_node_config, until, until_converged,
+};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const KEYS: usize = 40;
@@ -24,9 +26,9 @@ fn key(number: usize) -> String {
     format!("key{number}")
 }
 
-fn store_key(spelled: &str) -> StoreKey {
-    let position = Partitioner::Md5.position(spelled.as_bytes()).0;
-    StoreKey::new(BucketId::DEFAULT, position, spelled.to_owned())
+fn store_key(key: &str) -> StoreKey {
+    let position = Partitioner::Md5.position(key.as_bytes()).0;
+    StoreKey::new(BucketId::DEFAULT, position, key.to_owned())
 }
 
 fn open(engine: &MemoryEngine) -> Store {
@@ -57,20 +59,20 @@ async fn repair_all(nodes: &[Node]) {
 
 async fn assert_empty(nodes: &[Node]) {
     for node in nodes {
-        assert_eq!(holdings(&client(node)).await.keys().collect::<Vec<_>>(), Vec::<&bytes::Bytes>::new());
+        assert_eq!(dump_all(&client(node)).await.keys().collect::<Vec<_>>(), Vec::<&bytes::Bytes>::new());
         assert_eq!(node.tombstones(), 0);
     }
 }
 
 #[tokio::test]
-async fn a_cluster_that_deletes_everything_is_empty_and_stays_so() {
+async fn deleted_keys_are_purged_and_never_resurrected() {
     let disks = NAMES.map(|_| MemoryEngine::new());
     let mut nodes: Vec<Node> = Vec::new();
     for (name, disk) in NAMES.iter().zip(&disks) {
         let seeds: Vec<&Node> = nodes.first().into_iter().collect();
-        nodes.push(start(quiet(name, 3, &seeds), Arc::new(disk.reopen())).await);
+        nodes.push(start(quiet_config(name, 3, &seeds), Arc::new(disk.reopen())).await);
     }
-    acquainted(&nodes.iter().collect::<Vec<_>>()).await;
+    until_converged(&nodes.iter().collect::<Vec<_>>()).await;
     let at_a = client(&nodes[0]);
     for number in 0..KEYS {
         at_a.put(key(number), "old").consistency(Consistency::All).await.unwrap();
@@ -98,12 +100,12 @@ async fn a_cluster_that_deletes_everything_is_empty_and_stays_so() {
     store.close().unwrap();
     nodes.remove(3).crash().await;
     nodes.remove(1).crash().await;
-    let b = start(quiet("b", 3, &[&nodes[0]]), Arc::new(old.reopen())).await;
-    assert!(!holdings(&client(&b)).await.is_empty(), "the copy has the values");
-    let d = start(quiet("d", 3, &[&nodes[0]]), Arc::new(hints.reopen())).await;
+    let b = start(quiet_config("b", 3, &[&nodes[0]]), Arc::new(old.reopen())).await;
+    assert!(!dump_all(&client(&b)).await.is_empty(), "the copy has the values");
+    let d = start(quiet_config("d", 3, &[&nodes[0]]), Arc::new(hints.reopen())).await;
     nodes.extend([b, d]);
-    acquainted(&nodes.iter().collect::<Vec<_>>()).await;
-    until("the old hints are delivered", || nodes.iter().all(|node| node.hints_due() == 0)).await;
+    until_converged(&nodes.iter().collect::<Vec<_>>()).await;
+    until("the old hints are delivered", || nodes.iter().all(|node| node.deliverable_hints() == 0)).await;
     repair_all(&nodes).await;
     assert_empty(&nodes).await;
 
@@ -117,7 +119,7 @@ async fn a_cluster_that_deletes_everything_is_empty_and_stays_so() {
 }
 
 #[tokio::test]
-async fn hints_go_to_whoever_owns_the_key_by_now() {
+async fn hints_are_delivered_to_the_current_primaries() {
     let disk = MemoryEngine::new();
     let options = StoreOptions { n: 1, ..StoreOptions::new(TreeKey::new([0; 16]), 77, 1) };
     let store = Store::open(Arc::new(disk.reopen()), &options).unwrap();
@@ -128,44 +130,44 @@ async fn hints_go_to_whoever_owns_the_key_by_now() {
         store.park(target, &store_key(&key(number)), &state, 1).unwrap().commit.await.unwrap();
     }
     store.close().unwrap();
-    let a = start(of_two("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let b = start(of_two("b", 1, &[&a]), Arc::new(disk.reopen())).await;
-    acquainted(&[&a, &b]).await;
+    let a = start(two_node_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let b = start(two_node_config("b", 1, &[&a]), Arc::new(disk.reopen())).await;
+    until_converged(&[&a, &b]).await;
     until("no hint is left", || b.activity().hints_delivered == KEYS as u64).await;
-    let (of_a, of_b) = (holdings(&client(&a)).await, holdings(&client(&b)).await);
+    let (of_a, of_b) = (dump_all(&client(&a)).await, dump_all(&client(&b)).await);
     assert!(of_a.len() > 1 && of_b.len() > 1, "{} and {}", of_a.len(), of_b.len());
-    for (holder, held) in [("a", &of_a), ("b", &of_b)] {
-        for (key, entry) in held {
+    for (node, entries) in [("a", &of_a), ("b", &of_b)] {
+        for (key, entry) in entries {
             assert_eq!(entry.hint_for, None);
-            assert_eq!(client(&a).locate(key.clone()).await.unwrap().owners, [holder]);
+            assert_eq!(client(&a).locate(key.clone()).await.unwrap().owners, [node]);
         }
     }
     assert_eq!(of_a.len() + of_b.len(), KEYS);
 }
 
 #[tokio::test]
-async fn a_tombstone_stays_while_an_owner_cannot_say_what_it_holds() {
-    let (clock, disk) = (HandClock::off_by(0), MemoryEngine::new());
+async fn tombstone_is_kept_while_a_primary_cannot_compute_its_root() {
+    let (clock, disk) = (ManualClock::off_by(0), MemoryEngine::new());
     let config = |name, seeds: &[&Node]| {
-        let mut config = quiet(name, 2, seeds);
-        config.repairs.hinted_handoff = false;
+        let mut config = quiet_config(name, 2, seeds);
+        config.repair.hinted_handoff = false;
         config
     };
     let mut often = config("a", &[]);
-    often.repairs.anti_entropy = Some(Duration::from_millis(100));
-    let a = start_at(often, Arc::new(MemoryEngine::new()), clock.clone()).await;
+    often.repair.anti_entropy = Some(Duration::from_millis(100));
+    let a = start_with_clock(often, Arc::new(MemoryEngine::new()), clock.clone()).await;
     // Two whose clocks differ cannot tell which is right: each goes by its own.
-    let ahead = || HandClock::off_by(60_000);
-    let b = start_at(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
-    acquainted(&[&a, &b]).await;
+    let ahead = || ManualClock::off_by(60_000);
+    let b = start_with_clock(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
+    until_converged(&[&a, &b]).await;
     let at_a = client(&a);
     let written = at_a.put("k", "v").consistency(Consistency::All).await.unwrap();
     b.crash().await;
     at_a.delete("k", written.context).consistency(Consistency::One).await.unwrap();
 
     // It remembers what it held at cuts of the last 20 seconds, and by its clock these are long ago.
-    let b = start_at(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
-    acquainted(&[&a, &b]).await;
+    let b = start_with_clock(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
+    until_converged(&[&a, &b]).await;
     clock.advance(Duration::from_secs(15));
     let before = a.activity().exchanges;
     until("it has asked a few times", || a.activity().exchanges > before + 3).await;

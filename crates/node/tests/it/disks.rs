@@ -12,29 +12,29 @@ use chinwag_node::membership::chain::Rule;
 use chinwag_node::storage::{
     Batch, CloseError, Commit, Engine, Health, MemoryEngine, Page, ReadError, Refusal, Table,
 };
-use chinwag_node::{Failure, Node};
+use chinwag_node::{Node, NodeFailure};
 
-use super::support::{acquainted, client, quiet, start, until};
+use super::support::{client, quiet_config, start, until, until_converged};
 
 type Finish = Box<dyn FnOnce() + Send>;
 
 /// An engine in memory, as if on a disk with a will of its own.
 #[derive(Default)]
-struct Disk {
+struct FaultyEngine {
     memory: MemoryEngine,
     state: AtomicU8,
     /// What finishes the writes that wait.
     waiting: Mutex<Vec<Finish>>,
 }
 
-const WELL: u8 = 0;
+const HEALTHY: u8 = 0;
 const FULL: u8 = 1;
-const HANGING: u8 = 2;
+const STALLED: u8 = 2;
 const BROKEN: u8 = 3;
 /// It takes writes and finishes none.
 const SILENT: u8 = 4;
 
-impl Disk {
+impl FaultyEngine {
     fn set(&self, state: u8) {
         self.state.store(state, Ordering::Relaxed);
         if state != SILENT {
@@ -42,12 +42,12 @@ impl Disk {
         }
     }
 
-    fn is_waited_for(&self) -> bool {
+    fn has_pending_writes(&self) -> bool {
         !self.waiting.lock().unwrap().is_empty()
     }
 }
 
-impl fmt::Debug for Disk {
+impl fmt::Debug for FaultyEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Disk").field("state", &self.state).finish_non_exhaustive()
     }
@@ -57,7 +57,7 @@ fn full() -> Refusal {
     Refusal::NoSpace { directory: std::path::Path::new("/full").into(), free: 0, needed: 1 << 20 }
 }
 
-impl Engine for Disk {
+impl Engine for FaultyEngine {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<bytes::Bytes>, ReadError> {
         self.memory.get(table, key)
     }
@@ -65,7 +65,7 @@ impl Engine for Disk {
         self.memory.scan(table, from, to, limit)
     }
     fn admit(&self) -> Result<(), Refusal> {
-        if self.is_waited_for() {
+        if self.has_pending_writes() {
             return Err(Refusal::Hangs { directory: std::path::Path::new("/silent").into() });
         }
         if self.state.load(Ordering::Relaxed) == FULL { Err(full()) } else { self.memory.admit() }
@@ -82,7 +82,7 @@ impl Engine for Disk {
     fn health(&self) -> Health {
         match self.state.load(Ordering::Relaxed) {
             FULL => Health::NoSpace { reason: full().to_string() },
-            HANGING => Health::Stalled { waiting: 3, stuck: Duration::from_secs(31) },
+            STALLED => Health::Stalled { waiting: 3, stuck: Duration::from_secs(31) },
             BROKEN => Health::Poisoned { reason: "/data: input/output error".to_owned() },
             _ => Health::Well,
         }
@@ -93,17 +93,17 @@ impl Engine for Disk {
 }
 
 /// Three owners of every key, each with its disk; and a fallback.
-async fn cluster() -> (Vec<Node>, Vec<Arc<Disk>>) {
+async fn cluster() -> (Vec<Node>, Vec<Arc<FaultyEngine>>) {
     let mut nodes: Vec<Node> = Vec::new();
     let mut disks = Vec::new();
     for name in ["a", "b", "c", "d"] {
-        let disk = Arc::new(Disk::default());
+        let disk = Arc::new(FaultyEngine::default());
         disks.push(disk.clone());
         let seeds: Vec<&Node> = nodes.first().into_iter().collect();
-        let node = start(quiet(name, 3, &seeds), disk).await;
+        let node = start(quiet_config(name, 3, &seeds), disk).await;
         nodes.push(node);
     }
-    acquainted(&nodes.iter().collect::<Vec<_>>()).await;
+    until_converged(&nodes.iter().collect::<Vec<_>>()).await;
     (nodes, disks)
 }
 
@@ -111,14 +111,14 @@ fn index(name: &str) -> usize {
     ["a", "b", "c", "d"].iter().position(|it| *it == name).unwrap()
 }
 
-fn refusal_of(nodes: &[Node], asked: usize, about: usize) -> Option<String> {
+fn write_rejection(nodes: &[Node], observer: usize, about: usize) -> Option<String> {
     let name = ["a", "b", "c", "d"][about];
-    let info: Option<MemberInfo> = nodes[asked].members().into_iter().find(|it| it.name == name);
+    let info: Option<MemberInfo> = nodes[observer].members().into_iter().find(|it| it.name == name);
     info.unwrap().refuses_writes
 }
 
 #[tokio::test]
-async fn a_full_disk_is_passed_over_by_writes_at_once_and_catches_up_when_it_has_space() {
+async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     let (nodes, disks) = cluster().await;
     let located = client(&nodes[0]).locate("k").await.unwrap();
     let (first, second) = (index(&located.owners[0]), index(&located.owners[1]));
@@ -126,25 +126,28 @@ async fn a_full_disk_is_passed_over_by_writes_at_once_and_catches_up_when_it_has
     disks[second].set(FULL);
 
     // The first write finds out; from then on a fallback stands in, and nobody waits.
-    let receipt = client(&nodes[first]).put("k", "one").await.unwrap();
-    assert!(!receipt.replicas.contains(&located.owners[1]), "{receipt:?}");
-    until("the refusal is heard", || refusal_of(&nodes, first, second).is_some()).await;
-    let reason = refusal_of(&nodes, first, second).unwrap();
+    let result = client(&nodes[first]).put("k", "one").await.unwrap();
+    assert!(!result.replicas.contains(&located.owners[1]), "{result:?}");
+    until("the refusal is heard", || write_rejection(&nodes, first, second).is_some()).await;
+    let reason = write_rejection(&nodes, first, second).unwrap();
     assert!(reason.contains("the disk of /full is full: 0 MiB free, 1 MiB needed"), "{reason}");
-    assert_eq!(refusal_of(&nodes, second, second).as_ref(), Some(&reason), "it says so itself, too");
-    let receipt = client(&nodes[first]).put("k", "two").consistency(Consistency::All).await.unwrap();
-    assert!(receipt.replicas.contains(&located.fallbacks[0]), "{receipt:?}");
+    assert_eq!(write_rejection(&nodes, second, second).as_ref(), Some(&reason), "it says so itself, too");
+    let result = client(&nodes[first]).put("k", "two").consistency(Consistency::All).await.unwrap();
+    assert!(result.replicas.contains(&located.fallbacks[0]), "{result:?}");
     let strict = client(&nodes[first]).put("k", "three").consistency(Consistency::All).primaries(true).await;
-    let Err(RequestError::Unavailable(said)) = strict else { panic!("{strict:?}") };
-    assert!(said.contains(&format!("{} takes no writes: the disk of /full", located.owners[1])), "{said}");
+    let Err(RequestError::Unavailable(message)) = strict else { panic!("{strict:?}") };
+    assert!(
+        message.contains(&format!("{} takes no writes: the disk of /full", located.owners[1])),
+        "{message}"
+    );
 
     // Asked itself, it still reads, and lets another owner give versions.
     let got = client(&nodes[second]).get("k").local(true).await.unwrap();
     assert_eq!(got.siblings.len(), 1);
     client(&nodes[second]).put("k", "four").await.unwrap();
 
-    disks[second].set(WELL);
-    until("it is given writes again", || refusal_of(&nodes, first, second).is_none()).await;
+    disks[second].set(HEALTHY);
+    until("it is given writes again", || write_rejection(&nodes, first, second).is_none()).await;
     let mut seen = 0;
     while seen < 4 {
         seen = client(&nodes[second]).get("k").local(true).await.unwrap().siblings.len();
@@ -154,60 +157,60 @@ async fn a_full_disk_is_passed_over_by_writes_at_once_and_catches_up_when_it_has
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_disk_that_hangs() {
+async fn requests_do_not_wait_for_a_stalled_disk() {
     let (nodes, disks) = cluster().await;
     let located = client(&nodes[0]).locate("k").await.unwrap();
     let silent = index(&located.owners[0]);
     disks[silent].set(SILENT);
 
-    let patient = client(&nodes[silent]).with_timeout(Duration::from_secs(600));
-    let failed = patient.put("k", "one").await.unwrap_err();
+    let long_timeout = client(&nodes[silent]).with_timeout(Duration::from_secs(600));
+    let failed = long_timeout.put("k", "one").await.unwrap_err();
     assert!(failed.to_string().contains("the disk of /silent does not answer"), "{failed}");
     assert!(!failed.nothing_changed(), "the others may have it");
-    let receipt = patient.put("k", "two").consistency(Consistency::All).await.unwrap();
-    assert!(!receipt.replicas.contains(&located.owners[0]), "{receipt:?}");
+    let result = long_timeout.put("k", "two").consistency(Consistency::All).await.unwrap();
+    assert!(!result.replicas.contains(&located.owners[0]), "{result:?}");
 
-    disks[silent].set(WELL);
-    let is_given_writes = || refusal_of(&nodes, (silent + 1) % 4, silent).is_none();
+    disks[silent].set(HEALTHY);
+    let is_given_writes = || write_rejection(&nodes, (silent + 1) % 4, silent).is_none();
     until("it is given writes again", is_given_writes).await;
-    let got = patient.get("k").consistency(Consistency::All).await.unwrap();
+    let got = long_timeout.get("k").consistency(Consistency::All).await.unwrap();
     assert_eq!(got.siblings.len(), 2, "what it was asked to store is there once it answers");
 }
 
 #[tokio::test]
-async fn where_every_owner_is_full_writes_are_refused_and_nothing_is_changed() {
+async fn write_is_rejected_without_effect_when_all_primaries_are_full() {
     let (nodes, disks) = cluster().await;
     client(&nodes[0]).put("k", "v").consistency(Consistency::All).await.unwrap();
     disks.iter().for_each(|disk| disk.set(FULL));
     for node in &nodes {
-        let refused = client(node).put("k", "w").await;
-        let Err(RequestError::Unavailable(said)) = refused else { panic!("{refused:?}") };
-        assert!(said.contains("takes no writes: the disk of /full is full"), "{said}");
+        let result = client(node).put("k", "w").await;
+        let Err(RequestError::Unavailable(message)) = result else { panic!("{result:?}") };
+        assert!(message.contains("takes no writes: the disk of /full is full"), "{message}");
     }
     let got = client(&nodes[0]).get("k").consistency(Consistency::Quorum).await.unwrap();
     assert_eq!(got.siblings.len(), 1);
 }
 
 #[tokio::test]
-async fn a_disk_that_hangs_or_breaks_ends_the_member_with_its_reason() {
-    for (state, words) in
-        [(HANGING, "3 writes wait and none has finished for 31 s"), (BROKEN, "input/output error")]
+async fn stalled_or_broken_disk_fails_the_node_with_the_reason() {
+    for (state, expected) in
+        [(STALLED, "3 writes wait and none has finished for 31 s"), (BROKEN, "input/output error")]
     {
-        let disk = Arc::new(Disk::default());
-        let node = start(quiet("a", 1, &[]), disk.clone()).await;
-        let other = start(quiet("b", 1, &[&node]), Arc::new(MemoryEngine::new())).await;
-        acquainted(&[&node, &other]).await;
+        let disk = Arc::new(FaultyEngine::default());
+        let node = start(quiet_config("a", 1, &[]), disk.clone()).await;
+        let other = start(quiet_config("b", 1, &[&node]), Arc::new(MemoryEngine::new())).await;
+        until_converged(&[&node, &other]).await;
         disk.set(FULL);
         let healthy = tokio::time::timeout(Duration::from_secs(2), node.failure()).await;
         assert!(healthy.is_err(), "a full disk is no reason to stop: {healthy:?}");
         disk.set(state);
-        let Failure::Store(reason) = node.failure().await else { panic!("the store fails") };
-        assert!(reason.contains(words), "{reason}");
+        let NodeFailure::Store(reason) = node.failure().await else { panic!("the store fails") };
+        assert!(reason.contains(expected), "{reason}");
         node.shutdown().await.unwrap();
-        until("the other one is told", || other.changes().len() > 1).await;
-        let became: Vec<_> = other.changes().into_iter().map(|(_, it)| it.kind).collect();
+        until("the other one is told", || other.membership_changes().len() > 1).await;
+        let kinds: Vec<_> = other.membership_changes().into_iter().map(|(_, it)| it.kind).collect();
         assert_eq!(
-            became,
+            kinds,
             [ChangeKind::Up, ChangeKind::Down],
             "it has not left, and nobody had to suspect it"
         );
@@ -215,16 +218,16 @@ async fn a_disk_that_hangs_or_breaks_ends_the_member_with_its_reason() {
 }
 
 #[tokio::test]
-async fn a_member_whose_disk_is_full_starts_votes_and_leaves() {
+async fn node_with_full_disk_can_start_vote_and_be_decommissioned() {
     let (mut nodes, disks) = cluster().await;
     for key in 0..20 {
         client(&nodes[0]).put(format!("key{key}"), "v").consistency(Consistency::All).await.unwrap();
     }
     nodes.remove(1).crash().await;
-    let disk = Disk { memory: disks[1].memory.reopen(), ..Disk::default() };
+    let disk = FaultyEngine { memory: disks[1].memory.reopen(), ..FaultyEngine::default() };
     disk.set(FULL);
-    nodes.push(start(quiet("b", 3, &[&nodes[0]]), Arc::new(disk)).await);
-    acquainted(&nodes.iter().collect::<Vec<_>>()).await;
+    nodes.push(start(quiet_config("b", 3, &[&nodes[0]]), Arc::new(disk)).await);
+    until_converged(&nodes.iter().collect::<Vec<_>>()).await;
     let full = client(&nodes[3]);
     assert!(
         full.status()
@@ -239,7 +242,7 @@ async fn a_member_whose_disk_is_full_starts_votes_and_leaves() {
 }
 
 #[test]
-fn a_member_reports_nothing_that_its_disk_may_yet_lose() {
+fn node_reports_only_durable_state() {
     let reports = || {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let (nodes, disks) = cluster().await;

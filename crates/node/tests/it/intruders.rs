@@ -17,13 +17,15 @@ use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
 use chinwag_protocol::frame::{Caller, FrameReader, frame_writer};
 use chinwag_protocol::wire::{Located, Request, RequestOptions};
 
-use super::support::{HandClock, acquainted, client, quiet, secret, start, start_at, tls, wall_time};
+use super::support::{
+    ManualClock, client, quiet_config, secret, start, start_with_clock, tls, until_converged, wall_time,
+};
 
 /// A member's metrics by name and label values.
 #[derive(Debug)]
-struct Counted(BTreeMap<String, u64>);
+struct MetricValues(BTreeMap<String, u64>);
 
-impl Counted {
+impl MetricValues {
     async fn of(client: &Client) -> Self {
         let name = |metric: &Metric, labels: &[(String, String)]| {
             let values = labels.iter().map(|(_, value)| format!(" {value}"));
@@ -42,9 +44,9 @@ impl Counted {
 }
 
 /// Waits until a member has counted `least` of this.
-async fn counted(client: &Client, name: &str, least: u64) {
+async fn until_counted(client: &Client, name: &str, least: u64) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while Counted::of(client).await.get(name) < least {
+    while MetricValues::of(client).await.get(name) < least {
         assert!(tokio::time::Instant::now() < deadline, "waited in vain until {name} is {least}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -55,12 +57,12 @@ fn credential(secret: &ClusterSecret, role: Role) -> Credential {
 }
 
 /// A QUIC endpoint of somebody with this secret, who asks.
-fn somebody(secret: &ClusterSecret, role: Role) -> quinn::Endpoint {
+fn data_endpoint(secret: &ClusterSecret, role: Role) -> quinn::Endpoint {
     endpoint(&credential(secret, role))
 }
 
 /// One of somebody who gossips.
-fn gossiper(secret: &ClusterSecret, role: Role) -> quinn::Endpoint {
+fn gossip_endpoint(secret: &ClusterSecret, role: Role) -> quinn::Endpoint {
     endpoint(&credential(secret, role).for_gossip())
 }
 
@@ -76,28 +78,28 @@ async fn connect(endpoint: &quinn::Endpoint, to: SocketAddr) -> quinn::Connectio
 
 /// Two members that know each other.
 async fn pair() -> (Node, Node) {
-    let a = start(quiet("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
-    let b = start(quiet("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
-    acquainted(&[&a, &b]).await;
+    let a = start(quiet_config("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
+    let b = start(quiet_config("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
+    until_converged(&[&a, &b]).await;
     (a, b)
 }
 
 /// Both still know each other, and store what both must store.
 async fn assert_unharmed(a: &Node, b: &Node) {
-    acquainted(&[a, b]).await;
+    until_converged(&[a, b]).await;
     client(a).put("key", "value").consistency(Consistency::All).await.unwrap();
 }
 
 #[tokio::test]
-async fn the_newest_connection_of_a_member_replaces_the_one_before() {
+async fn newest_gossip_connection_replaces_the_previous_one() {
     let (a, b) = pair().await;
-    let insider = gossiper(&secret(), Role::Member);
+    let insider = gossip_endpoint(&secret(), Role::Member);
     let first = connect(&insider, a.gossip_address()).await;
     let second = connect(&insider, a.gossip_address()).await;
     let closed = tokio::time::timeout(Duration::from_secs(60), first.closed()).await.unwrap();
     assert!(closed.to_string().contains("replaced"), "{closed}");
     second.send_datagram(foreign_gossip()).unwrap();
-    counted(&client(&a), "chinwag_membership_refused_total foreign", 1).await;
+    until_counted(&client(&a), "chinwag_membership_refused_total foreign", 1).await;
     assert_unharmed(&a, &b).await;
 }
 
@@ -118,49 +120,49 @@ const REFUSED_DATA: &str = "chinwag_transport_connections_refused_total data";
 const REFUSED_GOSSIP: &str = "chinwag_transport_connections_refused_total gossip";
 
 #[tokio::test]
-async fn who_has_the_secret_and_another_time_is_told_of_the_time() {
+async fn handshake_with_skewed_clock_reports_the_clock_and_not_the_secret() {
     const DAYS: Duration = Duration::from_secs(3 * 24 * 3600);
-    let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let ahead = HandClock::off_by(DAYS.as_millis().try_into().unwrap());
-    let b = start_at(quiet("b", 1, &[&a]), Arc::new(MemoryEngine::new()), ahead).await;
+    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let ahead = ManualClock::off_by(DAYS.as_millis().try_into().unwrap());
+    let b = start_with_clock(quiet_config("b", 1, &[&a]), Arc::new(MemoryEngine::new()), ahead).await;
     let failure = tokio::time::timeout(Duration::from_secs(60), b.failure()).await.unwrap().to_string();
     assert!(failure.contains("are both clocks right?") && !failure.contains("secret"), "{failure}");
 
     let credential = Credential::mint(&secret(), Role::Client, [4; 32], wall_time() + DAYS).unwrap();
     let client = Client::new(&[a.address()], &credential.with_tls(tls())).unwrap();
-    let refused = client.put("k", "v").await.unwrap_err();
-    assert!(refused.to_string().contains("are both clocks right?"), "{refused}");
-    assert!(refused.nothing_changed(), "the member read nothing");
+    let error = client.put("k", "v").await.unwrap_err();
+    assert!(error.to_string().contains("are both clocks right?"), "{error}");
+    assert!(error.nothing_changed(), "the member read nothing");
 }
 
 #[tokio::test]
-async fn strangers_do_not_get_past_the_handshake() {
-    let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+async fn handshake_with_wrong_secret_is_rejected() {
+    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     let at_a = client(&a);
-    let strangers = ClusterSecret::from_bytes([6; 32]);
+    let wrong_secret = ClusterSecret::from_bytes([6; 32]);
     for role in [Role::Member, Role::Client] {
-        let (asking, gossiping) = (somebody(&strangers, role), gossiper(&strangers, role));
-        for (stranger, address) in [(asking, a.address()), (gossiping, a.gossip_address())] {
-            let connecting = stranger.connect(address, Role::Member.server_name()).unwrap();
+        let (data, gossip) = (data_endpoint(&wrong_secret, role), gossip_endpoint(&wrong_secret, role));
+        for (intruder, address) in [(data, a.address()), (gossip, a.gossip_address())] {
+            let connecting = intruder.connect(address, Role::Member.server_name()).unwrap();
             // Its own side refuses the member's certificate, too: what counts is what the member says.
             assert!(connecting.await.is_err());
         }
     }
-    counted(&at_a, "chinwag_transport_handshakes_failed_total data", 2).await;
-    counted(&at_a, "chinwag_transport_handshakes_failed_total gossip", 2).await;
-    let counted = Counted::of(&at_a).await;
-    assert_eq!(counted.get("chinwag_transport_datagrams_total received"), 0);
-    assert_eq!(counted.get("chinwag_membership_members alive"), 1);
-    assert_eq!(counted.get(MALFORMED), 0, "nothing of it reached the machine");
+    until_counted(&at_a, "chinwag_transport_handshakes_failed_total data", 2).await;
+    until_counted(&at_a, "chinwag_transport_handshakes_failed_total gossip", 2).await;
+    let values = MetricValues::of(&at_a).await;
+    assert_eq!(values.get("chinwag_transport_datagrams_total received"), 0);
+    assert_eq!(values.get("chinwag_membership_members alive"), 1);
+    assert_eq!(values.get(MALFORMED), 0, "nothing of it reached the machine");
 }
 
 #[tokio::test]
-async fn who_asks_at_the_address_for_gossip_is_told_what_is_wrong() {
-    let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+async fn using_the_gossip_address_for_requests_gives_a_clear_error() {
+    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     let client = Client::new(&[a.gossip_address()], &credential(&secret(), Role::Client)).unwrap();
-    let refused = client.put("k", "v").await.unwrap_err();
-    assert!(refused.to_string().contains("address for gossip?") && refused.nothing_changed(), "{refused}");
-    let mut config = quiet("b", 1, &[]);
+    let error = client.put("k", "v").await.unwrap_err();
+    assert!(error.to_string().contains("address for gossip?") && error.nothing_changed(), "{error}");
+    let mut config = quiet_config("b", 1, &[]);
     config.seeds = vec![a.gossip_address()];
     let b = start(config, Arc::new(MemoryEngine::new())).await;
     let failure = tokio::time::timeout(Duration::from_secs(60), b.failure()).await.unwrap().to_string();
@@ -168,51 +170,51 @@ async fn who_asks_at_the_address_for_gossip_is_told_what_is_wrong() {
 }
 
 #[tokio::test]
-async fn clients_are_not_heard_where_members_gossip() {
+async fn clients_cannot_gossip_or_open_exchanges() {
     let (a, b) = pair().await;
-    let connection = connect(&gossiper(&secret(), Role::Client), a.gossip_address()).await;
+    let connection = connect(&gossip_endpoint(&secret(), Role::Client), a.gossip_address()).await;
     connection.send_datagram(Bytes::from_static(b"let me in")).ok();
     connection.closed().await;
     let at_a = client(&a);
-    counted(&at_a, REFUSED_GOSSIP, 1).await;
-    assert_eq!(Counted::of(&at_a).await.get(MALFORMED), 0, "it was not even read");
+    until_counted(&at_a, REFUSED_GOSSIP, 1).await;
+    assert_eq!(MetricValues::of(&at_a).await.get(MALFORMED), 0, "it was not even read");
 
     // Nor may they open an exchange, which is between members.
-    let connection = connect(&somebody(&secret(), Role::Client), a.address()).await;
+    let connection = connect(&data_endpoint(&secret(), Role::Client), a.address()).await;
     let (mut send, _recv) = connection.open_bi().await.unwrap();
     send.write_all(&[0; 12]).await.unwrap();
     connection.closed().await;
-    counted(&at_a, REFUSED_DATA, 1).await;
+    until_counted(&at_a, REFUSED_DATA, 1).await;
     assert_unharmed(&a, &b).await;
 }
 
 #[tokio::test]
-async fn nonsense_from_a_member_costs_it_the_connection_and_nobody_else_anything() {
+async fn malformed_gossip_closes_only_the_senders_connection() {
     let (a, b) = pair().await;
     let at_a = client(&a);
-    let insider = gossiper(&secret(), Role::Member);
-    let nonsense: [&[u8]; 4] = [&[], &[GOSSIP_VERSION], &[GOSSIP_VERSION, 2, 3], &[0xff; 1000]];
-    for (so_far, bytes) in (1..).zip(nonsense) {
+    let insider = gossip_endpoint(&secret(), Role::Member);
+    let malformed: [&[u8]; 4] = [&[], &[GOSSIP_VERSION], &[GOSSIP_VERSION, 2, 3], &[0xff; 1000]];
+    for (so_far, bytes) in (1..).zip(malformed) {
         let connection = connect(&insider, a.gossip_address()).await;
         connection.send_datagram(Bytes::copy_from_slice(bytes)).unwrap();
         if bytes.first() == Some(&0xff) {
             // Of a newer version, perhaps: not understood, and no reason to be rude.
-            counted(&at_a, MALFORMED, so_far).await;
+            until_counted(&at_a, MALFORMED, so_far).await;
         } else {
             connection.closed().await;
-            counted(&at_a, REFUSED_GOSSIP, so_far).await;
+            until_counted(&at_a, REFUSED_GOSSIP, so_far).await;
         }
     }
-    counted(&at_a, MALFORMED, 4).await;
-    assert_eq!(Counted::of(&at_a).await.get(REFUSED_GOSSIP), 3);
+    until_counted(&at_a, MALFORMED, 4).await;
+    assert_eq!(MetricValues::of(&at_a).await.get(REFUSED_GOSSIP), 3);
     assert_unharmed(&a, &b).await;
 }
 
 #[tokio::test]
-async fn nonsense_on_a_stream_is_counted_once_and_ends_the_connection() {
+async fn malformed_frame_is_counted_once_and_closes_the_connection() {
     let (a, b) = pair().await;
     let at_a = client(&a);
-    let insider = somebody(&secret(), Role::Member);
+    let insider = data_endpoint(&secret(), Role::Member);
     // A request that is none; a request of the membership protocol that is none; a frame that would never end; an
     // exchange that is none.
     let request = Bytes::from_static(&[PROTOCOL_VERSION, 0xff, 0xff]);
@@ -224,7 +226,7 @@ async fn nonsense_on_a_stream_is_counted_once_and_ends_the_connection() {
         let driving = tokio::spawn(driver);
         assert!(caller.call(&body).await.is_err());
         connection.closed().await;
-        counted(&at_a, REFUSED_DATA, so_far).await;
+        until_counted(&at_a, REFUSED_DATA, so_far).await;
         driving.await.unwrap();
     }
     let endless = [&u32::MAX.to_le_bytes()[..], &7u64.to_le_bytes()].concat();
@@ -234,24 +236,24 @@ async fn nonsense_on_a_stream_is_counted_once_and_ends_the_connection() {
         let (mut send, _recv) = connection.open_bi().await.unwrap();
         send.write_all(&bytes).await.unwrap();
         connection.closed().await;
-        counted(&at_a, REFUSED_DATA, so_far).await;
+        until_counted(&at_a, REFUSED_DATA, so_far).await;
     }
-    assert_eq!(Counted::of(&at_a).await.get(MALFORMED), 1);
+    assert_eq!(MetricValues::of(&at_a).await.get(MALFORMED), 1);
     assert_unharmed(&a, &b).await;
 }
 
 #[tokio::test]
-async fn who_asks_for_many_large_values_at_once_is_answered_as_it_takes_them() {
+async fn large_responses_are_subject_to_backpressure() {
     const READ: u32 = 0;
     const CALLS: u64 = 40;
-    let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     client(&a).put("key", vec![7; 1 << 20]).await.unwrap();
     let Located { position, partition, .. } = client(&a).locate("key").await.unwrap();
-    let (key, fence) = (
+    let (key, epoch_tag) = (
         StoreKey::new(BucketId::DEFAULT, position, "key"),
         a.configuration().fence(Slot { partition, n: 1 }),
     );
-    let read = codec::encode(&(READ, key, fence, [false; 3], None::<()>, None::<()>));
+    let read = codec::encode(&(READ, key, epoch_tag, [false; 3], None::<()>, None::<()>));
     let get = codec::encode(&Request::Get {
         bucket: None,
         key: "key".into(),
@@ -268,43 +270,43 @@ async fn who_asks_for_many_large_values_at_once_is_answered_as_it_takes_them() {
         accept_loss: false,
     });
     for (role, request) in [(Role::Member, read), (Role::Client, get)] {
-        let connection = connect(&somebody(&secret(), role), a.address()).await;
+        let connection = connect(&data_endpoint(&secret(), role), a.address()).await;
         let (send, recv) = connection.open_bi().await.unwrap();
-        let ((requests, writing), mut answers) = (frame_writer(send), FrameReader::new(recv));
+        let ((requests, writing), mut responses) = (frame_writer(send), FrameReader::new(recv));
         for call in 1..=CALLS {
             requests.push_bytes(call, &request).unwrap();
         }
         drop(requests);
         writing.await;
         for _ in 0..CALLS {
-            assert!(answers.next().await.unwrap().unwrap().body.len() > 1 << 20);
+            assert!(responses.next().await.unwrap().unwrap().body.len() > 1 << 20);
         }
-        let most = a.queues().into_iter().find(|it| it.name.contains("answers")).unwrap();
-        assert!(most.high_water < CALLS / 2, "{role:?}: {most:?}");
+        let load = a.queues().into_iter().find(|it| it.name.contains("answers")).unwrap();
+        assert!(load.high_water < CALLS / 2, "{role:?}: {load:?}");
     }
 }
 
 #[tokio::test]
-async fn gossip_of_another_cluster_is_passed_over_and_its_sender_stays() {
+async fn gossip_of_another_cluster_is_ignored_without_disconnecting() {
     let (a, b) = pair().await;
     let at_a = client(&a);
-    let insider = gossiper(&secret(), Role::Member);
+    let insider = gossip_endpoint(&secret(), Role::Member);
     let connection = connect(&insider, a.gossip_address()).await;
     for _ in 0..100 {
         connection.send_datagram(foreign_gossip()).unwrap();
     }
-    counted(&at_a, "chinwag_membership_refused_total foreign", 100).await;
+    until_counted(&at_a, "chinwag_membership_refused_total foreign", 100).await;
     assert!(connection.close_reason().is_none(), "an exchange would tell it why");
     assert_unharmed(&a, &b).await;
-    let counted = Counted::of(&at_a).await;
-    assert_eq!(counted.get("chinwag_membership_events_total up"), 1, "b came, and nobody else");
-    assert_eq!((counted.get(MALFORMED), counted.get(REFUSED_GOSSIP)), (0, 0));
+    let values = MetricValues::of(&at_a).await;
+    assert_eq!(values.get("chinwag_membership_events_total up"), 1, "b came, and nobody else");
+    assert_eq!((values.get(MALFORMED), values.get(REFUSED_GOSSIP)), (0, 0));
 }
 
 /// What a member with `b`'s name and addresses said in an earlier life: the request to be let in, and the goodbye.
-fn said_by_a_former_b(a: &Node, b: &Node) -> (Vec<u8>, Vec<u8>) {
-    let founding = quiet("b", 2, &[]).founding;
-    let machine = |name: &str, node: &Node, others: Vec<Member>| {
+fn messages_of_earlier_generation(a: &Node, b: &Node) -> (Vec<u8>, Vec<u8>) {
+    let parameters = quiet_config("b", 2, &[]).parameters;
+    let state_machine = |name: &str, node: &Node, others: Vec<Member>| {
         let record = MemberRecord {
             name: Name::new(name).unwrap(),
             directory: 1,
@@ -316,13 +318,13 @@ fn said_by_a_former_b(a: &Node, b: &Node) -> (Vec<u8>, Vec<u8>) {
             version: "0.0.0".to_owned(),
         };
         let settings = membership::Config::default().validate().unwrap();
-        Membership::settled(settings, record, founding.clone(), others, 1, Time::ORIGIN).unwrap()
+        Membership::settled(settings, record, parameters.clone(), others, 1, Time::ORIGIN).unwrap()
     };
-    let mut joining = machine("b", b, vec![]);
+    let mut joining = state_machine("b", b, vec![]);
     joining.handle(Time::ORIGIN, Input::Join { seeds: vec![a.address()] }).unwrap();
     joining.handle_deadline(Time::ORIGIN);
     let Some(Output::Open { bytes: request, .. }) = joining.poll() else { unreachable!("it asks its seed") };
-    let mut leaving = machine("b", b, vec![machine("a", a, vec![]).me().clone()]);
+    let mut leaving = state_machine("b", b, vec![state_machine("a", a, vec![]).me().clone()]);
     leaving.handle(Time::ORIGIN, Input::Leave).unwrap();
     let Some(Output::Datagram { bytes: goodbye, .. }) = leaving.poll() else {
         unreachable!("it says goodbye")
@@ -331,26 +333,26 @@ fn said_by_a_former_b(a: &Node, b: &Node) -> (Vec<u8>, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn what_a_member_said_in_an_earlier_life_harms_nobody_when_it_is_said_again() {
+async fn replayed_messages_of_an_earlier_generation_are_harmless() {
     let (a, b) = pair().await;
     let at_a = client(&a);
-    let (request, goodbye) = said_by_a_former_b(&a, &b);
-    let gossip = connect(&gossiper(&secret(), Role::Member), a.gossip_address()).await;
-    let data = connect(&somebody(&secret(), Role::Member), a.address()).await;
+    let (request, goodbye) = messages_of_earlier_generation(&a, &b);
+    let gossip = connect(&gossip_endpoint(&secret(), Role::Member), a.gossip_address()).await;
+    let data = connect(&data_endpoint(&secret(), Role::Member), a.address()).await;
     let (send, recv) = data.open_bi().await.unwrap();
     let (caller, driver) = Caller::new(data.clone(), send, recv, None);
     let driving = tokio::spawn(driver);
-    let before = Counted::of(&at_a).await.get(STALE);
+    let before = MetricValues::of(&at_a).await.get(STALE);
     for round in 1..=10 {
         gossip.send_datagram(goodbye.clone().into()).unwrap();
         caller.call(&codec::encode(&(MEMBERSHIP, Bytes::from(request.clone())))).await.unwrap();
-        counted(&at_a, STALE, before + 2 * round).await;
+        until_counted(&at_a, STALE, before + 2 * round).await;
     }
     assert!(gossip.close_reason().is_none() && data.close_reason().is_none(), "it was genuine once");
     assert_unharmed(&a, &b).await;
-    let counted = Counted::of(&at_a).await;
-    assert_eq!(counted.get("chinwag_membership_events_total up"), 1, "b came once");
-    assert_eq!(counted.get("chinwag_membership_events_total left"), 0);
+    let values = MetricValues::of(&at_a).await;
+    assert_eq!(values.get("chinwag_membership_events_total up"), 1, "b came once");
+    assert_eq!(values.get("chinwag_membership_events_total left"), 0);
     drop(caller);
     driving.abort();
 }

@@ -7,11 +7,11 @@ use chinwag_client::Role;
 use chinwag_client::client::quic_config;
 use chinwag_node::storage::MemoryEngine;
 
-use super::support::{credential, quiet, start, until};
+use super::support::{credential, quiet_config, start, until};
 
 #[tokio::test]
-async fn a_client_finds_that_a_member_takes_jumbo_datagrams() {
-    let node = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+async fn client_discovers_jumbo_mtu() {
+    let node = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     let endpoint = quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
     let config = quic_config(&credential()).unwrap();
     let connection =

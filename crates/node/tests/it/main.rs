@@ -10,7 +10,7 @@ mod intruders;
 #[cfg(target_os = "linux")]
 mod jumbos;
 mod outages;
-mod owners;
+mod routing;
 mod support;
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use chinwag_merkle::TreeKey;
 use chinwag_node::Node;
 use chinwag_node::membership::Partitioner;
 use chinwag_node::storage::{BucketId, Causal, Content, MemoryEngine, Store, StoreKey, StoreOptions};
-use support::{acquainted, application, client, of_two, quiet, start, until};
+use support::{client, cluster_client, quiet_config, start, two_node_config, until, until_converged};
 
 /// An engine that holds `keys`, each with the value given, as a member that has never met another would.
 fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) -> Arc<MemoryEngine> {
@@ -40,12 +40,12 @@ fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) ->
 }
 
 /// Everything a member itself holds, by key.
-pub(crate) async fn holdings(client: &Client) -> BTreeMap<Bytes, DumpEntry> {
+pub(crate) async fn dump_all(client: &Client) -> BTreeMap<Bytes, DumpEntry> {
     let mut all = BTreeMap::new();
     let mut after = None;
     loop {
         let page = client.dump(after).await.unwrap();
-        all.extend(page.entries.into_iter().map(|it| (it.key.clone(), it)));
+        all.extend(page.entries.into_iter().map(|entry| (entry.key.clone(), entry)));
         match page.next {
             Some(next) => after = Some(next),
             None => return all,
@@ -54,22 +54,22 @@ pub(crate) async fn holdings(client: &Client) -> BTreeMap<Bytes, DumpEntry> {
 }
 
 #[tokio::test]
-async fn one_round_of_anti_entropy_makes_disks_that_differ_in_a_thousand_keys_equal() {
+async fn one_anti_entropy_round_reconciles_a_thousand_differing_keys() {
     let keys =
         |prefix: &'static str, count: u32, value| (0..count).map(move |i| (format!("{prefix}{i}"), value));
     // 350 keys on one side only, 350 on the other only, 300 on both with versions that know nothing of each other.
     let one = engine_with(1, keys("one-", 350, "1").chain(keys("both-", 300, "1")));
     let two = engine_with(2, keys("two-", 350, "2").chain(keys("both-", 300, "2")));
-    let a = start(of_two("a", 2, &[]), one).await;
-    let b = start(of_two("b", 2, &[&a]), two).await;
-    acquainted(&[&a, &b]).await;
+    let a = start(two_node_config("a", 2, &[]), one).await;
+    let b = start(two_node_config("b", 2, &[&a]), two).await;
+    until_converged(&[&a, &b]).await;
     let (at_a, at_b) = (client(&a), client(&b));
-    assert_eq!((holdings(&at_a).await.len(), holdings(&at_b).await.len()), (650, 650));
+    assert_eq!((dump_all(&at_a).await.len(), dump_all(&at_b).await.len()), (650, 650));
 
     let report = at_a.repair().await.unwrap();
 
     assert_eq!(report.failed, []);
-    let (of_a, of_b) = (holdings(&at_a).await, holdings(&at_b).await);
+    let (of_a, of_b) = (dump_all(&at_a).await, dump_all(&at_b).await);
     assert_eq!(of_a.len(), 1000);
     assert!(of_a == of_b, "both directions were repaired");
     assert_eq!((report.keys_sent, report.keys_received), (650, 650));
@@ -84,18 +84,18 @@ async fn one_round_of_anti_entropy_makes_disks_that_differ_in_a_thousand_keys_eq
 }
 
 #[tokio::test]
-async fn a_newcomer_is_given_its_share_unasked_and_the_former_owner_keeps_none_of_it() {
-    let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+async fn joining_node_triggers_a_rebalance_and_old_primary_drops_moved_keys() {
+    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     for i in 0..100 {
         client(&a).put(format!("key{i}"), "v").await.unwrap();
     }
-    let b = start(quiet("b", 1, &[&a]), Arc::new(MemoryEngine::new())).await;
-    acquainted(&[&a, &b]).await;
+    let b = start(quiet_config("b", 1, &[&a]), Arc::new(MemoryEngine::new())).await;
+    until_converged(&[&a, &b]).await;
     let at_b = client(&b);
 
-    let moved = holdings(&at_b).await.len();
+    let moved = dump_all(&at_b).await.len();
     assert!((10..90).contains(&moved), "about half of the keys are b's now, not {moved}");
-    assert_eq!(holdings(&client(&a)).await.len(), 100 - moved);
+    assert_eq!(dump_all(&client(&a)).await.len(), 100 - moved);
     for i in 0..100 {
         assert_eq!(at_b.get(format!("key{i}")).await.unwrap().siblings.len(), 1);
     }
@@ -105,20 +105,19 @@ async fn a_newcomer_is_given_its_share_unasked_and_the_former_owner_keeps_none_o
 }
 
 #[tokio::test]
-async fn a_repair_says_who_could_not_be_asked_and_is_refused_where_it_makes_no_sense() {
-    let a = start(quiet("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
-    let b = start(quiet("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
-    acquainted(&[&a, &b]).await;
+async fn repair_reports_unreachable_peers_and_rejects_invalid_requests() {
+    let a = start(quiet_config("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
+    let b = start(quiet_config("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
+    until_converged(&[&a, &b]).await;
     a.shutdown().await.unwrap();
     // Without its only voter the cluster admits nobody.
-    let c = start(quiet("c", 2, &[&b]), Arc::new(MemoryEngine::new())).await;
+    let c = start(quiet_config("c", 2, &[&b]), Arc::new(MemoryEngine::new())).await;
     until("b knows that a has left", || b.members()[0].state == MemberState::Left).await;
     let report = client(&b).repair().await.unwrap();
     let [failed] = &report.failed[..] else { panic!("{report:?}") };
     assert_eq!((&*failed.member, &*failed.reason, failed.partitions), ("a", "it has left", 256));
-    let refused =
-        client(&b).repair_within(RepairScope { with: Some("b".to_owned()), partitions: None }).await;
-    assert!(refused.unwrap_err().to_string().contains("no other member named b"));
+    let result = client(&b).repair_within(RepairScope { with: Some("b".to_owned()), partitions: None }).await;
+    assert!(result.unwrap_err().to_string().contains("no other member named b"));
     assert!(client(&c).repair().await.unwrap_err().to_string().contains("not admitted"));
     for node in [b, c] {
         node.shutdown().await.unwrap();
@@ -129,10 +128,10 @@ async fn a_repair_says_who_could_not_be_asked_and_is_refused_where_it_makes_no_s
 fn no_task_is_left_after_shutdown() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let a = start(quiet("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
-        let b = start(quiet("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
-        acquainted(&[&a, &b]).await;
-        let client = application(&a);
+        let a = start(quiet_config("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
+        let b = start(quiet_config("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
+        until_converged(&[&a, &b]).await;
+        let client = cluster_client(&a);
         let written = client.put("key", "value").consistency(Consistency::All).await.unwrap();
         assert_eq!(written.replicas.len(), 2);
         client.repair().await.unwrap();
@@ -147,16 +146,16 @@ fn no_task_is_left_after_shutdown() {
 }
 
 #[tokio::test]
-async fn an_owner_is_sent_a_new_sibling_alone_and_all_of_them_if_it_lacks_any() {
+async fn delta_write_falls_back_to_full_state_if_replica_lacks_siblings() {
     let many = std::iter::repeat_n(("hot".to_owned(), "a value of some thirty bytes or so"), 50);
-    let a = start(of_two("a", 2, &[]), engine_with(1, many)).await;
-    let b = start(of_two("b", 2, &[&a]), engine_with(2, std::iter::empty())).await;
-    acquainted(&[&a, &b]).await;
+    let a = start(two_node_config("a", 2, &[]), engine_with(1, many)).await;
+    let b = start(two_node_config("b", 2, &[&a]), engine_with(2, std::iter::empty())).await;
+    until_converged(&[&a, &b]).await;
     let (at_a, at_b) = (client(&a).consistency(Consistency::All), client(&b));
     assert!(b.versions("hot").unwrap().is_empty());
     for _ in 0..3 {
         at_a.put("hot", "more").await.unwrap();
-        assert_eq!(holdings(&at_b).await, holdings(&at_a).await);
+        assert_eq!(dump_all(&at_b).await, dump_all(&at_a).await);
     }
     let metrics = at_b.metrics().await.unwrap();
     let deltas = metrics.iter().find(|it| it.name == "chinwag_storage_deltas_total").unwrap();

@@ -11,7 +11,9 @@ use chinwag_node::storage::{
 };
 use chinwag_node::{Config, Node, StartError};
 
-use super::support::{acquainted, client, of_two, parts_on, quiet, secret, start, until};
+use super::support::{
+    client, environment_with, quiet_config, secret, start, two_node_config, until, until_converged,
+};
 
 fn memory() -> Arc<MemoryEngine> {
     Arc::new(MemoryEngine::new())
@@ -28,25 +30,26 @@ fn is_down(node: &Node, name: &str) -> bool {
 /// A member of the preset, in which key 10 belongs to replica0, replica1 and replica2, and replica3 is the fallback.
 fn preset(index: usize, seeds: &[&Node]) -> Config {
     let name = Preset::FourNode.members()[index].0.clone();
-    quiet(name.as_str(), 3, seeds).with_preset(Preset::FourNode).unwrap()
+    quiet_config(name.as_str(), 3, seeds).with_preset(Preset::FourNode).unwrap()
 }
 
 #[tokio::test]
-async fn a_member_that_learns_of_its_seed_later_joins_then() {
-    let a = start(quiet("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let b = start(Config { more_seeds: true, ..quiet("b", 1, &[]) }, Arc::new(MemoryEngine::new())).await;
+async fn node_joins_when_its_seed_is_supplied_later() {
+    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let b =
+        start(Config { more_seeds: true, ..quiet_config("b", 1, &[]) }, Arc::new(MemoryEngine::new())).await;
     assert_eq!(b.members().len(), 1);
     b.join(vec![Some(a.address())]).await;
-    acquainted(&[&a, &b]).await;
+    until_converged(&[&a, &b]).await;
 }
 
 #[tokio::test]
-async fn a_fallback_that_holds_nothing_does_not_answer_while_primaries_live() {
+async fn empty_fallback_does_not_serve_reads_while_primaries_are_up() {
     let a = start(preset(0, &[]), memory()).await;
     let b = start(preset(1, &[&a]), memory()).await;
     let c = start(preset(2, &[&a]), memory()).await;
     let d = start(preset(3, &[&a]), memory()).await;
-    acquainted(&[&a, &b, &c, &d]).await;
+    until_converged(&[&a, &b, &c, &d]).await;
     client(&a).put("10", "v").consistency(Consistency::All).await.unwrap();
     c.crash().await;
     until("replica2 is down", || is_down(&d, "replica2")).await;
@@ -55,19 +58,19 @@ async fn a_fallback_that_holds_nothing_does_not_answer_while_primaries_live() {
 }
 
 #[tokio::test]
-async fn a_fallback_answers_with_every_hint_it_keeps_of_the_key() {
+async fn fallback_serves_reads_from_its_hints() {
     let names = ["a", "b", "c", "d", "e"];
     let mut nodes: Vec<(&str, Node)> = Vec::new();
     for name in names {
         let seeds: Vec<&Node> = nodes.first().map(|(_, node)| node).into_iter().collect();
-        let node = start(quiet(name, 3, &seeds), memory()).await;
+        let node = start(quiet_config(name, 3, &seeds), memory()).await;
         nodes.push((name, node));
     }
-    acquainted(&nodes.iter().map(|(_, node)| node).collect::<Vec<_>>()).await;
+    until_converged(&nodes.iter().map(|(_, node)| node).collect::<Vec<_>>()).await;
     let located = client(&nodes[0].1).locate("k").await.unwrap();
     let take = |nodes: &mut Vec<(&str, Node)>, name: &str| {
-        let at = nodes.iter().position(|(it, _)| *it == name).unwrap();
-        nodes.remove(at).1
+        let index = nodes.iter().position(|(it, _)| *it == name).unwrap();
+        nodes.remove(index).1
     };
     let fallback = take(&mut nodes, &located.fallbacks[0]);
     let first = take(&mut nodes, &located.owners[0]);
@@ -76,8 +79,8 @@ async fn a_fallback_answers_with_every_hint_it_keeps_of_the_key() {
 
     third.crash().await;
     until("the third owner is down", || is_down(&first, &located.owners[2])).await;
-    let receipt = client(&first).put("k", "v").consistency(Consistency::All).await.unwrap();
-    assert!(receipt.replicas.contains(&located.fallbacks[0]), "{receipt:?}");
+    let result = client(&first).put("k", "v").consistency(Consistency::All).await.unwrap();
+    assert!(result.replicas.contains(&located.fallbacks[0]), "{result:?}");
     first.crash().await;
     second.crash().await;
     until("all owners are down", || located.owners.iter().all(|it| is_down(&fallback, it))).await;
@@ -86,27 +89,27 @@ async fn a_fallback_answers_with_every_hint_it_keeps_of_the_key() {
 }
 
 #[tokio::test]
-async fn a_start_that_is_refused_leaves_the_directory_as_it_was() {
+async fn failed_start_leaves_the_data_directory_unchanged() {
     let engine = MemoryEngine::new();
-    let mut config = quiet("a", 1, &[]);
+    let mut config = quiet_config("a", 1, &[]);
     let a = start(config.clone(), Arc::new(engine.reopen())).await;
     client(&a).put("k", "v").await.unwrap();
     a.shutdown().await.unwrap();
-    let notes = |engine: &MemoryEngine| {
+    let metadata = |engine: &MemoryEngine| {
         let store = Store::open(Arc::new(engine.reopen()), &options(256)).unwrap();
-        let notes = ["founding", "members"].map(|name| store.note(name).unwrap());
+        let metadata = ["founding", "members"].map(|name| store.note(name).unwrap());
         store.close().unwrap();
-        notes
+        metadata
     };
-    let before = notes(&engine);
-    config.founding.n = Copies::new(2).unwrap();
-    let refused = Node::start(config, &secret(), parts_on(Arc::new(engine.reopen()))).await;
-    assert!(matches!(refused, Err(StartError::Founding(_))));
-    assert_eq!(notes(&engine), before);
+    let before = metadata(&engine);
+    config.parameters.n = Copies::new(2).unwrap();
+    let result = Node::start(config, &secret(), environment_with(Arc::new(engine.reopen()))).await;
+    assert!(matches!(result, Err(StartError::ParameterMismatch(_))));
+    assert_eq!(metadata(&engine), before);
 }
 
 #[tokio::test]
-async fn a_crashed_member_writes_nothing_more() {
+async fn crashed_node_writes_nothing_more() {
     for _ in 0..10 {
         if let Some(hints) = hints_after_a_crash().await {
             assert_eq!(hints, 0, "hints were parked by a member that had crashed");
@@ -122,23 +125,24 @@ async fn hints_after_a_crash() -> Option<usize> {
     let engine = MemoryEngine::new();
     let a = start(preset(0, &[]), Arc::new(engine.reopen())).await;
     let b = start(preset(1, &[&a]), memory()).await;
-    acquainted(&[&a, &b]).await;
+    until_converged(&[&a, &b]).await;
     b.crash().await;
     // Its goodbye is heard first, so that the write below dials a closed port, which takes a while to fail.
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     client(&a).put("10", "v").consistency(Consistency::One).await.unwrap();
-    let parked = |engine: &MemoryEngine| engine.reopen().scan(Table::Hints, &[], None, 10).unwrap().len();
-    let had_given_up = parked(&engine) > 0;
+    let stored_hints =
+        |engine: &MemoryEngine| engine.reopen().scan(Table::Hints, &[], None, 10).unwrap().len();
+    let had_failed = stored_hints(&engine) > 0;
     a.crash().await;
-    (!had_given_up).then(|| parked(&engine))
+    (!had_failed).then(|| stored_hints(&engine))
 }
 
 #[tokio::test]
-async fn anti_entropy_reaches_every_partition_of_a_finely_cut_ring() {
+async fn anti_entropy_covers_a_ring_with_many_partitions() {
     let partitions = 32_768;
     let config = |name, seeds: &[&Node]| {
-        let mut config = of_two(name, 3, seeds);
-        config.founding.partitions = Partitions::new(partitions).unwrap();
+        let mut config = two_node_config(name, 3, seeds);
+        config.parameters.partitions = Partitions::new(partitions).unwrap();
         config
     };
     let engine = MemoryEngine::new();
@@ -148,7 +152,7 @@ async fn anti_entropy_reaches_every_partition_of_a_finely_cut_ring() {
     store.close().unwrap();
     let a = start(config("a", &[]), Arc::new(engine.reopen())).await;
     let b = start(config("b", &[&a]), memory()).await;
-    acquainted(&[&a, &b]).await;
+    until_converged(&[&a, &b]).await;
     let report = client(&a).repair().await.unwrap();
     assert_eq!(report.keys_sent, 1, "{report:?}");
 }

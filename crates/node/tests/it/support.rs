@@ -10,13 +10,13 @@ use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, ClusterSecret, Credential, Role, Tls};
 use chinwag_node::membership::{Copies, Name, Tokens};
 use chinwag_node::storage::Engine;
-use chinwag_node::{Config, Node, Parts, UdpSockets, WallClock};
+use chinwag_node::{Config, Environment, Node, UdpSockets, WallClock};
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use tokio::time::{Instant, sleep};
 
 /// What a test waits for takes milliseconds; the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 struct FixedClock;
@@ -29,9 +29,9 @@ impl WallClock for FixedClock {
 
 /// A clock that is set by hand, and starts with the others.
 #[derive(Debug)]
-pub(crate) struct HandClock(AtomicU64);
+pub(crate) struct ManualClock(AtomicU64);
 
-impl HandClock {
+impl ManualClock {
     /// So many milliseconds off.
     pub(crate) fn off_by(millis: i64) -> Arc<Self> {
         let clock = Self(AtomicU64::new(FixedClock.now().as_millis().try_into().unwrap()));
@@ -44,7 +44,7 @@ impl HandClock {
     }
 }
 
-impl WallClock for HandClock {
+impl WallClock for ManualClock {
     fn now(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::Relaxed))
     }
@@ -69,36 +69,40 @@ pub(crate) fn secret() -> ClusterSecret {
 }
 
 /// A member's settings with nothing going on in the background.
-pub(crate) fn quiet(name: &str, n: u8, seeds: &[&Node]) -> Config {
+pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     let mut config = Config::new(Name::new(name).unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    config.founding.n = Copies::new(n).unwrap();
+    config.parameters.n = Copies::new(n).unwrap();
     config.seeds = seeds.iter().map(|it| it.address()).collect();
-    config.repairs.anti_entropy = None;
+    config.repair.anti_entropy = None;
     config
 }
 
 /// The same with `a` and `b` as founders: neither is filled, so that their disks stay as different as they were made.
-pub(crate) fn of_two(name: &str, n: u8, seeds: &[&Node]) -> Config {
+pub(crate) fn two_node_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     Config {
-        listed: ["a", "b"].map(|it| (Name::new(it).unwrap(), Tokens::default())).into(),
-        ..quiet(name, n, seeds)
+        initial_members: ["a", "b"].map(|member| (Name::new(member).unwrap(), Tokens::default())).into(),
+        ..quiet_config(name, n, seeds)
     }
 }
 
 pub(crate) async fn start(config: Config, engine: Arc<dyn Engine>) -> Node {
-    start_at(config, engine, Arc::new(FixedClock)).await
+    start_with_clock(config, engine, Arc::new(FixedClock)).await
 }
 
 /// The same with a clock of its own.
-pub(crate) async fn start_at(config: Config, engine: Arc<dyn Engine>, clock: Arc<dyn WallClock>) -> Node {
+pub(crate) async fn start_with_clock(
+    config: Config,
+    engine: Arc<dyn Engine>,
+    clock: Arc<dyn WallClock>,
+) -> Node {
     let mut seed = [0; 32];
     seed[..config.name.as_str().len()].copy_from_slice(config.name.as_str().as_bytes());
-    let parts = Parts { seed, clock, ..parts_on(engine) };
-    Node::start(config, &secret(), parts).await.unwrap()
+    let environment = Environment { seed, clock, ..environment_with(engine) };
+    Node::start(config, &secret(), environment).await.unwrap()
 }
 
-pub(crate) fn parts_on(engine: Arc<dyn Engine>) -> Parts {
-    Parts {
+pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
+    Environment {
         sockets: Arc::new(UdpSockets),
         runtime: Arc::new(quinn::TokioRuntime),
         gossip_runtime: Arc::new(quinn::TokioRuntime),
@@ -106,7 +110,7 @@ pub(crate) fn parts_on(engine: Arc<dyn Engine>) -> Parts {
         tls: tls(),
         engine,
         seed: [1; 32],
-        witness: None,
+        tracer: None,
     }
 }
 
@@ -121,30 +125,32 @@ pub(crate) fn client(node: &Node) -> Client {
 }
 
 /// A client of the cluster that this member belongs to, as applications have one.
-pub(crate) fn application(node: &Node) -> Client {
+pub(crate) fn cluster_client(node: &Node) -> Client {
     Client::new(&[node.address()], &credential()).unwrap()
 }
 
 /// Waits until every member believes every other alive, and all own their share.
-pub(crate) async fn acquainted(nodes: &[&Node]) {
+pub(crate) async fn until_converged(nodes: &[&Node]) {
     let alive = |node: &Node| {
         let members = node.members();
         members.iter().filter(|it| it.state == MemberState::Alive).count() == nodes.len()
     };
     until("the members know each other", || nodes.iter().all(|node| alive(node))).await;
-    let is_settled = |node: &&Node| {
-        let it = node.configuration();
+    let is_stable = |node: &&Node| {
+        let configuration = node.configuration();
         // Too few of a list of founders decide nothing.
-        let can_decide = 2 * nodes.len() > it.voters().count();
-        let is_decided = it.version().epoch() > 0 && node.is_settled();
-        it == nodes[0].configuration() && it.active().count() >= nodes.len() && (is_decided || !can_decide)
+        let can_decide = 2 * nodes.len() > configuration.voters().count();
+        let is_decided = configuration.version().epoch() > 0 && node.is_stable();
+        configuration == nodes[0].configuration()
+            && configuration.active().count() >= nodes.len()
+            && (is_decided || !can_decide)
     };
-    until("the ring is settled", || nodes.iter().all(is_settled)).await;
+    until("the ring is settled", || nodes.iter().all(is_stable)).await;
 }
 
-pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
+pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         sleep(Duration::from_millis(5)).await;
     }

@@ -15,7 +15,8 @@ use chinwag_fuzz_net::{ClockOffset, DiskFault, Host, RingChange};
 use chinwag_node::membership::chain::{Configuration, Slot};
 use chinwag_node::membership::{Copies, KeySpace, Name, NodeId, Preset, Tokens};
 use chinwag_node::{
-    Activity, Bucket, Buckets, Config, Kind, Node, QueueLoad, Remains, Repaired, Repairs, StartError, buckets,
+    Bucket, Buckets, Config, CrashReport, Kind, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry,
+    StartError, buckets,
 };
 use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
@@ -116,7 +117,7 @@ impl Shape {
     /// The keys of each preference list that owns any of `keys`, as the members will place them.
     pub fn by_preference_list(self, keys: &[String]) -> Vec<Vec<String>> {
         let anywhere = SocketAddr::from(([127, 0, 0, 1], 0));
-        let Some(Config { founding, listed, .. }) =
+        let Some(Config { parameters: founding, initial_members: listed, .. }) =
             self.names().first().map(|name| self.config(name, anywhere))
         else {
             return Vec::new();
@@ -135,15 +136,15 @@ impl Shape {
 
     fn config(self, name: &Name, listen: SocketAddr) -> Config {
         let mut config = Config::new(name.clone(), listen);
-        config.listed = self.names().into_iter().map(|name| (name, Tokens::default())).collect();
-        config.share.joins_manually = true;
+        config.initial_members = self.names().into_iter().map(|name| (name, Tokens::default())).collect();
+        config.placement.joins_manually = true;
         match self {
             Self::Preset(preset) => {
                 config.with_preset(preset).expect("the member's name is the preset's own")
             }
             Self::Members(_) => config,
             Self::Copies { n, .. } => {
-                config.founding.n = n;
+                config.parameters.n = n;
                 config
             }
         }
@@ -217,7 +218,7 @@ pub(super) struct Cluster {
     members: BTreeMap<String, Member>,
     clients: BTreeMap<String, Client>,
     /// What members did before they crashed.
-    past: BTreeMap<String, Activity>,
+    past: BTreeMap<String, NodeActivity>,
     /// What members learned of each other before they crashed.
     ended: Vec<EndedLife>,
     /// The fullest that queues of members were that crashed, by what they hold.
@@ -239,7 +240,7 @@ struct EndedLife {
     started: Started,
     until: Instant,
     changes: Vec<(Instant, MemberChange)>,
-    repaired: Vec<Repaired>,
+    repaired: Vec<RepairLogEntry>,
 }
 
 /// A member's start.
@@ -320,7 +321,7 @@ impl Cluster {
     }
 
     /// What the members have done in all their lives, by name.
-    pub(super) fn activity(&self) -> BTreeMap<String, Activity> {
+    pub(super) fn activity(&self) -> BTreeMap<String, NodeActivity> {
         let mut activity = self.past.clone();
         for (name, node) in self.running() {
             *activity.entry(name.clone()).or_default() += node.activity();
@@ -357,7 +358,7 @@ impl Cluster {
             };
         let ended = self.ended.iter().map(|it| life(&it.member, it.started, Some(it.until), &it.changes));
         let running = self.members.iter().filter_map(|(name, member)| {
-            Some(life(name, member.started, None, &member.node.as_ref()?.changes()))
+            Some(life(name, member.started, None, &member.node.as_ref()?.membership_changes()))
         });
         ended.chain(running).collect()
     }
@@ -365,8 +366,8 @@ impl Cluster {
     /// The exchanges that changed what a member holds, in all their lives and in time order; times count from `start`.
     pub(super) fn exchanges(&self, start: Instant) -> Vec<Exchange> {
         let ended = self.ended.iter().map(|life| (&life.member, life.repaired.clone()));
-        let running = self.running().map(|(name, node)| (name, node.repaired()));
-        let exchange = |member: &str, Repaired { at, with, partition, keys }| {
+        let running = self.running().map(|(name, node)| (name, node.repair_log()));
+        let exchange = |member: &str, RepairLogEntry { at, peer: with, partition, keys }| {
             let at = at.saturating_duration_since(start).as_nanos();
             let at = u64::try_from(at).unwrap_or(u64::MAX);
             Exchange { at, member: member.to_owned(), with, partition, keys }
@@ -393,7 +394,7 @@ impl Cluster {
 
     /// Hints that members keep though they believe the one they are for alive, by who keeps them.
     pub(super) fn hints_due(&self) -> BTreeMap<String, u64> {
-        let due = self.running().map(|(name, node)| (name.clone(), node.hints_due()));
+        let due = self.running().map(|(name, node)| (name.clone(), node.deliverable_hints()));
         due.filter(|(_, hints)| *hints > 0).collect()
     }
 
@@ -412,7 +413,7 @@ impl Cluster {
     /// What is wrong with members' trees, by member, in words.
     pub(super) fn wrong_trees(&self) -> BTreeMap<String, String> {
         let wrong = |(name, node): (&String, &Node)| {
-            let what = match node.wrong_trees() {
+            let what = match node.partitions_with_wrong_trees() {
                 Ok(partitions) if partitions.is_empty() => return None,
                 Ok(partitions) => format!("differ from its records in partitions {partitions:?}"),
                 Err(error) => format!("cannot be compared with its records: {error}"),
@@ -425,7 +426,7 @@ impl Cluster {
     /// True if the node has left or was removed, and says that its data directory can be deleted.
     pub(super) fn is_dismissed(&self, name: &str) -> bool {
         let node = self.members.get(name).and_then(|member| member.node.as_ref());
-        node.is_some_and(|node| node.dismissed().now_or_never().is_some())
+        node.is_some_and(|node| node.decommissioned().now_or_never().is_some())
     }
 
     /// The rejections of removals that claimed a loss of data while all remaining copies were complete.
@@ -475,7 +476,7 @@ impl Cluster {
         let mut config = Config {
             seeds: seed.into_iter().collect(),
             gossip_listen: self.ground.gossip_listen(listen),
-            repairs: Repairs {
+            repair: RepairConfig {
                 anti_entropy: self.plan.anti_entropy,
                 read_repair: self.plan.read_repair,
                 hinted_handoff: self.plan.hinted_handoff,
@@ -484,7 +485,7 @@ impl Cluster {
             ..self.plan.shape.config(name, listen)
         };
         if self.newcomers.contains(name.as_str()) {
-            config.listed.clear();
+            config.initial_members.clear();
             config.seeds = self.members.values().map(|it| it.address).filter(|it| *it != listen).collect();
         }
         Node::start(config, &self.secret, parts)
@@ -539,13 +540,13 @@ impl Host for Cluster {
         let (started, running) =
             running.ok_or_else(|| ClusterError::NoSuchMember(node.to_owned(), "crashed"))?;
         let address = running.address();
-        let (until, changes, repaired) = (Instant::now(), running.changes(), running.repaired());
+        let (until, changes, repaired) = (Instant::now(), running.membership_changes(), running.repair_log());
         self.ended.push(EndedLife { member: node.to_owned(), started, until, changes, repaired });
         self.supervisor.check(node, &running);
         self.replicas.down(node);
         self.ground.kill_engine(node);
         self.ground.resume(node);
-        let Remains { activity, queues, tasks } = sole(running).crash().await;
+        let CrashReport { activity, queues, tasks } = sole(running).crash().await;
         *self.past.entry(node.to_owned()).or_default() += activity;
         note_queues(&mut self.queues, node, queues);
         if tasks > 0 {

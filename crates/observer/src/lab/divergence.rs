@@ -115,7 +115,7 @@ impl Replicas {
             let it = node.configuration();
             let is_decided = Some(it.version().epoch()) == newest
                 && it.present().all(|id| it.members()[&id].identity.is_some());
-            is_decided && it.present().all(|id| it.role(id) == Some(Role::Active)) && node.is_settled()
+            is_decided && it.present().all(|id| it.role(id) == Some(Role::Active)) && node.is_stable()
         };
         running.into_iter().filter(|(_, it)| !is_settled(it)).map(|(name, _)| name).collect()
     }

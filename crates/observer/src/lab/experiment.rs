@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{Action, DiskFault, FaultTable, LinkReport, Scenario};
-use chinwag_node::{Activity, Kind, WallClock};
+use chinwag_node::{Kind, NodeActivity, WallClock};
 use chinwag_protocol::staleness::Verdicts;
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
@@ -190,7 +190,7 @@ pub struct Findings {
     /// How well the load kept to its plan.
     pub load: Load,
     /// What the members did, by name.
-    pub activity: BTreeMap<String, Activity>,
+    pub activity: BTreeMap<String, NodeActivity>,
     /// Deleted keys that members still had a record of at the end, by name.
     pub tombstones: BTreeMap<String, u64>,
     /// The exchanges of anti-entropy that changed what a member holds.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use chinwag_client::{Client, ClusterSecret, Credential, Role, Tls, client};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, FaultySocket, SimNet, SimRuntime, SimSocket};
 use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
-use chinwag_node::{Parts, SocketFactory, UdpSockets, WallClock};
+use chinwag_node::{Environment, SocketFactory, UdpSockets, WallClock};
 use chinwag_protocol::ids::{SeededIds, first_ids};
 use chinwag_protocol::pinned;
 use rand::RngExt as _;
@@ -60,7 +60,7 @@ pub(super) struct Ground {
 pub(super) struct Tamper(pub(super) Box<Change>);
 
 #[cfg(test)]
-pub(super) type Change = dyn Fn(&str, Parts) -> Parts + Send + Sync;
+pub(super) type Change = dyn Fn(&str, Environment) -> Environment + Send + Sync;
 
 #[cfg(test)]
 impl Default for Tamper {
@@ -142,7 +142,7 @@ impl Ground {
     }
 
     /// What a member is handed at a start.
-    pub(super) fn parts(&mut self, member: &str, rng: &mut StdRng) -> Result<Parts, ClusterError> {
+    pub(super) fn parts(&mut self, member: &str, rng: &mut StdRng) -> Result<Environment, ClusterError> {
         let seed = rng.random();
         let clock = self.clock_of(member);
         let (sockets, runtime, tls, engine): (Arc<dyn SocketFactory>, Arc<dyn quinn::Runtime>, _, _) =
@@ -165,7 +165,7 @@ impl Ground {
                     (Arc::new(sockets), runtime, tls, disk)
                 }
             };
-        let parts = Parts {
+        let parts = Environment {
             sockets,
             gossip_runtime: runtime.clone(),
             runtime,
@@ -173,7 +173,7 @@ impl Ground {
             tls,
             engine,
             seed,
-            witness: Some(self.legs.clone()),
+            tracer: Some(self.legs.clone()),
         };
         #[cfg(test)]
         let parts = (self.tamper.0)(member, parts);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{self as net, FaultTable, Passage};
 use chinwag_node::membership::{KeySpace, Name, NodeId};
-use chinwag_node::{Moment, Source, Witness};
+use chinwag_node::{MergeSource, RequestTracer, TraceEvent};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -128,8 +128,8 @@ impl Followed {
     }
 }
 
-impl Witness for Legs {
-    fn saw(&self, trace: u64, replica: NodeId, moment: Moment) {
+impl RequestTracer for Legs {
+    fn on_message(&self, trace: u64, replica: NodeId, moment: TraceEvent) {
         let now = Instant::now();
         let mut noted = self.0.lock();
         let legs = noted.by_operation.entry(trace).or_default();
@@ -139,10 +139,10 @@ impl Witness for Legs {
         });
         let leg = &mut legs[at];
         match moment {
-            Moment::Asked => leg.asked = leg.asked.or(Some(now)),
-            Moment::Served => leg.served = leg.served.or(Some(now)),
-            Moment::Heard if leg.heard.is_some() => {}
-            Moment::Heard => {
+            TraceEvent::RequestSent => leg.asked = leg.asked.or(Some(now)),
+            TraceEvent::Served => leg.served = leg.served.or(Some(now)),
+            TraceEvent::ResponseReceived if leg.heard.is_some() => {}
+            TraceEvent::ResponseReceived => {
                 leg.heard = Some(now);
                 // Those that were heard first stand first, in the order in which they were.
                 let heard = legs[..at].iter().take_while(|it| it.heard.is_some()).count();
@@ -151,11 +151,11 @@ impl Witness for Legs {
         }
     }
 
-    fn took_in(&self, replica: NodeId, key: &[u8], versions: Vec<(u64, u64)>, source: Source) {
+    fn on_merge(&self, replica: NodeId, key: &[u8], versions: Vec<(u64, u64)>, source: MergeSource) {
         let at = Instant::now();
         let mut noted = self.0.lock();
         let by = match source {
-            Source::Request(trace) => {
+            MergeSource::Request(trace) => {
                 // What a write brings first is what its leg tells of.
                 let legs = noted.by_operation.get(&trace);
                 let leg = legs.and_then(|legs| legs.iter().find(|it| it.replica == replica));
@@ -164,8 +164,8 @@ impl Witness for Legs {
                 }
                 RepairedBy::Operation(trace)
             }
-            Source::Hint => RepairedBy::Hint,
-            Source::Exchange => RepairedBy::Exchange,
+            MergeSource::Hint => RepairedBy::Hint,
+            MergeSource::Exchange => RepairedBy::Exchange,
         };
         noted.taken.push(Taken { at, replica, key: key.to_vec(), versions, by });
     }
@@ -184,18 +184,18 @@ mod tests {
         let [a, b, c, d] = [0, 1, 2, 3].map(|at: usize| names[at].id());
         let (start, legs) = (Instant::now(), Legs::default());
         let told = [
-            (a, Moment::Asked),
-            (b, Moment::Asked),
-            (c, Moment::Asked),
-            (d, Moment::Asked),
-            (c, Moment::Served),
-            (d, Moment::Served),
-            (b, Moment::Served),
-            (d, Moment::Heard),
-            (b, Moment::Heard),
+            (a, TraceEvent::RequestSent),
+            (b, TraceEvent::RequestSent),
+            (c, TraceEvent::RequestSent),
+            (d, TraceEvent::RequestSent),
+            (c, TraceEvent::Served),
+            (d, TraceEvent::Served),
+            (b, TraceEvent::Served),
+            (d, TraceEvent::ResponseReceived),
+            (b, TraceEvent::ResponseReceived),
         ];
         for (replica, moment) in told {
-            legs.saw(7, replica, moment);
+            legs.on_message(7, replica, moment);
             tokio::time::advance(Duration::from_nanos(10)).await;
         }
         let mut operations = [6, 7].map(|id| Operation::new(id, 0, "a", Kind::Get, Level::One, "k"));
@@ -227,7 +227,7 @@ mod tests {
     async fn a_repair_names_its_key_as_operations_do() {
         let name = Name::new("a").unwrap();
         let (legs, replica) = (Legs::default(), name.id());
-        legs.took_in(replica, b"U", vec![(7, 1)], Source::Hint);
+        legs.on_merge(replica, b"U", vec![(7, 1)], MergeSource::Hint);
         let names = [(replica, name)].into_iter().collect();
         let (zero, key_space, table) = (Instant::now(), KeySpace::Integers, FaultTable::new(1));
         let followed = Followed { legs: Arc::new(legs), zero, names, key_space, table };

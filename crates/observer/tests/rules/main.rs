@@ -195,7 +195,7 @@ fn no_hint_waits_for_who_will_not_come_back() {
         s.crash("c").await;
         assert!(s.put('a', Quorum).await);
         s.change("", "", "c").await;
-        s.nodes[&'a'].hints_due() > 0
+        s.nodes[&'a'].deliverable_hints() > 0
     });
 }
 

@@ -18,7 +18,7 @@ use chinwag_node::membership::{Name, Partitions, Position, Tokens};
 use chinwag_node::storage::{
     Batch, CloseError, Commit, Engine, Health, MemoryEngine, Page, ReadError, Refusal, Table,
 };
-use chinwag_node::{Config, Node, Parts, Repairs, SocketFactory, WallClock};
+use chinwag_node::{Config, Environment, Node, RepairConfig, SocketFactory, WallClock};
 use chinwag_protocol::pinned;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -79,21 +79,21 @@ impl Stage {
         let name = |member: char| Name::new(member.to_string()).unwrap();
         for member in members.chars().rev() {
             let mut config = Config::new(name(member), address(member));
-            config.founding.partitions = Partitions::new(1).unwrap();
-            config.listed = (0..)
+            config.parameters.partitions = Partitions::new(1).unwrap();
+            config.initial_members = (0..)
                 .zip(ALL.chars())
                 .map(|(at, it)| (name(it), Tokens::Explicit(vec![Position(at)])))
                 .collect();
             config.seeds = VOTERS.chars().map(address).collect();
             config.gossip_listen = Some(SocketAddr::new(config.listen.ip(), 7100));
-            config.repairs =
-                Repairs { read_repair: false, hinted_handoff: self.hinted_handoff, anti_entropy: None };
+            config.repair =
+                RepairConfig { read_repair: false, hinted_handoff: self.hinted_handoff, anti_entropy: None };
             let records = self.disks.get(&member).map_or_else(MemoryEngine::new, |it| it.records.reopen());
             let disk = Disk::new(records);
             self.disks.insert(member, disk.clone());
             let machine = Arc::new(Machine { member, net: self.net.clone(), began: self.began });
             let runtime = self.runtime.for_node(config.name.as_str());
-            let parts = Parts {
+            let parts = Environment {
                 sockets: machine.clone(),
                 gossip_runtime: runtime.clone(),
                 runtime,
@@ -101,7 +101,7 @@ impl Stage {
                 tls: pinned::tls(self.rng.random(), START),
                 engine: disk,
                 seed: self.rng.random(),
-                witness: None,
+                tracer: None,
             };
             self.nodes.insert(member, Node::start(config, &secret(), parts).await.unwrap());
         }

@@ -13,38 +13,38 @@ use rand::rngs::StdRng;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::ambient::Tasks;
-use crate::clocks::Clocks;
-use crate::parts::WallClock;
-use crate::replica::stamps::Stamps;
+use crate::cluster_time::ClusterTime;
+use crate::context::TaskGroup;
+use crate::environment::WallClock;
+use crate::replica::hlc::HybridLogicalClock;
 
-const TREE: TreeId = TreeId { partition: 0, n: 3 };
+const GROUP: TreeId = TreeId { partition: 0, n: 3 };
 
 #[derive(Debug)]
-struct Noon;
+struct FixedClock;
 
-impl WallClock for Noon {
+impl WallClock for FixedClock {
     fn now(&self) -> Duration {
         Duration::from_secs(1_700_049_600)
     }
 }
 
 /// An empty copy of the one tree there is.
-fn copy(me: u64) -> Exchanges {
-    let clocks = Arc::new(Clocks::new(Arc::new(Noon)));
-    let stamps = Arc::new(Stamps::new(clocks.clone()));
+fn new_replica(me: u64) -> ExchangeContext {
+    let cluster_time = Arc::new(ClusterTime::new(Arc::new(FixedClock)));
+    let hlc = Arc::new(HybridLogicalClock::new(cluster_time.clone()));
     let tree_key = TreeKey::new([7; 16]);
     let options = StoreOptions { partitions: 1, ..StoreOptions::new(tree_key.clone(), me, 1) };
     let store = Arc::new(Store::open(Arc::new(MemoryEngine::new()), &options).unwrap());
-    let (failed, _) = mpsc::channel(1);
+    let (failure_sender, _) = mpsc::channel(1);
     let rng = StdRng::seed_from_u64(me);
-    let tasks = Tasks::new(Arc::new(quinn::TokioRuntime), failed);
-    let ambient = Arc::new(Ambient::new(tasks, Arc::new(Noon), clocks, rng));
-    let replica = Replica::new(NodeId(me), ambient.clone(), store.clone(), stamps, None);
-    Exchanges::new(NodeId(me), ambient, Arc::new(replica), store, Arc::default(), tree_key, 1 << 30)
+    let tasks = TaskGroup::new(Arc::new(quinn::TokioRuntime), failure_sender);
+    let context = Arc::new(NodeContext::new(tasks, Arc::new(FixedClock), cluster_time, rng));
+    let replica = Replica::new(NodeId(me), context.clone(), store.clone(), hlc, None);
+    ExchangeContext::new(NodeId(me), context, Arc::new(replica), store, Arc::default(), tree_key, 1 << 30)
 }
 
-fn frames_of(queue: FrameQueue) -> Frames {
+fn frames_of(queue: FrameQueue) -> InboundFrames {
     let next = async |(mut queue, mut bytes): (FrameQueue, Bytes)| {
         if bytes.is_empty() {
             bytes = queue.next().await?;
@@ -57,9 +57,9 @@ fn frames_of(queue: FrameQueue) -> Frames {
 }
 
 /// One exchange over everything that the two hold, opened by `a`.
-async fn swap(a: &Exchanges, b: &Exchanges) -> Result<Swapped, ExchangeError> {
-    let opening = a.open(TREE, Cut::NONE).await?;
-    let message = opening.message(Fence::default());
+async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<ExchangeOutcome, ExchangeError> {
+    let opening = a.prepare(GROUP, Cut::NONE).await?;
+    let message = opening.opening_frame(Fence::default());
     let ((to_b, from_a), (to_a, from_b)) = (frame_queue(), frame_queue());
     let (opened, served) = tokio::join!(
         a.initiate(b.me, opening, frames_of(from_b), to_b, None, |_| {}),
@@ -69,83 +69,84 @@ async fn swap(a: &Exchanges, b: &Exchanges) -> Result<Swapped, ExchangeError> {
     opened
 }
 
-fn contents(copy: &Exchanges) -> BTreeMap<StoreKey, Arc<KeyState>> {
-    copy.store.scan(None, 1000).unwrap().states.into_iter().collect()
+fn contents(replica: &ExchangeContext) -> BTreeMap<StoreKey, Arc<KeyState>> {
+    replica.store.scan(None, 1000).unwrap().states.into_iter().collect()
 }
 
 /// Writes at one copy: which of the two, the key, whether what is there was seen, and the value; without one it is a delete.
 type Write = (bool, u8, bool, Option<u8>);
 
-fn write(copy: &Exchanges, (_, key, has_seen, value): Write) {
+fn write(replica: &ExchangeContext, (_, key, has_seen, value): Write) {
     // All keys share a few positions, so that some are compared one by one.
     let key = StoreKey::new(BucketId::of("default"), u128::from(key % 3), vec![key]);
-    let held = copy.store.get(&key).unwrap().unwrap_or_default();
-    let seen = if has_seen { held.context().clone() } else { Causal::default() };
+    let current = replica.store.get(&key).unwrap().unwrap_or_default();
+    let seen = if has_seen { current.context().clone() } else { Causal::default() };
     let content = value.map_or(Content::Tombstone, |value| Content::Value(vec![value].into()));
-    drop(copy.store.put(&key, &seen, content, 1).unwrap());
+    drop(replica.store.put(&key, &seen, content, 1).unwrap());
 }
 
 #[tokio::test(start_paused = true)]
-async fn equal_copies_swap_nothing() {
-    let (a, b) = (copy(1), copy(2));
-    let first = swap(&a, &b).await.unwrap();
-    assert!(first.clean && first.sent + first.received == 0, "{first:?}");
+async fn equal_replicas_transfer_no_keys() {
+    let (a, b) = (new_replica(1), new_replica(2));
+    let first = run_exchange(&a, &b).await.unwrap();
+    assert!(first.was_in_sync && first.sent + first.received == 0, "{first:?}");
     write(&a, (true, 1, true, Some(1)));
-    assert!(!swap(&a, &b).await.unwrap().clean);
+    assert!(!run_exchange(&a, &b).await.unwrap().was_in_sync);
     assert_eq!(contents(&a), contents(&b));
-    assert!(swap(&b, &a).await.unwrap().clean, "whoever opens it");
+    assert!(run_exchange(&b, &a).await.unwrap().was_in_sync, "whoever opens it");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_is_paged_however_small_the_offer_was() {
-    let (a, b) = (copy(1), copy(2));
+async fn large_response_to_a_small_offer_is_paged() {
+    let (a, b) = (new_replica(1), new_replica(2));
     for number in 0..10 {
         let key = StoreKey::new(BucketId::DEFAULT, number, "key");
         drop(a.store.put(&key, &Causal::EMPTY, Content::Tombstone, 1).unwrap());
         drop(b.store.put(&key, &Causal::EMPTY, Content::Value(vec![0; 2 << 20].into()), 1).unwrap());
     }
-    assert_eq!(swap(&a, &b).await.unwrap().received, 10);
+    assert_eq!(run_exchange(&a, &b).await.unwrap().received, 10);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_serves_enough_exchanges_says_that_it_is_busy() {
-    let (a, b) = (copy(1), copy(2));
-    let _turns = b.serving.acquire_many(u32::try_from(EXCHANGES_AT_ONCE).unwrap()).await.unwrap();
-    assert!(matches!(swap(&a, &b).await, Err(ExchangeError::Busy)));
+async fn responder_at_its_concurrency_limit_reports_busy() {
+    let (a, b) = (new_replica(1), new_replica(2));
+    let _permits =
+        b.serving_permits.acquire_many(u32::try_from(CONCURRENT_EXCHANGES_MAX).unwrap()).await.unwrap();
+    assert!(matches!(run_exchange(&a, &b).await, Err(ExchangeError::Busy)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_no_exchange_is_told_from_one_that_broke_off() {
-    let b = copy(2);
+async fn protocol_error_is_distinguished_from_a_closed_stream() {
+    let b = new_replica(2);
     let respond = async |opening: Bytes| {
         let ((_, nothing), (writer, _)) = (frame_queue(), frame_queue());
         b.respond(&opening, frames_of(nothing), writer, |_, _, _, _| true).await.unwrap_err()
     };
-    assert!(respond(Bytes::from_static(b"garbage")).await.is_garbage());
-    let opening = copy(1).open(TREE, Cut::NONE).await.unwrap().message(Fence::default());
+    assert!(respond(Bytes::from_static(b"garbage")).await.is_protocol_error());
+    let opening = new_replica(1).prepare(GROUP, Cut::NONE).await.unwrap().opening_frame(Fence::default());
     let error = respond(opening).await;
     assert!(matches!(error, ExchangeError::Closed(_) | ExchangeError::Ended), "{error}");
-    assert!(!error.is_garbage());
+    assert!(!error.is_protocol_error());
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn copies_and_clocks_are_alike_after_one_exchange_whatever_was_written(
+    fn replicas_and_clocks_converge_after_one_exchange(
         writes in proptest::collection::vec(any::<Write>(), 0..60),
     ) {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
-            let (a, b) = (copy(1), copy(2));
+            let (a, b) = (new_replica(1), new_replica(2));
             for (index, &it) in writes.iter().enumerate() {
                 write(if it.0 { &a } else { &b }, it);
                 if index == writes.len() / 2 {
-                    swap(&b, &a).await.unwrap();
+                    run_exchange(&b, &a).await.unwrap();
                 }
             }
-            assert!(swap(&a, &b).await.unwrap().is_whole);
-            assert_eq!(a.store.clock(TREE), b.store.clock(TREE));
+            assert!(run_exchange(&a, &b).await.unwrap().is_complete);
+            assert_eq!(a.store.clock(GROUP), b.store.clock(GROUP));
             assert_eq!(contents(&a), contents(&b));
         });
     }

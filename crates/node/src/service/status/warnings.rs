@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Report, Reports};
 
-use super::Survey;
-use crate::cluster::chain::no_majority;
+use super::StatusSnapshot;
+use crate::cluster::topology::explain_no_majority;
 
 /// The names of the nodes that follow one cluster, each with its number of keys.
 #[derive(Debug)]
-struct Side(BTreeMap<String, u64>);
+struct ClusterSide(BTreeMap<String, u64>);
 
-impl Side {
+impl ClusterSide {
     fn has_keys(&self) -> bool {
         self.0.values().any(|&keys| keys > 0)
     }
@@ -28,15 +28,15 @@ impl Side {
     }
 }
 
-impl Survey<'_> {
+impl StatusSnapshot<'_> {
     pub(super) fn warnings(&self) -> Vec<String> {
         if self.newest.members().is_empty() {
             let how = "a member founds a cluster if it has no --seed, or is the first of its seeds and most of them answer";
             return vec![format!("none of its seeds has told it of one: {how}")];
         }
         let mut warnings = self.split_cluster();
-        warnings.extend(no_majority(self.view, &self.reports));
-        warnings.extend(self.silent_members());
+        warnings.extend(explain_no_majority(self.view, &self.reports));
+        warnings.extend(self.unresponsive_members());
         if let count @ 1.. = self.newest.lost_registers(&self.reports).len() {
             warnings.push(format!(
                 "the registers of {count} partitions have too few complete copies, and do not answer until the nodes have \
@@ -44,10 +44,13 @@ impl Survey<'_> {
                  `chinwag recover --registers` goes on from what is left"
             ));
         }
-        let troubles =
-            self.reports.iter().filter_map(|(&id, it)| Some((self.view.name(id), it.trouble.as_ref()?)));
+        let troubles = self
+            .reports
+            .iter()
+            .filter_map(|(&id, report)| Some((self.view.name(id), report.trouble.as_ref()?)));
         warnings.extend(troubles.map(|(name, trouble)| format!("{name} {trouble}")));
-        for name in self.strangers().filter(|&id| self.is_silent(id)).map(|id| self.view.name(id)) {
+        for name in self.unjoined_nodes().filter(|&id| self.is_unresponsive(id)).map(|id| self.view.name(id))
+        {
             warnings.push(format!(
                 "{name} cannot be admitted, as it does not answer: if it runs, check its --advertise"
             ));
@@ -55,12 +58,12 @@ impl Survey<'_> {
         warnings.extend(self.zone_mismatches());
         warnings.extend(self.unbalanced_zones());
         warnings.extend(self.differing_settings());
-        warnings.extend(self.wrong_clocks());
+        warnings.extend(self.skewed_clocks());
         warnings
     }
 
-    fn is_silent(&self, node: NodeId) -> bool {
-        !self.reports.contains_key(&node) && !self.foreign.contains_key(&node)
+    fn is_unresponsive(&self, node: NodeId) -> bool {
+        !self.reports.contains_key(&node) && !self.diverged.contains_key(&node)
     }
 
     fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
@@ -69,10 +72,10 @@ impl Survey<'_> {
     }
 
     /// Suggests a removal only if the nodes that respond have every write that a quorum acknowledged.
-    fn silent_members(&self) -> Vec<String> {
-        let silent = self.newest.present().filter(|&id| self.is_silent(id));
-        let silent: Vec<_> = silent.map(|id| self.newest.members()[&id].name.clone()).collect();
-        let endangered = self.newest.endangered(&silent, &self.reports).len();
+    fn unresponsive_members(&self) -> Vec<String> {
+        let unresponsive = self.newest.present().filter(|&id| self.is_unresponsive(id));
+        let unresponsive: Vec<_> = unresponsive.map(|id| self.newest.members()[&id].name.clone()).collect();
+        let endangered = self.newest.endangered(&unresponsive, &self.reports).len();
         let warning = |name| {
             let remedy = match endangered {
                 0 => format!("start it, or `chinwag remove {name}`"),
@@ -83,16 +86,16 @@ impl Survey<'_> {
             };
             format!("{name} does not answer, and no partition of its own can move: {remedy}")
         };
-        silent.iter().map(warning).collect()
+        unresponsive.iter().map(warning).collect()
     }
 
     /// Compares this cluster with the nodes that follow another, and says how to reunite them.
     fn split_cluster(&self) -> Vec<String> {
         let side = |reports: &Reports| {
-            Side(reports.iter().map(|(&id, report)| (self.view.name(id), report.keys)).collect())
+            ClusterSide(reports.iter().map(|(&id, report)| (self.view.name(id), report.keys)).collect())
         };
         let here = side(&self.reports);
-        let mut there = side(&self.foreign);
+        let mut there = side(&self.diverged);
         for survivor in self.view.survivors.values() {
             there.0.entry(survivor.name.clone()).or_insert(survivor.keys);
         }
@@ -130,15 +133,19 @@ impl Survey<'_> {
     }
 
     /// The side that has the data, and then the other side. `None` if only an operator can tell.
-    fn side_to_keep<'s>(&self, here: &'s Side, there: &'s Side) -> Option<(&'s Side, &'s Side)> {
+    fn side_to_keep<'s>(
+        &self,
+        here: &'s ClusterSide,
+        there: &'s ClusterSide,
+    ) -> Option<(&'s ClusterSide, &'s ClusterSide)> {
         let has_lost_directory = |(&id, report): (&NodeId, &Report)| {
             report.version.cluster() != self.newest.version().cluster()
                 && self.newest.has_other_directory(id, report.identity)
         };
         let may_have_data = here.has_keys()
             || self.newest.register_placements().next().is_some()
-            || self.newest.present().any(|id| self.is_silent(id));
-        let is_here_earlier = may_have_data && self.foreign.iter().any(has_lost_directory);
+            || self.newest.present().any(|id| self.is_unresponsive(id));
+        let is_here_earlier = may_have_data && self.diverged.iter().any(has_lost_directory);
         let is_there_earlier = !self.view.survivors.is_empty();
         match (is_here_earlier, is_there_earlier) {
             (true, false) => Some((here, there)),
@@ -216,7 +223,7 @@ impl Survey<'_> {
         differing.map(warning).collect()
     }
 
-    fn wrong_clocks(&self) -> impl Iterator<Item = String> {
+    fn skewed_clocks(&self) -> impl Iterator<Item = String> {
         self.clock_offsets_ms.iter().map(|(&id, offset_ms)| {
             let direction = if *offset_ms > 0 { "ahead" } else { "behind" };
             let seconds = offset_ms.unsigned_abs().saturating_add(500) / 1000;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{DiskFault, Host as _, IoProblem};
 use chinwag_node::storage::DiskOptions;
-use chinwag_node::{Failure, Node};
+use chinwag_node::{Node, NodeFailure};
 use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep_until};
 
@@ -54,9 +54,9 @@ impl Supervisor {
     pub(super) fn check(&mut self, name: &str, node: &Node) -> Option<String> {
         let failure = node.failure().now_or_never()?;
         let is_expected = match failure {
-            Failure::Store(_) => self.excused.contains(name),
-            Failure::Refused(_) => return None,
-            Failure::Panicked(_) => false,
+            NodeFailure::Store(_) => self.excused.contains(name),
+            NodeFailure::Rejected(_) => return None,
+            NodeFailure::Panicked(_) => false,
         };
         self.unexpected.extend((!is_expected).then(|| format!("{name} stopped: {failure}")));
         Some(failure.to_string())

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_node::Kind as BucketKind;
-use chinwag_node::{Parts, WallClock};
+use chinwag_node::{Environment, WallClock};
 
 use super::super::cluster::{ClusterPlan, Shape};
 use super::super::experiment::{Experiment, Findings, virtual_time};
@@ -69,7 +69,7 @@ fn experiment(members: u16, scenario: &str) -> Experiment {
 /// What a run finds whose members are handed what `tamper` makes of their parts.
 fn simulate(
     experiment: Experiment,
-    tamper: impl Fn(&str, Parts) -> Parts + Send + Sync + 'static,
+    tamper: impl Fn(&str, Environment) -> Environment + Send + Sync + 'static,
 ) -> Findings {
     virtual_time().block_on(async {
         let table = FaultTable::new(experiment.seed);
@@ -80,9 +80,15 @@ fn simulate(
 }
 
 /// Lets the engine of this member tell `lie`.
-fn liar(whom: &'static str, lie: impl Lie + Clone + 'static) -> impl Fn(&str, Parts) -> Parts + Send + Sync {
+fn liar(
+    whom: &'static str,
+    lie: impl Lie + Clone + 'static,
+) -> impl Fn(&str, Environment) -> Environment + Send + Sync {
     move |member, parts| match member == whom {
-        true => Parts { engine: Arc::new(Lying { honest: parts.engine.clone(), lie: lie.clone() }), ..parts },
+        true => Environment {
+            engine: Arc::new(Lying { honest: parts.engine.clone(), lie: lie.clone() }),
+            ..parts
+        },
         false => parts,
     }
 }
@@ -155,7 +161,7 @@ fn a_coordinator_that_reuses_dots_is_found() {
     let forgets = forgets + "[[step]]\nat = '5500ms'\npause = { node = 'node0', for = '1ms' }";
     let mut experiment = experiment(1, &forgets);
     (experiment.workload.read_share, experiment.workload.context_share) = (0.0, 0.0);
-    let again = |_: &str, parts| Parts { seed: [7; 32], clock: Arc::new(Stopped), ..parts };
+    let again = |_: &str, parts| Environment { seed: [7; 32], clock: Arc::new(Stopped), ..parts };
     assert_breaks(&simulate(experiment, again), [Invariant::DotUnique]);
 }
 
@@ -185,7 +191,7 @@ fn tasks_that_a_member_cannot_end_are_found() {
     let crash =
         CALM.to_owned() + "\n[[step]]\nat = '2s'\ncrash = 'node1'\n[[step]]\nat = '3s'\nrestart = 'node1'";
     let findings = simulate(experiment(4, &crash), |member, parts| match member {
-        "node1" => Parts { runtime: Arc::new(runtime::Hoarding(parts.runtime)), ..parts },
+        "node1" => Environment { runtime: Arc::new(runtime::Hoarding(parts.runtime)), ..parts },
         _ => parts,
     });
     assert_breaks(&findings, [Invariant::TasksEnded]);

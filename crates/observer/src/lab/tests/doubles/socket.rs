@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use chinwag_node::{Parts, SocketFactory};
+use chinwag_node::{Environment, SocketFactory};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::Instant;
@@ -30,9 +30,9 @@ const SPEAKS: Duration = Duration::from_secs(10);
 const CLIENTS: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
 
 /// Gives this member sockets that fall silent.
-pub(super) fn mute(whom: &'static str) -> impl Fn(&str, Parts) -> Parts + Send + Sync {
+pub(super) fn mute(whom: &'static str) -> impl Fn(&str, Environment) -> Environment + Send + Sync {
     move |member, parts| match member == whom {
-        true => Parts { sockets: Arc::new(Muted(parts.sockets.clone())), ..parts },
+        true => Environment { sockets: Arc::new(Muted(parts.sockets.clone())), ..parts },
         false => parts,
     }
 }

@@ -1,0 +1,102 @@
+//! Asks the others what time it is. What follows from their answers is [`ReplicaClocksResponse`](crate::cluster_time::ClusterTime)' to say.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_membership::NodeId;
+use chinwag_protocol::wire::MemberState;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use rand::seq::IndexedRandom;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Cluster;
+use super::view::ClusterView;
+use crate::cluster_time::{FIRST_INTERVAL, SAMPLED_PEERS_MAX, TIME_REQUEST_TIMEOUT, TimeResponse};
+
+/// Compares clocks with the others until the member stops.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let mut pause = FIRST_INTERVAL;
+    loop {
+        run_round(&cluster).await;
+        pause = cluster.context.cluster_time.pause_after(pause);
+        tokio::select! {
+            biased;
+            () = cluster.context.stop.cancelled() => return,
+            () = cluster.context.cluster_time.sync_requested.notified() => pause = FIRST_INTERVAL,
+            () = sleep(pause) => {}
+        }
+    }
+}
+
+/// Where other members have connected from since this one started, the latest few, until it knows the time. One that lost
+/// its disk, and whose seeds are out of reach, has met nobody: these can tell it the time all the same.
+#[derive(Debug, Default)]
+pub(super) struct InboundPeers(Mutex<VecDeque<SocketAddr>>);
+
+impl Cluster {
+    /// Takes in that a member has connected from `address`, where it takes requests as well.
+    pub(crate) fn record_inbound_peer(&self, address: SocketAddr) {
+        self.inbound_connections.increment();
+        if self.context.cluster_time.agreed_ms().is_some() {
+            return;
+        }
+        let mut peers = self.inbound_peers.0.lock();
+        peers.retain(|known| *known != address);
+        peers.push_front(address);
+        peers.truncate(SAMPLED_PEERS_MAX);
+        drop(peers);
+        self.context.cluster_time.sync_requested.notify_one();
+    }
+
+    /// What this member says when it is asked for the time.
+    pub(crate) fn time_response(&self) -> TimeResponse {
+        self.context.cluster_time.time_response(self.me, self.current_peers(&self.view()).len() + 1)
+    }
+
+    /// The other members that have not left.
+    fn current_peers(&self, view: &ClusterView) -> Vec<NodeId> {
+        let others =
+            view.listed().filter(|(id, member)| *id != self.me && member.info.state != MemberState::Left);
+        others.map(|(id, _)| id).collect()
+    }
+
+    /// Where to ask for the time.
+    fn time_sources(&self, view: &ClusterView, others: &[NodeId]) -> BTreeSet<SocketAddr> {
+        let reachable = others.iter().filter(|it| view.is_reachable(**it));
+        let reachable: Vec<SocketAddr> = reachable.filter_map(|it| view.address(*it)).collect();
+        let mut sources: BTreeSet<SocketAddr> =
+            self.context.with_rng(|rng| reachable.sample(rng, SAMPLED_PEERS_MAX).copied().collect());
+        if self.context.cluster_time.agreed_ms().is_none() {
+            sources.extend(self.inbound_peers.0.lock().iter());
+        }
+        sources
+    }
+}
+
+async fn run_round(cluster: &Cluster) {
+    let (view, cluster_time, me) = (cluster.view(), &cluster.context.cluster_time, cluster.me);
+    let others = cluster.current_peers(&view);
+    let began = Instant::now();
+    let requests = cluster.time_sources(&view, &others).into_iter().map(|address| async move {
+        let response = timeout(TIME_REQUEST_TIMEOUT, cluster.request_time(address)).await.ok()?.ok()?;
+        Some((response.node, cluster_time.measure(began, response)))
+    });
+    let responses = join_all(requests).await.into_iter().flatten().collect();
+    // Whoever was given a seed is not alone, though it has met nobody yet.
+    let has_seeds = !cluster.other_seeds().is_empty();
+    let peer_count = others.len().max(usize::from(has_seeds));
+    cluster_time.finish_round(began, &responses, peer_count + 1);
+    cluster_time.retain_peers(&others);
+    for (member, ahead_ms) in cluster_time.newly_skewed(me) {
+        let (member, by) = (view.name(member), Duration::from_millis(ahead_ms.unsigned_abs()));
+        let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
+        if cluster_time.agreed_ms().is_some() {
+            tracing::warn!(%member, "its clock is {by:?} {way} the cluster's time: set it");
+        } else {
+            tracing::warn!(%member, "its clock is {by:?} {way} this member's: one of them is wrong, and too few can say which");
+        }
+    }
+}

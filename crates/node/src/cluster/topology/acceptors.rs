@@ -1,0 +1,260 @@
+//! Whether this member votes on the registers of a tree. A vote is given under the lock of the ledger, so that none falls between
+//! a new configuration and the copies that are made under it.
+
+use std::collections::BTreeSet;
+
+use chinwag_membership::chain::{Change, Fence, Reports, Rule, Seat, Seats, Slot};
+use chinwag_merkle::TreeId;
+use chinwag_protocol::wire::Refusal;
+use chinwag_storage::{Recovery, RegisterTables, Store, WriteError};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::VoterState;
+use crate::cluster::Cluster;
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::PeerResponse;
+use crate::key_location::{to_replica_group, to_tree_id};
+use crate::metadata;
+
+/// What is known of the seats that this member has yet to take.
+#[derive(Debug)]
+pub(super) struct AcceptorTracker {
+    /// Knows which replica groups have damaged votes.
+    registers: RegisterTables,
+    /// There may be some, or others than before.
+    pub(super) due: Notify,
+    /// Those that a proposer has asked for.
+    requested: Mutex<BTreeSet<Slot>>,
+    /// Those whose loss an operator has accepted.
+    salvaged: Mutex<BTreeSet<Slot>>,
+    /// Vacant ones that have got a new epoch since they were lost.
+    pub(super) renewed: Mutex<BTreeSet<Slot>>,
+}
+
+impl AcceptorTracker {
+    pub(super) fn new(store: &Store) -> Self {
+        Self {
+            registers: store.registers(),
+            due: Notify::new(),
+            requested: Mutex::default(),
+            salvaged: Mutex::default(),
+            renewed: Mutex::default(),
+        }
+    }
+
+    /// The seat that the ledger gives this node, or [`Seat::Vacant`] if the disk may have lost votes that it rests on.
+    fn status(&self, voter_state: &VoterState, group: Slot) -> Seat {
+        match voter_state.acceptor_statuses.of(&voter_state.configuration, group) {
+            Seat::Voting | Seat::Former if self.registers.is_damaged(to_tree_id(group)) => Seat::Vacant,
+            status => status,
+        }
+    }
+}
+
+/// A seat that this member has yet to take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PendingAcceptor {
+    pub(crate) group: TreeId,
+    pub(crate) epoch_tag: Fence,
+    /// The seat in the ledger, which disregards disk damage.
+    pub(crate) status: Seat,
+    /// See [`RegisterTables::damage_count`].
+    corruption_count: u64,
+    /// Whether [`Cluster::renew_epoch`] must come first.
+    pub(crate) needs_epoch: bool,
+    /// Whether any copy will do.
+    pub(crate) is_salvaged: bool,
+}
+
+/// Why this member gives no vote.
+#[derive(Debug)]
+pub(crate) enum VoteRejection {
+    EpochMismatch,
+    NotAcceptor,
+}
+
+impl From<VoteRejection> for PeerResponse {
+    fn from(rejection: VoteRejection) -> Self {
+        match rejection {
+            VoteRejection::EpochMismatch => Self::EpochMismatch,
+            VoteRejection::NotAcceptor => Self::Failed("it does not vote on these registers yet".to_owned()),
+        }
+    }
+}
+
+impl Cluster {
+    /// Its seats, once it is sure to be the directory that the cluster knows.
+    fn verified_statuses<'a>(&self, voter_state: &'a VoterState) -> Option<&'a Seats> {
+        let is_verified = voter_state.configuration.names(self.me, voter_state.storage_id)
+            && self.topology.rollback.is_ruled_out();
+        is_verified.then_some(&voter_state.acceptor_statuses)
+    }
+
+    /// The seats that this node reports to others. A replica group with damaged votes is reported as vacant.
+    pub(super) fn reported_statuses(&self, voter_state: &VoterState) -> Option<Seats> {
+        let mut statuses = self.verified_statuses(voter_state)?.clone();
+        for (group, _) in voter_state.configuration.register_placements() {
+            if self.topology.acceptors.status(voter_state, group) == Seat::Vacant {
+                statuses.vacate(group);
+            }
+        }
+        Some(statuses)
+    }
+
+    /// Calls `vote` if this member is an acceptor of `group` under `epoch_tag`; returns its number among them, too.
+    pub(crate) fn as_acceptor<T>(
+        &self,
+        group: TreeId,
+        epoch_tag: Fence,
+        vote: impl FnOnce() -> T,
+    ) -> Result<(u8, T), VoteRejection> {
+        let (voter_state, group) = (self.topology.voter_state.lock(), to_replica_group(group));
+        let newest = &voter_state.configuration;
+        if newest.fence(group) != epoch_tag && !Rule::Fenced.is_off() {
+            return Err(VoteRejection::EpochMismatch);
+        }
+        let (index, _) = (0..)
+            .zip(newest.placement(group).readers().iter())
+            .find(|(_, node)| **node == self.me)
+            .ok_or(VoteRejection::NotAcceptor)?;
+        self.verified_statuses(&voter_state).ok_or(VoteRejection::NotAcceptor)?;
+        if self.topology.acceptors.status(&voter_state, group) != Seat::Voting {
+            self.topology.acceptors.requested.lock().insert(group);
+            return Err(VoteRejection::NotAcceptor);
+        }
+        self.topology.rollback.due.notify_one();
+        Ok((index, vote()))
+    }
+
+    /// Calls `read` for one that copies `group` under `epoch_tag`; returns the seat in the ledger, too.
+    pub(crate) fn as_transfer_source<T>(
+        &self,
+        group: TreeId,
+        epoch_tag: Fence,
+        read: impl FnOnce() -> T,
+    ) -> Result<(Seat, T), VoteRejection> {
+        let (voter_state, group) = (self.topology.voter_state.lock(), to_replica_group(group));
+        if voter_state.configuration.fence(group) != epoch_tag && !Rule::Seal.is_off() {
+            return Err(VoteRejection::EpochMismatch);
+        }
+        Ok((
+            self.verified_statuses(&voter_state)
+                .ok_or(VoteRejection::NotAcceptor)?
+                .of(&voter_state.configuration, group),
+            read(),
+        ))
+    }
+
+    /// True if this node votes on `group` under `epoch_tag`, and its disk has lost none of the votes.
+    pub(crate) fn has_all_votes(&self, group: TreeId, epoch_tag: Fence) -> bool {
+        let voter_state = self.topology.voter_state.lock();
+        let group = to_replica_group(group);
+        voter_state.configuration.fence(group) == epoch_tag
+            && self.verified_statuses(&voter_state).is_some()
+            && self.topology.acceptors.status(&voter_state, group) == Seat::Voting
+    }
+
+    /// Waits until there may be seats to take.
+    pub(crate) async fn pending_acceptors_changed(&self) {
+        self.topology.acceptors.due.notified().await;
+    }
+
+    /// The seats that this member has yet to take.
+    pub(crate) fn pending_acceptors(&self) -> Vec<PendingAcceptor> {
+        let voter_state = self.topology.voter_state.lock();
+        voter_state
+            .configuration
+            .register_placements()
+            .filter_map(|(group, _)| self.pending_acceptor(&voter_state, group))
+            .collect()
+    }
+
+    fn pending_acceptor(&self, voter_state: &VoterState, group: Slot) -> Option<PendingAcceptor> {
+        let VoterState { configuration, acceptor_statuses, .. } = voter_state;
+        let tracker = &self.topology.acceptors;
+        let status = tracker.status(voter_state, group);
+        let is_acceptor =
+            configuration.is_present(self.me) && configuration.placement(group).readers().contains(&self.me);
+        (is_acceptor && status != Seat::Voting).then(|| PendingAcceptor {
+            group: to_tree_id(group),
+            epoch_tag: configuration.fence(group),
+            status: acceptor_statuses.of(configuration, group),
+            corruption_count: tracker.registers.damage_count(),
+            needs_epoch: status == Seat::Vacant && !tracker.renewed.lock().contains(&group),
+            is_salvaged: tracker.salvaged.lock().contains(&group),
+        })
+    }
+
+    /// Whether a proposer has asked for this member's vote on a tree in vain.
+    pub(crate) fn is_vote_requested(&self, group: TreeId) -> bool {
+        self.topology.acceptors.requested.lock().contains(&to_replica_group(group))
+    }
+
+    /// Has a new epoch decided for all that this member owns. Ballots that it promised and has lost are then of no use to anybody.
+    pub(crate) async fn renew_epoch(&self) -> Result<(), Refusal> {
+        let without_state = self
+            .pending_acceptors()
+            .into_iter()
+            .filter(|it| it.needs_epoch)
+            .map(|it| to_replica_group(it.group));
+        let change = Change { renew: Some(self.me), ..Change::default() };
+        let mut proposal_fn = |view: &ClusterView, reports: &Reports| {
+            view.configuration.after(&change, reports).map_err(|error| Refusal::invalid(error.to_string()))
+        };
+        let storage_id = self.topology.voter_state.lock().storage_id;
+        self.decide(&mut proposal_fn).await?;
+        if self.topology.voter_state.lock().configuration.names(self.me, storage_id) {
+            self.topology.acceptors.renewed.lock().extend(without_state);
+        }
+        Ok(())
+    }
+
+    /// Votes on trees that it has copied, unless anything about them has changed meanwhile.
+    pub(crate) fn promote_to_acceptor(&self, transferred: &[PendingAcceptor]) {
+        let (voter_state, AcceptorTracker { registers, requested, salvaged, renewed, .. }) =
+            (&mut *self.topology.voter_state.lock(), &self.topology.acceptors);
+        let mut statuses = voter_state.acceptor_statuses.clone();
+        let groups = transferred.iter().filter(|pending| {
+            self.pending_acceptor(voter_state, to_replica_group(pending.group)) == Some(**pending)
+        });
+        let groups: Vec<Slot> = groups.map(|pending| to_replica_group(pending.group)).collect();
+        groups.iter().for_each(|&group| statuses.take(&voter_state.configuration, group));
+        if !groups.is_empty()
+            && self.store.put_note(metadata::ACCEPTOR_STATUSES, &metadata::encode(&statuses)).is_ok()
+        {
+            voter_state.acceptor_statuses = statuses;
+            registers.mark_repaired(|group| groups.contains(&to_replica_group(group)));
+            [requested, salvaged, renewed]
+                .iter()
+                .for_each(|set| set.lock().retain(|it| !groups.contains(it)));
+        }
+    }
+
+    /// Has this node look for replica groups whose votes it must copy again.
+    pub(crate) fn notify_possible_corruption(&self) {
+        self.topology.acceptors.due.notify_one();
+    }
+
+    /// Has the store respond to newly found disk damage, while no vote is given or copied. See [`Store::recover`].
+    pub(crate) fn recover_store(&self) -> Result<Option<Recovery>, WriteError> {
+        let _no_votes_meanwhile = self.topology.voter_state.lock();
+        let recovery = self.store.recover();
+        if !matches!(recovery, Ok(None)) {
+            self.notify_possible_corruption();
+        }
+        recovery
+    }
+
+    /// Takes in that an operator lets these slots go on from whatever is left of them.
+    pub(crate) fn accept_loss(&self, groups: &[Slot]) {
+        let voter_state = self.topology.voter_state.lock();
+        let own = groups
+            .iter()
+            .copied()
+            .filter(|&group| self.pending_acceptor(&voter_state, group).is_some())
+            .collect();
+        *self.topology.acceptors.salvaged.lock() = own;
+        self.topology.acceptors.due.notify_one();
+    }
+}

@@ -1,0 +1,84 @@
+//! Proposes what nobody has to ask for: that newcomers are admitted, reads turn, moves end, voters change.
+//!
+//! The steward is the first voter that a member believes to be there. That only saves messages: two at once are safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chinwag_membership::chain::{Change, Reports, Role};
+use chinwag_membership::{Name, NodeId, Tokens};
+use tokio::time::Instant;
+
+use crate::cluster::Cluster;
+use crate::cluster::view::ClusterView;
+
+/// A newcomer is given data once it has stayed this long: one that was started by mistake is gone by then.
+const JOIN_DELAY: Duration = Duration::from_secs(5);
+
+/// What the steward remembers from one look to the next.
+#[derive(Debug, Default)]
+pub(super) struct TopologyController {
+    /// Since when each newcomer has answered.
+    waiting: BTreeMap<NodeId, Instant>,
+    /// The last start of each process in which it had nothing to ask for.
+    reconciled: BTreeMap<NodeId, u64>,
+}
+
+impl TopologyController {
+    /// Proposes what is due, if this member is the steward; whether nothing is awaited.
+    pub(super) async fn reconcile(&mut self, cluster: &Cluster) -> bool {
+        let view = cluster.view();
+        let newest = &view.configuration;
+        if newest.voters().find(|&voter| view.is_reachable(voter)) != Some(cluster.me) {
+            *self = Self::default();
+            return true;
+        }
+        let awaited = self.awaited(&view);
+        let is_done = awaited.is_empty();
+        let mut reports = cluster.collect_reports(awaited.into_iter().chain(newest.voters()).collect()).await;
+
+        reports.retain(|_, report| report.version == *newest.version());
+        if !newest.has_majority(&reports) || cluster.view().configuration.version() != newest.version() {
+            return false;
+        }
+        let change = Change { join: self.due_joins(&view, &reports), ..Change::default() };
+        if let Ok(Some(wanted)) = newest.after(&change, &reports) {
+            cluster.propose(newest, wanted).await;
+            return false;
+        }
+        let reconciled = reports.into_keys().filter(|node| !self.waiting.contains_key(node));
+        self.reconciled
+            .extend(reconciled.filter_map(|node| Some((node, view.members.get(&node)?.info.generation))));
+        is_done
+    }
+
+    /// Those whose reports may make something due.
+    fn awaited(&self, view: &ClusterView) -> BTreeSet<NodeId> {
+        let newest = &view.configuration;
+        let is_new =
+            |it: &NodeId| self.reconciled.get(it) != view.members.get(it).map(|it| &it.info.generation);
+        let mut awaited: BTreeSet<NodeId> = view.reachable().filter(is_new).collect();
+        if newest.wants_other_voters() || awaited.iter().any(|&node| !newest.is_present(node)) {
+            awaited.extend(newest.present());
+        }
+        awaited.extend(newest.present().filter(|&node| newest.role(node) == Some(Role::Leaving)));
+        awaited.extend(newest.movers());
+        awaited
+    }
+
+    /// The newcomers that have stayed; all of them while there is nothing to move, or too few to hold it.
+    fn due_joins(&mut self, view: &ClusterView, reports: &Reports) -> Vec<(Name, Tokens)> {
+        let newest = &view.configuration;
+        let candidates = reports.iter().filter(|(id, report)| newest.awaits_admission(**id, report));
+        self.waiting = candidates
+            .map(|(id, _)| (*id, self.waiting.get(id).copied().unwrap_or_else(Instant::now)))
+            .collect();
+        let is_empty = newest.present().all(|it| reports.get(&it).is_some_and(|it| it.keys == 0));
+        let at_once = is_empty || newest.active().count() < usize::from(newest.founding().n.get());
+        let is_due = |(id, since): &(&NodeId, &Instant)| {
+            (at_once || since.elapsed() >= JOIN_DELAY) && newest.may_admit(**id, reports[id].identity)
+        };
+        let due = self.waiting.iter().filter(is_due).filter_map(|(id, _)| view.members.get(id));
+        due.map(|member| (member.record.name.clone(), member.record.tokens.clone())).collect()
+    }
+}

@@ -1,0 +1,105 @@
+//! What going from one configuration to another means for the data directory, and when it cannot be done.
+
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::Configuration;
+use chinwag_storage::{Store, WriteError};
+
+use super::VoterState;
+use crate::buckets::{Bucket, DEFAULT};
+use crate::cluster::view::buckets_of;
+use crate::config::Config;
+use crate::key_location::{to_replica_group, to_tree_id};
+use crate::metadata;
+
+/// Writes the ledger of a member that went by `before`, and what follows from it for its trees.
+pub(crate) fn persist_configuration(
+    store: &Store,
+    me: NodeId,
+    before: &Configuration,
+    voter_state: &VoterState,
+) -> Result<(), WriteError> {
+    let after = &voter_state.configuration;
+    let lists_this_directory = |configuration: &Configuration| {
+        configuration
+            .members()
+            .get(&me)
+            .is_some_and(|it| it.identity.is_none_or(|it| it == voter_state.storage_id))
+    };
+    let is_mine = lists_this_directory(after);
+    let is_continuation = after.version() == before.version() || after.version().follows(before.version());
+    // Its claims were about another cluster, or another directory has acknowledged writes in its name.
+    let is_reset = !is_continuation || lists_this_directory(before) && !is_mine;
+    if is_reset {
+        store.set_filled(&store.trees_kept().into_iter().map(|group| (group, None)).collect::<Vec<_>>())?;
+    }
+    if !after.members().is_empty() {
+        store.set_own_n(buckets_of(after).replication_overrides())?;
+    }
+    // A replica group that had no registers had no votes to lose.
+    store.registers().mark_repaired(|group| !before.has_registers(to_replica_group(group)));
+    // Before the ledger: under an earlier configuration these seats allow no more than the earlier ones did.
+    drop(store.put_note(metadata::ACCEPTOR_STATUSES, &metadata::encode(&voter_state.acceptor_statuses))?);
+    drop(store.put_note(metadata::VOTER_STATE, &metadata::encode(voter_state))?);
+    // A slot's first owners have nothing to copy, unless they have lost a disk since.
+    let is_new = |group| is_reset || before.placement(group).replicas().is_empty();
+    let was_member =
+        !is_reset && before.is_present(me) || after.version().epoch() == 0 || after.members().len() == 1;
+    let first = after.placements().filter(|&(group, placement)| {
+        is_mine && was_member && is_new(group) && placement.named() == 0 && placement.has(me)
+    });
+    store.set_filled(&first.map(|(group, _)| (to_tree_id(group), Some(0))).collect::<Vec<_>>())
+}
+
+/// Refuses a cluster in which a bucket has another kind or N than this member was told, or than its keys were written for.
+pub(crate) fn check_buckets(
+    config: &Config,
+    store: &Store,
+    before: &Configuration,
+    after: &Configuration,
+) -> Result<(), String> {
+    if after.members().is_empty() {
+        return Ok(());
+    }
+    let (n, written, buckets) = (config.parameters.n, buckets_of(before), buckets_of(after));
+    let describe = |bucket: &Bucket| format!("kind {} and n {}", bucket.kind, bucket.copies(n));
+    let is_continuation = after.version() == before.version() || after.version().follows(before.version());
+    if !is_continuation
+        && before.version().epoch() > 0
+        && !store.registers().trees().map_err(|error| error.to_string())?.is_empty()
+    {
+        return Err("the data directory has registers of another cluster, which cannot be merged: use another directory".to_owned());
+    }
+    let with_keys = store.bound().map_err(|error| error.to_string())?.to_buckets;
+    for stored in
+        with_keys.iter().filter_map(|&it| written.by_id(it)).filter(|_| !before.members().is_empty())
+    {
+        if buckets.by_name(&stored.name).is_none_or(|current| current.fixed(n) != stored.fixed(n)) {
+            return Err(format!(
+                "the data directory has keys of the bucket {}, written with {}, and the cluster \
+                 has no such bucket: use another directory",
+                stored.name,
+                describe(stored)
+            ));
+        }
+    }
+    for configured in config.buckets.to_vec().iter().filter(|bucket| **bucket != Bucket::new(DEFAULT)) {
+        match buckets.by_name(&configured.name) {
+            Some(current) if **current == *configured => {}
+            Some(current) if current.fixed(n) != configured.fixed(n) => {
+                let setting = if configured.name == DEFAULT { " and --last-write-wins" } else { "" };
+                return Err(format!(
+                    "the cluster has the bucket {name} with {}, and this member is started with {}: these never change, so leave \
+                     [buckets.{name}]{setting} out",
+                    describe(current),
+                    describe(configured),
+                    name = configured.name
+                ));
+            }
+            Some(_) | None => tracing::warn!(
+                "[buckets.{}] is not what the cluster has, and counts at a founding alone: see `chinwag bucket --help`",
+                configured.name
+            ),
+        }
+    }
+    Ok(())
+}

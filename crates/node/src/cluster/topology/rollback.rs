@@ -1,0 +1,186 @@
+//! Notices that this member's directory was put back to an earlier state, and has forgotten votes on registers or on
+//! the configuration.
+//!
+//! Nothing in a directory tells a copy from its original, so the others remember: soon after it has voted a member raises its
+//! [`VoteWatermark`] and tells them. Before its first vote it asks what they remember. A rollback that takes back no mark, or whose
+//! witnesses are all away, goes unnoticed.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::{Configuration, Identity, Rule, Seats};
+use chinwag_storage::{Store, WriteError};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
+use rand::RngExt;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::RPC_TIMEOUT;
+use crate::cluster::Cluster;
+use crate::cluster::wire::{PeerRequest, PeerResponse, VoteWatermark};
+use crate::context::NodeFailure;
+use crate::metadata;
+use crate::transport::data::CONNECT_TIMEOUT;
+
+/// A mark is raised this often at most.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after nobody has answered a member that starts.
+const RETRY: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(super) struct RollbackDetector {
+    /// This member has voted, or its view is another.
+    pub(super) due: Notify,
+    /// The last mark of each member's directory, this one's too.
+    watermarks: Mutex<BTreeMap<NodeId, (Identity, VoteWatermark)>>,
+    is_ruled_out: AtomicBool,
+}
+
+impl RollbackDetector {
+    pub(super) fn new(store: &Store) -> Self {
+        // Without the note it is taken for rolled back, which is the safe side.
+        let watermarks = store
+            .note(metadata::VOTE_WATERMARKS)
+            .ok()
+            .flatten()
+            .and_then(|it| postcard::from_bytes(&it).ok());
+        Self {
+            due: Notify::new(),
+            watermarks: Mutex::new(watermarks.unwrap_or_default()),
+            is_ruled_out: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether others were asked since the start.
+    pub(super) fn is_ruled_out(&self) -> bool {
+        self.is_ruled_out.load(Relaxed)
+    }
+}
+
+/// The nodes that vote on anything, and so remember each other's marks: all if there are registers, else the voters.
+fn voting_nodes(configuration: &Configuration) -> Vec<NodeId> {
+    match configuration.register_placements().next() {
+        Some(_) => configuration.present().collect(),
+        None => configuration.voters().collect(),
+    }
+}
+
+/// Compares marks for ever, once this node votes on anything.
+pub(super) async fn run_detector(cluster: &Cluster) {
+    let rollback = &cluster.topology.rollback;
+    while !voting_nodes(&cluster.view().configuration).contains(&cluster.me) {
+        rollback.due.notified().await;
+    }
+    let at_startup = rollback
+        .watermarks
+        .lock()
+        .get(&cluster.me)
+        .map_or_else(VoteWatermark::default, |(_, watermark)| *watermark);
+    while !exchange_watermarks(cluster, at_startup, at_startup).await {
+        sleep(RETRY).await;
+    }
+    let generation = cluster.store.identity().generation;
+    for watermark in (0..).map(|count| VoteWatermark { generation, count }) {
+        let storage_id = cluster.topology.voter_state.lock().storage_id;
+        if cluster.record_watermark(cluster.me, storage_id, watermark).is_ok()
+            && cluster.store.barrier().await.is_ok()
+        {
+            exchange_watermarks(cluster, at_startup, watermark).await;
+        }
+        sleep(INTERVAL).await;
+        rollback.due.notified().await;
+    }
+}
+
+/// Tells the others `watermark`, of a directory that had `at_startup` at the start; whether any of them answered.
+async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, watermark: VoteWatermark) -> bool {
+    let (view, storage_id) = (cluster.view(), cluster.topology.voter_state.lock().storage_id);
+    let request = PeerRequest::VoteWatermark { member: cluster.me, storage_id, at_startup, watermark };
+    let others: Vec<_> =
+        voting_nodes(&view.configuration).into_iter().filter(|&node| node != cluster.me).collect();
+    let addresses = others.iter().filter_map(|&it| cluster.voting_address(&view, it));
+    let mut responses: FuturesUnordered<_> =
+        addresses.map(|address| timeout(RPC_TIMEOUT, cluster.call(address, &request))).collect();
+    let mut has_response = others.is_empty();
+    while let Some(response) = timeout(CONNECT_TIMEOUT, responses.next()).await.transpose() {
+        match response {
+            Ok(Ok(Ok(PeerResponse::RolledBack(true)))) if !Rule::Rollback.is_off() => {
+                if let Err(error) = cluster.reset_storage_id() {
+                    cluster.context.fail(NodeFailure::Store(error.to_string()));
+                }
+                return false;
+            }
+            Ok(Ok(Ok(PeerResponse::RolledBack(_)))) => has_response = true,
+            // The rest is away, or slow: it is still heard, but no longer waited for.
+            Err(_elapsed) if has_response => cluster.rule_out_rollback(),
+            _ => {}
+        }
+    }
+    if has_response {
+        cluster.rule_out_rollback();
+    }
+    cluster.topology.rollback.is_ruled_out()
+}
+
+impl Cluster {
+    /// True if this node is to vote on anything, and has yet to ask the others whether its directory was rolled back.
+    pub(crate) fn is_checking_for_rollback(&self) -> bool {
+        !self.topology.rollback.is_ruled_out() && voting_nodes(&self.view().configuration).contains(&self.me)
+    }
+
+    /// Whether another member's directory was known to be further. If not its mark is remembered; if so the evidence stays.
+    pub(crate) fn handle_watermark(
+        &self,
+        node: NodeId,
+        storage_id: Identity,
+        at_startup: VoteWatermark,
+        watermark: VoteWatermark,
+    ) -> bool {
+        let known = self.topology.rollback.watermarks.lock().get(&node).copied();
+        let is_ahead = |known: VoteWatermark| {
+            known > watermark || known > at_startup && known.generation != watermark.generation
+        };
+        let is_rolled_back = known.is_some_and(|(known_id, known)| known_id == storage_id && is_ahead(known));
+        if !is_rolled_back {
+            // If the disk takes nothing it is remembered until this member stops.
+            self.record_watermark(node, storage_id, watermark).ok();
+        }
+        is_rolled_back
+    }
+
+    fn record_watermark(
+        &self,
+        node: NodeId,
+        storage_id: Identity,
+        watermark: VoteWatermark,
+    ) -> Result<(), WriteError> {
+        let mut watermarks = self.topology.rollback.watermarks.lock();
+        watermarks.insert(node, (storage_id, watermark));
+        self.store.put_note(metadata::VOTE_WATERMARKS, &metadata::encode(&*watermarks)).map(drop)
+    }
+
+    fn rule_out_rollback(&self) {
+        if !self.topology.rollback.is_ruled_out.swap(true, Relaxed) {
+            self.topology.acceptors.due.notify_one();
+        }
+    }
+
+    /// Goes on as if the disk had been lost, but for the data that is on it.
+    fn reset_storage_id(&self) -> Result<(), WriteError> {
+        tracing::error!(
+            "the data directory is older than other members remember it: this member does not vote until it is refilled"
+        );
+        let mut voter_state = self.topology.voter_state.lock();
+        (voter_state.storage_id, voter_state.acceptor_statuses) =
+            (self.context.with_rng(|rng| rng.random()), Seats::default());
+        self.topology.acceptors.renewed.lock().clear();
+        self.topology.wake();
+        self.store.set_filled(
+            &self.store.trees_kept().into_iter().map(|group| (group, None)).collect::<Vec<_>>(),
+        )?;
+        self.store.put_note(metadata::STORAGE_ID, &metadata::encode(&voter_state.storage_id)).map(drop)
+    }
+}

@@ -1,0 +1,115 @@
+//! Detects that this node's cluster has replaced an earlier one by accident.
+//!
+//! If most seeds lose their data directories while the other nodes are down, they bootstrap a new, empty cluster. A node that
+//! later returns with the earlier cluster's data is a *survivor*. A node that knows of a survivor rejects requests, because it
+//! would otherwise report the earlier cluster's keys as absent. It serves again once the survivor has joined this cluster or
+//! was removed from it. `docs/disaster-recovery.md` has the operator's steps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::{Configuration, Report, Version};
+use chinwag_storage::Store;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::cluster::Cluster;
+use crate::cluster::view::ClusterView;
+use crate::metadata;
+
+/// The pause between two polls of all nodes, while some of them follow another cluster.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A node that holds data of an earlier cluster to which this node belonged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Survivor {
+    pub(crate) name: String,
+    /// The id of the earlier cluster.
+    cluster: u64,
+    /// The number of keys that the node last reported.
+    pub(crate) keys: u64,
+}
+
+/// All survivors that this node knows of.
+pub(crate) type Survivors = BTreeMap<NodeId, Survivor>;
+
+/// The survivors that were known when the node last ran. If the record is unreadable, they are found again when they respond.
+pub(crate) fn load(store: &Store) -> Survivors {
+    let record = store.note(metadata::SURVIVORS).ok().flatten();
+    record.and_then(|bytes| postcard::from_bytes(&bytes).ok()).unwrap_or_default()
+}
+
+/// The `survivors` that still count under `configuration`.
+pub(crate) fn remaining(mut survivors: Survivors, configuration: &Configuration) -> Survivors {
+    survivors.retain(|id, survivor| {
+        let is_removed = configuration.members().get(id).is_some_and(|member| member.is_gone());
+        !is_removed && configuration.version().cluster() != Some(survivor.cluster)
+    });
+    survivors
+}
+
+/// Writes the known survivors to disk if they have changed. [`watch`] repeats a write that failed.
+fn save(cluster: &Cluster) {
+    let known = cluster.view().survivors.clone();
+    if *known != load(&cluster.store)
+        && let Err(error) = cluster.store.put_note(metadata::SURVIVORS, &metadata::encode(&*known))
+    {
+        tracing::debug!(%error, "the list of survivors was not written");
+    }
+}
+
+/// Polls all nodes whenever another cluster was seen, and for as long as a survivor is known.
+pub(super) async fn watch(cluster: &Cluster) {
+    loop {
+        if load(&cluster.store).is_empty() && cluster.view().survivors.is_empty() {
+            cluster.topology.other_cluster_seen.notified().await;
+        }
+        cluster.collect_reports(cluster.view().reachable().collect()).await;
+        save(cluster);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl Cluster {
+    /// Starts a poll of all nodes if `theirs`, a peer's version, belongs to another cluster.
+    pub(super) fn notice_other_cluster(&self, theirs: &Version) {
+        let own = self.view().configuration.version().cluster();
+        if own.zip(theirs.cluster()).is_some_and(|(own, theirs)| own != theirs) {
+            self.topology.other_cluster_seen.notify_one();
+        }
+    }
+
+    /// Records whether `peer` is a survivor, from its response to a greeting. A peer in another cluster always sends its
+    /// configuration.
+    pub(super) fn check_for_survivor(&self, peer: NodeId, report: &Report, theirs: Option<&Configuration>) {
+        self.notice_other_cluster(&report.version);
+        let storage_id = self.topology.voter_state.lock().storage_id;
+        let view = self.view();
+        let earlier = theirs.filter(|theirs| {
+            let may_have_data = report.keys > 0 || theirs.register_placements().next().is_some();
+            may_have_data && theirs.has_other_directory(self.me, storage_id)
+        });
+        let cluster = earlier.and_then(|earlier| earlier.version().cluster());
+        let survivor = cluster.map(|cluster| Survivor { name: view.name(peer), cluster, keys: report.keys });
+        let with_peer = |view: &ClusterView| {
+            let mut survivors = Survivors::clone(&view.survivors);
+            survivors.remove(&peer);
+            survivors.extend(survivor.clone().map(|survivor| (peer, survivor)));
+            remaining(survivors, &view.configuration)
+        };
+        if with_peer(&view) == *view.survivors {
+            return;
+        }
+        let updated = self.update_view(|view| view.with_survivors(Arc::new(with_peer(view))));
+        save(self);
+        match updated.check_no_survivors() {
+            Err(error) if view.survivors.is_empty() => tracing::error!("{}", error.message),
+            Err(_) => {}
+            Ok(()) => {
+                tracing::info!("no node holds an earlier cluster's data any more; serving requests again")
+            }
+        }
+    }
+}

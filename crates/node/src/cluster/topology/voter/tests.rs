@@ -1,0 +1,181 @@
+//! Random schedules: five members propose changes at once while messages are lost, repeated and reordered, members crash, and
+//! disks are lost. No epoch may be decided twice, and no decision may fail to lead on.
+
+use std::collections::BTreeMap;
+
+use chinwag_membership::chain::{Bucket, Change, Report};
+use chinwag_membership::{Copies, Name, Partitions, Tokens};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+use crate::config::Config;
+
+const MEMBERS: usize = 5;
+const SEEDS: u64 = 2_000;
+
+#[derive(Clone)]
+enum Message {
+    Request(Ask<ProposedConfiguration>),
+    Response(Answer<ProposedConfiguration>),
+}
+
+struct Simulation {
+    rng: StdRng,
+    names: Vec<Name>,
+    memory: Vec<VoterState>,
+    disks: Vec<VoterState>,
+    /// Each with its proposer and what it builds on.
+    attempts: Vec<(usize, Version, ReconfigurationBallot)>,
+    /// Of an attempt, to or from a member.
+    network: Vec<(usize, usize, Message)>,
+    decided: BTreeMap<u64, ProposedConfiguration>,
+}
+
+impl Simulation {
+    fn new(seed: u64) -> Self {
+        let names: Vec<Name> = (0..MEMBERS).map(|index| Name::new(format!("m{index}")).unwrap()).collect();
+        let mut config = Config::new(names[0].clone(), ([127, 0, 0, 1], 1).into());
+        (config.parameters.partitions, config.parameters.n) =
+            (Partitions::new(1).unwrap(), Copies::new(1).unwrap());
+        config.placement.tokens = Tokens::Derived { count: 1 };
+        let initial = VoterState::new(config.bootstrap_configuration(0));
+        let memory: Vec<VoterState> =
+            (0..MEMBERS as u64).map(|storage_id| VoterState { storage_id, ..initial.clone() }).collect();
+        let (rng, disks) = (StdRng::seed_from_u64(seed), memory.clone());
+        let mut simulation = Self {
+            rng,
+            names,
+            memory,
+            disks,
+            attempts: Vec::new(),
+            network: Vec::new(),
+            decided: BTreeMap::new(),
+        };
+        let three = simulation.next_configuration(&initial.configuration, 0b111).unwrap();
+        (0..MEMBERS).for_each(|member| simulation.learn(member, &three).unwrap());
+        simulation
+    }
+
+    /// What follows `newest` with these members, a bit each, and unlike what anybody else wishes.
+    fn next_configuration(&mut self, newest: &Configuration, members: u8) -> Option<ProposedConfiguration> {
+        let bucket = Some(Bucket { siblings_max: Some(self.attempts.len()), ..Bucket::new("b") });
+        let (mut change, mut reports) = (Change { bucket, ..Change::default() }, BTreeMap::new());
+        for (index, name) in self.names.iter().enumerate() {
+            let (storage_id, version) = (self.memory[index].storage_id, newest.version().clone());
+            reports
+                .insert(name.id(), Report { identity: storage_id, version, hints: 1, ..Report::default() });
+            if members >> index & 1 == 1 {
+                change.join.push((name.clone(), Tokens::Derived { count: 1 }));
+            } else if newest.is_present(name.id()) {
+                change.leave.push(name.clone());
+            }
+        }
+        newest.after(&change, &reports).ok()?.map(Arc::new)
+    }
+
+    fn learn(&mut self, member: usize, decided: &ProposedConfiguration) -> Result<(), &'static str> {
+        if self.decided.entry(decided.version().epoch()).or_insert_with(|| decided.clone()) != decided {
+            return Err("an epoch has two configurations");
+        }
+        if let Some(learned) = self.memory[member].after_learning(decided, self.names[member].id()) {
+            (self.memory[member], self.disks[member]) = (learned.clone(), learned);
+        }
+        Ok(())
+    }
+
+    fn broadcast(&mut self, attempt: usize, request: &Ask<ProposedConfiguration>) {
+        let voters =
+            (0..MEMBERS).filter(|&index| self.attempts[attempt].2.voters.contains(&self.names[index].id()));
+        self.network.extend(voters.map(|to| (attempt, to, Message::Request(request.clone()))));
+    }
+
+    fn step(&mut self) -> Result<(), &'static str> {
+        let member = self.rng.random_range(0..MEMBERS);
+        let newest = self.memory[member].configuration.clone();
+        match self.rng.random_range(0..100) {
+            0..7 => {
+                let members = self.rng.random();
+                let Some(wanted) = self.next_configuration(&newest, members) else { return Ok(()) };
+                let number = self.attempts.len();
+                let ballot =
+                    Ballot { epoch: newest.version().epoch(), round: number as u64 + 1, member: 0, boot: 0 };
+                let (attempt, request) = ReconfigurationBallot::begin(&newest, wanted, ballot);
+                self.attempts.push((member, newest.version().clone(), attempt));
+                self.broadcast(number, &request);
+            }
+            7..17 => {
+                let accepted = self.memory[member].accepted().filter(|_| Rule::DecidedOnly.is_off()).cloned();
+                let learner = self.rng.random_range(0..MEMBERS);
+                self.learn(learner, &accepted.unwrap_or(newest))?;
+            }
+            17..27 => self.memory[member] = self.disks[member].clone(),
+            27 => {
+                self.disks[member] = VoterState {
+                    storage_id: self.rng.random(),
+                    ..VoterState::new(Configuration::clone(&newest))
+                };
+                self.memory[member] = self.disks[member].clone();
+            }
+            _ if self.network.is_empty() => {}
+            roll => {
+                let index = self.rng.random_range(0..self.network.len());
+                let (attempt, voter, message) =
+                    if roll < 32 { self.network[index].clone() } else { self.network.swap_remove(index) };
+                if roll < 94 {
+                    self.deliver(attempt, voter, message)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, number: usize, voter: usize, message: Message) -> Result<(), &'static str> {
+        let (id, &mut (proposer, ref after, ref mut attempt)) =
+            (self.names[voter].id(), &mut self.attempts[number]);
+        match message {
+            Message::Request(request) => {
+                let sync =
+                    if matches!(request, Ask::Prepare(_)) { Rule::SyncPromise } else { Rule::SyncAccept };
+                let Some(reply) = self.memory[voter].vote(id, after, request) else { return Ok(()) };
+                if matches!(reply, Reply::Synced(_)) && !sync.is_off() {
+                    self.disks[voter] = self.memory[voter].clone();
+                }
+                let (Reply::AtOnce(response) | Reply::Synced(response)) = reply;
+                self.network.push((number, voter, Message::Response(response)));
+            }
+            Message::Response(response) => match attempt.handle(id, response) {
+                Some(BallotAction::Broadcast(request)) => self.broadcast(number, &request),
+                Some(BallotAction::Decided(decided)) if !decided.version().follows(after) => {
+                    return Err("the past is decided again");
+                }
+                Some(BallotAction::Decided(decided)) => self.learn(proposer, &decided)?,
+                Some(BallotAction::Preempted(_)) | None => {}
+            },
+        }
+        Ok(())
+    }
+}
+
+/// How many epochs were decided, or what went wrong.
+fn run(seed: u64) -> Result<usize, &'static str> {
+    let mut simulation = Simulation::new(seed);
+    (0..300).try_for_each(|_| simulation.step()).map(|()| simulation.decided.len() - 1)
+}
+
+#[test]
+fn each_epoch_decides_one_configuration() {
+    let decided: usize =
+        (0..SEEDS).map(|seed| run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"))).sum();
+    assert!(decided as u64 > SEEDS, "{decided} decisions prove little");
+}
+
+#[test]
+fn disabling_any_paxos_rule_violates_safety() {
+    use Rule::{DecidedOnly, Finish, Identity, OldVoters, Past, Slot, SyncAccept, SyncPromise};
+    for rule in [Finish, OldVoters, Slot, Past, DecidedOnly, Identity, SyncPromise, SyncAccept] {
+        let caught = rule.switched_off(|| (0..SEEDS).find_map(|seed| Some((seed, run(seed).err()?))));
+        println!("{rule:?}: {caught:?}");
+        assert!(caught.is_some(), "nothing goes wrong without {rule:?}");
+    }
+}

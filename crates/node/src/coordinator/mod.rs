@@ -1,0 +1,502 @@
+//! Runs client requests as their coordinator. `pending` is the machine that knows them all; here is what it stands on: who is
+//! asked, and how it is told. `get` and `put` are how requests begin and what clients are told in the end; which answers
+//! count is `quorum`'s. For sessions there are `session` (what the guarantees ask), `session_wait` and `session_tokens`.
+//! Registers take another way: `register` (a client's request), `paxos` (proposer and acceptor), `register_gc`.
+
+mod get;
+pub(crate) mod outcomes;
+mod paxos;
+mod pending;
+mod put;
+mod quorum;
+mod register;
+pub(crate) mod register_gc;
+mod session;
+pub(crate) mod session_tokens;
+mod session_wait;
+mod staleness;
+
+use std::cell::LazyCell;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::Quorum;
+use chinwag_merkle::{Element, TreeId};
+use chinwag_protocol::codec;
+use chinwag_protocol::wire::{Got, Refusal, RequestOptions};
+use chinwag_storage::{ContextKey, KeyState, StoreKey};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep_until};
+
+use crate::buckets::Kind;
+use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
+use crate::cluster::wire::{PeerRequest, PeerResponse, ReadOptions};
+use crate::cluster::{Cluster, PEER_TIMEOUT, ResponseHandler, RpcError};
+use crate::config::Config;
+use crate::context::NodeContext;
+use crate::counters::Counter;
+use crate::key_location::KeyLocation;
+use crate::replica::Replica;
+use crate::tracer::TraceEvent;
+pub(crate) use get::ClientGet;
+use outcomes::{RequestOutcomes, Responder};
+use paxos::PaxosDriver;
+use pending::{
+    CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingRequests,
+    ReplicaRequest, ReplicaResponse, RequestKind, WaitingClient,
+};
+use session_tokens::SessionTokens;
+pub(crate) use staleness::StalenessCounts;
+
+/// This member as the coordinator of requests.
+#[derive(Debug)]
+pub(crate) struct Coordinator {
+    /// States handed to a replica that a read found lagging.
+    pub(crate) read_repairs: Counter,
+    pub(crate) outcomes: RequestOutcomes,
+    /// Requests of clients for keys that this member does not own.
+    pub(crate) non_primary_requests: Counter,
+    pub(crate) session_tokens: SessionTokens,
+    pub(crate) paxos: Arc<PaxosDriver>,
+    this: Weak<Self>,
+    config: Arc<Config>,
+    context: Arc<NodeContext>,
+    cluster: Arc<Cluster>,
+    replica: Arc<Replica>,
+    context_key: ContextKey,
+    pending: Mutex<PendingRequests<Responder>>,
+    /// Something is to be ended sooner than was known.
+    deadline_changed: Notify,
+    /// For reads that wait for what their sessions depend on.
+    session_wait_permits: Arc<Semaphore>,
+}
+
+impl Coordinator {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        context: Arc<NodeContext>,
+        cluster: Arc<Cluster>,
+        replica: Arc<Replica>,
+        context_key: ContextKey,
+        session_tokens: SessionTokens,
+    ) -> Arc<Self> {
+        let coordinator = Arc::new_cyclic(|this: &Weak<Self>| Self {
+            read_repairs: Counter::default(),
+            outcomes: RequestOutcomes::default(),
+            non_primary_requests: Counter::default(),
+            session_tokens,
+            paxos: Arc::new(PaxosDriver::new(
+                context.clone(),
+                cluster.clone(),
+                replica.clone(),
+                config.limits.memory / 16,
+            )),
+            this: this.clone(),
+            config,
+            context,
+            cluster,
+            replica,
+            context_key,
+            pending: Mutex::default(),
+            deadline_changed: Notify::new(),
+            session_wait_permits: Arc::new(Semaphore::new(session_wait::WAITING_MAX)),
+        });
+        let handler: Weak<Self> = Arc::downgrade(&coordinator);
+        coordinator.cluster.set_response_handler(handler);
+        coordinator
+    }
+
+    /// Ends requests whose time is over and keeps tokens small, until the member stops; then it drops all requests.
+    pub(crate) async fn run(&self) {
+        let expiring = async {
+            loop {
+                let deadline = self.pending.lock().next_deadline();
+                tokio::select! {
+                    biased;
+                    () = self.deadline_changed.notified() => {}
+                    () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                        self.handle_event(|pending, context, actions| pending.expire(Instant::now(), context, actions));
+                    }
+                }
+            }
+        };
+        let both = async { tokio::join!(biased; expiring, self.session_tokens.track_stability()) };
+        let never: Option<((), ())> = self.context.run_until_cancelled(both).await;
+        debug_assert!(never.is_none());
+        self.pending.lock().close();
+    }
+
+    /// Looks at how stale its answers were.
+    pub(crate) fn staleness<T>(&self, inspect: impl FnOnce(&StalenessCounts) -> T) -> T {
+        inspect(&self.pending.lock().staleness)
+    }
+
+    /// Takes up a request and asks these members; `None` if the member stops. Returns the tag of the first one's answer.
+    fn begin(&self, request: CoordinatedRequest<Responder>, replicas: &[ReplicaTarget]) -> Option<u64> {
+        let mut actions = CoordinatorActions::new();
+        let mut pending = self.pending.lock();
+        let is_earliest = pending.next_deadline().is_none_or(|first| request.deadline < first);
+        let tag = pending.begin(request, replicas, &mut actions);
+        drop(pending);
+        if is_earliest {
+            self.deadline_changed.notify_one();
+        }
+        self.execute(&mut actions);
+        tag
+    }
+
+    /// Takes in that a replica has done what it was asked, or why not.
+    fn record_response(&self, tag: u64, result: Result<ReplicaResponse, String>) {
+        self.handle_event(|pending, context, actions| pending.record_response(tag, result, context, actions));
+    }
+
+    fn handle_event(
+        &self,
+        apply: impl FnOnce(
+            &mut PendingRequests<Responder>,
+            &CoordinatorContext<'_>,
+            &mut CoordinatorActions<Responder>,
+        ),
+    ) {
+        let mut actions = CoordinatorActions::new();
+        let context = CoordinatorContext {
+            max_timestamp: &|location| {
+                (location.bucket.kind == Kind::Lww).then(|| self.replica.max_timestamp())?
+            },
+            accepts_writes: &|node| self.cluster.accepts_writes(node),
+            now: &Instant::now,
+            cluster_time_ms: &|| self.context.cluster_time.now_ms(),
+        };
+        apply(&mut self.pending.lock(), &context, &mut actions);
+        self.execute(&mut actions);
+    }
+
+    fn execute(&self, actions: &mut CoordinatorActions<Responder>) {
+        for action in actions.drain(..) {
+            match action {
+                CoordinatorAction::Send(replica_request) => {
+                    let is_own = |(_, target): &(u64, ReplicaTarget)| target.replica == self.cluster.me;
+                    let (own, others) = replica_request.targets.iter().copied().partition(is_own);
+                    match &replica_request.state {
+                        None => self.send_read(&replica_request, own, others),
+                        Some(state) => self.send_write(&replica_request, state, own, others),
+                    }
+                }
+                CoordinatorAction::Restart(request) => self.restart(*request),
+                CoordinatorAction::WaitForReplicas { id, since } => self.wait_for_replicas(id, since),
+                CoordinatorAction::RetryLater(request) => self.retry_later(*request),
+                CoordinatorAction::RespondToGet {
+                    responder,
+                    location,
+                    view,
+                    state,
+                    replicas,
+                    session,
+                    staleness,
+                } => {
+                    let replicas = responder.replica_names(&view, replicas);
+                    let response = match session {
+                        Some((read, clock)) => {
+                            self.build_session_response(*read, &location, &state, clock, replicas)
+                        }
+                        None => Ok(self.build_response(
+                            &location,
+                            &state,
+                            self.context.now_ms(),
+                            state.context(),
+                            replicas,
+                        )),
+                    };
+                    responder.respond_to_get(
+                        &self.outcomes,
+                        response.map(|response| Got { staleness, ..response }),
+                    );
+                }
+                CoordinatorAction::RespondToPut { responder, view, version, replicas } => {
+                    responder.respond_to_put(
+                        &self.outcomes,
+                        Ok(put::build_put_response(&view, version, replicas)),
+                    );
+                }
+                CoordinatorAction::Reject { responder, error } => responder.reject(&self.outcomes, error),
+                CoordinatorAction::ReadRepair { location, view, trace, state, stale } => {
+                    let deadline = Instant::now() + PEER_TIMEOUT;
+                    let kind = RequestKind::ReadRepair { state };
+                    self.begin(CoordinatedRequest { location, view, trace, deadline, kind }, &stale);
+                }
+                CoordinatorAction::CountReadRepair => self.read_repairs.increment(),
+                CoordinatorAction::StoreHints { location, state, missed } => {
+                    self.store_hints(&location, &state, &missed)
+                }
+            }
+        }
+    }
+
+    /// Begins a request anew, under the newest configuration.
+    fn restart(&self, CoordinatedRequest { location, deadline, kind, .. }: CoordinatedRequest<Responder>) {
+        match kind {
+            RequestKind::Get {
+                client: WaitingClient { responder: Some(responder), options, .. },
+                session,
+                ..
+            } => self.start_get(location, self.cluster.view(), options, deadline, session, responder),
+            RequestKind::Put {
+                client: WaitingClient { responder: Some(responder), options, .. },
+                state,
+                written,
+                ..
+            } => self.restart_put(location, state, written, options, deadline, responder),
+            RequestKind::Get { .. } | RequestKind::Put { .. } | RequestKind::ReadRepair { .. } => {}
+        }
+    }
+
+    /// Comes to terms with a replica that goes by other owners. Meanwhile the request goes on with the others.
+    fn catch_up(&self, tag: u64, replica: NodeId) {
+        let Some(this) = self.this.upgrade() else { return };
+        self.context.tasks.spawn(async move {
+            let (agree, view) = (this.cluster.catch_up(replica).await, this.cluster.view());
+            this.handle_event(|pending, context, actions| {
+                pending.handle_catch_up(tag, &view, agree, context, actions)
+            });
+        });
+    }
+
+    /// Asks replicas what they hold. This member is the first: those that hold the same need not send it.
+    fn send_read(
+        &self,
+        replica_request: &ReplicaRequest,
+        own: PerReplica<(u64, ReplicaTarget)>,
+        others: PerReplica<(u64, ReplicaTarget)>,
+    ) {
+        let &ReplicaRequest { ref location, ref view, trace, read_options: options, .. } = replica_request;
+        let mut known_hash = None;
+        for (tag, target) in own {
+            self.replica.trace_message(trace, target.replica, TraceEvent::RequestSent);
+            let result = self.read_local(view, location.group, &location.key, options, trace).and_then(
+                |(response, entry_hash)| {
+                    known_hash = entry_hash.filter(|_| target.hint_for.is_none());
+                    to_replica_response(response).map_err(|error| error.to_string())
+                },
+            );
+            self.replica.trace_message(trace, target.replica, TraceEvent::ResponseReceived);
+            self.record_response(tag, result);
+        }
+        if !others.is_empty() {
+            let (key, epoch_tag) = (location.key.clone(), view.epoch_tag(location.group));
+            let request = codec::encode(&PeerRequest::Read { key, epoch_tag, options, known_hash, trace });
+            others
+                .into_iter()
+                .for_each(|tagged_target| self.send_to_replica(replica_request, tagged_target, &request));
+        }
+    }
+
+    /// This member's answer to a read, and the element of the record if it is from a complete copy.
+    pub(crate) fn read_local(
+        &self,
+        view: &ClusterView,
+        group: TreeId,
+        key: &StoreKey,
+        options: ReadOptions,
+        trace: Option<u64>,
+    ) -> Result<(PeerResponse, Option<Element>), String> {
+        let result = if options.is_session_read {
+            self.replica
+                .read_with_clock(key, trace)
+                .map(|(state, entry_hash, clock)| (state, entry_hash, Some(clock)))
+        } else {
+            self.replica.read(key, trace).map(|(state, entry_hash)| (state, entry_hash, None))
+        };
+        let (state, entry_hash, clock) = result.map_err(|error| error.to_string())?;
+        // Asked afterwards: the read may have found the record damaged.
+        if !self.cluster.is_complete(view, group, options.is_strict)? {
+            return Ok((PeerResponse::Incomplete(state), None));
+        }
+        if options.requests_repair {
+            self.replica.request_repair(group);
+        }
+        Ok(match clock {
+            Some(clock) => (PeerResponse::StateWithClock(Some(state), clock), entry_hash),
+            None => (PeerResponse::State(state), entry_hash),
+        })
+    }
+
+    /// Hands a state to replicas.
+    fn send_write(
+        &self,
+        replica_request: &ReplicaRequest,
+        state: &Arc<KeyState>,
+        own: PerReplica<(u64, ReplicaTarget)>,
+        others: PerReplica<(u64, ReplicaTarget)>,
+    ) {
+        let &ReplicaRequest { ref location, trace, .. } = replica_request;
+        let (key, epoch_tag) = (&location.key, replica_request.view.epoch_tag(location.group));
+        let full_write = |hint_for| PeerRequest::Write {
+            key: key.clone(),
+            epoch_tag,
+            state: state.clone(),
+            hint_for,
+            trace,
+        };
+        // All owners are sent the same bytes.
+        let to_primaries = LazyCell::new(|| {
+            let supports_deltas = || {
+                others.iter().all(|(_, target)| {
+                    !replica_request.view.runs_version(target.replica, &["0.0.0", "0.1.0"])
+                })
+            };
+            codec::encode(&match replica_request
+                .new_dot
+                .and_then(|dot| state.delta(dot))
+                .filter(|_| supports_deltas())
+            {
+                Some(delta) => {
+                    PeerRequest::WriteDelta { key: key.clone(), epoch_tag, delta: Box::new(delta), trace }
+                }
+                None => full_write(None),
+            })
+        });
+        for &tagged_target @ (_, ReplicaTarget { hint_for, .. }) in &others {
+            match hint_for {
+                None => self.send_to_replica(replica_request, tagged_target, &to_primaries),
+                Some(_) => self.send_to_replica(
+                    replica_request,
+                    tagged_target,
+                    &codec::encode(&full_write(hint_for)),
+                ),
+            }
+        }
+        for (tag, target) in own {
+            let this = self.this.clone();
+            self.replica.write_with_callback(&location.key, state, target.hint_for, trace, move |stored| {
+                if let Some(this) = this.upgrade() {
+                    this.record_response(tag, stored.map(|()| ReplicaResponse::Stored));
+                }
+            });
+        }
+    }
+
+    fn send_to_replica(
+        &self,
+        replica_request: &ReplicaRequest,
+        (tag, target): (u64, ReplicaTarget),
+        request: &Bytes,
+    ) {
+        self.replica.trace_message(replica_request.trace, target.replica, TraceEvent::RequestSent);
+        match replica_request.view.address(target.replica) {
+            Some(address) => self.cluster.send_request(address, tag, replica_request.deadline, request),
+            None => self.record_response(tag, Err(format!("{} has never been met", target.replica))),
+        }
+    }
+
+    fn store_hints(&self, location: &KeyLocation, state: &Arc<KeyState>, missed: &[NodeId]) {
+        // A member that stops fails its own requests: nobody missed anything.
+        if !self.config.repair.hinted_handoff || self.context.stop.is_cancelled() {
+            return;
+        }
+        for &primary in missed {
+            self.replica.write_with_callback(&location.key, state, Some(primary), None, |stored| {
+                if let Err(reason) = stored {
+                    tracing::debug!(%reason, "no hint was kept; anti-entropy will repair");
+                }
+            });
+        }
+    }
+
+    /// Whom a request that needs `quorums` goes to, of those that are `is_eligible`. Where fallbacks may stand in, a member that this
+    /// one has tried in vain for a while is one that cannot be reached, whatever the others think of it.
+    fn preference_list(
+        &self,
+        view: &ClusterView,
+        group: TreeId,
+        sloppy: bool,
+        quorums: &[Option<Quorum>],
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Result<PreferenceList, Refusal> {
+        let unmet_quorum = |preference_list: &PreferenceList| {
+            quorums.iter().flatten().find(|quorum| preference_list.countable(quorum) < quorum.needed)
+        };
+        let connectable = || {
+            view.preference_list(group, quorums, sloppy, |node| {
+                is_eligible(node) && !self.cluster.is_connection_failing(view, node)
+            })
+        };
+        let connectable = sloppy.then(connectable).filter(|connectable| unmet_quorum(connectable).is_none());
+        let preference_list =
+            connectable.unwrap_or_else(|| view.preference_list(group, quorums, sloppy, &is_eligible));
+        if let Some(quorum) = unmet_quorum(&preference_list) {
+            let what = if sloppy { "replicas" } else { "primaries" };
+            return Err(quorum_unavailable(
+                preference_list.countable(quorum),
+                quorum.needed,
+                what,
+                view.members.len(),
+            ));
+        }
+        Ok(preference_list)
+    }
+
+    /// Whether fallbacks may stand in: they keep hints, so not where hinted handoff is switched off.
+    fn is_sloppy(&self, options: RequestOptions) -> bool {
+        !options.primaries && self.config.repair.hinted_handoff
+    }
+}
+
+impl ResponseHandler for Coordinator {
+    fn handle_response(&self, tag: u64, response: Result<PeerResponse, RpcError>) {
+        if paxos::is_paxos_tag(tag) {
+            return self.paxos.handle_response(tag, response.ok());
+        }
+        let Some((target, trace)) = self.pending.lock().awaited_target(tag) else { return };
+        let result = match response {
+            Ok(PeerResponse::EpochMismatch) => return self.catch_up(tag, target.replica),
+            Ok(PeerResponse::NeedFullState) => {
+                return self.handle_event(|pending, _, actions| pending.resend(tag, actions));
+            }
+            response => response.and_then(to_replica_response),
+        };
+        match &result {
+            Ok(_) => self.replica.trace_message(trace, target.replica, TraceEvent::ResponseReceived),
+            Err(RpcError::NoSpace(reason)) => self.cluster.record_full_peer(target.replica, reason),
+            Err(_) => {}
+        }
+        self.record_response(tag, result.map_err(|error| error.to_string()));
+    }
+}
+
+/// What a replica's answer means to the machine.
+fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcError> {
+    match response {
+        PeerResponse::State(state) => Ok(ReplicaResponse::State(state)),
+        PeerResponse::Same => Ok(ReplicaResponse::SameState),
+        PeerResponse::Incomplete(state) => Ok(ReplicaResponse::IncompleteState(state)),
+        PeerResponse::StateWithClock(state, clock) => Ok(ReplicaResponse::StateWithClock(state, clock)),
+        PeerResponse::Stored => Ok(ReplicaResponse::Stored),
+        other => Err(RpcError::from_response(other)),
+    }
+}
+
+/// Nothing was sent: too few of the key's replicas can be reached, in a cluster of so many `members`.
+fn quorum_unavailable(reachable: usize, needed: usize, what: &str, members: usize) -> Refusal {
+    let fewer = if reachable > 0 { ", and a lower consistency needs fewer" } else { "" };
+    let replicas = if needed == 1 { "replica" } else { "replicas" };
+    let advice = match members {
+        1 => "this member has met no other: start some with --seed and its address",
+        _ => "`chinwag members` shows who is down",
+    };
+    Refusal::unavailable(format!(
+        "{needed} {replicas} must answer and {reachable} of the key's {what} can be reached: {advice}{fewer}"
+    ))
+}
+
+/// Names of the members in `nodes`.
+fn names(view: &ClusterView, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
+    nodes.into_iter().map(|it| view.name(it)).collect()
+}
+
+/// The time a request may take, from now.
+fn deadline(timeout_ms: u32) -> Instant {
+    Instant::now() + Duration::from_millis(timeout_ms.into())
+}

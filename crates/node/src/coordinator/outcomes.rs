@@ -1,0 +1,117 @@
+//! Who waits for the outcome of a request, and how requests came out, counted.
+
+use chinwag_protocol::metrics::Histogram;
+use chinwag_protocol::wire::{Got, Refusal, RefusalCode, Response, Written};
+
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::PeerResponse;
+use crate::counters::Counter;
+use crate::reply::{ClientReply, ReplyHandle};
+use chinwag_membership::NodeId;
+
+/// By what was asked.
+#[derive(Debug, Default)]
+pub(crate) struct RequestOutcomes {
+    pub(crate) gets: OutcomeCounters,
+    pub(crate) puts: OutcomeCounters,
+    pub(crate) deletes: OutcomeCounters,
+    pub(crate) register_reads: OutcomeCounters,
+    pub(crate) register_changes: OutcomeCounters,
+    /// Gets that were answered after they had waited for what their session depends on.
+    pub(crate) waited: Counter,
+}
+
+/// Of one kind of request.
+#[derive(Debug, Default)]
+pub(crate) struct OutcomeCounters {
+    pub(crate) ok: Counter,
+    pub(crate) invalid: Counter,
+    pub(crate) unavailable: Counter,
+    pub(crate) unknown: Counter,
+    pub(crate) internal: Counter,
+    pub(crate) dependency_not_met: Counter,
+    pub(crate) dependency_lost: Counter,
+    /// However they came out.
+    pub(crate) durations: Histogram,
+}
+
+/// Who waits.
+#[derive(Debug)]
+pub(crate) enum Responder {
+    /// A client, for what a key holds; with evidence if it is an instrument.
+    Get { reply: ClientReply, include_metadata: bool },
+    /// A client, for a write.
+    Put { reply: ClientReply, is_delete: bool },
+    /// Another member, for a write that it has forwarded.
+    Peer { reply: ReplyHandle },
+}
+
+impl Responder {
+    /// The names of the replicas whose answers were merged, if the client wants evidence.
+    pub(super) fn replica_names(
+        &self,
+        view: &ClusterView,
+        replicas: impl IntoIterator<Item = NodeId>,
+    ) -> Option<Vec<String>> {
+        let wants_metadata = matches!(self, Self::Get { include_metadata: true, .. });
+        wants_metadata.then(|| super::names(view, replicas))
+    }
+
+    pub(super) fn is_disconnected(&self) -> bool {
+        match self {
+            Self::Get { reply, .. } | Self::Put { reply, .. } => reply.is_abandoned(),
+            Self::Peer { reply } => reply.is_abandoned(),
+        }
+    }
+
+    pub(super) fn respond_to_get(self, outcomes: &RequestOutcomes, respond_to_get: Result<Got, Refusal>) {
+        self.respond(outcomes, respond_to_get.map(Response::Got));
+    }
+
+    pub(super) fn respond_to_put(self, outcomes: &RequestOutcomes, respond_to_put: Result<Written, Refusal>) {
+        match self {
+            Self::Peer { reply } => {
+                reply.send(&PeerResponse::Coordinated(respond_to_put), PeerResponse::failed);
+            }
+            Self::Get { .. } | Self::Put { .. } => {
+                self.respond(outcomes, respond_to_put.map(Response::Written))
+            }
+        }
+    }
+
+    pub(super) fn reject(self, outcomes: &RequestOutcomes, error: Refusal) {
+        self.respond_to_put(outcomes, Err(error));
+    }
+
+    fn respond(self, outcomes: &RequestOutcomes, response: Result<Response, Refusal>) {
+        let (reply, outcome) = match self {
+            Self::Get { reply, .. } => (reply, &outcomes.gets),
+            Self::Put { reply, is_delete: false } => (reply, &outcomes.puts),
+            Self::Put { reply, is_delete: true } => (reply, &outcomes.deletes),
+            Self::Peer { reply } => return reply.close_for_protocol_error(),
+        };
+        outcome.respond(reply, response);
+    }
+}
+
+impl OutcomeCounters {
+    /// Answers a client, and counts it.
+    pub(super) fn respond(&self, reply: ClientReply, response: Result<Response, Refusal>) {
+        self.count(response.as_ref().err().map(|error| error.code));
+        self.durations.observe(reply.began.elapsed());
+        reply.send(response);
+    }
+
+    fn count(&self, error_code: Option<RefusalCode>) {
+        let outcome = match error_code {
+            None => &self.ok,
+            Some(RefusalCode::Invalid | RefusalCode::WrongKind) => &self.invalid,
+            Some(RefusalCode::Unavailable | RefusalCode::TokenTooLarge) => &self.unavailable,
+            Some(RefusalCode::Unknown) => &self.unknown,
+            Some(RefusalCode::Internal) => &self.internal,
+            Some(RefusalCode::DependencyNotMet) => &self.dependency_not_met,
+            Some(RefusalCode::DependencyLost) => &self.dependency_lost,
+        };
+        outcome.increment();
+    }
+}

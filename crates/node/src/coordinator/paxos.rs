@@ -1,0 +1,250 @@
+//! Carries asks and answers between this member's proposer and the acceptors of registers, its own among them. The rules are
+//! `chinwag_consensus::register`'s.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_consensus::register::{Acceptors, Ask, Ended, Operation, Proposer, Surroundings};
+use chinwag_membership::chain::Fence;
+use chinwag_protocol::codec;
+use chinwag_storage::{ReadError, RegisterKey, WriteError};
+use parking_lot::Mutex;
+use rand::RngExt;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::{PeerRequest, PeerResponse};
+use crate::cluster::{Cluster, PEER_TIMEOUT};
+use crate::context::NodeContext;
+use crate::counters::Counter;
+use crate::replica::Replica;
+
+/// A tag is this bit, the proposer's call, and in its last byte the acceptor's number.
+const PAXOS_TAG_BIT: u64 = 1 << 63;
+
+/// Whether a tag is of a request that was made here.
+pub(super) const fn is_paxos_tag(tag: u64) -> bool {
+    tag & PAXOS_TAG_BIT != 0
+}
+
+/// Who is told how an operation ended.
+struct Completion(Box<dyn FnOnce(Ended) + Send>);
+
+impl fmt::Debug for Completion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Then")
+    }
+}
+
+/// This member as proposer and acceptor.
+#[derive(Debug)]
+pub(crate) struct PaxosDriver {
+    /// How often it has asked the acceptors of a register.
+    pub(crate) rounds: Counter,
+    pub(super) context: Arc<NodeContext>,
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) replica: Arc<Replica>,
+    /// `None` once the member stops.
+    proposer: Mutex<Option<Proposer<RegisterKey, Completion>>>,
+    /// The proposer's time 0.
+    origin: Instant,
+    /// Its deadline is another.
+    deadline_changed: Notify,
+}
+
+/// One step of the proposer, under one view. What it wants done is done afterwards, without its lock.
+struct ProposerContext<'a> {
+    context: &'a NodeContext,
+    view: Arc<ClusterView>,
+    now: Duration,
+    requests: Vec<(RegisterKey, u64, Ask)>,
+    completions: Vec<(Completion, Ended)>,
+}
+
+impl Surroundings<RegisterKey, Completion> for ProposerContext<'_> {
+    fn now(&self) -> Duration {
+        self.now
+    }
+
+    fn jitter(&mut self, longest: Duration) -> Duration {
+        self.context.with_rng(|rng| longest.mul_f64(rng.random()))
+    }
+
+    fn acceptors(&self, key: &RegisterKey) -> Acceptors {
+        let placement = self.view.placement(key.tree());
+        let count = placement.readers().len().try_into().expect("a slot has 7 owners at most");
+        Acceptors { epoch: placement.changed(), count }
+    }
+
+    fn ask(&mut self, key: &RegisterKey, call: u64, request: Ask) {
+        self.requests.push((key.clone(), call, request));
+    }
+
+    fn end(&mut self, completion: Completion, result: Ended) {
+        self.completions.push((completion, result));
+    }
+}
+
+impl PaxosDriver {
+    /// With so many bytes of memory for ballots that were promised ahead.
+    pub(super) fn new(
+        context: Arc<NodeContext>,
+        cluster: Arc<Cluster>,
+        replica: Arc<Replica>,
+        memory: u64,
+    ) -> Self {
+        let proposer =
+            Proposer::new(cluster.me.0, replica.boot_id(), memory.try_into().unwrap_or(usize::MAX));
+        Self {
+            rounds: Counter::default(),
+            context,
+            cluster,
+            replica,
+            proposer: Mutex::new(Some(proposer)),
+            origin: Instant::now(),
+            deadline_changed: Notify::new(),
+        }
+    }
+
+    /// Tells the proposer the time until the member stops; then it drops all operations.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let expiring = async {
+            loop {
+                let Some(deadline) = self.proposer.lock().as_ref().and_then(Proposer::deadline) else {
+                    self.deadline_changed.notified().await;
+                    continue;
+                };
+                if timeout_at(self.origin + deadline, self.deadline_changed.notified()).await.is_err() {
+                    self.run_step(|proposer, step| proposer.expire(step));
+                }
+            }
+        };
+        self.context.run_until_cancelled(expiring).await;
+        drop(self.proposer.lock().take());
+    }
+
+    /// Begins an operation. `on_done` is called by `deadline`, unless the member stops.
+    pub(super) fn propose(
+        self: &Arc<Self>,
+        key: RegisterKey,
+        operation: Operation,
+        deadline: Instant,
+        on_done: impl FnOnce(Ended) + Send + 'static,
+    ) {
+        self.run_step(|proposer, step| {
+            proposer.submit(key, operation, deadline - self.origin, Completion(Box::new(on_done)), step)
+        });
+    }
+
+    /// Takes in an acceptor's response, or that there is none.
+    pub(super) fn handle_response(self: &Arc<Self>, tag: u64, response: Option<PeerResponse>) {
+        let (call, [from, ..]) = ((tag & !PAXOS_TAG_BIT) >> u8::BITS, tag.to_le_bytes());
+        let vote = match response {
+            // Another acceptor may have taken over the address.
+            Some(PeerResponse::Register { acceptor, response: vote }) if acceptor == from => Some(vote),
+            Some(PeerResponse::EpochMismatch) => {
+                self.catch_up(call, from);
+                None
+            }
+            Some(_) | None => None,
+        };
+        self.run_step(|proposer, step| proposer.heard(call, from, vote, step));
+    }
+
+    /// Comes to terms with an acceptor that goes by another configuration, for the rounds to come.
+    fn catch_up(&self, call: u64, acceptor: u8) {
+        let group =
+            self.proposer.lock().as_ref().and_then(|proposer| proposer.key_of(call)).map(RegisterKey::tree);
+        let cluster = self.cluster.clone();
+        if let Some(node) = group
+            .and_then(|group| cluster.view().placement(group).readers().get(usize::from(acceptor)).copied())
+        {
+            self.context.tasks.spawn(async move {
+                cluster.catch_up(node).await;
+            });
+        }
+    }
+
+    fn run_step(
+        self: &Arc<Self>,
+        apply: impl FnOnce(&mut Proposer<RegisterKey, Completion>, &mut ProposerContext<'_>),
+    ) {
+        let mut locked = self.proposer.lock();
+        let Some(proposer) = locked.as_mut() else { return };
+        let (view, now, deadline) = (self.cluster.view(), self.origin.elapsed(), proposer.deadline());
+        let mut step = ProposerContext {
+            context: &self.context,
+            view,
+            now,
+            requests: Vec::new(),
+            completions: Vec::new(),
+        };
+        apply(proposer, &mut step);
+        if proposer.deadline() != deadline {
+            self.deadline_changed.notify_one();
+        }
+        drop(locked);
+        step.completions.into_iter().for_each(|(completion, result)| completion.0(result));
+        for (key, call, request) in step.requests {
+            self.broadcast(&step.view, &key, call, &request, self.origin + now + PEER_TIMEOUT);
+        }
+    }
+
+    fn broadcast(
+        self: &Arc<Self>,
+        view: &ClusterView,
+        key: &RegisterKey,
+        call: u64,
+        request: &Ask,
+        deadline: Instant,
+    ) {
+        self.rounds.increment();
+        let epoch_tag = view.epoch_tag(key.tree());
+        let encoded =
+            codec::encode(&PeerRequest::Register { key: key.clone(), epoch_tag, request: request.clone() });
+        for (tag, &acceptor) in
+            (PAXOS_TAG_BIT | call << u8::BITS..).zip(view.placement(key.tree()).readers().iter())
+        {
+            if acceptor == self.cluster.me {
+                let this = self.clone();
+                self.handle_request(key, epoch_tag, request.clone(), move |response| {
+                    this.handle_response(tag, Some(response))
+                });
+            } else if let Some(address) = self.cluster.voting_address(view, acceptor) {
+                self.cluster.send_request(address, tag, deadline, &encoded);
+            } else {
+                self.handle_response(tag, None);
+            }
+        }
+    }
+
+    /// Answers a proposer as an acceptor: `on_response` is called once the response may leave.
+    pub(crate) fn handle_request(
+        &self,
+        key: &RegisterKey,
+        epoch_tag: Fence,
+        request: Ask,
+        on_response: impl FnOnce(PeerResponse) + Send + 'static,
+    ) {
+        let vote = || self.replica.registers.handle_request(key, request, self.context.now_ms());
+        match self.cluster.as_acceptor(key.tree(), epoch_tag, vote) {
+            Ok((acceptor, Ok((response, commit)))) => {
+                self.replica.on_durable(commit, move |durable| {
+                    on_response(durable.map_or_else(PeerResponse::Failed, |()| PeerResponse::Register {
+                        acceptor,
+                        response,
+                    }));
+                })
+            }
+            Ok((_, Err(error))) => {
+                if matches!(error, WriteError::Read(ReadError::Damaged { .. })) {
+                    self.cluster.notify_possible_corruption();
+                }
+                on_response(PeerResponse::Failed(error.to_string()));
+            }
+            Err(rejection) => on_response(rejection.into()),
+        }
+    }
+}

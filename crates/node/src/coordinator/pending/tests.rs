@@ -1,0 +1,385 @@
+//! Requests among five members, three of whom own the key. Nobody is asked: the tests answer for them.
+
+use std::time::Duration;
+
+use chinwag_protocol::wire::{Consistency, MemberState, RefusalCode};
+use chinwag_storage::{Actor, Causal, Content, Dot};
+use proptest::prelude::*;
+
+use super::*;
+use crate::cluster::view::PreferenceList;
+use crate::cluster::view::tests::{GROUP, view};
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+const OPTIONS: RequestOptions = RequestOptions {
+    consistency: Consistency::Quorum,
+    primaries: false,
+    timeout_ms: 1000,
+    trace: None,
+    staleness: false,
+};
+
+/// One request and what has come of it.
+struct Fixture {
+    pending: PendingRequests<()>,
+    members: Vec<NodeId>,
+    view: Arc<ClusterView>,
+    begun: Instant,
+    /// Who was asked, in order, and the tag of each.
+    contacted: Vec<(u64, ReplicaTarget)>,
+    actions: Vec<CoordinatorAction<()>>,
+}
+
+impl Fixture {
+    fn begin(kind: impl FnOnce(&ClusterView) -> RequestKind<()>) -> Self {
+        let (view, members) = view([MemberState::Alive; 5]);
+        let location = view.locate(None, &Bytes::from_static(b"key")).unwrap();
+        let (view, begun) = (Arc::new(view), Instant::now());
+        let request = CoordinatedRequest {
+            location,
+            view: view.clone(),
+            trace: None,
+            deadline: begun + TIMEOUT,
+            kind: kind(&view),
+        };
+        let mut fixture = Self {
+            pending: PendingRequests::default(),
+            view,
+            begun,
+            contacted: Vec::new(),
+            actions: Vec::new(),
+            members,
+        };
+        let primaries: Vec<_> =
+            fixture.members[..3].iter().map(|&replica| ReplicaTarget { replica, hint_for: None }).collect();
+        let mut actions = CoordinatorActions::new();
+        let first = fixture.pending.begin(request, &primaries, &mut actions).unwrap();
+        // A coordinator is not asked for what it does itself.
+        fixture.contacted.push((first, primaries[0]));
+        fixture.record_actions(actions);
+        fixture
+    }
+
+    fn get(needed: usize) -> Self {
+        let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
+        Self::begin(|_| RequestKind::Get {
+            client,
+            read_quorum: ReadQuorum::default(),
+            needed,
+            read_repair: true,
+            session: None,
+        })
+    }
+
+    fn put(needed: usize) -> Self {
+        let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
+        let written = WrittenVersion { dot: (1, 1), context: Bytes::new(), session: Bytes::new() };
+        Self::begin(|view| {
+            let write_quorum =
+                WriteQuorum::new(view.placement(GROUP).write_quorums(needed), &PreferenceList::default());
+            RequestKind::Put {
+                client,
+                write_quorum,
+                state: state(1),
+                local_replica: view.primaries(GROUP).next(),
+                written,
+            }
+        })
+    }
+
+    fn record_actions(&mut self, actions: CoordinatorActions<()>) {
+        for action in actions {
+            if let CoordinatorAction::Send(ReplicaRequest { targets, .. }) = &action {
+                let known = self.contacted.clone();
+                self.contacted.extend(targets.iter().filter(|it| !known.contains(it)));
+            }
+            self.actions.push(action);
+        }
+    }
+
+    fn handle_event(
+        &mut self,
+        apply: impl FnOnce(&mut PendingRequests<()>, &CoordinatorContext<'_>, &mut CoordinatorActions<()>),
+    ) {
+        let context = CoordinatorContext {
+            max_timestamp: &|_| None,
+            accepts_writes: &|_| true,
+            now: &Instant::now,
+            cluster_time_ms: &|| 40,
+        };
+        let mut actions = CoordinatorActions::new();
+        apply(&mut self.pending, &context, &mut actions);
+        self.record_actions(actions);
+    }
+
+    /// The answer of the one that was asked at this place of the order.
+    fn respond(&mut self, index: usize, response: Result<ReplicaResponse, &str>) {
+        let tag = self.contacted[index].0;
+        self.handle_event(|pending, context, actions| {
+            pending.record_response(tag, response.map_err(str::to_owned), context, actions);
+        });
+    }
+
+    fn expire(&mut self) {
+        let end = self.begun + TIMEOUT;
+        assert_eq!(self.pending.next_deadline(), Some(end));
+        self.handle_event(|pending, context, actions| pending.expire(end, context, actions));
+        assert_eq!(self.pending.next_deadline(), None, "nothing is left");
+    }
+
+    /// What came since the last look, without who was asked.
+    fn take_actions(&mut self) -> Vec<CoordinatorAction<()>> {
+        self.actions
+            .extract_if(.., |_| true)
+            .filter(|action| !matches!(action, CoordinatorAction::Send(_)))
+            .collect()
+    }
+}
+
+/// A key with one version.
+fn state(seq: u64) -> Arc<KeyState> {
+    let mut state = KeyState::default();
+    state.put(&Causal::default(), Dot { actor: Actor(7), seq }, Content::Value("a".into()), 0);
+    Arc::new(state)
+}
+
+fn rejection(actions: &[CoordinatorAction<()>]) -> (RefusalCode, &str) {
+    let [CoordinatorAction::Reject { error, .. }] = actions else { panic!("{actions:?}") };
+    (error.code, &error.message)
+}
+
+#[test]
+fn get_responds_at_quorum_and_read_repairs_after_all_responses() {
+    let mut get = Fixture::get(2);
+    get.respond(0, Ok(ReplicaResponse::State(state(1))));
+    assert!(get.take_actions().is_empty());
+    get.respond(2, Ok(ReplicaResponse::SameState));
+    let responded = [get.members[0], get.members[2]];
+    let actions = get.take_actions();
+    let [CoordinatorAction::RespondToGet { state: known, replicas, .. }] = &actions[..] else {
+        panic!("{actions:?}")
+    };
+    assert_eq!((known, &replicas[..]), (&state(1), &responded[..]));
+    get.respond(1, Ok(ReplicaResponse::State(Arc::default())));
+    let actions = get.take_actions();
+    let [CoordinatorAction::ReadRepair { state: repaired, stale, .. }] = &actions[..] else {
+        panic!("{actions:?}")
+    };
+    assert_eq!((repaired, stale), (&state(1), &vec![get.contacted[1].1]));
+    assert_eq!(get.pending.next_deadline(), None, "nothing is left");
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_responses_determine_staleness_without_changing_the_result() {
+    let holds = |seq| Ok(ReplicaResponse::State(state(seq)));
+    let stale = Staleness::Stale { versions: 1, age_ms: 30 };
+    for (late, verdict) in [
+        ([Ok(ReplicaResponse::SameState), holds(1)], Staleness::Fresh),
+        ([holds(2), Err("gone")], Staleness::Unverified),
+        ([holds(3), Err("gone")], stale),
+    ] {
+        let client = WaitingClient {
+            responder: Some(()),
+            options: RequestOptions { staleness: true, ..OPTIONS },
+            allow_fallbacks: true,
+        };
+        let mut get = Fixture::begin(|_| RequestKind::Get {
+            client,
+            read_quorum: ReadQuorum::default(),
+            needed: 1,
+            read_repair: false,
+            session: None,
+        });
+        get.respond(0, holds(2));
+        tokio::time::advance(Duration::from_millis(10)).await;
+        (1..).zip(late).for_each(|(index, response)| get.respond(index, response));
+        let actions = get.take_actions();
+        let [CoordinatorAction::RespondToGet { state: known, staleness, .. }] = &actions[..] else {
+            panic!("{actions:?}")
+        };
+        assert_eq!((known, *staleness), (&state(2), Some(verdict)));
+        let counted = get.pending.staleness.reads()[0].verdicts;
+        assert_eq!((counted.reads(), counted.stale), (1, u64::from(verdict == stale)));
+    }
+}
+
+#[test]
+fn put_is_acknowledged_only_once_durable_at_the_coordinator() {
+    let mut put = Fixture::put(2);
+    put.respond(1, Ok(ReplicaResponse::Stored));
+    put.respond(2, Ok(ReplicaResponse::Stored));
+    assert!(put.take_actions().is_empty());
+    put.respond(0, Ok(ReplicaResponse::Stored));
+    assert!(
+        matches!(&put.take_actions()[..], [CoordinatorAction::RespondToPut { replicas, .. }] if replicas.len() == 3)
+    );
+    assert_eq!(put.pending.next_deadline(), None, "nothing is left");
+}
+
+#[test]
+fn put_that_coordinator_cannot_store_fails_without_hints() {
+    let mut put = Fixture::put(1);
+    put.respond(0, Err("the disk is gone"));
+    assert_eq!(rejection(&put.take_actions()), (RefusalCode::Internal, "the disk is gone"));
+    put.respond(1, Ok(ReplicaResponse::Stored));
+    put.respond(2, Err("no"));
+    assert!(put.take_actions().is_empty());
+}
+
+#[test]
+fn hint_is_stored_once_a_replica_times_out() {
+    let mut put = Fixture::put(2);
+    put.respond(0, Ok(ReplicaResponse::Stored));
+    put.respond(1, Ok(ReplicaResponse::Stored));
+    assert!(matches!(&put.take_actions()[..], [CoordinatorAction::RespondToPut { .. }]));
+    put.expire();
+    let late = put.members[2];
+    assert!(
+        matches!(&put.take_actions()[..], [CoordinatorAction::StoreHints { missed, .. }] if *missed == [late])
+    );
+}
+
+#[test]
+fn fallbacks_are_tried_once_before_the_write_quorum_fails() {
+    let mut put = Fixture::put(3);
+    put.respond(0, Ok(ReplicaResponse::Stored));
+    put.respond(1, Err("no"));
+    assert_eq!(put.contacted.len(), 3, "the last one may still do");
+    put.respond(2, Err("no"));
+    let fallbacks: Vec<_> =
+        put.contacted[3..].iter().map(|(_, target)| (target.replica, target.hint_for)).collect();
+    let members = put.members.clone();
+    let node = |index: usize| members[index];
+    assert_eq!(fallbacks, [(node(3), Some(node(1))), (node(4), Some(node(2)))]);
+    put.respond(3, Ok(ReplicaResponse::Stored));
+    assert!(put.take_actions().is_empty());
+    put.respond(4, Err("no"));
+    let actions = put.take_actions();
+    let missed = vec![node(2)];
+    let [CoordinatorAction::Reject { error, .. }, CoordinatorAction::StoreHints { missed: hinted, .. }] =
+        &actions[..]
+    else {
+        panic!("{actions:?}")
+    };
+    assert_eq!((error.code, hinted), (RefusalCode::Unknown, &missed));
+    assert!(error.message.starts_with("2 of 3 replicas stored it in time"), "{}", error.message);
+}
+
+#[test]
+fn fallbacks_alone_cannot_report_a_key_as_missing() {
+    let mut get = Fixture::get(1);
+    (0..3).for_each(|primary| get.respond(primary, Err("no")));
+    get.respond(3, Ok(ReplicaResponse::State(Arc::default())));
+    assert_eq!(rejection(&get.take_actions()).0, RefusalCode::Unavailable);
+    assert_eq!(get.pending.next_deadline(), None, "nothing is left");
+}
+
+#[test]
+fn incomplete_replica_counts_only_as_a_last_resort() {
+    let mut get = Fixture::get(1);
+    get.respond(0, Ok(ReplicaResponse::IncompleteState(state(1))));
+    get.respond(1, Err("no"));
+    assert!(get.take_actions().is_empty());
+    get.respond(2, Err("no"));
+    assert!(
+        matches!(&get.take_actions()[..], [CoordinatorAction::RespondToGet { state: known, .. }] if *known == state(1))
+    );
+}
+
+#[test]
+fn epoch_mismatch_resends_to_outdated_replica_and_restarts_outdated_request() {
+    let mut put = Fixture::put(2);
+    let (behind, view) = (put.contacted[1], put.view.clone());
+    put.actions.clear();
+    put.handle_event(|pending, context, actions| {
+        pending.handle_catch_up(behind.0, &view, true, context, actions)
+    });
+    assert!(
+        matches!(&put.actions[..], [CoordinatorAction::Send(request)] if request.targets[..] == [behind])
+    );
+    let newer = view.with_configuration(Arc::new(view.configuration.recovered(put.members[0], 1, 1)));
+    put.handle_event(|pending, context, actions| {
+        pending.handle_catch_up(behind.0, &newer, true, context, actions)
+    });
+    assert!(matches!(&put.take_actions()[..], [CoordinatorAction::Restart(_)]));
+    assert_eq!(put.pending.next_deadline(), None, "nothing is left");
+}
+
+#[test]
+fn duplicate_and_unknown_responses_are_ignored() {
+    let mut get = Fixture::get(2);
+    get.respond(0, Ok(ReplicaResponse::State(state(1))));
+    get.respond(0, Ok(ReplicaResponse::State(state(1))));
+    assert_eq!(get.pending.awaited_target(get.contacted[0].0), None);
+    for tag in [0, get.contacted[0].0 + 7, get.contacted[0].0 << 1, u64::MAX] {
+        assert_eq!(get.pending.awaited_target(tag), None);
+        get.handle_event(|pending, context, actions| {
+            pending.record_response(tag, Ok(ReplicaResponse::Stored), context, actions)
+        });
+    }
+    assert!(get.take_actions().is_empty());
+    get.expire();
+    let actions = get.take_actions();
+    assert!(rejection(&actions).1.starts_with("1 of 2 replicas answered in time"), "{actions:?}");
+}
+
+#[test]
+fn no_request_starts_after_close() {
+    let mut get = Fixture::get(1);
+    get.pending.close();
+    get.respond(0, Ok(ReplicaResponse::State(state(1))));
+    assert!(get.take_actions().is_empty());
+    let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: false };
+    let kind = RequestKind::Get {
+        client,
+        read_quorum: ReadQuorum::default(),
+        needed: 1,
+        read_repair: false,
+        session: None,
+    };
+    let location = get.view.locate(None, &Bytes::from_static(b"key")).unwrap();
+    let request =
+        CoordinatedRequest { location, view: get.view.clone(), trace: None, deadline: get.begun, kind };
+    assert_eq!(get.pending.begin(request, &[], &mut CoordinatorActions::new()), None);
+}
+
+/// What each that may be asked does, in which order; who is not named never answers.
+fn response_sequences() -> impl Strategy<Value = Vec<(usize, bool)>> {
+    proptest::collection::vec((0..5_usize, any::<bool>()), 0..12)
+}
+
+proptest! {
+    #[test]
+    fn every_client_gets_exactly_one_truthful_response(
+        is_put in any::<bool>(), needed in 1..=3_usize, answers in response_sequences(),
+    ) {
+        let mut fixture = if is_put { Fixture::put(needed) } else { Fixture::get(needed) };
+        let mut done = BTreeSet::new();
+        for (index, is_done) in answers {
+            let Some(&(tag, target)) = fixture.contacted.get(index) else { continue };
+            if is_done && fixture.pending.awaited_target(tag).is_some() {
+                done.insert(target.replica);
+            }
+            let response = if is_put { ReplicaResponse::Stored } else { ReplicaResponse::State(state(1)) };
+            fixture.respond(index, if is_done { Ok(response) } else { Err("no") });
+        }
+        if fixture.pending.next_deadline().is_some() {
+            fixture.expire();
+        }
+        let mut client_responses = 0;
+        for action in fixture.take_actions() {
+            match action {
+                CoordinatorAction::RespondToGet { replicas, .. } | CoordinatorAction::RespondToPut { replicas, .. } => {
+                    client_responses += 1;
+                    prop_assert!(replicas.len() >= needed);
+                    prop_assert!(replicas.iter().all(|it| done.contains(it)));
+                    prop_assert!(!is_put || replicas.contains(&fixture.members[0]));
+                }
+                CoordinatorAction::Reject { .. } => client_responses += 1,
+                CoordinatorAction::StoreHints { missed, .. } => prop_assert!(!missed.iter().any(|it| done.contains(it))),
+                _ => {}
+            }
+        }
+        prop_assert_eq!(client_responses, 1);
+    }
+}

@@ -1,0 +1,350 @@
+//! A put or delete: the coordinator is a replica of the key, gives the version its dot, and sends the whole state to
+//! the other owners. An owner that cannot be reached gets a hint.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_membership::NodeId;
+use chinwag_protocol::wire::{Refusal, RefusalCode, RequestOptions, Written};
+use chinwag_storage::{Causal, KeyState};
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::Instrument;
+
+use super::outcomes::Responder;
+use super::pending::{CoordinatedRequest, ReplicaResponse, RequestKind, WaitingClient, WrittenVersion};
+use super::quorum::WriteQuorum;
+use super::session_tokens::check_token_size;
+use super::{Coordinator, deadline, names, quorum_unavailable};
+use crate::buckets::Kind;
+use crate::cluster::RpcError;
+use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
+use crate::cluster::wire::ForwardedPut;
+use crate::key_location::KeyLocation;
+use crate::tracer::TraceEvent;
+
+/// How long a put waits for its owner to hear the time, before another is asked.
+const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a client waits to hear that its key has too many siblings. It is likely to try again at once, and for ever.
+const SIBLING_ERROR_DELAY: Duration = Duration::from_millis(200);
+/// The most that one write adds to a token: an actor, a tree, a run and a stamp, to each of its two floors.
+const TOKEN_GROWTH_MAX: usize = 128;
+const CLUSTER_TIME_UNKNOWN: &str = "this member has just started and has not yet heard from the others what time it is, by which the last \
+                       writer wins: try again, or another member";
+
+impl Coordinator {
+    /// Runs a put: coordinates it if this member is a replica of the key, forwards it to one otherwise.
+    pub(crate) fn put(&self, mut put: ForwardedPut, responder: Responder) {
+        let view = self.cluster.view();
+        let (location, context) = match self.validate_put(&view, &put) {
+            Ok(checked) => checked,
+            Err(error) => return responder.reject(&self.outcomes, error),
+        };
+        let me = self.cluster.me;
+        let is_primary = view.is_primary(location.group, me);
+        if !is_primary {
+            self.non_primary_requests.increment();
+        }
+        // An owner without room for the version, or without a stamp for it, lets another give it.
+        let is_primary = is_primary && self.cluster.accepts_writes(me);
+        if is_primary && self.knows_time(&location) {
+            return self.coordinate(view, location, &context, put, responder);
+        }
+        let Some(this) = self.this.upgrade() else { return };
+        let putting = async move {
+            let time = if is_primary { this.await_time(&location).await } else { Ok(()) };
+            match time {
+                Ok(()) if is_primary => {
+                    this.coordinate(this.cluster.view(), location, &context, put, responder)
+                }
+                time => match this.forward(&location, &mut put, time.err()).await {
+                    Some(Err(error)) => this.reject_validated(responder, error, put.options),
+                    Some(outcome) => responder.respond_to_put(&this.outcomes, outcome),
+                    None => this.put(put, responder),
+                },
+            }
+        };
+        self.context.tasks.spawn(putting.in_current_span());
+    }
+
+    /// Runs a put that another member has forwarded: it is coordinated here or refused, never forwarded again.
+    pub(crate) fn put_forwarded(&self, put: ForwardedPut, responder: Responder) {
+        let view = self.cluster.view();
+        let (location, context) = match self.validate_put(&view, &put) {
+            Ok(checked) => checked,
+            Err(error) => return responder.reject(&self.outcomes, error),
+        };
+        if self.knows_time(&location) {
+            return self.coordinate(view, location, &context, put, responder);
+        }
+        let Some(this) = self.this.upgrade() else { return };
+        let putting = async move {
+            match this.await_time(&location).await {
+                Ok(()) => this.coordinate(this.cluster.view(), location, &context, put, responder),
+                Err(error) => responder.reject(&this.outcomes, error),
+            }
+        };
+        self.context.tasks.spawn(putting.in_current_span());
+    }
+
+    /// Refuses a bad put before anything is sent; finds its key's place and opens its context.
+    fn validate_put(&self, view: &ClusterView, put: &ForwardedPut) -> Result<(KeyLocation, Causal), Refusal> {
+        let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
+        location.required_replicas(put.options.consistency)?;
+        location.check_value(put.value.as_ref(), self.config.limits.value_bytes)?;
+        let context = match &put.context {
+            Some(_) if location.bucket.kind == Kind::Lww => {
+                return Err(Refusal::wrong_kind(format!(
+                    "the last writer wins in the bucket {}, whatever it has seen: give no context",
+                    location.bucket.name
+                )));
+            }
+            Some(sealed) => {
+                let opened = self.context_key.open(sealed, &location.key);
+                opened.map_err(|error| Refusal::invalid(error.to_string()))?
+            }
+            None if put.value.is_none() && location.bucket.kind == Kind::Siblings => {
+                return Err(Refusal::wrong_kind(
+                    "a delete needs the context of what it deletes: get the key first",
+                ));
+            }
+            None => Causal::default(),
+        };
+        Ok((location, context))
+    }
+
+    /// Refuses a put that has passed its [check](Self::validate_put). One that is invalid all the same is held for [`SIBLING_ERROR_DELAY`].
+    fn reject_validated(&self, mut responder: Responder, error: Refusal, options: RequestOptions) {
+        let (Responder::Put { reply, .. }, RefusalCode::Invalid, Some(this)) =
+            (&mut responder, error.code, self.this.upgrade())
+        else {
+            return responder.reject(&self.outcomes, error);
+        };
+        if !reply.release_memory() {
+            return responder.reject(&self.outcomes, error);
+        }
+        let pause = SIBLING_ERROR_DELAY.min(Duration::from_millis(options.timeout_ms.into()) / 4);
+        self.context.tasks.spawn(async move {
+            this.context.run_until_cancelled(sleep(pause)).await;
+            responder.reject(&this.outcomes, error);
+        });
+    }
+
+    /// Sends the put to the first owner that can be connected to, and then to no other unless that one has done nothing. If
+    /// none takes it the last refusal stands, at first that of this member. `None` if it is to begin anew, in the time it has left:
+    /// this member has just learned of other owners.
+    async fn forward(
+        &self,
+        location: &KeyLocation,
+        put: &mut ForwardedPut,
+        mut last_error: Option<Refusal>,
+    ) -> Option<Result<Written, Refusal>> {
+        let (cluster, deadline) = (&self.cluster, deadline(put.options.timeout_ms));
+        let remaining_ms = || {
+            u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX)
+        };
+        let view = cluster.view();
+        for primary in cluster.primaries_by_responsiveness(&view, location.group) {
+            let is_candidate = primary != cluster.me && cluster.accepts_writes(primary);
+            if !is_candidate || !cluster.wait_for_connection(primary, deadline).await {
+                continue;
+            }
+            put.options.timeout_ms = remaining_ms().max(1);
+            match timeout_at(
+                deadline,
+                cluster.forward_put(primary, view.epoch_tag(location.group), put.clone()),
+            )
+            .await
+            {
+                Ok(Ok(Err(error))) if error.code == RefusalCode::Unavailable => last_error = Some(error),
+                Ok(Ok(outcome)) => return Some(outcome),
+                Ok(Err(RpcError::EpochMismatch))
+                    if cluster.view().epoch_tag(location.group) != view.epoch_tag(location.group) =>
+                {
+                    put.options.timeout_ms = remaining_ms().max(1);
+                    return None;
+                }
+                Ok(Err(RpcError::NoSpace(_) | RpcError::EpochMismatch)) => {}
+                Ok(Err(error)) if error.is_not_sent() => tracing::debug!(%error, "trying the next owner"),
+                Ok(Err(error)) => return Some(Err(Refusal::unknown(error.to_string()))),
+                Err(_elapsed) => {
+                    return Some(Err(Refusal::unknown(format!(
+                        "{} did not answer in time",
+                        view.name(primary)
+                    ))));
+                }
+            }
+        }
+        Some(Err(last_error.unwrap_or_else(|| {
+            self.with_rejection_reasons(
+                &view,
+                location,
+                quorum_unavailable(0, 1, "owners", view.members.len()),
+            )
+        })))
+    }
+
+    /// The refusal of a put, with what the owners that take no writes say of it.
+    fn with_rejection_reasons(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+        mut error: Refusal,
+    ) -> Refusal {
+        for primary in view.primaries(location.group) {
+            if let Some(reason) = self.cluster.write_rejection_reason(primary) {
+                error.message.push_str(&format!("; {} takes no writes: {reason}", view.name(primary)));
+            }
+        }
+        error
+    }
+
+    /// Whether this member can say when something is written, if that decides which version stays.
+    fn knows_time(&self, location: &KeyLocation) -> bool {
+        location.bucket.kind != Kind::Lww || self.context.cluster_time.is_ready()
+    }
+
+    /// Waits until it can.
+    async fn await_time(&self, location: &KeyLocation) -> Result<(), Refusal> {
+        let deadline = Instant::now() + CLUSTER_TIME_TIMEOUT;
+        if self.knows_time(location) || self.context.cluster_time.wait_until_ready(deadline).await {
+            return Ok(());
+        }
+        Err(Refusal::unavailable(CLUSTER_TIME_UNKNOWN))
+    }
+
+    /// What a write needs under `view`, and whom it goes to.
+    fn plan_write(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+        options: RequestOptions,
+    ) -> Result<(WriteQuorum, PerReplica<ReplicaTarget>), Refusal> {
+        let quorums =
+            view.placement(location.group).write_quorums(location.required_replicas(options.consistency)?);
+        let preference_list =
+            self.preference_list(view, location.group, self.is_sloppy(options), &quorums, |node| {
+                self.cluster.accepts_writes(node)
+            });
+        let mut preference_list =
+            preference_list.map_err(|error| self.with_rejection_reasons(view, location, error))?;
+        let write_quorum = WriteQuorum::new(quorums, &preference_list);
+        preference_list.primaries.extend(preference_list.fallbacks);
+        Ok((write_quorum, preference_list.primaries))
+    }
+
+    /// Hands a version that has its dot to the key's owners as they are now, and counts anew.
+    pub(super) fn restart_put(
+        &self,
+        location: KeyLocation,
+        state: Arc<KeyState>,
+        written: WrittenVersion,
+        options: RequestOptions,
+        deadline: Instant,
+        responder: Responder,
+    ) {
+        let view = self.cluster.view();
+        match self.plan_write(&view, &location, options) {
+            Ok((write_quorum, targets)) => {
+                let client = WaitingClient {
+                    responder: Some(responder),
+                    options,
+                    allow_fallbacks: self.is_sloppy(options),
+                };
+                let kind = RequestKind::Put { client, write_quorum, state, local_replica: None, written };
+                self.begin(
+                    CoordinatedRequest { location, view, trace: options.trace, deadline, kind },
+                    &targets,
+                );
+            }
+            Err(error) => responder.reject(&self.outcomes, Refusal::unknown(error.message)),
+        }
+    }
+
+    /// Gives a put its version; with it what its session carries from now on.
+    fn write_local(
+        &self,
+        location: &KeyLocation,
+        context: &Causal,
+        put: ForwardedPut,
+    ) -> Result<(chinwag_storage::Written, Bytes), Refusal> {
+        let Some(token) = &put.session else {
+            return Ok((self.replica.put(location, context, put.value, Bytes::new())?, Bytes::new()));
+        };
+        let mut session = self.session_tokens.open(token)?;
+        // Once it is written it is too late to refuse.
+        check_token_size(self.session_tokens.seal(&mut session).len() + TOKEN_GROWTH_MAX)?;
+        if let Some(timestamp) = session.state.stamp() {
+            self.replica.observe_timestamp(timestamp);
+        }
+        let dependencies = match location.bucket.kind {
+            Kind::Lww => session.lww_dependencies(location.group),
+            Kind::Siblings | Kind::Register => session.dependencies(),
+        };
+        let written = self.replica.put(location, context, put.value, dependencies)?;
+        for version in written.state.siblings().iter().filter(|sibling| sibling.dot == written.dot) {
+            session.record_write(location.group, version, self.replica.max_timestamp());
+        }
+        Ok((written, self.session_tokens.seal(&mut session)))
+    }
+
+    /// Writes a version here and hands it to the other replicas.
+    fn coordinate(
+        &self,
+        view: Arc<ClusterView>,
+        location: KeyLocation,
+        context: &Causal,
+        put: ForwardedPut,
+        responder: Responder,
+    ) {
+        let (me, options) = (self.cluster.me, put.options);
+        let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
+            // It may have waited for the time since it was found to be an owner.
+            if !view.is_primary(location.group, me) {
+                return Err(Refusal::unavailable("the key has just got other owners: try again"));
+            }
+            self.replica.trace_message(options.trace, me, TraceEvent::RequestSent);
+            Ok((write_quorum, targets, self.write_local(&location, context, put)?))
+        });
+        let (write_quorum, mut targets, (written, session)) = match started {
+            Ok(started) => started,
+            Err(error) => return self.reject_validated(responder, error, options),
+        };
+        self.replica.trace_message(options.trace, me, TraceEvent::Served);
+        let context = self.seal_context(&location, &written.context);
+        let version = WrittenVersion { dot: (written.dot.actor.0, written.dot.seq), context, session };
+        let client =
+            WaitingClient { responder: Some(responder), options, allow_fallbacks: self.is_sloppy(options) };
+        let kind = RequestKind::Put {
+            client,
+            write_quorum,
+            state: written.state,
+            local_replica: Some(me),
+            written: version,
+        };
+        targets.retain(|target| target.replica != me);
+        targets.insert(0, ReplicaTarget { replica: me, hint_for: None });
+        let deadline = deadline(options.timeout_ms);
+        let trace = options.trace;
+        // The version is on its way to the others while this replica makes it durable.
+        let Some(tag) = self.begin(CoordinatedRequest { location, view, trace, deadline, kind }, &targets)
+        else {
+            return;
+        };
+        let this = self.this.clone();
+        self.replica.on_durable(written.commit, move |durable| {
+            let Some(this) = this.upgrade() else { return };
+            this.replica.trace_message(trace, me, TraceEvent::ResponseReceived);
+            this.record_response(tag, durable.map(|()| ReplicaResponse::Stored));
+        });
+    }
+}
+
+/// What the client of a put is told.
+pub(super) fn build_put_response(
+    view: &ClusterView,
+    WrittenVersion { dot, context, session }: WrittenVersion,
+    replicas: PerReplica<NodeId>,
+) -> Written {
+    Written { context, dot, replicas: names(view, replicas), session }
+}

@@ -1,0 +1,351 @@
+//! Which answers of replicas count, and who missed a write or lags behind. Refuses to ask anybody: it is told the answers,
+//! in whatever order they come.
+
+use std::sync::Arc;
+
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::Quorum;
+use chinwag_merkle::TreeId;
+use chinwag_protocol::staleness::Staleness;
+use chinwag_storage::{Causal, KeyState, Stamp};
+
+use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
+
+/// One replica's answer to a read or write.
+#[derive(Debug)]
+pub(super) struct ReplicaResult<T> {
+    pub(super) target: ReplicaTarget,
+    pub(super) result: Result<T, String>,
+}
+
+/// Who has a write.
+#[derive(Debug, Default)]
+pub(super) struct WriteQuorum {
+    /// Owners that have it.
+    primaries: PerReplica<ReplicaTarget>,
+    /// Fallbacks that keep it as a hint.
+    fallbacks: Vec<ReplicaTarget>,
+    /// What it needs of the owners, and of the former ones while they change; each with how many stand-ins count.
+    quorums: [Option<(Quorum, usize)>; 2],
+    /// Owners known not to have it, nor anybody in their place.
+    pub(super) missed: Vec<NodeId>,
+    /// Why, as they said themselves.
+    pub(super) reasons: Vec<String>,
+}
+
+impl WriteQuorum {
+    /// Of a write to `preference_list`. So many stand-ins count as owners are too few.
+    pub(super) fn new(quorums: [Option<Quorum>; 2], preference_list: &PreferenceList) -> Self {
+        let with_fallbacks = |quorum| {
+            let counted = preference_list.countable_fallbacks(&quorum);
+            (quorum, counted)
+        };
+        Self {
+            quorums: quorums.map(|it| it.map(with_fallbacks)),
+            missed: preference_list.uncovered.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Lets stand-ins count for the owners that turned out not to store it.
+    pub(super) fn allow_fallbacks(&mut self) {
+        for (quorum, allowed_fallbacks) in self.quorums.iter_mut().flatten() {
+            *allowed_fallbacks = quorum.needed.saturating_sub(count_in_quorum(&self.primaries, quorum));
+        }
+    }
+
+    /// Everyone who has it.
+    pub(super) fn acknowledged(&self) -> impl Iterator<Item = NodeId> {
+        self.primaries.iter().chain(&self.fallbacks).map(|it| it.replica)
+    }
+
+    /// Takes an answer in.
+    pub(super) fn record(&mut self, ReplicaResult { target, result }: ReplicaResult<()>) {
+        match (result, target.hint_for) {
+            (Ok(()), None) => self.primaries.push(target),
+            (Ok(()), Some(primary)) => {
+                self.fallbacks.push(target);
+                self.missed.retain(|&node| node != primary);
+            }
+            (Err(reason), hint_for) => {
+                tracing::debug!(%reason, "a replica missed a write");
+                let primary = hint_for.unwrap_or(target.replica);
+                if !self.missed.contains(&primary) {
+                    self.missed.push(primary);
+                }
+                self.reasons.push(reason);
+            }
+        }
+    }
+
+    /// Of a quorum that is not reached, how many answers count and how many must; `None` once all are.
+    pub(super) fn shortfall(&self) -> Option<(usize, usize)> {
+        let count = |(quorum, allowed_fallbacks): &(Quorum, usize)| {
+            (
+                count_in_quorum(&self.primaries, quorum)
+                    + count_in_quorum(&self.fallbacks, quorum).min(*allowed_fallbacks),
+                quorum.needed,
+            )
+        };
+        self.quorums.iter().flatten().map(count).find(|(counted, needed)| counted < needed)
+    }
+}
+
+/// What replicas hold of a key.
+#[derive(Debug, Default)]
+pub(super) struct ReadQuorum {
+    /// What those have seen the end of that hold nothing: for the client alone.
+    superseded: Option<Arc<KeyState>>,
+    responses: PerReplica<(ReplicaTarget, Arc<KeyState>)>,
+    /// Owners that are being filled: what they lack may be there all the same.
+    incomplete: Vec<(NodeId, Arc<KeyState>)>,
+    pub(super) failed: Vec<(NodeId, String)>,
+    /// What those that answered a session have seen of the key's tree, together.
+    pub(super) clock: Causal,
+    /// Whether enough have answered, and the session needs more.
+    pub(super) is_behind: bool,
+    /// What the client was told.
+    pub(super) returned: Option<Arc<KeyState>>,
+}
+
+impl ReadQuorum {
+    /// What those know together that hold anything: what the others may be given. `max_timestamp` is the last stamp that can have been
+    /// given by now.
+    pub(super) fn merged(&self, max_timestamp: Option<Stamp>) -> Arc<KeyState> {
+        let mut states =
+            self.responses.iter().map(|(_, state)| state).filter(|state| !state.siblings().is_empty());
+        let Some(first) = states.next() else { return Arc::default() };
+        let mut merged = first.clone();
+        // Mostly they hold the same, and then nothing is copied.
+        for state in states.filter(|state| !Arc::ptr_eq(state, first) && *state != first) {
+            Arc::make_mut(&mut merged).take_answer(state, max_timestamp);
+        }
+        merged
+    }
+
+    /// What is `merged` and what those have seen the end of that hold nothing: what a reader is to know.
+    pub(super) fn visible(&self, mut merged: Arc<KeyState>) -> Arc<KeyState> {
+        if let Some(superseded) = &self.superseded {
+            Arc::make_mut(&mut merged).merge(superseded);
+        }
+        merged
+    }
+
+    /// Holds what the client was told against all replies, of a key with so many `primary_count`; `None` if it was told nothing. `began_ms`
+    /// says when it asked, in the cluster's milliseconds.
+    pub(super) fn staleness(
+        &self,
+        primary_count: usize,
+        max_timestamp: Option<Stamp>,
+        began_ms: impl FnOnce() -> u64,
+    ) -> Option<Staleness> {
+        let returned = self.returned.as_ref()?;
+        if !self.responses.iter().all(|(_, state)| Arc::ptr_eq(state, returned)) {
+            let merged = self.visible(self.merged(max_timestamp));
+            let missed = merged
+                .siblings()
+                .iter()
+                .filter(|sibling| !returned.siblings().iter().any(|had| had.dot == sibling.dot));
+            if let Some(oldest_ms) = missed.clone().map(|it| it.written.millis()).min() {
+                return Some(Staleness::Stale {
+                    versions: missed.count() as u64,
+                    age_ms: began_ms().saturating_sub(oldest_ms),
+                });
+            }
+        }
+        let replied = self.responses.iter().filter(|(target, _)| target.hint_for.is_none()).count();
+        Some(if replied < primary_count { Staleness::Unverified } else { Staleness::Fresh })
+    }
+
+    /// What the first one that answered holds.
+    pub(super) fn first(&self) -> Option<Arc<KeyState>> {
+        self.responses.first().map(|(_, state)| state.clone())
+    }
+
+    /// The replicas that have answered, in that order.
+    pub(super) fn replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.responses.iter().map(|(target, _)| target.replica)
+    }
+
+    /// The owners that have not answered.
+    pub(super) fn missed(&self, view: &ClusterView, group: TreeId) -> Vec<NodeId> {
+        view.placement(group)
+            .readers()
+            .iter()
+            .copied()
+            .filter(|&primary| !self.replicas().any(|responder| responder == primary))
+            .collect()
+    }
+
+    /// Whether nobody has answered who would know of a value that was written before the owners were gone.
+    pub(super) fn has_only_fallbacks(&self) -> bool {
+        self.responses.iter().all(|(target, _)| target.hint_for.is_some())
+    }
+
+    /// The owners that hold less than is `merged`. What a fallback lacks is none of its business.
+    pub(super) fn stale_primaries(&self, merged: &KeyState) -> Vec<ReplicaTarget> {
+        let is_stale = |(target, state): &&(ReplicaTarget, Arc<KeyState>)| {
+            target.hint_for.is_none() && !std::ptr::eq(&**state, merged) && state.lacks_of(merged)
+        };
+        self.responses.iter().filter(is_stale).map(|(target, _)| *target).collect()
+    }
+
+    /// Takes an answer in.
+    pub(super) fn record(&mut self, ReplicaResult { target, result }: ReplicaResult<Arc<KeyState>>) {
+        match result {
+            Ok(state) if state.siblings().is_empty() => {
+                if !state.context().is_empty() {
+                    Arc::make_mut(self.superseded.get_or_insert_default()).merge(&state);
+                }
+                self.responses.push((target, Arc::default()));
+            }
+            Ok(state) => self.responses.push((target, state)),
+            Err(reason) => self.failed.push((target.replica, reason)),
+        }
+    }
+
+    /// Takes in the answer of an owner that is being filled. It does not count yet.
+    pub(super) fn record_incomplete(&mut self, primary: NodeId, state: Arc<KeyState>) {
+        self.failed.push((primary, "it is still being filled".to_owned()));
+        self.incomplete.push((primary, state));
+    }
+
+    /// Whether the answers would be so many, once those owners are filled.
+    pub(super) fn will_count(&self, needed: usize) -> bool {
+        self.counted() + self.incomplete.len() >= needed
+    }
+
+    /// Lets such owners stand in for themselves.
+    pub(super) fn count_incomplete(&mut self) {
+        for (replica, state) in std::mem::take(&mut self.incomplete) {
+            self.record(ReplicaResult {
+                target: ReplicaTarget { replica, hint_for: Some(replica) },
+                result: Ok(state),
+            });
+        }
+    }
+
+    /// The answers that count towards the consistency level.
+    pub(super) fn counted(&self) -> usize {
+        self.responses.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chinwag_storage::{Actor, Content, Dot};
+
+    use super::*;
+
+    const fn primary(replica: u64) -> ReplicaTarget {
+        ReplicaTarget { replica: NodeId(replica), hint_for: None }
+    }
+
+    const fn fallback(replica: u64, primary: u64) -> ReplicaTarget {
+        ReplicaTarget { replica: NodeId(replica), hint_for: Some(NodeId(primary)) }
+    }
+
+    fn failed<T>(target: ReplicaTarget) -> ReplicaResult<T> {
+        ReplicaResult { target, result: Err("no".to_owned()) }
+    }
+
+    fn quorum(owners: [u64; 3], needed: usize) -> Quorum {
+        Quorum { owners: owners.map(NodeId).into(), needed }
+    }
+
+    #[test]
+    fn write_during_a_move_needs_a_joint_quorum_of_old_and_new_primaries() {
+        let is_enough = |primaries: &[u64]| {
+            let mut write_quorum = WriteQuorum::new(
+                [Some(quorum([2, 3, 4], 2)), Some(quorum([1, 2, 3], 2))],
+                &PreferenceList::default(),
+            );
+            primaries
+                .iter()
+                .for_each(|&id| write_quorum.record(ReplicaResult { target: primary(id), result: Ok(()) }));
+            write_quorum.shortfall().is_none()
+        };
+        assert!(is_enough(&[2, 3]) && is_enough(&[1, 2, 4]));
+        assert!(!is_enough(&[1, 2]) && !is_enough(&[3, 4]));
+    }
+
+    fn write_quorum_after(
+        allowed_fallbacks: usize,
+        results: impl IntoIterator<Item = ReplicaResult<()>>,
+    ) -> WriteQuorum {
+        let mut write_quorum = WriteQuorum {
+            quorums: [Some((quorum([1, 2, 3], 3), allowed_fallbacks)), None],
+            ..WriteQuorum::default()
+        };
+        results.into_iter().for_each(|result| write_quorum.record(result));
+        write_quorum
+    }
+
+    #[test]
+    fn fallbacks_count_only_up_to_the_missing_primaries() {
+        let results = || {
+            [primary(1), fallback(4, 2), fallback(5, 3)]
+                .map(|target| ReplicaResult { target, result: Ok(()) })
+        };
+        let counted = [0, 1, 2].map(|most| write_quorum_after(most, results()).shortfall());
+        assert_eq!(counted, [Some((1, 3)), Some((2, 3)), None]);
+        assert_eq!(
+            write_quorum_after(0, results()).acknowledged().collect::<Vec<_>>(),
+            [1, 4, 5].map(NodeId),
+            "they have it all the same"
+        );
+    }
+
+    #[test]
+    fn primary_missed_a_write_unless_it_or_its_fallback_stored_it() {
+        let ok = |target| ReplicaResult { target, result: Ok(()) };
+        assert_eq!(write_quorum_after(1, [failed(primary(1)), ok(primary(2))]).missed, [NodeId(1)]);
+        assert_eq!(
+            write_quorum_after(1, [failed(fallback(4, 1))]).missed,
+            [NodeId(1)],
+            "not the one who stood in"
+        );
+        assert_eq!(
+            write_quorum_after(1, [failed(primary(1)), failed(fallback(4, 1))]).missed,
+            [NodeId(1)],
+            "once"
+        );
+        assert_eq!(write_quorum_after(1, [failed(primary(1)), ok(fallback(4, 1))]).missed, []);
+    }
+
+    fn state(seq: u64, value: &'static [u8]) -> KeyState {
+        let mut state = KeyState::default();
+        state.put(&Causal::default(), Dot { actor: Actor(7), seq }, Content::Value(value.into()), 0);
+        state
+    }
+
+    fn read_quorum_after(results: impl IntoIterator<Item = (ReplicaTarget, KeyState)>) -> ReadQuorum {
+        let mut read_quorum = ReadQuorum::default();
+        results.into_iter().for_each(|(target, state)| {
+            read_quorum.record(ReplicaResult { target, result: Ok(Arc::new(state)) })
+        });
+        read_quorum
+    }
+
+    #[test]
+    fn read_repair_targets_stale_primaries_but_not_fallbacks() {
+        let nothing = KeyState::default;
+        let read_quorum = read_quorum_after([
+            (primary(1), state(1, b"a")),
+            (primary(2), nothing()),
+            (fallback(4, 3), nothing()),
+        ]);
+        let merged = read_quorum.merged(None);
+        assert_eq!(*merged, state(1, b"a"));
+        assert_eq!(read_quorum.stale_primaries(&merged), [primary(2)]);
+        assert!(!read_quorum.has_only_fallbacks());
+    }
+
+    #[test]
+    fn failure_does_not_count_towards_the_read_quorum() {
+        let mut read_quorum = read_quorum_after([(fallback(4, 1), state(1, b"a"))]);
+        read_quorum.record(failed(primary(1)));
+        assert_eq!((read_quorum.counted(), read_quorum.failed.len()), (1, 1));
+        assert!(read_quorum.has_only_fallbacks());
+    }
+}

@@ -1,0 +1,123 @@
+//! A client's request of a register: what is refused at once, and what it is told in the end. Any member proposes, owner or not.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chinwag_consensus::register::Ended;
+use chinwag_protocol::register::{Change, Decided, Operation, Outcome, RegisterRequest};
+use chinwag_protocol::wire::{Refusal, Response};
+use chinwag_storage::RegisterKey;
+
+use super::session::ActiveSession;
+use super::session_tokens::check_token_size;
+use super::{Coordinator, deadline, names};
+use crate::buckets::Kind;
+use crate::cluster::view::ClusterView;
+use crate::key_location::KeyLocation;
+use crate::reply::ClientReply;
+
+/// An id may be so many milliseconds ahead, a thousand years: more than any wrong clock is. Later ids must be able to pass it.
+const ID_AHEAD_MAX_MS: u64 = 1000 * 365 * 86_400_000;
+const NO_MAJORITY: &str =
+    "no majority of the register's owners agreed in time: `chinwag status` shows who does not vote";
+
+impl Coordinator {
+    /// Runs an operation on a register as its proposer.
+    pub(crate) fn register(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
+        let is_read = request.operation == Operation::Read;
+        let respond = move |this: &Self, decided: Result<Decided, Refusal>| {
+            let outcome =
+                if is_read { &this.outcomes.register_reads } else { &this.outcomes.register_changes };
+            outcome.respond(reply, decided.map(Response::Decided));
+        };
+        match self.check_register(&mut request) {
+            Err(error) => respond(self, Err(error)),
+            Ok((key, session)) => {
+                let this = self.clone();
+                let on_done = move |result| respond(&this, this.build_register_response(result, session));
+                self.paxos.propose(key, request.operation, deadline(request.timeout_ms), on_done);
+            }
+        }
+    }
+
+    /// Refuses a bad request before anything is sent, and gives a change the dependencies of its session.
+    fn check_register(
+        &self,
+        request: &mut RegisterRequest,
+    ) -> Result<(RegisterKey, Option<Box<ActiveSession>>), Refusal> {
+        let view = self.cluster.view();
+        let location = view.locate(request.bucket.as_deref(), &request.key)?;
+        if location.bucket.kind != Kind::Register {
+            return Err(Refusal::wrong_kind(format!(
+                "the bucket {} is of kind {}: use get and put, or a bucket made with `chinwag bucket create NAME --kind register`",
+                location.bucket.name, location.bucket.kind
+            )));
+        }
+        let session = request
+            .session
+            .as_ref()
+            .map(|token| self.session_tokens.open(token).map(Box::new))
+            .transpose()?;
+        match &mut request.operation {
+            Operation::Change(Change { id, .. }) | Operation::Resolve(id)
+                if (id.born / 1000).saturating_sub(self.context.now_ms()) > ID_AHEAD_MAX_MS =>
+            {
+                return Err(Refusal::invalid("no member has given this operation its id"));
+            }
+            Operation::Change(change) => {
+                location.check_value(change.value.as_ref(), self.config.limits.value_bytes)?;
+                change.dependencies = session.as_ref().map_or_else(Bytes::new, |it| it.dependencies());
+            }
+            Operation::Sweep => return Err(Refusal::invalid("members sweep by themselves")),
+            Operation::Read | Operation::Resolve(_) => {}
+        }
+        self.check_majority(&view, &location)?;
+        if !view.is_primary(location.group, self.cluster.me) {
+            self.non_primary_requests.increment();
+        }
+        Ok((RegisterKey::new(location.group, &location.key), session))
+    }
+
+    /// Refuses what has no chance, so that its outcome is known and its client can ask another member.
+    fn check_majority(&self, view: &ClusterView, location: &KeyLocation) -> Result<(), Refusal> {
+        let (acceptors, needed) =
+            (view.placement(location.group).readers(), usize::from(location.group.n / 2 + 1));
+        let unreachable: Vec<_> = acceptors
+            .iter()
+            .copied()
+            .filter(|&node| self.cluster.voting_address(view, node).is_none())
+            .collect();
+        if acceptors.len() - unreachable.len() >= needed {
+            return Ok(());
+        }
+        let reason = if acceptors.len() < needed {
+            format!("it has {} so far: start more members with --seed", acceptors.len())
+        } else {
+            format!("{} cannot reach {}", view.name(self.cluster.me), names(view, unreachable).join(", "))
+        };
+        Err(Refusal::unavailable(format!("{needed} of the register's owners must answer, and {reason}")))
+    }
+
+    fn build_register_response(
+        &self,
+        result: Ended,
+        session: Option<Box<ActiveSession>>,
+    ) -> Result<Decided, Refusal> {
+        match (result, session) {
+            (Ended::NotApplied, _) => Err(Refusal::unavailable(NO_MAJORITY)),
+            (Ended::Unknown, _) => Err(Refusal::unknown(NO_MAJORITY)),
+            (Ended::Decided(outcome, _), None) => Ok(Decided { outcome, session: Bytes::new() }),
+            (Ended::Decided(outcome, dependencies), Some(mut session)) => {
+                let shows_value = matches!(outcome, Outcome::Found(_) | Outcome::Mismatch(_));
+                if shows_value {
+                    session.inherit(&session.inherited_dependencies(&dependencies)?);
+                }
+                let session = self.session_tokens.seal(&mut session);
+                if shows_value {
+                    check_token_size(session.len())?;
+                }
+                Ok(Decided { outcome, session })
+            }
+        }
+    }
+}

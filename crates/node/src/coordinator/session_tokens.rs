@@ -1,0 +1,228 @@
+//! Opens and seals the tokens of sessions, and keeps them small: finds out what no session need wait for any more. That is what is
+//! **stable**, as all owners have seen it, and what was lost and **given up**. Refuses to ask anybody while no session is here.
+//!
+//! A floor that is dropped still holds, by two rules for the reads of sessions. Only complete owners count: whoever is new or has
+//! lost its disk is filled by all others first. And only under a configuration as recent as the token's: earlier owners may
+//! never have had it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::Epoch;
+use chinwag_merkle::TreeId;
+use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireToken};
+use chinwag_protocol::wire::{Refusal, RefusalCode};
+use chinwag_storage::{Actor, ContextKey, Floors, SessionPast, Store, TreeClocks};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::session::{ActiveSession, MissingDependencies};
+use crate::cluster::Cluster;
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::ReplicaClocksResponse;
+use crate::metadata;
+use crate::replica::stability::{StableVersions, union_clocks};
+
+/// The pause between two inquiries about the floors that have passed through this member.
+const PAUSE: Duration = Duration::from_millis(250);
+/// How long a member may take to tell its clocks.
+const CLOCK_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Members answer at different moments, between which a disk may be lost or a hint delivered. What they say is believed once
+/// it has held in so many rounds, one after the other.
+const ROUNDS: usize = 2;
+
+/// This member's part in sessions, beyond single requests.
+#[derive(Debug)]
+pub(crate) struct SessionTokens {
+    key: ContextKey,
+    cluster: Arc<Cluster>,
+    store: Arc<Store>,
+    stable_versions: Arc<StableVersions>,
+    abandoned: Mutex<Arc<MissingDependencies>>,
+}
+
+impl SessionTokens {
+    pub(crate) fn new(
+        key: ContextKey,
+        cluster: Arc<Cluster>,
+        store: Arc<Store>,
+        stable_versions: Arc<StableVersions>,
+    ) -> Self {
+        // Without the note a loss is reported once more.
+        let stored = store
+            .note(metadata::ABANDONED_DEPENDENCIES)
+            .ok()
+            .flatten()
+            .and_then(|it| postcard::from_bytes(&it).ok());
+        let abandoned: Arc<MissingDependencies> = stored.unwrap_or_default();
+        stable_versions.add(&abandoned.versions);
+        Self { key, cluster, store, stable_versions, abandoned: Mutex::new(abandoned) }
+    }
+
+    pub(super) fn open(
+        &self,
+        &WireToken { guarantees, ref sealed }: &WireToken,
+    ) -> Result<ActiveSession, Refusal> {
+        let state = if sealed.is_empty() {
+            Ok(SessionPast::default())
+        } else {
+            self.key.open_session(sealed, guarantees.into())
+        };
+        let cluster = self.cluster.view().configuration.version().cluster();
+        match state {
+            Ok(state) if state.cluster.zip(cluster).is_none_or(|(theirs, ours)| theirs == ours) => {
+                Ok(ActiveSession {
+                    guarantees,
+                    state: SessionPast { cluster: state.cluster.or(cluster), ..state },
+                })
+            }
+            Ok(_) | Err(_) => Err(Refusal::invalid(
+                "the session's token was not made by this cluster, or was altered: begin a new session",
+            )),
+        }
+    }
+
+    /// Drops what the session need not wait for any more, and seals the rest.
+    pub(super) fn seal(&self, session: &mut ActiveSession) -> Bytes {
+        let SessionPast { before_reads, before_writes, .. } = &mut session.state;
+        self.stable_versions.prune(before_reads);
+        if session.guarantees == Guarantees::CAUSAL {
+            before_writes.clone_from(before_reads);
+        } else {
+            self.stable_versions.prune(before_writes);
+        }
+        let epoch = self.cluster.view().configuration.version().epoch();
+        for dependencies in [before_reads, before_writes] {
+            dependencies.epoch = dependencies.epoch.max(epoch);
+        }
+        self.key.seal_session(
+            &session.state,
+            session.guarantees.into(),
+            session.guarantees == Guarantees::CAUSAL,
+        )
+    }
+
+    pub(super) fn abandoned(&self) -> Arc<MissingDependencies> {
+        self.abandoned.lock().clone()
+    }
+
+    /// Learns what is stable, for ever.
+    pub(crate) async fn track_stability(&self) {
+        loop {
+            self.stable_versions.due().await;
+            sleep(PAUSE).await;
+            self.stable_versions.add(&self.query_stable(&self.stable_versions.take_unstable()).await);
+        }
+    }
+
+    /// What all owners have seen of the actors in these floors.
+    async fn query_stable(&self, dependencies: &Floors) -> TreeClocks {
+        let (view, mut requests) = (self.cluster.view(), BTreeMap::<NodeId, Vec<_>>::new());
+        for (group, actor) in dependencies
+            .actors()
+            .filter(|(group, _)| view.primaries(*group).all(|primary| view.is_reachable(primary)))
+        {
+            view.primaries(group)
+                .for_each(|primary| requests.entry(primary).or_default().push((group, actor)));
+        }
+        let mut stable = TreeClocks::new();
+        for _ in 0..ROUNDS {
+            let responses =
+                join_all(requests.iter().map(|(&primary, actors)| self.fetch_clocks(&view, primary, actors)))
+                    .await;
+            for (actors, response) in requests.values().zip(responses) {
+                let mut seen = response.map(|it| it.seen).unwrap_or_default();
+                for group in actors.chunk_by(|a, b| a.0 == b.0).map(|chunk| chunk[0].0) {
+                    let seen = seen.remove(&group).unwrap_or_default();
+                    stable.entry(group).and_modify(|it| it.intersect(&seen)).or_insert(seen);
+                }
+            }
+        }
+        stable
+    }
+
+    /// What of `missing` no member has or will have; `None` if there is nothing such, or if not all of them can tell.
+    pub(super) async fn find_lost(&self, mut missing: MissingDependencies) -> Option<MissingDependencies> {
+        let view = self.cluster.view();
+        if missing.epoch <= view.configuration.version().epoch() {
+            missing.epoch = 0;
+        }
+        let members: BTreeSet<_> = view.configuration.present().chain(view.reachable()).collect();
+        let actors = missing
+            .versions
+            .iter()
+            .flat_map(|(&group, dots)| dots.runs().map(move |(first, _)| (group, first.actor)));
+        let actors: Vec<_> = actors.collect();
+        for _ in 0..ROUNDS {
+            if missing.is_empty() || !members.iter().all(|&it| view.is_reachable(it)) {
+                return None;
+            }
+            for response in
+                join_all(members.iter().map(|&node| self.fetch_clocks(&view, node, &actors))).await
+            {
+                for (group, seen) in response.filter(|it| it.is_complete)?.seen {
+                    missing.versions.entry(group).or_default().subtract(&seen);
+                }
+            }
+        }
+        Some(missing).filter(|it| !it.is_empty())
+    }
+
+    async fn fetch_clocks(
+        &self,
+        view: &ClusterView,
+        node: NodeId,
+        actors: &[(TreeId, Actor)],
+    ) -> Option<ReplicaClocksResponse> {
+        let epoch_tag = view.configuration.version().fence();
+        timeout(CLOCK_REQUEST_TIMEOUT, self.cluster.fetch_replica_clocks(node, epoch_tag, actors.to_vec()))
+            .await
+            .ok()?
+            .ok()
+    }
+
+    /// Has all members give up what is `lost`. One that does not hear of it goes on reporting the loss.
+    pub(super) async fn abandon_everywhere(&self, lost: &MissingDependencies) {
+        let view = self.cluster.view();
+        let others = view.reachable().filter(|&it| it != self.cluster.me);
+        self.abandon(lost.versions.clone(), lost.epoch);
+        join_all(others.map(|peer| {
+            timeout(
+                CLOCK_REQUEST_TIMEOUT,
+                self.cluster.abandon_versions(peer, lost.versions.clone(), lost.epoch),
+            )
+        }))
+        .await;
+    }
+
+    /// Lets no session wait for these versions any more, nor for a configuration up to this one.
+    pub(crate) fn abandon(&self, versions: TreeClocks, epoch: Epoch) {
+        let (lost, mut abandoned) = (MissingDependencies { versions, epoch }, self.abandoned.lock());
+        tracing::warn!(lost = %lost.describe(), "a loss was accepted: sessions no longer wait for it");
+        self.stable_versions.add(&lost.versions);
+        let abandoned = Arc::make_mut(&mut abandoned);
+        union_clocks(&mut abandoned.versions, &lost.versions);
+        abandoned.epoch = abandoned.epoch.max(epoch);
+        if let Err(error) =
+            self.store.put_note(metadata::ABANDONED_DEPENDENCIES, &metadata::encode(abandoned))
+        {
+            tracing::warn!(%error, "after a restart it will be reported again");
+        }
+    }
+}
+
+/// Refuses a token of so many bytes if that is too many.
+pub(super) fn check_token_size(bytes: usize) -> Result<(), Refusal> {
+    if bytes <= TOKEN_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "the session's token would have {bytes} bytes, the limit is {TOKEN_BYTES_MAX}: it keeps what not all owners have \
+         yet. Try again once `chinwag status` shows them all up, or begin a new session"
+    );
+    Err(Refusal::new(RefusalCode::TokenTooLarge, message))
+}

@@ -1,0 +1,103 @@
+//! A session's read that the first answers could not serve. It waits for the other owners, then asks all anew and has them pull
+//! what they lack, until its deadline or until it is sure that nobody has it. Only such reads have a task.
+
+use std::time::Duration;
+
+use chinwag_protocol::wire::{Refusal, RefusalCode};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::Coordinator;
+use super::outcomes::Responder;
+use super::pending::{CoordinatedRequest, RequestKind};
+
+/// The most reads that wait at once; more are refused. They leave room for writes among the requests of a stream.
+pub(super) const WAITING_MAX: usize = 256;
+/// How long an attempt waits for owners that are silent; longer by half of what the read has waited so far.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
+/// The pause before the second attempt. It doubles up to the longest.
+const PAUSE_FIRST: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// After so many attempts, and as many again, all members are asked whether it is lost.
+const ATTEMPTS_PER_LOSS_CHECK: u32 = 6;
+
+impl Coordinator {
+    /// Ends an attempt in a while, unless one of the owners that have yet to answer can serve it.
+    pub(super) fn wait_for_replicas(&self, id: u64, since: Instant) {
+        let Some(this) = self.this.upgrade() else { return };
+        self.context.tasks.spawn(async move {
+            this.context.run_until_cancelled(sleep(ATTEMPT_TIMEOUT + since.elapsed() / 2)).await;
+            this.handle_event(|pending, context, actions| pending.end_attempt(id, context, actions));
+        });
+    }
+
+    /// Takes up a read whose attempt was in vain.
+    pub(super) fn retry_later(&self, request: CoordinatedRequest<Responder>) {
+        let Some(this) = self.this.upgrade() else { return };
+        self.context.tasks.spawn(async move {
+            this.context.run_until_cancelled(this.pause_and_retry(request)).await;
+        });
+    }
+
+    async fn pause_and_retry(&self, mut request: CoordinatedRequest<Responder>) {
+        let CoordinatedRequest { location, view, deadline, kind, .. } = &mut request;
+        let RequestKind::Get { client, read_quorum, session: Some(read), .. } = kind else { return };
+        let Some((_, missing)) = &read.waiting else { return };
+        let (partition, unresponsive) = (location.group.partition, read_quorum.missed(view, location.group));
+        let pause = PAUSE_MAX.min(PAUSE_FIRST.saturating_mul(2u32.saturating_pow(read.attempts)));
+        read.attempts += 1;
+        read.wait_permit =
+            read.wait_permit.take().or_else(|| self.session_wait_permits.clone().try_acquire_owned().ok());
+        if read.wait_permit.is_none() || client.responder.as_ref().is_none_or(Responder::is_disconnected) {
+            *deadline = Instant::now();
+        }
+        let may_be_lost =
+            !read.is_local && unresponsive.is_empty() && read.attempts % ATTEMPTS_PER_LOSS_CHECK == 0;
+        let lost = if may_be_lost {
+            timeout_at(*deadline, self.session_tokens.find_lost(missing.clone())).await.ok().flatten()
+        } else {
+            None
+        };
+        let error = match lost {
+            Some(lost) if read.accepts_loss => {
+                timeout_at(*deadline, self.session_tokens.abandon_everywhere(&lost)).await.ok();
+                read.abandoned = self.session_tokens.abandoned();
+                return self.restart(request);
+            }
+            Some(lost) => {
+                let message = format!(
+                    "the session may depend on {} of partition {partition}, which no member has any more",
+                    lost.describe()
+                );
+                Refusal::new(RefusalCode::DependencyLost, message)
+            }
+            None => {
+                sleep_until((Instant::now() + pause).min(*deadline)).await;
+                if Instant::now() < *deadline {
+                    read.abandoned = self.session_tokens.abandoned();
+                    return self.restart(request);
+                }
+                let mut message =
+                    format!("the session needs {} of partition {partition}", missing.describe());
+                for primary in view
+                    .placement(location.group)
+                    .readers()
+                    .iter()
+                    .filter(|&&node| !read.is_local || node == self.cluster.me)
+                {
+                    let failed = read_quorum.failed.iter().find(|(node, _)| node == primary);
+                    let otherwise =
+                        if unresponsive.contains(primary) { "it cannot be reached" } else { "it is behind" };
+                    message += &format!(
+                        "; {}: {}",
+                        view.name(*primary),
+                        failed.map_or(otherwise, |(_, reason)| reason)
+                    );
+                }
+                Refusal::new(RefusalCode::DependencyNotMet, message)
+            }
+        };
+        if let Some(responder) = client.responder.take() {
+            responder.reject(&self.outcomes, error);
+        }
+    }
+}

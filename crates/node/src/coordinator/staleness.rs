@@ -1,0 +1,48 @@
+//! How stale the answers of this coordinator were, by bucket and level. The verdicts are `tally`'s.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chinwag_protocol::metrics::{Histogram, Sample};
+use chinwag_protocol::staleness::{StaleReads, Staleness, Verdicts};
+use chinwag_protocol::wire::Consistency;
+use chinwag_storage::BucketId;
+
+use crate::key_location::KeyLocation;
+
+/// Since the member's start; with the ages of what was missed.
+#[derive(Debug, Default)]
+pub(crate) struct StalenessCounts(BTreeMap<(BucketId, Consistency), (StaleReads, Histogram)>);
+
+impl StalenessCounts {
+    pub(super) fn count(&mut self, location: &KeyLocation, level: Consistency, verdict: Staleness) {
+        let (StaleReads { verdicts, .. }, ages) =
+            self.0.entry((location.key.bucket, level)).or_insert_with(|| {
+                let reads = StaleReads {
+                    bucket: location.bucket.name.clone(),
+                    level: level.to_string(),
+                    verdicts: Verdicts::default(),
+                };
+                (reads, Histogram::default())
+            });
+        match verdict {
+            Staleness::Fresh => verdicts.fresh += 1,
+            Staleness::Unverified => verdicts.unverified += 1,
+            Staleness::Stale { age_ms, .. } => {
+                *verdicts += Verdicts { stale: 1, oldest_ms: age_ms, ..Verdicts::default() };
+                ages.observe(Duration::from_millis(age_ms));
+            }
+        }
+    }
+
+    pub(crate) fn reads(&self) -> Vec<StaleReads> {
+        self.0.values().map(|(reads, _)| reads.clone()).collect()
+    }
+
+    pub(crate) fn ages(&self) -> Vec<Sample> {
+        self.0
+            .values()
+            .flat_map(|(reads, ages)| ages.samples(&[("bucket", &reads.bucket), ("level", &reads.level)]))
+            .collect()
+    }
+}

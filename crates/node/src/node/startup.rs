@@ -1,0 +1,176 @@
+//! What a member starts on: its data directory, which must have been founded with the facts that the member is started
+//! with, and what the others are told of it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_membership::chain::{Configuration, Identity, Seats};
+use chinwag_membership::{CheckedConfig, Generation, MemberRecord, Membership, Remembered, Time};
+use chinwag_protocol::ClusterSecret;
+use chinwag_storage::{Store, StoreOptions};
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::{StartError, tree_key};
+use crate::cluster::topology::{VoterState, check_buckets, persist_configuration};
+use crate::cluster_time::ClusterTime;
+use crate::config::Config;
+use crate::environment::Environment;
+use crate::metadata;
+use crate::replica::hlc::HybridLogicalClock;
+use crate::replica::registers;
+use crate::transport::endpoint::Endpoint;
+
+/// A data directory that a member may start on, and what it knows at the start.
+pub(super) struct StartupState {
+    pub(super) cluster_time: Arc<ClusterTime>,
+    pub(super) hlc: Arc<HybridLogicalClock>,
+    pub(super) store: Store,
+    pub(super) membership: Membership,
+    pub(super) voter_state: VoterState,
+    /// What the others call its gossip endpoint.
+    pub(super) gossip_address: SocketAddr,
+    /// How long a probe may take, and so a dial for it.
+    pub(super) dial_timeout: Duration,
+}
+
+/// What the others are told to use of these endpoints, for data and for gossip.
+pub(super) fn advertised(config: &Config, [data, gossip]: &[Endpoint; 2]) -> [SocketAddr; 2] {
+    let bound = |endpoint: &Endpoint, requested| endpoint.quic.local_addr().unwrap_or(requested);
+    let address = config.advertise.unwrap_or_else(|| bound(data, config.listen));
+    // Behind an unspecified address gossip is reached at the host that is advertised.
+    let mut gossip = bound(gossip, config.gossip_bind());
+    if gossip.ip().is_unspecified() {
+        gossip.set_ip(address.ip());
+    }
+    [address, gossip]
+}
+
+/// Opens the store of a member that the others reach at these addresses, and makes its membership machine.
+pub(super) async fn load(
+    config: &Config,
+    secret: &ClusterSecret,
+    environment: &Environment,
+    [address, gossip]: [SocketAddr; 2],
+    rng: &mut StdRng,
+) -> Result<StartupState, StartError> {
+    let cluster_time = Arc::new(ClusterTime::new(environment.clock.clone()));
+    let hlc = Arc::new(HybridLogicalClock::new(cluster_time.clone()));
+    let options = StoreOptions {
+        partitions: config.parameters.partitions.count(),
+        n: config.parameters.n.get(),
+
+        stamps: Some(hlc.clone()),
+        register_has_value: registers::has_value,
+        cache_bytes: config.limits.memory / 2,
+        ..StoreOptions::new(tree_key(secret), rng.random(), environment.clock.now().as_secs())
+    };
+    let store = Store::open(environment.engine.clone(), &options)?;
+    let settings = chinwag_membership::Config::default().validate()?;
+    let dial_timeout = settings.probe_timeout;
+    let identity = store.identity();
+    let record = MemberRecord {
+        name: config.name.clone(),
+        directory: identity.directory,
+        generation: Generation::new(identity.generation).unwrap_or(Generation::MAX),
+        revision: 0,
+        address,
+        gossip,
+        tokens: config.placement.tokens.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    match load_membership(config, &store, settings, record, rng).await {
+        Ok((membership, voter_state)) => Ok(StartupState {
+            cluster_time,
+            hlc,
+            store,
+            membership,
+            voter_state,
+            gossip_address: gossip,
+            dial_timeout,
+        }),
+        Err(error) => {
+            // A start that is refused leaves the directory as it was.
+            store.close()?;
+            Err(error)
+        }
+    }
+}
+
+/// The membership machine and the ledger of a member that may start: its directory was founded as its configuration says.
+async fn load_membership(
+    config: &Config,
+    store: &Store,
+    settings: CheckedConfig,
+    record: MemberRecord,
+    rng: &mut StdRng,
+) -> Result<(Membership, VoterState), StartError> {
+    let stored: Option<VoterState> = read_metadata(store, metadata::VOTER_STATE)?;
+    let has_peers = |state: &VoterState| {
+        state.configuration.version().epoch() > 0 && state.configuration.members().len() > 1
+    };
+    // Facts that nobody else has agreed to bind nobody before something is stored.
+    let is_bound = store.bound()?.to_founding || stored.as_ref().is_some_and(has_peers);
+    if let Some(stored_parameters) = read_metadata(store, metadata::CLUSTER_PARAMETERS)?.filter(|_| is_bound)
+    {
+        config.parameters.compare(&stored_parameters).map_err(StartError::ParameterMismatch)?;
+    }
+    let stored = stored.filter(|state| *state.configuration.founding() == config.parameters);
+    // Who has lost its vote has lost the right to it.
+    let storage_id = read_metadata(store, metadata::STORAGE_ID)?
+        .filter(|_| stored.is_some())
+        .unwrap_or_else(|| rng.random());
+    let known = known_members(store)?;
+    let before = stored.unwrap_or_else(|| VoterState::new(Configuration::none(config.parameters.clone())));
+    let first = first_configuration(config, &before.configuration, storage_id, known.is_empty());
+    let mut voter_state = first.map_or_else(|| before.clone(), VoterState::new);
+    voter_state.storage_id = storage_id;
+    let statuses: Seats = read_metadata(store, metadata::ACCEPTOR_STATUSES)?.unwrap_or_default();
+    voter_state.acceptor_statuses =
+        statuses.following(&before.configuration, &voter_state.configuration, config.name.id(), storage_id);
+    check_buckets(config, store, &before.configuration, &voter_state.configuration)
+        .map_err(StartError::Bucket)?;
+    let membership =
+        Membership::new(settings, record, config.parameters.clone(), known, rng.random(), Time::ORIGIN)?;
+
+    drop(store.put_note(metadata::CLUSTER_PARAMETERS, &metadata::encode(&config.parameters))?);
+    drop(store.put_note(metadata::STORAGE_ID, &metadata::encode(&storage_id))?);
+    persist_configuration(store, config.name.id(), &before.configuration, &voter_state)?;
+    store.barrier().await?;
+    Ok((membership, voter_state))
+}
+
+/// What a member begins with that knows of no decision: its list of founders, or a cluster of its own if it has nobody to ask.
+fn first_configuration(
+    config: &Config,
+    known: &Configuration,
+    storage_id: Identity,
+    knows_no_peers: bool,
+) -> Option<Configuration> {
+    let (parameters, buckets) = (config.parameters.clone(), config.buckets.to_vec());
+    if known.version().epoch() > 0 {
+        None
+    } else if !config.initial_members.is_empty() {
+        Some(Configuration::listed(parameters, buckets, config.initial_members.clone()))
+            .filter(|listed| listed != known)
+    } else {
+        let is_alone =
+            known.members().is_empty() && knows_no_peers && config.seeds.is_empty() && !config.more_seeds;
+        is_alone.then(|| config.bootstrap_configuration(storage_id))
+    }
+}
+
+fn read_metadata<T: serde::de::DeserializeOwned>(store: &Store, name: &str) -> Result<Option<T>, StartError> {
+    let read = store.note(name)?.map(|bytes| postcard::from_bytes(&bytes));
+    read.transpose().map_err(|_malformed| StartError::Metadata(name.to_owned()))
+}
+
+fn known_members(store: &Store) -> Result<Vec<Remembered>, StartError> {
+    let Some(bytes) = store.note(metadata::MEMBERS)? else { return Ok(Vec::new()) };
+    Ok(postcard::from_bytes(&bytes).unwrap_or_else(|error| {
+        // It only spares the member its seeds.
+        tracing::warn!(%error, "the members of the last run are forgotten");
+        Vec::new()
+    }))
+}

@@ -1,0 +1,142 @@
+//! Owns what this member knows of its trees beside those of other members: when they were last equal, and what repair has
+//! cost. Refuses to outlive the process.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chinwag_membership::NodeId;
+use chinwag_merkle::TreeId;
+use chinwag_protocol::wire::PairStatus;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::exchange::ExchangeOutcome;
+
+/// Every pair of a tree and a member that it was, or should have been, compared with.
+#[derive(Debug, Default)]
+pub(crate) struct ExchangeStatus(Mutex<BTreeMap<(TreeId, NodeId), PairState>>);
+
+#[derive(Debug, Clone, Copy)]
+struct PairState {
+    /// When it was first heard of.
+    since: Instant,
+    last_compared: Option<Instant>,
+    last_in_sync: Option<Instant>,
+    exchanges: u64,
+    totals: ExchangeOutcome,
+}
+
+impl PairState {
+    fn new(since: Instant) -> Self {
+        Self {
+            since,
+            last_compared: None,
+            last_in_sync: None,
+            exchanges: 0,
+            totals: ExchangeOutcome::default(),
+        }
+    }
+}
+
+impl ExchangeStatus {
+    /// Notes that these trees were compared with a member's, and which of them were not equal.
+    pub(crate) fn record_comparison(&self, peer: NodeId, groups: &[TreeId], differing: &[TreeId]) {
+        let now = Instant::now();
+        let mut pairs = self.0.lock();
+        for group in groups {
+            let pair = pairs.entry((*group, peer)).or_insert_with(|| PairState::new(now));
+            pair.last_compared = Some(now);
+            if !differing.contains(group) {
+                pair.last_in_sync = Some(now);
+            }
+        }
+    }
+
+    /// Notes an exchange.
+    pub(crate) fn record_exchange(&self, peer: NodeId, group: TreeId, outcome: &ExchangeOutcome) {
+        let now = Instant::now();
+        let mut pairs = self.0.lock();
+        let pair = pairs.entry((group, peer)).or_insert_with(|| PairState::new(now));
+        pair.exchanges += 1;
+        pair.totals.add(outcome);
+        if outcome.was_in_sync {
+            pair.last_in_sync = Some(now);
+        }
+    }
+
+    /// The `owned` pairs of a partition, or of all, in order, whether they were compared or are still to be. What is known of
+    /// others is forgotten: a ring change has parted them.
+    pub(crate) fn status(
+        &self,
+        owned: Vec<(TreeId, NodeId)>,
+        partition: Option<u16>,
+        name: impl Fn(NodeId) -> String,
+    ) -> Vec<PairStatus> {
+        let now = Instant::now();
+        let ago = |moment: Option<Instant>| {
+            moment.map(|instant| u64::try_from((now - instant).as_millis()).unwrap_or(u64::MAX))
+        };
+        let mut pairs = self.0.lock();
+        let owned: BTreeSet<_> = owned.into_iter().collect();
+        pairs.retain(|pair, _| owned.contains(pair));
+        for pair in owned {
+            pairs.entry(pair).or_insert_with(|| PairState::new(now));
+        }
+        let selected =
+            pairs.iter().filter(|((group, _), _)| partition.is_none_or(|wanted| wanted == group.partition));
+        selected
+            .map(|((group, peer), pair)| PairStatus {
+                partition: group.partition,
+                n: group.n,
+                member: name(*peer),
+                compared_ago_ms: ago(pair.last_compared),
+                clean_ago_ms: ago(pair.last_in_sync),
+                exchanges: pair.exchanges,
+                bytes: pair.totals.bytes,
+                round_trips: pair.totals.round_trips,
+                keys_sent: pair.totals.sent,
+                keys_received: pair.totals.received,
+            })
+            .collect()
+    }
+
+    /// How long ago the pair was equal that has been so the least lately, of the `owned` ones. One that never was counts from
+    /// when it was first heard of. `None` if there are none.
+    pub(crate) fn longest_unsynced_secs(&self, owned: Vec<(TreeId, NodeId)>) -> Option<u64> {
+        let now = Instant::now();
+        let mut pairs = self.0.lock();
+        let mut age = |pair| {
+            let pair = pairs.entry(pair).or_insert_with(|| PairState::new(now));
+            (now - pair.last_in_sync.unwrap_or(pair.since)).as_secs()
+        };
+        owned.into_iter().map(&mut age).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::advance;
+
+    use super::*;
+
+    const PAIR: (TreeId, NodeId) = (TreeId { partition: 1, n: 3 }, NodeId(7));
+    const NEVER: (TreeId, NodeId) = (TreeId { partition: 2, n: 3 }, NodeId(7));
+
+    #[tokio::test(start_paused = true)]
+    async fn pair_that_was_never_in_sync_is_reported() {
+        let pairs = ExchangeStatus::default();
+        assert_eq!(pairs.longest_unsynced_secs(vec![]), None, "there is nobody to compare with");
+        assert_eq!(pairs.longest_unsynced_secs(vec![PAIR, NEVER]), Some(0));
+        advance(Duration::from_secs(60)).await;
+        pairs.record_comparison(PAIR.1, &[PAIR.0], &[]);
+        assert_eq!(
+            (pairs.longest_unsynced_secs(vec![PAIR]), pairs.longest_unsynced_secs(vec![PAIR, NEVER])),
+            (Some(0), Some(60))
+        );
+        let status = pairs.status(vec![PAIR, NEVER], None, |it| it.0.to_string());
+        assert_eq!(status.iter().map(|it| it.clean_ago_ms).collect::<Vec<_>>(), [Some(0), None]);
+        let status = pairs.status(vec![NEVER], None, |it| it.0.to_string());
+        assert_eq!(status.len(), 1, "the other has another owner now");
+    }
+}

@@ -1,0 +1,180 @@
+//! Partitions that change hands. Both ends do the same, a whole exchange with every other owner: after it a new owner is filled,
+//! and a former one drops its copy. A member that lost its disk, or a record, is filled in the same way.
+//!
+//! Exchanges count only while the owners are those that they began with, which both sides knew. From then on each refuses writes
+//! that go by earlier owners, so nothing can be acknowledged behind the back of one that has copied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::{Fence, Rule};
+use chinwag_merkle::{Cut, TreeId};
+use chinwag_protocol::wire::RepairReport;
+use chinwag_storage::WriteError;
+use tokio::time::{Instant, timeout};
+
+use super::anti_entropy::{background_cutoff, reconcile};
+use super::exchange::KEYS_PER_STEP;
+use super::{RepairService, scrubber};
+use crate::cluster::view::ClusterView;
+use crate::key_location::to_tree_id;
+
+/// What is left is tried again after this long, unless the view changes before.
+const RETRY: Duration = Duration::from_millis(500);
+/// With nothing left it is looked this often whether a record was lost, or a stray one has come.
+const IDLE: Duration = Duration::from_secs(3);
+/// After so many passes in a row that broke off, the operator is told.
+const FAILED_PASSES_MAX: u64 = 10;
+/// The work is done in so many parts, each of which is noted, and shows as progress.
+const BATCHES: usize = 16;
+/// No part has fewer trees.
+const BATCH_GROUPS_MIN: usize = 32;
+
+/// Fills and hands over until the member stops.
+pub(crate) async fn run(repair: Arc<RepairService>) {
+    let mut handoff = OwnershipHandoff { repair: &repair, groups: BTreeMap::new(), failed: BTreeMap::new() };
+    let working =
+        async {
+            let mut failed_passes = 0;
+            loop {
+                if let Err(error) = handoff.run_pass().await {
+                    tracing::debug!(%error, "partitions cannot be moved now");
+                }
+                let failed = std::mem::take(&mut handoff.failed).pop_first();
+                failed_passes = if failed.is_some() { failed_passes + 1 } else { 0 };
+                let blocker = failed.filter(|_| failed_passes >= FAILED_PASSES_MAX);
+                let view = repair.cluster.view();
+                repair.cluster.set_move_blocker(blocker.map(|(peer, reason)| {
+                    format!("its exchanges with {} break off: {reason}", view.name(peer))
+                }));
+                let pause = if handoff.groups.is_empty() { IDLE } else { RETRY };
+                timeout(pause, repair.cluster.view_changed.notified()).await.ok();
+            }
+        };
+    repair.context.run_until_cancelled(working).await;
+}
+
+struct OwnershipHandoff<'a> {
+    repair: &'a RepairService,
+    groups: BTreeMap<TreeId, HandoffProgress>,
+    /// With whom an exchange broke off in this pass, and why: they are not tried again before the next.
+    failed: BTreeMap<NodeId, String>,
+}
+
+/// How far one tree is.
+struct HandoffProgress {
+    /// Its fence, and how often it had lost records, when this began.
+    baseline: (Fence, u64),
+    /// The owners with which it had no whole exchange since.
+    remaining: BTreeSet<NodeId>,
+}
+
+impl OwnershipHandoff<'_> {
+    /// Does what can be done with those that are there.
+    async fn run_pass(&mut self) -> Result<(), WriteError> {
+        let RepairService { cluster, store, .. } = self.repair;
+        let view = cluster.view();
+        let groups: Vec<TreeId> = cluster
+            .incoming_groups(&view)
+            .into_keys()
+            .map(to_tree_id)
+            .chain(cluster.outgoing_groups(&view))
+            .collect();
+        if groups.is_empty() {
+            self.groups.clear();
+            return Ok(());
+        }
+        scrubber::rebuild_dirty_leaves(self.repair).await?;
+        let (mut keys, mut bytes) = (0, 0);
+        for batch in groups.chunks(BATCH_GROUPS_MIN.max(groups.len() / BATCHES)) {
+            if cluster.view().configuration.version() != view.configuration.version() {
+                break;
+            }
+            let done = self.exchange(&view, batch).await;
+            let synced_epoch = |&group: &TreeId| {
+                (group, view.must_keep(group, cluster.me).then(|| view.placement(group).named()))
+            };
+            store.set_filled(&done.iter().map(synced_epoch).collect::<Vec<_>>())?;
+            for group in done.into_iter().filter(|&group| !view.must_keep(group, cluster.me)) {
+                let dropped = self.drop_group(group, view.epoch_tag(group)).await?;
+                (keys, bytes) = (keys + dropped.0, bytes + dropped.1);
+            }
+        }
+        if keys > 0 {
+            tracing::info!(keys, bytes, "deleted what other members own and hold now");
+        }
+        Ok(())
+    }
+
+    /// Exchanges `groups` with their owners; returns the trees that are done.
+    async fn exchange(&mut self, view: &ClusterView, groups: &[TreeId]) -> Vec<TreeId> {
+        let RepairService { cluster, store, .. } = self.repair;
+        let mut peers: BTreeMap<NodeId, Vec<TreeId>> = BTreeMap::new();
+        // Without an owner there is nobody to hand over to.
+        for &group in groups.iter().filter(|&&group| view.primaries(group).next().is_some()) {
+            let baseline = (view.epoch_tag(group), store.losses(group));
+            if self.groups.get(&group).is_none_or(|progress| progress.baseline != baseline) {
+                self.groups
+                    .insert(group, HandoffProgress { baseline, remaining: self.required_peers(view, group) });
+            }
+            self.groups[&group].remaining.iter().for_each(|&peer| peers.entry(peer).or_default().push(group));
+        }
+        for (peer, groups) in peers {
+            self.repair.exchanges.throttle.yield_to_requests().await;
+            let (mut completed, mut report) = (Vec::new(), RepairReport::default());
+            let cutoff = if Rule::FillWhole.is_off() { background_cutoff(self.repair) } else { Cut::NONE };
+            if cluster.view().is_reachable(peer)
+                && !self.failed.contains_key(&peer)
+                && let Err(reason) =
+                    reconcile(self.repair, peer, cutoff, &groups, &mut report, &mut completed).await
+            {
+                tracing::debug!(member = %view.name(peer), %reason, "a handover broke off");
+                self.failed.insert(peer, reason);
+            }
+            for group in completed {
+                self.groups.entry(group).and_modify(|it| it.remaining.retain(|&it| it != peer));
+            }
+        }
+        let current_view = cluster.view();
+        let is_done = |group: &TreeId, progress: &mut HandoffProgress| {
+            progress.remaining.is_empty()
+                && progress.baseline == (current_view.epoch_tag(*group), store.losses(*group))
+        };
+        self.groups.extract_if(.., is_done).map(|(group, _)| group).collect()
+    }
+
+    /// With whom a tree is to be exchanged: all other owners, whether they are there or not.
+    fn required_peers(&self, view: &ClusterView, group: TreeId) -> BTreeSet<NodeId> {
+        let RepairService { cluster, store, .. } = self.repair;
+        let is_primary = view.must_keep(group, cluster.me);
+        let has_nothing = store.keys_in(group) == 0 && store.clock(group).is_empty();
+        if !is_primary && (has_nothing || Rule::Handover.is_off()) {
+            return BTreeSet::new();
+        }
+        let others = view
+            .primaries(group)
+            .filter(|&node| node != cluster.me && (view.is_reachable(node) || !Rule::Wait.is_off()));
+        let all = if is_primary { Rule::FillAll } else { Rule::HandAll };
+        others.take(if all.is_off() { 1 } else { usize::MAX }).collect()
+    }
+
+    /// Drops a tree for as long as it has this fence; how many keys and bytes went.
+    async fn drop_group(&self, group: TreeId, epoch_tag: Fence) -> Result<(u64, u64), WriteError> {
+        let (mut keys, mut bytes, mut after) = (0, 0, None);
+        while self.repair.cluster.view().epoch_tag(group) == epoch_tag {
+            let began = Instant::now();
+            let dropped = self.repair.store.drop_page(group, after.as_ref(), 4 * KEYS_PER_STEP)?;
+            self.repair.counters.keys_dropped.add(dropped.keys);
+            (keys, bytes, after) = (keys + dropped.keys, bytes + dropped.bytes, dropped.next);
+            if dropped.keys > 0 {
+                self.repair.exchanges.throttle.charge_work(began).await;
+            }
+            if dropped.commit.await.is_err() || after.is_none() {
+                break;
+            }
+        }
+        Ok((keys, bytes))
+    }
+}

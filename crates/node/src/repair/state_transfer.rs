@@ -1,0 +1,301 @@
+//! Registers that change hands, or were lost here: an acceptor copies others before it votes, and a former one drops its copy.
+//! Whom it copies is `Configuration::sources`' to say.
+//!
+//! An acceptor with disk damage copies in the same way. If too few acceptors are whole, it asks all of them, and
+//! `Configuration::copies_to_merge` decides for each key range whether their partial copies are enough.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_consensus::register::{Floor, Record};
+use chinwag_membership::NodeId;
+use chinwag_membership::chain::{Fence, RangeCopy, Role, Rule, Seat};
+use chinwag_merkle::TreeId;
+use chinwag_storage::{Integrity, RegisterPage, WriteError};
+use futures_util::future::{join_all, try_join_all};
+use tokio::time::{Instant, timeout};
+
+use super::RepairService;
+use crate::cluster::topology::PendingAcceptor;
+use crate::cluster::wire::{FetchRegistersResponse, PeerResponse};
+use crate::key_location::to_replica_group;
+
+/// The pause after a pass that left something: it doubles from the first to the longest.
+const PAUSE_FIRST: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The most trees that are copied at once.
+const CONCURRENT_TRANSFERS_MAX: usize = 32;
+/// How long a page may take, beside those of the other trees.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest pause before partial copies that were not enough are fetched again.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// Why a tree was not copied.
+#[derive(Debug, thiserror::Error)]
+enum StateTransferError {
+    #[error("{0} does not give its copy: {1}")]
+    Source(NodeId, String),
+    #[error("too few acceptors have intact votes in some key range")]
+    TooFewCopies,
+    #[error(transparent)]
+    Store(#[from] WriteError),
+}
+
+/// The failures of earlier passes.
+#[derive(Debug, Default)]
+struct TransferFailures {
+    /// The sources that failed in the last pass. Other sources are preferred.
+    sources: BTreeSet<NodeId>,
+    /// The replica groups that had too few copies.
+    backoffs: BTreeMap<TreeId, Backoff>,
+}
+
+#[derive(Debug)]
+struct Backoff {
+    /// The attempt that failed. A new epoch or an operator's decision ends the pause.
+    attempt: PendingAcceptor,
+    pause: Duration,
+    until: Instant,
+}
+
+impl TransferFailures {
+    fn back_off(&mut self, attempt: PendingAcceptor) {
+        let earlier = self.backoffs.get(&attempt.group).filter(|backoff| backoff.attempt == attempt);
+        let pause = earlier.map_or(PAUSE_MAX, |backoff| BACKOFF_MAX.min(backoff.pause * 2));
+        self.backoffs.insert(attempt.group, Backoff { attempt, pause, until: Instant::now() + pause });
+    }
+
+    fn is_backing_off(&self, attempt: &PendingAcceptor) -> bool {
+        let backoff = self.backoffs.get(&attempt.group);
+        backoff.is_some_and(|backoff| backoff.attempt == *attempt && Instant::now() < backoff.until)
+    }
+}
+
+/// Refills and drops until the member stops.
+pub(crate) async fn run(repair: Arc<RepairService>) {
+    let cluster = &repair.cluster;
+    let working = async {
+        let (mut pause, mut cleaned_up, mut failed) = (PAUSE_FIRST, None, TransferFailures::default());
+        loop {
+            let (pending, version) =
+                (cluster.pending_acceptors(), cluster.view().configuration.version().clone());
+            if pending.is_empty() {
+                if cleaned_up.as_ref() != Some(&version) {
+                    cleaned_up = (drop_unowned(&repair).await == Ok(true)).then_some(version);
+                }
+                pause = PAUSE_FIRST;
+                match cleaned_up {
+                    Some(_) => cluster.pending_acceptors_changed().await,
+                    None => drop(timeout(PAUSE_MAX, cluster.pending_acceptors_changed()).await),
+                }
+                continue;
+            }
+            if pause == PAUSE_FIRST && pending.iter().any(|it| it.needs_epoch) {
+                tracing::warn!(
+                    partitions = pending.len(),
+                    "this node may have lost votes on registers, and gives none until it has copied them from other nodes"
+                );
+            }
+            transfer_pending(&repair, pending, &mut failed).await;
+            if cluster.pending_acceptors().is_empty() {
+                tracing::info!("votes on all the registers that it owns");
+            }
+            timeout(pause, cluster.pending_acceptors_changed()).await.ok();
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    };
+    repair.context.run_until_cancelled(working).await;
+}
+
+/// Takes the seats that can be taken with those that are there, first the ones that proposers wait for. Sources that `failed` in the
+/// last pass are avoided.
+async fn transfer_pending(
+    repair: &RepairService,
+    mut pending: Vec<PendingAcceptor>,
+    failed: &mut TransferFailures,
+) {
+    let (cluster, view) = (&repair.cluster, repair.cluster.view());
+    let needs_epoch = pending.extract_if(.., |it| it.needs_epoch).count() > 0;
+    pending.retain(|it| !failed.is_backing_off(it));
+    let reports = cluster
+        .collect_reports(pending.iter().flat_map(|acceptor| view.primaries(acceptor.group)).collect())
+        .await;
+    let mut reliable = reports.clone();
+    reliable.retain(|node, _| !failed.sources.remove(node));
+    let sources = |acceptor: &PendingAcceptor| {
+        let all = || view.primaries(acceptor.group).filter(|&it| it != cluster.me).collect();
+        let sources = if acceptor.is_salvaged || Rule::Seal.is_off() {
+            Some(all())
+        } else {
+            let group = to_replica_group(acceptor.group);
+            let intact_copies = |among| view.configuration.sources(group, cluster.me, among);
+            let partial_copies = || view.configuration.have_all_owners_reported(group, &reports).then(all);
+            intact_copies(&reliable).or_else(|| intact_copies(&reports)).or_else(partial_copies)
+        };
+        Some((*acceptor, sources.filter(|_| view.epoch_tag(acceptor.group) == acceptor.epoch_tag)?))
+    };
+    let mut due: Vec<(PendingAcceptor, Vec<NodeId>)> = pending.iter().filter_map(sources).collect();
+    while !due.is_empty() {
+        due.sort_by_key(|(acceptor, _)| cluster.is_vote_requested(acceptor.group));
+        let batch = due.split_off(due.len().saturating_sub(CONCURRENT_TRANSFERS_MAX));
+        let mut transferred = Vec::new();
+        let outcomes =
+            join_all(batch.iter().map(|(acceptor, sources)| transfer_group(repair, *acceptor, sources)))
+                .await;
+        for ((attempt, _), outcome) in batch.into_iter().zip(outcomes) {
+            match outcome.inspect_err(|error| tracing::debug!(%error, "registers were not copied")) {
+                Ok(()) => transferred.push(attempt),
+                Err(StateTransferError::Source(source, _)) => drop(failed.sources.insert(source)),
+                Err(StateTransferError::TooFewCopies) => failed.back_off(attempt),
+                Err(StateTransferError::Store(_)) => {}
+            }
+        }
+        cluster.promote_to_acceptor(&transferred);
+        due.retain(|(_, sources)| !sources.iter().any(|it| failed.sources.contains(it)));
+    }
+    if needs_epoch && let Err(error) = cluster.renew_epoch().await {
+        tracing::debug!(reason = %error.message, "registers cannot be refilled yet");
+    }
+}
+
+/// Copies a tree stretch by stretch. Nothing of its own goes before all sources have given that stretch: it may be the last copy.
+async fn transfer_group(
+    repair: &RepairService,
+    pending: PendingAcceptor,
+    sources: &[NodeId],
+) -> Result<(), StateTransferError> {
+    let PendingAcceptor { group, status, is_salvaged, .. } = pending;
+    let registers = &repair.replica.registers;
+    let me = repair.cluster.me;
+    let view = repair.cluster.view();
+    let mut after = None;
+    loop {
+        let fetches = sources.iter().map(|&source| fetch_page(repair, pending, source, after.clone()));
+        let mut pages: BTreeMap<_, _> = sources.iter().copied().zip(try_join_all(fetches).await?).collect();
+        let own = registers.page(group, after.clone()).map_err(WriteError::from)?;
+        pages.insert(me, to_response(status, own));
+        let until = pages.values().filter_map(|fetched| fetched.page.next.clone()).min();
+        let copies = pages.iter().map(|(&id, fetched)| {
+            (id, RangeCopy { seat: fetched.status, is_uncertain: fetched.page.is_damaged })
+        });
+        let mut merged =
+            view.configuration.copies_to_merge(to_replica_group(group), me, status, &copies.collect());
+        if is_salvaged {
+            merged = Some(pages.keys().copied().collect());
+        } else if Rule::Seal.is_off() {
+            merged = Some(sources.iter().copied().chain((status == Seat::Former).then_some(me)).collect());
+        }
+        let merged = merged.ok_or(StateTransferError::TooFewCopies)?;
+        // What it has from earlier times may have been deleted and forgotten since.
+        if (!merged.contains(&me) || is_salvaged) && !Rule::Wipe.is_off() {
+            registers.drop_range(group, after, until.as_ref(), is_salvaged).await?;
+        }
+        // Its floor is written anew even without a source: it may be damaged.
+        let mut commit =
+            registers.merge_records(group, Vec::new(), Floor::default(), repair.context.now_ms())?;
+        for (_, FetchRegistersResponse { page, gc_watermark, .. }) in
+            pages.into_iter().filter(|(id, _)| *id != me && merged.contains(id))
+        {
+            commit = registers.merge_records(group, page.records, gc_watermark, repair.context.now_ms())?;
+        }
+        // After a failure nothing more is taken, a seat neither.
+        commit.await.ok();
+        after = until;
+        if after.is_none() {
+            break;
+        }
+    }
+    if is_salvaged {
+        // The lost votes may have had any version that was issued. No register changes as often as once per microsecond.
+        let version = repair.context.cluster_time.now_ms().saturating_mul(1000);
+        registers
+            .raise_versions(group, version, view.placement(group).changed(), repair.context.now_ms())
+            .await?;
+    }
+    Ok(())
+}
+
+async fn fetch_page(
+    repair: &RepairService,
+    pending: PendingAcceptor,
+    source: NodeId,
+    after: Option<Bytes>,
+) -> Result<FetchRegistersResponse, StateTransferError> {
+    match timeout(
+        PAGE_TIMEOUT,
+        repair.cluster.fetch_registers(source, pending.group, pending.epoch_tag, after),
+    )
+    .await
+    {
+        Ok(fetched) => fetched.map_err(|error| StateTransferError::Source(source, error.to_string())),
+        Err(elapsed) => Err(StateTransferError::Source(source, elapsed.to_string())),
+    }
+}
+
+/// A page as other nodes see it. A range with lost votes is described as vacant, and an uncertain one as damaged. Nodes of
+/// version 0.1.1 reject both.
+fn to_response(
+    status: Seat,
+    (page, gc_watermark, integrity): (RegisterPage<Record>, Floor, Integrity),
+) -> FetchRegistersResponse {
+    let status = match integrity {
+        Integrity::Intact | Integrity::Uncertain => status,
+        Integrity::Lost => Seat::Vacant,
+    };
+    FetchRegistersResponse { status, page, gc_watermark }
+}
+
+/// Drops the registers that other nodes own by now. Returns false if some must be kept for the time being.
+async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
+    let (cluster, registers) = (&repair.cluster, &repair.replica.registers);
+    let groups = registers.tables.trees()?;
+    // Nobody waited for a removed node, so it may have the last copy. It asks whether the owners have their own.
+    let is_removed = cluster.view().configuration.role(cluster.me) == Some(Role::Removed);
+    let primaries = groups
+        .iter()
+        .filter(|_| is_removed)
+        .flat_map(|&group| Vec::from_iter(cluster.view().primaries(group)));
+    let reports = cluster.collect_reports(primaries.collect()).await;
+    let mut is_done = true;
+    for group in groups {
+        let view = cluster.view();
+        let is_replicated =
+            || view.configuration.unseated(to_replica_group(group), &reports).next().is_none();
+        match view.configuration.role(cluster.me) {
+            None => {}
+            Some(_) if view.placement(group).has(cluster.me) => {}
+            Some(Role::Removed) if !is_replicated() => is_done = false,
+            Some(Role::Active | Role::Leaving | Role::Left | Role::Removed) => {
+                registers.drop_group(group).await?
+            }
+        }
+    }
+    Ok(is_done)
+}
+
+/// Answers one that copies, once the page is durable, and the configuration by which this member refuses earlier proposers.
+pub(crate) async fn serve(
+    repair: &RepairService,
+    group: TreeId,
+    epoch_tag: Fence,
+    after: Option<Bytes>,
+) -> PeerResponse {
+    let fetched = match repair
+        .cluster
+        .as_transfer_source(group, epoch_tag, || repair.replica.registers.page(group, after))
+    {
+        Ok((status, Ok(page))) => to_response(status, page),
+        Ok((_, Err(error))) => return PeerResponse::Failed(error.to_string()),
+        Err(rejection) => return rejection.into(),
+    };
+    if fetched.page.is_damaged {
+        repair.cluster.notify_possible_corruption();
+    }
+    let durable = if Rule::SyncReport.is_off() { Ok(()) } else { repair.store.barrier().await };
+    match durable {
+        Ok(()) => PeerResponse::RegistersFetched(Box::new(fetched)),
+        Err(error) => PeerResponse::Failed(error.to_string()),
+    }
+}

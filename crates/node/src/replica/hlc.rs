@@ -1,0 +1,91 @@
+//! This member's hybrid logical clock: the stamps it gives to versions in buckets of kind `lww`, and those it takes. Owns no
+//! judgement of a version: the store asks it for the time.
+
+use std::sync::Arc;
+
+use chinwag_storage::{Stamp, StampClock};
+use parking_lot::Mutex;
+
+use crate::cluster_time::{ClusterTime, SKEW_MAX};
+
+/// The latest stamp that was given or taken, and the time.
+#[derive(Debug)]
+pub(crate) struct HybridLogicalClock {
+    cluster_time: Arc<ClusterTime>,
+    latest: Mutex<Option<Stamp>>,
+}
+
+impl HybridLogicalClock {
+    pub(crate) fn new(cluster_time: Arc<ClusterTime>) -> Self {
+        Self { cluster_time, latest: Mutex::default() }
+    }
+
+    /// Takes a stamp that was given here or elsewhere, so that the next is above it. One from too far ahead moves nothing.
+    pub(crate) fn observe(&self, timestamp: Stamp) {
+        let timestamp = timestamp.time();
+        if timestamp <= max_timestamp_at(self.cluster_time.now_ms()) {
+            let mut latest = self.latest.lock();
+            *latest = (*latest).max(Some(timestamp));
+        }
+    }
+}
+
+impl StampClock for HybridLogicalClock {
+    fn least(&self) -> Stamp {
+        let now_us = self.cluster_time.now_us();
+        let now_ms = now_us / 1000;
+        let latest = *self.latest.lock();
+        // If the clock was set back, what was given before is from too far ahead now.
+        let next = latest.map(Stamp::next).filter(|next| *next <= max_timestamp_at(now_ms));
+        let current = Stamp::at_micros(now_us);
+        next.map_or(current, |next| next.max(current))
+    }
+
+    fn last(&self) -> Option<Stamp> {
+        self.cluster_time.agreed_ms().map(max_timestamp_at)
+    }
+
+    fn is_confirmed(&self) -> bool {
+        self.cluster_time.is_confirmed()
+    }
+}
+
+/// The last stamp that a clock which is right can have given.
+fn max_timestamp_at(now_ms: u64) -> Stamp {
+    Stamp::at(now_ms.saturating_add(u64::try_from(SKEW_MAX.as_millis()).unwrap_or(u64::MAX)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+    use std::time::Duration;
+
+    use super::*;
+    use crate::environment::WallClock;
+
+    #[derive(Debug)]
+    struct ManualClock(AtomicU64);
+
+    impl WallClock for ManualClock {
+        fn now(&self) -> Duration {
+            Duration::from_millis(self.0.load(Relaxed))
+        }
+    }
+
+    #[tokio::test]
+    async fn timestamps_increase_when_the_clock_stalls_or_steps_back_slightly() {
+        let clock = Arc::new(ManualClock(AtomicU64::new(5000)));
+        let hlc = HybridLogicalClock::new(Arc::new(ClusterTime::new(clock.clone())));
+        assert_eq!(hlc.least(), Stamp::at(5000));
+        hlc.observe(Stamp::at(5000));
+        assert_eq!(hlc.least(), Stamp::at(5000).next());
+        hlc.observe(Stamp::at(5900));
+        clock.0.store(4950, Relaxed);
+        assert_eq!(hlc.least(), Stamp::at(5900).next(), "above what others gave");
+        hlc.observe(Stamp::at(8200));
+        assert_eq!(hlc.least(), Stamp::at(5900).next(), "what is too far ahead does not move the clock");
+        clock.0.store(4000, Relaxed);
+        assert_eq!(hlc.least(), Stamp::at(4000), "nor does what was given by a clock that went back by more");
+        assert_eq!(hlc.last(), None, "it has asked nobody for the time");
+    }
+}

@@ -1,0 +1,55 @@
+//! Which versions nobody need wait for any more, as far as this member knows, and of which it would like to know. Refuses to
+//! find out: that is `requests/tokens.rs`'s.
+
+use chinwag_storage::{Floors, KeyState, TreeClocks};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// What all its owners have seen, or was lost and given up.
+#[derive(Debug, Default)]
+pub(crate) struct StableVersions {
+    clocks: Mutex<TreeClocks>,
+    /// What was left of floors since the last inquiry.
+    unstable: Mutex<Floors>,
+    due: Notify,
+}
+
+impl StableVersions {
+    /// Drops what is settled, and has the rest inquired about; whether there is none.
+    pub(crate) fn prune(&self, dependencies: &mut Floors) -> bool {
+        dependencies.prune(&self.clocks.lock());
+        let is_empty = dependencies.actors().len() == 0;
+        if !is_empty {
+            self.unstable.lock().unite(dependencies);
+            self.due.notify_one();
+        }
+        is_empty
+    }
+
+    /// Whether a deleted key's record has nothing left to tell a session. Who sees that it is gone must see what came before.
+    pub(crate) fn allows_purge(&self, state: &KeyState) -> bool {
+        state
+            .siblings()
+            .iter()
+            .all(|it| Floors::decode(&it.dependencies).is_none_or(|mut it| self.prune(&mut it)))
+    }
+
+    /// Waits until there is something to inquire about.
+    pub(crate) async fn due(&self) {
+        self.due.notified().await;
+    }
+
+    pub(crate) fn take_unstable(&self) -> Floors {
+        std::mem::take(&mut self.unstable.lock())
+    }
+
+    pub(crate) fn add(&self, more: &TreeClocks) {
+        union_clocks(&mut self.clocks.lock(), more);
+    }
+}
+
+pub(crate) fn union_clocks(clocks: &mut TreeClocks, more: &TreeClocks) {
+    for (group, dots) in more {
+        clocks.entry(*group).or_default().unite(dots);
+    }
+}

@@ -1,0 +1,123 @@
+//! Clients find the owners of their keys, and do without one that is gone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_client::wire::MemberState;
+use chinwag_client::{Client, Consistency, RequestError};
+use chinwag_node::Node;
+use chinwag_node::storage::MemoryEngine;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::support::{client, cluster_client, quiet_config, start, until, until_converged};
+
+const KEYS: usize = 100;
+/// What a test waits for takes milliseconds; the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn keys() -> impl Iterator<Item = String> {
+    (0..KEYS).map(|number| format!("key{number}"))
+}
+
+/// How many requests came to a member that does not own their key.
+async fn hops(clients: &[Client]) -> u64 {
+    counts(clients, "chinwag_requests_hops_total").await.into_iter().sum()
+}
+
+/// Of each member, the sum of a metric's samples.
+async fn counts(clients: &[Client], name: &str) -> Vec<u64> {
+    let mut counts = Vec::new();
+    for client in clients {
+        let metrics = client.metrics().await.unwrap();
+        let metric = metrics.iter().find(|it| it.name == name).unwrap();
+        counts.push(metric.samples.iter().map(|it| it.value).sum());
+    }
+    counts
+}
+
+/// A key that this member is asked for first.
+async fn owned_first_by(client: &Client, name: &str) -> Option<String> {
+    for key in keys() {
+        if client.locate(key.clone()).await.unwrap().owners[0] == name {
+            return Some(key);
+        }
+    }
+    None
+}
+
+fn has_left(node: &Node, name: &str) -> bool {
+    node.members().iter().any(|it| it.name == name && it.state == MemberState::Left)
+}
+
+/// Asks for all keys until this takes no hop.
+async fn warm_up(client: &Client, clients: &[Client]) {
+    let (mut before, mut now) = (None, hops(clients).await);
+    while before != Some(now) {
+        for key in keys() {
+            client.get(key).await.unwrap();
+        }
+        (before, now) = (Some(now), hops(clients).await);
+    }
+}
+
+#[tokio::test]
+async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
+    let mut nodes: Vec<Node> = Vec::new();
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        let seeds: Vec<&Node> = nodes.first().into_iter().collect();
+        nodes.push(start(quiet_config(name, 3, &seeds), Arc::new(MemoryEngine::new())).await);
+    }
+    until_converged(&nodes.iter().collect::<Vec<_>>()).await;
+    let clients: Vec<Client> = nodes.iter().map(client).collect();
+    let application = cluster_client(&nodes[0]);
+    timeout(TIMEOUT, warm_up(&application, &clients)).await.expect("the client finds the owners");
+
+    let before = hops(&clients).await;
+    assert!(before > 0, "at first it knew one member alone");
+    for key in keys() {
+        let first = application.put(key.clone(), "first").await.unwrap();
+        let second = application.put(key.clone(), "second").context(first.context).await.unwrap();
+        assert_eq!(second.dot.0, first.dot.0, "the same owner takes all writes of a key");
+        assert_eq!(application.get(key).await.unwrap().siblings[0].value, "second");
+    }
+    // As many as among three members. Now and then members ask each other for the time.
+    let requests = || nodes.iter().map(|it| it.activity().peer_requests).sum::<u64>();
+    let each_get_asks_two = async {
+        for key in keys() {
+            let mut before = None;
+            while before.is_none_or(|before| requests() != before + 2) {
+                before = Some(requests());
+                application.get(key.clone()).await.unwrap();
+            }
+        }
+    };
+    timeout(TIMEOUT, each_get_asks_two).await.expect("a get takes two requests between members");
+    // Gets that are made together keep together, and to owners.
+    let requests_before = counts(&clients, "chinwag_requests_total").await;
+    assert!(
+        join_all(keys().take(30).map(|key| application.get(key).into_future()))
+            .await
+            .iter()
+            .all(Result::is_ok)
+    );
+    let coordinated = counts(&clients, "chinwag_requests_total").await.into_iter().zip(requests_before);
+    let idle = coordinated.filter(|(now, before)| now == before).count();
+    assert!(idle >= 2, "any four of the six own all keys, and only {idle} were not asked");
+    assert_eq!(hops(&clients).await, before);
+
+    let last = nodes.pop().unwrap();
+    let key = owned_first_by(&clients[0], "f").await.expect("it has its share of the keys");
+    last.shutdown().await.unwrap();
+    // Reads first: a write that was under way when its connection ended would be of unknown outcome.
+    for key in keys() {
+        assert_eq!(application.get(key).await.unwrap().siblings[0].value, "second");
+    }
+    for key in keys() {
+        application.put(key, "third").await.unwrap();
+    }
+
+    until("all know that it has left", || nodes.iter().all(|it| has_left(it, "f"))).await;
+    let strict = application.put(key, "fourth").consistency(Consistency::All).primaries(true).await;
+    assert!(matches!(strict, Err(RequestError::Unavailable(_))), "no member can do it: {strict:?}");
+}
