@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::{Client, Consistency, Guarantees, RequestError, Token};
-use chinwag_node::storage::{Actor, ContextKey, Dot, Floors, SessionPast, TreeId};
+use chinwag_node::storage::{Actor, ContextKey, Dependencies, Dot, SessionState, TreeId};
 use clap::Parser;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -116,13 +116,17 @@ fn quantiles<T: Ord + Copy + Default>(all: &mut [T]) -> [T; 2] {
 
 /// Of a session that has seen a million versions of each owner in each partition, none of which all owners have.
 fn worst_token(n: u8) -> usize {
-    let mut floors = Floors::default();
+    let mut floors = Dependencies::default();
     for (partition, owner) in (0..256).flat_map(|partition| (0..n).map(move |owner| (partition, owner))) {
         for seq in [1_000_000, 2_000_000] {
             floors.insert(TreeId { partition, n }, Dot::new(Actor(owner.into()), seq));
         }
     }
-    let past = SessionPast { cluster: Some(u64::MAX), before_reads: floors.clone(), before_writes: floors };
+    let past = SessionState {
+        cluster: Some(u64::MAX),
+        read_dependencies: floors.clone(),
+        write_dependencies: floors,
+    };
     ContextKey::new([0; 16]).seal_session(&past, Guarantees::CAUSAL.into(), true).len()
 }
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chinwag_node::storage::{
-    BackupError, BackupPage, BackupSummary, BackupWriter, DiskEngine, Engine as _, OpenError, ReadError,
-    RestoreError, backup_page, is_backed_up, restore_backup, verify_backup,
+    BackupError, BackupPage, BackupSummary, BackupWriter, DiskEngine, Engine as _, EngineOpenError,
+    ReadError, RestoreError, backup_page, is_backed_up, restore_backup, verify_backup,
 };
 use chinwag_protocol::codec;
 use serde_json::json;
@@ -75,7 +75,7 @@ pub(crate) struct RestoreCommand {
 pub(crate) enum BackupFailure {
     /// The data directory cannot be read.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] EngineOpenError),
     /// Its records cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -129,7 +129,7 @@ impl BackupCommand {
 
     fn show(&self, summary: BackupSummary) -> Result<Exit, Failure> {
         print_summary(&self.output, &self.out, summary, "in")?;
-        if summary.damaged == 0 {
+        if summary.corrupt == 0 {
             return Ok(Exit::Done);
         }
         output::note("hint: `chinwag store check` says what is damaged; the other members have it");
@@ -142,7 +142,7 @@ impl BackupCommand {
         let scratch = tempfile::tempdir().map_err(BackupFailure::Scratch)?;
         match DiskEngine::open_stopped(&self.data, scratch.path()) {
             Ok(engine) => read_stopped(&engine, |page| writer.add(page).map_err(failed))?,
-            Err(OpenError::InUse { .. }) => {
+            Err(EngineOpenError::InUse { .. }) => {
                 self.ask_member(|page| writer.add(page).map_err(failed)).await?;
             }
             Err(error) => return Err(BackupFailure::from(error).into()),
@@ -180,15 +180,15 @@ fn read_stopped(
     engine: &DiskEngine,
     mut add: impl FnMut(BackupPage) -> Result<(), BackupFailure>,
 ) -> Result<(), BackupFailure> {
-    let bar = Bar::new(engine.records_about().unwrap_or_default() as u64);
+    let bar = Bar::new(engine.approximate_len().unwrap_or_default() as u64);
     let (mut cursor, mut records) = (None, 0);
     // A restore drops the replica clocks if anything is counted here. Damage that lost no record is not counted.
     let losses = engine.take_losses();
-    let has_lost_records = losses.ranges.iter().any(|range| is_backed_up(range.table));
+    let has_lost_records = losses.ranges.iter().any(|range| is_backed_up(range.family));
     let mut lost = if has_lost_records { losses.corruptions.len().max(1) as u64 } else { 0 };
     loop {
         let mut page = backup_page(engine, cursor.as_ref())?;
-        page.damaged += std::mem::take(&mut lost);
+        page.corrupt += std::mem::take(&mut lost);
         records += page.records.len() as u64;
         bar.at(records);
         cursor.clone_from(&page.next);
@@ -263,7 +263,7 @@ fn print_summary(
     summary: BackupSummary,
     relation: &str,
 ) -> Result<(), Failure> {
-    let BackupSummary { records, damaged } = summary;
+    let BackupSummary { records, corrupt: damaged } = summary;
     if format.json {
         let path = path.display().to_string();
         return output::print_json(&json!({ "path": path, "records": records, "damaged": damaged }));

@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use chinwag_node::NodeMetadata;
 use chinwag_node::storage::{
-    Content, DiskEngine, Inspection, Item, KeyState, OpenError, ReadError, StoreKey, Table, inspect,
+    ColumnFamily, Content, DiskEngine, EngineOpenError, InspectedRecord, Inspection, KeyState, ReadError,
+    StoreKey, inspect,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value as Json, json};
@@ -57,7 +58,7 @@ pub(crate) struct Arguments {
 pub(crate) enum StoreError {
     /// The member runs, or there is no store.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] EngineOpenError),
     /// The disk does not let it be read.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -69,10 +70,10 @@ pub(crate) enum StoreError {
 impl Explained for StoreError {
     fn hint(&self) -> Option<String> {
         match self {
-            Self::Open(OpenError::InUse { .. }) => {
+            Self::Open(EngineOpenError::InUse { .. }) => {
                 Some("stop the member first; `chinwag dump` asks a running one".to_owned())
             }
-            Self::Open(OpenError::Damaged { .. }) => Some(START_EMPTY.to_owned()),
+            Self::Open(EngineOpenError::Corrupt { .. }) => Some(START_EMPTY.to_owned()),
             Self::Scratch(_) => Some("TMPDIR=DIR names another".to_owned()),
             Self::Open(_) | Self::Read(_) => None,
         }
@@ -115,8 +116,11 @@ impl Stopped {
     }
 
     /// Looks through everything; shows how far it is once it takes long.
-    fn visit(&self, mut visit: impl FnMut(&Item<'_>)) -> Result<(Inspection, NodeMetadata), StoreError> {
-        let bar = Bar::new(self.engine.records_about().unwrap_or_default() as u64);
+    fn visit(
+        &self,
+        mut visit: impl FnMut(&InspectedRecord<'_>),
+    ) -> Result<(Inspection, NodeMetadata), StoreError> {
+        let bar = Bar::new(self.engine.approximate_len().unwrap_or_default() as u64);
         let mut seen = 0;
         let found = inspect(&self.engine, |item| {
             visit(&item);
@@ -124,7 +128,7 @@ impl Stopped {
             bar.at(seen);
         })?;
         bar.finish();
-        let notes = NodeMetadata::read(&found.notes);
+        let notes = NodeMetadata::read(&found.metadata);
         Ok((found, notes))
     }
 }
@@ -174,14 +178,18 @@ fn check(data: &Path, as_json: bool) -> Result<Exit, Failure> {
 }
 
 fn records(found: &Inspection) -> u64 {
-    found.tables.iter().map(|size| size.records).sum()
+    found.families.iter().map(|size| size.records).sum()
 }
 
 fn faults(found: &Inspection) -> String {
     let mut out = String::new();
     for fault in &found.faults {
-        let place = fault.place.as_ref().map(|place| format!(" at {place}")).unwrap_or_default();
-        out.push_str(&format!("{}: {}{place}\n", fault.table.map_or("files", Table::name), fault.reason));
+        let place = fault.location.as_ref().map(|place| format!(" at {place}")).unwrap_or_default();
+        out.push_str(&format!(
+            "{}: {}{place}\n",
+            fault.family.map_or("files", ColumnFamily::name),
+            fault.reason
+        ));
     }
     let more = found.fault_count.saturating_sub(found.faults.len() as u64);
     if more > 0 {
@@ -193,7 +201,7 @@ fn faults(found: &Inspection) -> String {
 }
 
 fn faults_json(found: &Inspection) -> Json {
-    let fault = |it: &chinwag_node::storage::Fault| json!({ "table": it.table.map_or("files", Table::name), "place": it.place, "reason": it.reason });
+    let fault = |it: &chinwag_node::storage::InspectionFault| json!({ "table": it.family.map_or("files", ColumnFamily::name), "place": it.location, "reason": it.reason });
     json!({
         "records": records(found),
         "fault_count": found.fault_count,
@@ -225,12 +233,12 @@ fn stats(found: &Inspection, notes: &NodeMetadata) -> String {
         ("faults", found.fault_count.to_string()),
     ]);
     out.push('\n');
-    let row = |it: Table| {
+    let row = |it: ColumnFamily| {
         let size = found.size(it);
         vec![it.name().to_owned(), size.records.to_string(), size.bytes.to_string()]
     };
     let headings = [("table", Align::Left), ("records", Align::Right), ("bytes", Align::Right)];
-    out.push_str(&table(&headings, &Table::ALL.map(row)));
+    out.push_str(&table(&headings, &ColumnFamily::ALL.map(row)));
     if !found.siblings.is_empty() {
         out.push('\n');
         let row = |(siblings, keys): (&usize, &u64)| vec![siblings.to_string(), keys.to_string()];
@@ -245,8 +253,8 @@ fn stats(found: &Inspection, notes: &NodeMetadata) -> String {
             ("bytes", Align::Right),
             ("oldest", Align::Right),
         ];
-        let row = |it: &chinwag_node::storage::Backlog| {
-            vec![target(it.target, notes), it.hints.to_string(), it.bytes.to_string(), age(it.oldest)]
+        let row = |it: &chinwag_node::storage::HintBacklog| {
+            vec![target(it.target, notes), it.hints.to_string(), it.bytes.to_string(), age(it.oldest_ms)]
         };
         out.push_str(&table(&headings, &found.hints.iter().map(row).collect::<Vec<_>>()));
     }
@@ -268,14 +276,14 @@ fn age_seconds(milliseconds: u64) -> u64 {
 }
 
 fn stats_json(found: &Inspection, notes: &NodeMetadata) -> Json {
-    let size = |it: Table| {
+    let size = |it: ColumnFamily| {
         let size = found.size(it);
         (it.name().to_owned(), json!({ "records": size.records, "bytes": size.bytes }))
     };
-    let hints = |it: &chinwag_node::storage::Backlog| {
+    let hints = |it: &chinwag_node::storage::HintBacklog| {
         json!({
             "target": target(it.target, notes), "keys": it.hints, "bytes": it.bytes,
-            "oldest_seconds": age_seconds(it.oldest),
+            "oldest_seconds": age_seconds(it.oldest_ms),
         })
     };
     let siblings = found.siblings.iter().map(|(siblings, keys)| (siblings.to_string(), json!(keys)));
@@ -286,7 +294,7 @@ fn stats_json(found: &Inspection, notes: &NodeMetadata) -> Json {
         "clocks": found.clocks.len(),
         "tombstones": found.tombstones,
         "fault_count": found.fault_count,
-        "tables": Table::ALL.map(size).into_iter().collect::<Map<_, _>>(),
+        "tables": ColumnFamily::ALL.map(size).into_iter().collect::<Map<_, _>>(),
         "siblings": siblings.collect::<Map<_, _>>(),
         "hints": found.hints.iter().map(hints).collect::<Vec<_>>(),
     })
@@ -300,13 +308,13 @@ fn dump(data: &Path) -> Result<Exit, Failure> {
     let mut written = Ok(());
     stopped.visit(|item| {
         let line = match item {
-            Item::State { tree, key, state } => {
+            InspectedRecord::State { group: tree, key, state } => {
                 line(&notes, key, state, tree.map(|tree| tree.partition), None)
             }
-            Item::Hint { target: it, key, state } => {
+            InspectedRecord::Hint { target: it, key, state } => {
                 line(&notes, key, state, None, Some(target(*it, &notes)))
             }
-            Item::Other => return,
+            InspectedRecord::Other => return,
         };
         if written.is_ok() {
             written = writeln!(out, "{line}");
@@ -328,14 +336,14 @@ fn line(
     partition: Option<u16>,
     hint_for: Option<String>,
 ) -> Json {
-    let version = |it: &chinwag_node::storage::Sibling| {
+    let version = |it: &chinwag_node::storage::StoredSibling| {
         let mut object = Map::new();
         match &it.content {
             Content::Value(value) => text::insert_bytes(&mut object, "value", value),
             Content::Tombstone => {
                 object.insert("deleted".to_owned(), json!(true));
             }
-            Content::Expiring { value, expires_at } => {
+            Content::Expiring { value, expires_at_ms: expires_at } => {
                 text::insert_bytes(&mut object, "value", value);
                 object.insert("expires_at_ms".to_owned(), json!(expires_at));
             }

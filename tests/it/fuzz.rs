@@ -12,7 +12,7 @@ use chinwag_client::wire::{Request, RequestOptions, Response};
 use chinwag_client::{Consistency, Credential, Expect, Guarantees, OperationId, Role};
 use chinwag_node::membership::chain::{Configuration, Report, Slot, Version};
 use chinwag_node::membership::{NodeId, Partitioner};
-use chinwag_node::storage::{Actor, BucketId, Causal, Content, Dot, KeyState, RegisterKey, StoreKey, TreeId};
+use chinwag_node::storage::{Actor, BucketId, Content, Dot, DotSet, KeyState, RegisterKey, StoreKey, TreeId};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION, encode};
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::listing::{ChangesRequest, Coverage, Keys, ListRequest};
@@ -173,7 +173,7 @@ async fn of_members(door: &mut Door) -> Vec<Bytes> {
         (TreeId { partition: 0, n: 1 }, configuration.unwrap().fence(Slot { partition: 0, n: 1 }));
     let (key, mut state) =
         (StoreKey::new(BucketId::DEFAULT, Partitioner::Md5.position(b"m").0, "m"), KeyState::default());
-    state.put(&Causal::default(), Dot { actor: Actor(1), seq: 1 }, Content::Value("v".into()), 1);
+    state.put(&DotSet::default(), Dot { actor: Actor(1), seq: 1 }, Content::Value("v".into()), 1);
     let mut seeds = vec![
         encode(&(0_u8, &key, fence, [true; 3], none, none)),
         encode(&(1_u8, &key, fence, &state, none, none)),

@@ -31,7 +31,7 @@ pub(crate) fn content(bucket: &Bucket, value: Option<Bytes>, now_ms: u64) -> Con
         (Some(value), None) => Content::Value(value),
         (Some(value), Some(ttl)) => {
             let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            Content::Expiring { value, expires_at: now_ms.saturating_add(ttl_ms) }
+            Content::Expiring { value, expires_at_ms: now_ms.saturating_add(ttl_ms) }
         }
     }
 }

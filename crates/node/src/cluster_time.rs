@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_storage::{Merged, SwapError, WriteError};
+use chinwag_storage::{StateExchangeError, StoreMergeResult, WriteError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -137,11 +137,11 @@ impl ClusterTime {
     /// Takes in what another replica holds; if the time is in doubt, once it was compared.
     pub(crate) async fn merge_with_time_check(
         &self,
-        mut merge: impl FnMut() -> Result<Merged, SwapError>,
-    ) -> Result<Merged, SwapError> {
+        mut merge: impl FnMut() -> Result<StoreMergeResult, StateExchangeError>,
+    ) -> Result<StoreMergeResult, StateExchangeError> {
         let confirmation = self.next_confirmation();
         match merge() {
-            Err(SwapError::Write(WriteError::TimeInDoubt)) => confirmation.await,
+            Err(StateExchangeError::Write(WriteError::TimeUnconfirmed)) => confirmation.await,
             merged => return merged,
         }
         merge()

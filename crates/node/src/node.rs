@@ -14,7 +14,8 @@ use chinwag_merkle::TreeKey;
 use chinwag_protocol::wire::{Ask, MemberInfo};
 use chinwag_protocol::{ClusterSecret, CredentialError, Role};
 use chinwag_storage::{
-    CloseError, CommitError, ContextKey, Engine, Health, ReadError, Refusal, StoreOpenError, WriteError,
+    AdmissionError, CloseError, CommitError, ContextKey, Engine, EngineHealth, ReadError, StoreOpenError,
+    WriteError,
 };
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -228,7 +229,7 @@ impl Node {
     /// The store's error if not all it took could be made durable.
     pub async fn shutdown(self) -> Result<(), CloseError> {
         let NodeService { store, cluster, listeners, .. } = &*self.service;
-        let has_disk_failed = matches!(store.admit(), Err(Refusal::Poisoned));
+        let has_disk_failed = matches!(store.admit(), Err(AdmissionError::Poisoned));
 
         // No new requests; those under way get their answers.
         listeners.closing.cancel();
@@ -342,7 +343,7 @@ fn run(
         closing: context.stop.child_token(),
     };
     let service = Arc::new(NodeService {
-        watches: WatchRegistry::new(store.journals()),
+        watches: WatchRegistry::new(store.change_logs()),
         config,
         context,
         store,
@@ -439,22 +440,22 @@ async fn watch_store(cluster: Arc<Cluster>, context: Arc<NodeContext>, engine: A
     let mut full = false;
     while context.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
         let failure = match engine.health() {
-            Health::Well => {
+            EngineHealth::Healthy => {
                 if std::mem::take(&mut full) {
                     tracing::info!("the disk has space again: writes are taken");
                 }
                 continue;
             }
-            Health::NoSpace { reason } => {
+            EngineHealth::NoSpace { reason } => {
                 if !std::mem::replace(&mut full, true) {
                     tracing::warn!(%reason, "writes are refused");
                 }
                 continue;
             }
-            Health::Stalled { waiting, stuck } => {
+            EngineHealth::Stalled { waiting, stalled_for: stuck } => {
                 format!("{waiting} writes wait and none has finished for {} s", stuck.as_secs())
             }
-            Health::Poisoned { reason } => reason,
+            EngineHealth::Poisoned { reason } => reason,
         };
         context.fail(NodeFailure::Store(failure));
         // The others need not find out by themselves. If nobody hears it, they do.

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use chinwag_merkle::TreeKey;
-use chinwag_storage::{BucketId, Causal, Content, DiskEngine, DiskOptions, Store, StoreKey, StoreOptions};
+use chinwag_storage::{BucketId, Content, DiskEngine, DiskOptions, DotSet, Store, StoreKey, StoreOptions};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -23,15 +23,15 @@ fn main() -> Result<()> {
     let keys: u64 = std::env::args().filter_map(|argument| argument.parse().ok()).next().unwrap_or(1_000_000);
     let directory = tempfile::tempdir()?;
     let mut out = io::stdout().lock();
-    if std::env::args().all(|argument| argument != CHILD) {
+    if std::env::args().all(|argument| argument != MEASURE_FLAG) {
         fill(directory.path(), keys)?;
         let me = std::env::current_exe()?;
         // A process of its own: what filling took is not what a member has.
-        for (what, path) in [("empty", tempfile::tempdir()?), ("filled", directory)] {
+        for (label, path) in [("empty", tempfile::tempdir()?), ("filled", directory)] {
             let path = path.path();
             let disk = bytes_of(path)? as f64 / MIB;
-            let measured = std::process::Command::new(&me).arg(CHILD).arg(path).output()?;
-            write!(out, "{what}: {disk:.0} MiB on disk, {}", String::from_utf8_lossy(&measured.stdout))?;
+            let measured = std::process::Command::new(&me).arg(MEASURE_FLAG).arg(path).output()?;
+            write!(out, "{label}: {disk:.0} MiB on disk, {}", String::from_utf8_lossy(&measured.stdout))?;
         }
         writeln!(out, "{keys} keys; goals: 20 MiB resident when idle, 120 MiB per million keys")?;
         return Ok(());
@@ -46,13 +46,13 @@ fn main() -> Result<()> {
     Ok(writeln!(
         out,
         "{:.0} MiB resident, opened with {opened:.2} s of CPU, {} keys",
-        resident()? / MIB,
+        resident_bytes()? / MIB,
         store.len()
     )?)
 }
 
 /// Has the process measure a directory instead of filling one.
-const CHILD: &str = "--measure";
+const MEASURE_FLAG: &str = "--measure";
 
 fn open(path: &Path) -> Result<Store> {
     let engine = DiskEngine::open(path, DiskOptions::default())?;
@@ -68,7 +68,7 @@ fn fill(path: &Path, keys: u64) -> Result<()> {
     let store = open(path)?;
     for index in 0..keys {
         let value = Content::Value(vec![b'v'; 100].into());
-        let written = store.put(&key(index), &Causal::EMPTY, value, 0)?;
+        let written = store.put(&key(index), &DotSet::EMPTY, value, 0)?;
         if index % UNACKNOWLEDGED_MAX == 0 {
             written.commit.wait()?;
         }
@@ -89,7 +89,7 @@ fn bytes_of(path: &Path) -> io::Result<u64> {
 }
 
 /// Bytes of memory that the process has.
-fn resident() -> Result<f64> {
+fn resident_bytes() -> Result<f64> {
     let status = fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
     let kib: f64 = line.trim().trim_end_matches("kB").trim().parse()?;

@@ -12,7 +12,7 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 use chinwag_merkle::{Cut, Element, Entry, Interval, Tree, TreeKey, element};
-use chinwag_storage::{Batch, DiskEngine, DiskOptions, Engine, Table};
+use chinwag_storage::{ColumnFamily, DiskEngine, DiskOptions, Engine, WriteBatch};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use rustix::time::{ClockId, clock_gettime};
@@ -26,9 +26,9 @@ const WRITES: u64 = 300_000;
 /// Rounds with and without a tree, in turns.
 const ROUNDS: u64 = 3;
 /// Writes committed before any is waited for.
-const UNDER_WAY: u64 = 64;
+const IN_FLIGHT: u64 = 64;
 /// Records of a batch while a directory is filled.
-const FILLED_AT_ONCE: u64 = 1_000;
+const FILL_BATCH_RECORDS: u64 = 1_000;
 /// What a write may cost with a tree, of what it costs without.
 const GOAL: f64 = 1.15;
 /// Spreads indices over the ring, as hashing would.
@@ -44,14 +44,14 @@ fn main() -> Result<()> {
     let (mut plain, mut with_tree) = (f64::MAX, f64::MAX);
     for round in 1..=ROUNDS {
         let without = Round::new(keys, None)?.run(round)?;
-        let with = Round::new(keys, Some(tree_of(keys)?))?.run(round)?;
+        let with = Round::new(keys, Some(initial_tree(keys)?))?.run(round)?;
         writeln!(
             out,
             "  {:.2} without a tree, {:.2} with ({} marks, {} sums saved): {:.3} times as much",
             without.micros,
             with.micros,
             with.marks,
-            with.sums,
+            with.digests,
             with.micros / without.micros
         )?;
         out.flush()?;
@@ -63,11 +63,11 @@ fn main() -> Result<()> {
 }
 
 /// Where the record of a key is: in the order of positions.
-fn place(index: u64) -> Bytes {
+fn raw_key(index: u64) -> Bytes {
     let position = position(index);
-    let mut place = position.to_be_bytes().to_vec();
-    place.extend(format!("key-{index:016}").into_bytes());
-    place.into()
+    let mut raw_key = position.to_be_bytes().to_vec();
+    raw_key.extend(format!("key-{index:016}").into_bytes());
+    raw_key.into()
 }
 
 fn position(index: u64) -> u128 {
@@ -85,23 +85,23 @@ fn tree_key() -> TreeKey {
     TreeKey::new(*b"a key for trials")
 }
 
-fn element_of(place: &[u8], record: &[u8]) -> Element {
-    element(&tree_key(), place, record)
+fn entry_hash_of(raw_key: &[u8], record: &[u8]) -> Element {
+    element(&tree_key(), raw_key, record)
 }
 
 /// What a directory is filled with, the same in every round.
-fn filling(keys: u64) -> impl Iterator<Item = (u64, Bytes)> {
+fn initial_records(keys: u64) -> impl Iterator<Item = (u64, Bytes)> {
     let mut rng = StdRng::seed_from_u64(0);
     (0..keys).map(move |index| (index, record(&mut rng)))
 }
 
 /// The tree of a filled directory, its sums saved.
-fn tree_of(keys: u64) -> Result<Tree> {
+fn initial_tree(keys: u64) -> Result<Tree> {
     let entry = |(index, record): (u64, Bytes)| Entry {
         position: position(index),
-        element: element_of(&place(index), &record),
+        element: entry_hash_of(&raw_key(index), &record),
     };
-    let mut entries: Vec<Entry> = filling(keys).map(entry).collect();
+    let mut entries: Vec<Entry> = initial_records(keys).map(entry).collect();
     entries.sort_unstable();
     let mut tree = Tree::from_entries(Interval::WHOLE, entries)?;
     let _saved = tree.checkpoint();
@@ -115,24 +115,24 @@ struct Round {
     keys: u64,
     tree: Option<Tree>,
     marks: u64,
-    sums: u64,
+    digests: u64,
 }
 
 /// What a round came to.
-struct Measured {
+struct RoundResult {
     micros: f64,
     marks: u64,
-    sums: u64,
+    digests: u64,
 }
 
 impl Round {
     fn new(keys: u64, tree: Option<Tree>) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let engine = DiskEngine::open(directory.path(), DiskOptions::default())?;
-        let mut batch = Batch::default();
-        for (index, record) in filling(keys) {
-            batch.put(Table::Keys, place(index), record);
-            if index.is_multiple_of(FILLED_AT_ONCE) {
+        let mut batch = WriteBatch::default();
+        for (index, record) in initial_records(keys) {
+            batch.put(ColumnFamily::Keys, raw_key(index), record);
+            if index.is_multiple_of(FILL_BATCH_RECORDS) {
                 engine.commit(std::mem::take(&mut batch)).wait()?;
             }
         }
@@ -140,18 +140,18 @@ impl Round {
         // What filling left to be done is done before anything is measured.
         engine.close()?;
         let engine = DiskEngine::open(directory.path(), DiskOptions::default())?;
-        Ok(Self { _directory: directory, engine, keys, tree, marks: 0, sums: 0 })
+        Ok(Self { _directory: directory, engine, keys, tree, marks: 0, digests: 0 })
     }
 
     /// CPU time for each of the writes of a round.
-    fn run(mut self, round: u64) -> Result<Measured> {
+    fn run(mut self, round: u64) -> Result<RoundResult> {
         let mut rng = StdRng::seed_from_u64(round);
         let before = cpu_seconds();
         for number in 0..WRITES {
             let index = rng.random_range(0..self.keys);
             let batch = self.write(number, index, record(&mut rng))?;
             let commit = self.engine.commit(batch);
-            if number.is_multiple_of(UNDER_WAY) {
+            if number.is_multiple_of(IN_FLIGHT) {
                 commit.wait()?;
             }
         }
@@ -159,49 +159,53 @@ impl Round {
         self.engine.commit(checkpoint).wait()?;
         self.engine.close()?;
         let micros = (cpu_seconds() - before) * 1e6 / WRITES as f64;
-        Ok(Measured { micros, marks: self.marks, sums: self.sums })
+        Ok(RoundResult { micros, marks: self.marks, digests: self.digests })
     }
 
-    fn write(&mut self, number: u64, index: u64, record: Bytes) -> Result<Batch> {
-        let place = place(index);
-        let old = self.engine.get(Table::Keys, &place)?.ok_or("a key is there")?;
-        let mut batch = Batch::default();
+    fn write(&mut self, number: u64, index: u64, record: Bytes) -> Result<WriteBatch> {
+        let raw_key = raw_key(index);
+        let old = self.engine.get(ColumnFamily::Keys, &raw_key)?.ok_or("a key is there")?;
+        let mut batch = WriteBatch::default();
         if let Some(tree) = &mut self.tree {
             // 5,000 writes a second.
-            let now = number / 5;
+            let now_ms = number / 5;
             if number.is_multiple_of(5_000) {
-                tree.settle(Cut::at(now, 20_000));
+                tree.settle(Cut::at(now_ms, 20_000));
             }
-            let (old, new) = (element_of(&place, &old), element_of(&place, &record));
+            let (old, new) = (entry_hash_of(&raw_key, &old), entry_hash_of(&raw_key, &record));
             if let Some(leaf) = tree.mark(position(index)) {
                 self.marks += 1;
-                batch.put(Table::Marks, mark_place(leaf), Bytes::from_static(&[0; 9]));
+                batch.put(ColumnFamily::DirtyLeaves, dirty_leaf_key(leaf), Bytes::from_static(&[0; 9]));
             }
-            let crowded = tree.apply(position(index), Some(old), Some(new), now);
-            debug_assert_eq!(crowded, None, "no key is new");
+            let oversized_leaf = tree.apply(position(index), Some(old), Some(new), now_ms);
+            debug_assert_eq!(oversized_leaf, None, "no key is new");
         }
-        batch.put(Table::Clocks, Bytes::from_static(&[0; 11]), Bytes::copy_from_slice(&number.to_be_bytes()));
-        batch.put(Table::Keys, place, record);
+        batch.put(
+            ColumnFamily::Clocks,
+            Bytes::from_static(&[0; 11]),
+            Bytes::copy_from_slice(&number.to_be_bytes()),
+        );
+        batch.put(ColumnFamily::Keys, raw_key, record);
         Ok(batch)
     }
 
     /// Saves the sums of the leaves that changed, and removes the marks.
-    fn checkpoint(&mut self) -> Batch {
-        let mut batch = Batch::default();
+    fn checkpoint(&mut self) -> WriteBatch {
+        let mut batch = WriteBatch::default();
         let checkpoint = self.tree.as_mut().map(Tree::checkpoint).unwrap_or_default();
         for leaf in &checkpoint.leaves {
-            let sum = [&leaf.sum.sum.to_be_bytes()[..], &leaf.sum.count.to_be_bytes(), &[0; 16]].concat();
-            batch.put(Table::Sums, leaf.interval.first().to_be_bytes(), sum);
+            let digest = [&leaf.sum.sum.to_be_bytes()[..], &leaf.sum.count.to_be_bytes(), &[0; 16]].concat();
+            batch.put(ColumnFamily::LeafDigests, leaf.interval.first().to_be_bytes(), digest);
         }
         for mark in &checkpoint.marks {
-            batch.remove(Table::Marks, mark_place(*mark));
+            batch.remove(ColumnFamily::DirtyLeaves, dirty_leaf_key(*mark));
         }
-        self.sums += checkpoint.leaves.len() as u64;
+        self.digests += checkpoint.leaves.len() as u64;
         batch
     }
 }
 
-fn mark_place(leaf: Interval) -> Bytes {
+fn dirty_leaf_key(leaf: Interval) -> Bytes {
     [&leaf.first().to_be_bytes()[..], &[0, 0, 3, leaf.depth()]].concat().into()
 }
 

@@ -17,8 +17,8 @@
 //! claim no more than the backup holds. If a damaged record was left out, they begin anew: they would claim its versions, this
 //! replica would refuse them, and have the others drop theirs.
 
-use crate::engine::{Batch, CloseError, CommitError, DiskEngine, DiskOptions, Engine, OpenError};
-use crate::engine::{ReadError, Refusal, Table};
+use crate::engine::{AdmissionError, ColumnFamily, ReadError};
+use crate::engine::{CloseError, CommitError, DiskEngine, DiskOptions, Engine, EngineOpenError, WriteBatch};
 use crate::format;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 const MAGIC: &[u8] = b"chinwag backup 1\n";
 /// What every version's files begin with.
-const MAGIC_KIN: &[u8] = b"chinwag backup ";
+const MAGIC_PREFIX: &[u8] = b"chinwag backup ";
 /// Bytes of records after which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
 /// Records read from the engine at once.
@@ -39,36 +39,36 @@ const PAGE_RECORDS: usize = 256;
 const CHUNK_BYTES_MAX: usize = 64 << 20;
 
 /// The number of a table in a backup, which is also the order in which tables are read. `None` if a backup leaves it out.
-const fn number_in_backup(table: Table) -> Option<u8> {
-    match table {
-        Table::Meta => Some(0),
-        Table::Clocks => Some(1),
-        Table::Keys => Some(2),
-        Table::Hints => Some(3),
-        Table::Registers => Some(4),
-        Table::Absences => Some(5),
+const fn number_in_backup(family: ColumnFamily) -> Option<u8> {
+    match family {
+        ColumnFamily::Meta => Some(0),
+        ColumnFamily::Clocks => Some(1),
+        ColumnFamily::Keys => Some(2),
+        ColumnFamily::Hints => Some(3),
+        ColumnFamily::Registers => Some(4),
+        ColumnFamily::RegisterTombstones => Some(5),
         // The restored node rebuilds these from the keys and the registers.
-        Table::Sums | Table::Marks | Table::Index => None,
+        ColumnFamily::LeafDigests | ColumnFamily::DirtyLeaves | ColumnFamily::Index => None,
         // A watch cannot continue across a restore.
-        Table::Journal => None,
+        ColumnFamily::ChangeLog => None,
     }
 }
 
-/// True if a backup contains the records of `table`.
+/// True if a backup contains the records of `family`.
 #[must_use]
-pub const fn is_backed_up(table: Table) -> bool {
-    number_in_backup(table).is_some()
+pub const fn is_backed_up(family: ColumnFamily) -> bool {
+    number_in_backup(family).is_some()
 }
 
-fn table_of(number: u8) -> Option<Table> {
-    Table::ALL.into_iter().find(|&table| number_in_backup(table) == Some(number))
+fn family_of(number: u8) -> Option<ColumnFamily> {
+    ColumnFamily::ALL.into_iter().find(|&family| number_in_backup(family) == Some(number))
 }
 
 /// A record as it is stored, and where.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
     /// Index of the table in the order in which tables are read.
-    table: u8,
+    family: u8,
     key: Bytes,
     record: Bytes,
 }
@@ -76,7 +76,7 @@ pub struct BackupRecord {
 /// Where a backup goes on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupCursor {
-    table: u8,
+    family: u8,
     from: Bytes,
 }
 
@@ -89,7 +89,7 @@ impl BackupCursor {
     /// The cursor that [`with_tag`](Self::with_tag) was called on. `None` if the tag was not `tag`.
     pub(crate) fn without_tag(&self, tag: u64) -> Option<Self> {
         let from = self.from.strip_prefix(&tag.to_be_bytes())?;
-        Some(Self { table: self.table, from: self.from.slice_ref(from) })
+        Some(Self { family: self.family, from: self.from.slice_ref(from) })
     }
 }
 
@@ -99,7 +99,7 @@ pub struct BackupPage {
     /// Sound ones.
     pub records: Vec<BackupRecord>,
     /// How many were damaged and are left out; whoever knows of other losses may add them.
-    pub damaged: u64,
+    pub corrupt: u64,
     /// Where the next page begins; `None` after the last.
     pub next: Option<BackupCursor>,
 }
@@ -110,7 +110,7 @@ pub struct BackupSummary {
     /// Records in it.
     pub records: u64,
     /// Records that were damaged where it was made, and are not in it.
-    pub damaged: u64,
+    pub corrupt: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -128,7 +128,7 @@ pub enum BackupError {
     Read(io::Error),
     /// The file is something else.
     #[error("it is no chinwag backup")]
-    Foreign,
+    NotABackup,
     /// Another version of chinwag made it. Restore with that one.
     #[error("it was made by another version of chinwag")]
     Version,
@@ -137,7 +137,7 @@ pub enum BackupError {
     Truncated,
     /// It is not what was written. Use another copy.
     #[error("it is damaged {chunk} MiB or so from its start")]
-    Damaged {
+    Corrupt {
         /// How many chunks before were sound.
         chunk: u64,
     },
@@ -151,10 +151,10 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// The new directory cannot be made.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] EngineOpenError),
     /// The new directory's disk takes no more.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] AdmissionError),
     /// Writing failed.
     #[error(transparent)]
     Commit(#[from] CommitError),
@@ -168,27 +168,27 @@ pub enum RestoreError {
 /// # Errors
 /// See [`ReadError`].
 pub fn backup_page(engine: &dyn Engine, cursor: Option<&BackupCursor>) -> Result<BackupPage, ReadError> {
-    let (mut at, mut from) = cursor.map_or((0, Bytes::new()), |it| (it.table, it.from.clone()));
-    let mut page = BackupPage { records: Vec::new(), damaged: 0, next: None };
+    let (mut family_number, mut from) = cursor.map_or((0, Bytes::new()), |it| (it.family, it.from.clone()));
+    let mut page = BackupPage { records: Vec::new(), corrupt: 0, next: None };
     let mut bytes = 0;
-    while let Some(table) = table_of(at) {
+    while let Some(family) = family_of(family_number) {
         if bytes >= PAGE_BYTES {
-            page.next = Some(BackupCursor { table: at, from });
+            page.next = Some(BackupCursor { family: family_number, from });
             break;
         }
-        let records = engine.scan(table, &from, None, PAGE_RECORDS)?;
+        let records = engine.scan(family, &from, None, PAGE_RECORDS)?;
         match records.last() {
             Some((last, _)) if records.len() == PAGE_RECORDS => from = format::successor(last),
-            Some(_) | None => (at, from) = (at + 1, Bytes::new()),
+            Some(_) | None => (family_number, from) = (family_number + 1, Bytes::new()),
         }
-        let index = number_in_backup(table);
+        let index = number_in_backup(family);
         for (key, record) in records {
-            if !format::is_sound(table, &key, &record) {
-                page.damaged += 1;
+            if !format::is_intact(family, &key, &record) {
+                page.corrupt += 1;
                 continue;
             }
             bytes += key.len() + record.len();
-            page.records.extend(index.map(|table| BackupRecord { table, key, record }));
+            page.records.extend(index.map(|family| BackupRecord { family, key, record }));
         }
     }
     Ok(page)
@@ -218,7 +218,7 @@ impl<W: Write> BackupWriter<W> {
     /// What the output says.
     pub fn add(&mut self, page: BackupPage) -> io::Result<()> {
         self.summary.records += page.records.len() as u64;
-        self.summary.damaged += page.damaged;
+        self.summary.corrupt += page.corrupt;
         self.write(&Chunk::Records(page.records))
     }
 
@@ -258,30 +258,32 @@ pub fn verify_backup(input: impl Read) -> Result<BackupSummary, BackupError> {
 /// See [`RestoreError`].
 pub fn restore_backup(input: impl Read, path: &Path) -> Result<BackupSummary, RestoreError> {
     let engine = DiskEngine::open(path, DiskOptions::default())?;
-    let mut clocks = Batch::default();
+    let mut clocks = WriteBatch::default();
     let summary = BackupReader::new(input)?.for_each_chunk(|records| {
         // A backup may be read faster than the tables take it.
-        let began = Instant::now();
-        while engine.admit() == Err(Refusal::Busy) && began.elapsed() < DiskOptions::default().stall_bound {
+        let started = Instant::now();
+        while engine.admit() == Err(AdmissionError::Busy)
+            && started.elapsed() < DiskOptions::default().stall_timeout
+        {
             std::thread::park_timeout(Duration::from_millis(10));
         }
         engine.admit()?;
-        let mut batch = Batch::default();
-        for BackupRecord { table, key, record } in records {
-            if let Some(table) = table_of(table) {
-                if format::is_own_note(table, &key) {
+        let mut batch = WriteBatch::default();
+        for BackupRecord { family, key, record } in records {
+            if let Some(family) = family_of(family) {
+                if format::is_local_metadata(family, &key) {
                     continue;
                 }
-                if table == Table::Clocks {
-                    clocks.remove(table, key.clone());
+                if family == ColumnFamily::Clocks {
+                    clocks.remove(family, key.clone());
                 }
-                batch.put(table, key, record);
+                batch.put(family, key, record);
             }
         }
         // One at a time: what waits in memory is a chunk.
         Ok::<_, RestoreError>(engine.commit(batch).wait()?)
     })?;
-    if summary.damaged > 0 {
+    if summary.corrupt > 0 {
         engine.commit(clocks).wait()?;
     }
     engine.close()?;
@@ -299,48 +301,48 @@ impl<R: Read> BackupReader<R> {
         let mut magic = [0; MAGIC.len()];
         read_exact(&mut input, &mut magic)?;
         if magic != MAGIC {
-            let kin = magic.starts_with(MAGIC_KIN);
-            return Err(if kin { BackupError::Version } else { BackupError::Foreign });
+            let is_other_version = magic.starts_with(MAGIC_PREFIX);
+            return Err(if is_other_version { BackupError::Version } else { BackupError::NotABackup });
         }
         Ok(Self { input, chunks: 0, records: 0 })
     }
 
     fn for_each_chunk<E: From<BackupError>>(
         mut self,
-        mut each: impl FnMut(Vec<BackupRecord>) -> Result<(), E>,
+        mut on_chunk: impl FnMut(Vec<BackupRecord>) -> Result<(), E>,
     ) -> Result<BackupSummary, E> {
         loop {
             match self.read()? {
                 Chunk::Records(records) => {
                     self.records += records.len() as u64;
-                    each(records)?;
+                    on_chunk(records)?;
                 }
                 Chunk::End(summary) if summary.records == self.records => return Ok(summary),
-                Chunk::End(_) => return Err(self.damaged().into()),
+                Chunk::End(_) => return Err(self.corrupt().into()),
             }
         }
     }
 
     fn read(&mut self) -> Result<Chunk, BackupError> {
-        let (mut length, mut sum) = ([0; 4], [0; 8]);
+        let (mut length, mut stored_checksum) = ([0; 4], [0; 8]);
         read_exact(&mut self.input, &mut length)?;
-        read_exact(&mut self.input, &mut sum)?;
+        read_exact(&mut self.input, &mut stored_checksum)?;
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > CHUNK_BYTES_MAX {
-            return Err(self.damaged());
+            return Err(self.corrupt());
         }
         let mut body = vec![0; length];
         read_exact(&mut self.input, &mut body)?;
-        if checksum(self.chunks, &body) != u64::from_be_bytes(sum) {
-            return Err(self.damaged());
+        if checksum(self.chunks, &body) != u64::from_be_bytes(stored_checksum) {
+            return Err(self.corrupt());
         }
-        let chunk = postcard::from_bytes(&body).map_err(|_malformed| self.damaged())?;
+        let chunk = postcard::from_bytes(&body).map_err(|_malformed| self.corrupt())?;
         self.chunks += 1;
         Ok(chunk)
     }
 
-    const fn damaged(&self) -> BackupError {
-        BackupError::Damaged { chunk: self.chunks }
+    const fn corrupt(&self) -> BackupError {
+        BackupError::Corrupt { chunk: self.chunks }
     }
 }
 

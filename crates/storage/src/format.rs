@@ -29,7 +29,7 @@
 //!
 //! body in keys     KeyState                      (see `version::wire`)
 //!      in hints    HintBody
-//!      in clocks   Causal
+//!      in clocks   DotSet
 //!      in meta     IdentityBody | a note's bytes
 //!      in registers  the caller's
 //!      in absences   milliseconds since 1970
@@ -41,7 +41,7 @@
 //! against accidents; it is no authentication. Replicas compare key states by a keyed hash over key and body, so the
 //! body of a key state is also what a cluster agrees on and outlives this file's version.
 
-use crate::engine::{Batch, Place, Table};
+use crate::engine::{ColumnFamily, RawKey, WriteBatch};
 use crate::key::{BucketId, RegisterKey, StoreKey};
 use crate::version::{Actor, KeyState};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -59,7 +59,7 @@ const HEADER_BYTES: usize = 1 + size_of::<u64>();
 /// Bytes of the key of a clock's record.
 const CLOCK_KEY_BYTES: usize = 11;
 /// Bytes of the key of a sum's record.
-const SUM_KEY_BYTES: usize = 19;
+const DIGEST_KEY_BYTES: usize = 19;
 
 /// Every stored key is shorter than this: a client's key has at most 4,096 bytes, and a table adds at most 28.
 pub(crate) const KEY_BYTES_BOUND: usize = 4200;
@@ -71,13 +71,13 @@ pub(crate) const IDENTITY: &[u8] = b"identity";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HintBody {
     /// When the oldest write in it was parked, in milliseconds of wall time.
-    pub(crate) parked_at: u64,
+    pub(crate) stored_at_ms: u64,
     pub(crate) state: KeyState,
 }
 
 /// What is saved of a tree's leaf, besides where it begins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SumBody {
+pub(crate) struct LeafDigestBody {
     /// How and with which key its elements were hashed: see `chinwag_merkle::SCHEME`.
     pub(crate) scheme: u8,
     pub(crate) key: KeyId,
@@ -93,7 +93,7 @@ pub(crate) struct SumBody {
 pub(crate) struct IndexBody {
     pub(crate) partition: u16,
     /// When its last value expires, in milliseconds of wall time.
-    pub(crate) expires_at: Option<u64>,
+    pub(crate) expires_at_ms: Option<u64>,
 }
 
 /// Who a directory is.
@@ -105,12 +105,12 @@ pub(crate) struct IdentityBody {
     pub(crate) partitions: u32,
     /// How many replicas keys have, and those of buckets with a number of their own: by which keys belong to trees.
     pub(crate) n: u8,
-    pub(crate) own_n: BTreeMap<BucketId, u8>,
+    pub(crate) bucket_n: BTreeMap<BucketId, u8>,
 }
 
 /// Why a record cannot be used. The store treats it as absent, counts it, and lets other replicas fill it in again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadRecord {
+pub enum RecordError {
     /// The record is shorter than any record.
     #[error("the record is cut short")]
     Truncated,
@@ -128,13 +128,13 @@ pub enum BadRecord {
     Body(postcard::Error),
 }
 
-/// Where a key's state is, in `Table::Keys`.
+/// Where a key's state is, in `ColumnFamily::Keys`.
 pub(crate) fn state_key(key: &StoreKey) -> Bytes {
-    Bytes::copy_from_slice(&state_place(key))
+    Bytes::copy_from_slice(&state_key_inline(key))
 }
 
 /// The same for who does not keep it.
-pub(crate) fn state_place(key: &StoreKey) -> Place {
+pub(crate) fn state_key_inline(key: &StoreKey) -> RawKey {
     concat(&[&key.bucket.0.to_be_bytes(), &key.position.to_be_bytes(), &key.key])
 }
 
@@ -159,9 +159,9 @@ pub(crate) fn after_position(bucket: BucketId, position: u128) -> Option<Bytes> 
     }
 }
 
-/// Where a hint is, in `Table::Hints`.
+/// Where a hint is, in `ColumnFamily::Hints`.
 pub(crate) fn hint_key(target: u64, key: &StoreKey) -> Bytes {
-    [&target.to_be_bytes(), &state_place(key)[..]].concat().into()
+    [&target.to_be_bytes(), &state_key_inline(key)[..]].concat().into()
 }
 
 /// The target and key of the hint at `bytes`; `None` if no hint is.
@@ -172,108 +172,108 @@ pub(crate) fn parse_hint_key(bytes: &Bytes) -> Option<(u64, StoreKey)> {
 }
 
 /// Where the hints for `target` begin.
-pub(crate) fn hints_of(target: u64) -> Bytes {
+pub(crate) fn hint_prefix(target: u64) -> Bytes {
     Bytes::copy_from_slice(&target.to_be_bytes())
 }
 
-/// Where what a tree's clock says of an actor is, in `Table::Clocks`.
-pub(crate) fn clock_key(tree: TreeId, actor: Actor) -> Place {
-    concat(&[&tree.partition.to_be_bytes(), &[tree.n], &actor.0.to_be_bytes()])
+/// Where what a tree's clock says of an actor is, in `ColumnFamily::Clocks`.
+pub(crate) fn clock_key(group: TreeId, actor: Actor) -> RawKey {
+    concat(&[&group.partition.to_be_bytes(), &[group.n], &actor.0.to_be_bytes()])
 }
 
 /// The tree whose clock says something at `bytes`; `None` if none does.
 pub(crate) fn parse_clock_key(mut bytes: &[u8]) -> Option<TreeId> {
-    let is_one = bytes.len() == CLOCK_KEY_BYTES;
+    let has_valid_length = bytes.len() == CLOCK_KEY_BYTES;
     let partition = bytes.try_get_u16().ok()?;
     let n = bytes.try_get_u8().ok()?;
-    is_one.then_some(TreeId { partition, n })
+    has_valid_length.then_some(TreeId { partition, n })
 }
 
-/// Where the sum of a tree's leaf is that begins at `first`, in `Table::Sums`.
-pub(crate) fn sum_key(tree: TreeId, first: u128) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(SUM_KEY_BYTES);
-    bytes.put_u16(tree.partition);
-    bytes.put_u8(tree.n);
+/// Where the sum of a tree's leaf is that begins at `first`, in `ColumnFamily::LeafDigests`.
+pub(crate) fn leaf_digest_key(group: TreeId, first: u128) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(DIGEST_KEY_BYTES);
+    bytes.put_u16(group.partition);
+    bytes.put_u8(group.n);
     bytes.put_u128(first);
     bytes.freeze()
 }
 
 /// Whose leaf's sum is at `bytes`, and where the leaf begins; `None` if no sum is.
-pub(crate) fn parse_sum_key(mut bytes: &[u8]) -> Option<(TreeId, u128)> {
-    let is_one = bytes.len() == SUM_KEY_BYTES;
-    let tree = TreeId { partition: bytes.try_get_u16().ok()?, n: bytes.try_get_u8().ok()? };
+pub(crate) fn parse_leaf_digest_key(mut bytes: &[u8]) -> Option<(TreeId, u128)> {
+    let has_valid_length = bytes.len() == DIGEST_KEY_BYTES;
+    let group = TreeId { partition: bytes.try_get_u16().ok()?, n: bytes.try_get_u8().ok()? };
     let first = bytes.try_get_u128().ok()?;
-    is_one.then_some((tree, first))
+    has_valid_length.then_some((group, first))
 }
 
-/// Where it is marked that a tree's leaf was written to, in `Table::Marks`.
-pub(crate) fn mark_key(tree: TreeId, leaf: Interval) -> Bytes {
-    let mut bytes = BytesMut::from(sum_key(tree, leaf.first()));
+/// Where it is marked that a tree's leaf was written to, in `ColumnFamily::DirtyLeaves`.
+pub(crate) fn dirty_leaf_key(group: TreeId, leaf: Interval) -> Bytes {
+    let mut bytes = BytesMut::from(leaf_digest_key(group, leaf.first()));
     bytes.put_u8(leaf.depth());
     bytes.freeze()
 }
 
 /// The leaf that is marked at `bytes`; `None` if none is.
-pub(crate) fn parse_mark_key(bytes: &[u8]) -> Option<(TreeId, Interval)> {
-    let (&depth, place) = bytes.split_last()?;
-    let (tree, first) = parse_sum_key(place)?;
-    Some((tree, Interval::new(first, depth)?))
+pub(crate) fn parse_dirty_leaf_key(bytes: &[u8]) -> Option<(TreeId, Interval)> {
+    let (&depth, raw_key) = bytes.split_last()?;
+    let (group, first) = parse_leaf_digest_key(raw_key)?;
+    Some((group, Interval::new(first, depth)?))
 }
 
-/// Where a key is, in `Table::Index`.
+/// Where a key is, in `ColumnFamily::Index`.
 pub(crate) fn index_key(bucket: BucketId, key: &[u8]) -> Bytes {
     [&bucket.0.to_be_bytes(), key].concat().into()
 }
 
-/// Where an entry is, in `Table::Journal`. Engines scan forwards only, and so find the newest first.
-pub(crate) fn journal_key(bucket: BucketId, number: u64) -> Bytes {
+/// Where an entry is, in `ColumnFamily::ChangeLog`. Engines scan forwards only, and so find the newest first.
+pub(crate) fn change_log_key(bucket: BucketId, number: u64) -> Bytes {
     index_key(bucket, &(!number).to_be_bytes())
 }
 
 /// The bucket and number of the entry at `bytes`; `None` if none is there.
-pub(crate) fn parse_journal_key(mut bytes: &[u8]) -> Option<(BucketId, u64)> {
+pub(crate) fn parse_change_log_key(mut bytes: &[u8]) -> Option<(BucketId, u64)> {
     Some((BucketId(bytes.try_get_u32().ok()?), !bytes.try_get_u64().ok()?))
 }
 
 /// The least key after all that begin with `prefix`; `None` if there is none.
 pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
-    let last = prefix.iter().rposition(|&it| it < u8::MAX)?;
+    let last = prefix.iter().rposition(|&byte| byte < u8::MAX)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat().into())
 }
 
-/// Where a note is, in `Table::Meta`.
-pub(crate) fn note_key(name: &str) -> Bytes {
+/// Where a note is, in `ColumnFamily::Meta`.
+pub(crate) fn metadata_key(name: &str) -> Bytes {
     Bytes::from([b"note/", name.as_bytes()].concat())
 }
 
 /// Whether a note is here that holds only for the directory as it was written: not for a backup, nor once writes were lost.
-pub(crate) fn is_own_note(table: Table, place: &[u8]) -> bool {
-    table == Table::Meta && place.starts_with(b"note/own/")
+pub(crate) fn is_local_metadata(family: ColumnFamily, raw_key: &[u8]) -> bool {
+    family == ColumnFamily::Meta && raw_key.starts_with(b"note/own/")
 }
 
-/// The name of the note at `place`; `None` if none is there.
-pub(crate) fn parse_note_key(place: &[u8]) -> Option<String> {
-    std::str::from_utf8(place.strip_prefix(b"note/")?).ok().map(str::to_owned)
+/// The name of the note at `raw_key`; `None` if none is there.
+pub(crate) fn parse_metadata_key(raw_key: &[u8]) -> Option<String> {
+    std::str::from_utf8(raw_key.strip_prefix(b"note/")?).ok().map(str::to_owned)
 }
 
 /// What is at a place of a table, for a person.
-pub(crate) fn in_words(table: Table, place: &Bytes) -> String {
+pub(crate) fn describe_key(family: ColumnFamily, raw_key: &Bytes) -> String {
     let of_key = |key: StoreKey| format!("key {}", key.key.escape_ascii());
-    let of_tree = |tree: TreeId| format!("partition {}", tree.partition);
-    let known = match table {
-        Table::Keys => parse_state_key(place).map(of_key),
-        Table::Hints => {
-            parse_hint_key(place).map(|(target, key)| format!("{}, kept for {target:016x}", of_key(key)))
+    let of_group = |group: TreeId| format!("partition {}", group.partition);
+    let known = match family {
+        ColumnFamily::Keys => parse_state_key(raw_key).map(of_key),
+        ColumnFamily::Hints => {
+            parse_hint_key(raw_key).map(|(target, key)| format!("{}, kept for {target:016x}", of_key(key)))
         }
-        Table::Clocks => parse_clock_key(place).map(of_tree),
-        Table::Sums => parse_sum_key(place).map(|(tree, _)| of_tree(tree)),
-        Table::Marks => parse_mark_key(place).map(|(tree, _)| of_tree(tree)),
-        Table::Registers | Table::Absences => RegisterKey::try_from(place.clone())
+        ColumnFamily::Clocks => parse_clock_key(raw_key).map(of_group),
+        ColumnFamily::LeafDigests => parse_leaf_digest_key(raw_key).map(|(group, _)| of_group(group)),
+        ColumnFamily::DirtyLeaves => parse_dirty_leaf_key(raw_key).map(|(group, _)| of_group(group)),
+        ColumnFamily::Registers | ColumnFamily::RegisterTombstones => RegisterKey::try_from(raw_key.clone())
             .ok()
-            .map(|it| format!("register {}", it.key().escape_ascii())),
-        Table::Meta | Table::Index | Table::Journal => None,
+            .map(|register| format!("register {}", register.key().escape_ascii())),
+        ColumnFamily::Meta | ColumnFamily::Index | ColumnFamily::ChangeLog => None,
     };
-    known.unwrap_or_else(|| place.escape_ascii().to_string())
+    known.unwrap_or_else(|| raw_key.escape_ascii().to_string())
 }
 
 /// The least key after `key`.
@@ -300,60 +300,73 @@ pub(crate) fn next_possible_key(key: &[u8]) -> Bytes {
 }
 
 /// The record that carries `body` at `key`.
-pub(crate) fn seal(table: Table, key: &[u8], body: &impl Serialize) -> Bytes {
-    let mut record = encode_between(HEADER_BYTES, body, 0);
+pub(crate) fn encode_record(family: ColumnFamily, key: &[u8], body: &impl Serialize) -> Bytes {
+    let mut record = encode_padded(HEADER_BYTES, body, 0);
     let (header, body) = record.split_at_mut(HEADER_BYTES);
     let mut header = &mut *header;
     header.put_u8(VERSION);
-    header.put_u64(checksum(table, key, VERSION, body));
+    header.put_u64(checksum(family, key, VERSION, body));
     record.into()
 }
 
 /// `body` with so many zeros before and after it, in one allocation of the right size.
-pub(crate) fn encode_between(before: usize, body: &impl Serialize, after: usize) -> Vec<u8> {
-    const ALWAYS: &str = "the store's own types always serialize into memory";
+pub(crate) fn encode_padded(before: usize, body: &impl Serialize, after: usize) -> Vec<u8> {
+    const INFALLIBLE: &str = "the store's own types always serialize into memory";
     let size: usize =
-        postcard::serialize_with_flavor(body, postcard::ser_flavors::Size::default()).expect(ALWAYS);
+        postcard::serialize_with_flavor(body, postcard::ser_flavors::Size::default()).expect(INFALLIBLE);
     let mut bytes = Vec::with_capacity(before + size + after);
     bytes.resize(before, 0);
-    bytes = postcard::to_extend(body, bytes).expect(ALWAYS);
+    bytes = postcard::to_extend(body, bytes).expect(INFALLIBLE);
     bytes.resize(before + size + after, 0);
     bytes
 }
 
 /// Has a batch write the record that carries `body` at `key`, or without one remove what is there.
-pub(crate) fn set(batch: &mut Batch, table: Table, key: impl AsRef<[u8]>, body: Option<&impl Serialize>) {
-    match body.map(|it| seal(table, key.as_ref(), it)) {
-        Some(record) => batch.put(table, key, record),
-        None => batch.remove(table, key),
+pub(crate) fn set(
+    batch: &mut WriteBatch,
+    family: ColumnFamily,
+    key: impl AsRef<[u8]>,
+    body: Option<&impl Serialize>,
+) {
+    match body.map(|body| encode_record(family, key.as_ref(), body)) {
+        Some(record) => batch.put(family, key, record),
+        None => batch.remove(family, key),
     }
 }
 
 /// What the record at `key` carries.
-pub(crate) fn open<T: DeserializeOwned>(table: Table, key: &[u8], record: &[u8]) -> Result<T, BadRecord> {
-    let body = checked_body(table, key, record)?;
-    match postcard::take_from_bytes(body).map_err(BadRecord::Body)? {
+pub(crate) fn decode_record<T: DeserializeOwned>(
+    family: ColumnFamily,
+    key: &[u8],
+    record: &[u8],
+) -> Result<T, RecordError> {
+    let body = checked_body(family, key, record)?;
+    match postcard::take_from_bytes(body).map_err(RecordError::Body)? {
         (value, []) => Ok(value),
-        (_, _left_over) => Err(BadRecord::Body(postcard::Error::DeserializeBadEncoding)),
+        (_, _left_over) => Err(RecordError::Body(postcard::Error::DeserializeBadEncoding)),
     }
 }
 
 /// Whether the record at `key` is one that was written there.
-pub(crate) fn is_sound(table: Table, key: &[u8], record: &[u8]) -> bool {
-    checked_body(table, key, record).is_ok()
+pub(crate) fn is_intact(family: ColumnFamily, key: &[u8], record: &[u8]) -> bool {
+    checked_body(family, key, record).is_ok()
 }
 
 /// The body of the record at `key`, if it is one that was written there.
-pub(crate) fn checked_body<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Result<&'a [u8], BadRecord> {
+pub(crate) fn checked_body<'a>(
+    family: ColumnFamily,
+    key: &[u8],
+    record: &'a [u8],
+) -> Result<&'a [u8], RecordError> {
     let mut header = record;
-    let version = header.try_get_u8().map_err(|_short| BadRecord::Truncated)?;
+    let version = header.try_get_u8().map_err(|_short| RecordError::Truncated)?;
     if version != VERSION {
-        return Err(BadRecord::Version { found: version });
+        return Err(RecordError::Version { found: version });
     }
-    let sum = header.try_get_u64().map_err(|_short| BadRecord::Truncated)?;
+    let stored_checksum = header.try_get_u64().map_err(|_short| RecordError::Truncated)?;
     let body = header;
-    if sum != checksum(table, key, version, body) {
-        return Err(BadRecord::Checksum);
+    if stored_checksum != checksum(family, key, version, body) {
+        return Err(RecordError::Checksum);
     }
     Ok(body)
 }
@@ -363,19 +376,19 @@ pub(crate) fn body(record: &[u8]) -> &[u8] {
     record.get(HEADER_BYTES..).unwrap_or_default()
 }
 
-fn concat(parts: &[&[u8]]) -> Place {
-    let mut place = Place::new();
-    parts.iter().for_each(|part| place.extend_from_slice(part));
-    place
+fn concat(parts: &[&[u8]]) -> RawKey {
+    let mut raw_key = RawKey::new();
+    parts.iter().for_each(|part| raw_key.extend_from_slice(part));
+    raw_key
 }
 
-fn checksum(table: Table, key: &[u8], version: u8, body: &[u8]) -> u64 {
-    let parts = [&[table.number()][..], &(key.len() as u64).to_be_bytes(), key, &[version], body];
+fn checksum(family: ColumnFamily, key: &[u8], version: u8, body: &[u8]) -> u64 {
+    let parts = [&[family.number()][..], &(key.len() as u64).to_be_bytes(), key, &[version], body];
     // To copy a short record costs less than to set a hasher up.
     let mut short = [0; 256];
-    let mut room = &mut short[..];
-    if parts.iter().all(|part| room.write_all(part).is_ok()) {
-        let unused = room.len();
+    let mut remaining = &mut short[..];
+    if parts.iter().all(|part| remaining.write_all(part).is_ok()) {
+        let unused = remaining.len();
         return xxh3_64(&short[..short.len() - unused]);
     }
     let mut hasher = Xxh3Default::new();

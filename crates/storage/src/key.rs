@@ -52,21 +52,21 @@ impl RegisterKey {
     /// Of partition, N and bucket.
     const PREFIX_BYTES: usize = 7;
 
-    /// The register at `key`, which belongs to `tree`.
+    /// The register at `key`, which belongs to `group`.
     #[must_use]
-    pub fn new(tree: TreeId, key: &StoreKey) -> Self {
-        Self([&Self::prefix(tree)[..], &key.bucket.0.to_be_bytes(), &key.key].concat().into())
+    pub fn new(group: TreeId, key: &StoreKey) -> Self {
+        Self([&Self::prefix(group)[..], &key.bucket.0.to_be_bytes(), &key.key].concat().into())
     }
 
     /// What all registers of a tree begin with.
-    pub(crate) const fn prefix(tree: TreeId) -> [u8; 3] {
-        let [high, low] = tree.partition.to_be_bytes();
-        [high, low, tree.n]
+    pub(crate) const fn prefix(group: TreeId) -> [u8; 3] {
+        let [high, low] = group.partition.to_be_bytes();
+        [high, low, group.n]
     }
 
     /// Its partition and N.
     #[must_use]
-    pub fn tree(&self) -> TreeId {
+    pub fn group(&self) -> TreeId {
         TreeId { partition: u16::from_be_bytes([self.0[0], self.0[1]]), n: self.0[2] }
     }
 
@@ -98,19 +98,19 @@ impl AsRef<[u8]> for RegisterKey {
 /// Which trees there are, and to which one a key belongs: the ring is cut into Q equal partitions, and each has a tree for
 /// every N that some bucket has, as replica sets differ by partition and by N.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Layout {
+pub(crate) struct GroupLayout {
     /// log2 of Q, 0 to 16: how many leading bits the positions of a partition share.
     bits: u8,
     /// How many replicas keys have, unless their bucket has a number of its own.
     n: u8,
-    own_n: BTreeMap<BucketId, u8>,
+    bucket_n: BTreeMap<BucketId, u8>,
 }
 
-impl Layout {
+impl GroupLayout {
     /// `None` unless `partitions` is a power of two up to 65,536.
-    pub(crate) fn new(partitions: u32, n: u8, own_n: BTreeMap<BucketId, u8>) -> Option<Self> {
+    pub(crate) fn new(partitions: u32, n: u8, bucket_n: BTreeMap<BucketId, u8>) -> Option<Self> {
         let bits = u8::try_from(partitions.checked_ilog2()?).ok()?;
-        (partitions.is_power_of_two() && bits <= 16).then_some(Self { bits, n, own_n })
+        (partitions.is_power_of_two() && bits <= 16).then_some(Self { bits, n, bucket_n })
     }
 
     /// Q.
@@ -123,16 +123,16 @@ impl Layout {
         self.n
     }
 
-    pub(crate) const fn own_n(&self) -> &BTreeMap<BucketId, u8> {
-        &self.own_n
+    pub(crate) const fn bucket_n(&self) -> &BTreeMap<BucketId, u8> {
+        &self.bucket_n
     }
 
-    pub(crate) fn set_own_n(&mut self, own_n: BTreeMap<BucketId, u8>) {
-        self.own_n = own_n;
+    pub(crate) fn set_bucket_n(&mut self, bucket_n: BTreeMap<BucketId, u8>) {
+        self.bucket_n = bucket_n;
     }
 
     /// The tree that accounts for a key.
-    pub(crate) fn tree_of(&self, key: &StoreKey) -> TreeId {
+    pub(crate) fn group_of(&self, key: &StoreKey) -> TreeId {
         TreeId { partition: self.partition_of(key.position), n: self.n_of(key.bucket) }
     }
 
@@ -144,12 +144,12 @@ impl Layout {
 
     /// How many replicas the keys of a bucket have.
     pub(crate) fn n_of(&self, bucket: BucketId) -> u8 {
-        self.own_n.get(&bucket).copied().unwrap_or(self.n)
+        self.bucket_n.get(&bucket).copied().unwrap_or(self.n)
     }
 
     /// Every tree there can be, in order.
-    pub(crate) fn trees(&self) -> impl Iterator<Item = TreeId> + use<> {
-        let every_n: BTreeSet<u8> = self.own_n.values().copied().chain([self.n]).collect();
+    pub(crate) fn groups(&self) -> impl Iterator<Item = TreeId> + use<> {
+        let every_n: BTreeSet<u8> = self.bucket_n.values().copied().chain([self.n]).collect();
         let last =
             u16::try_from(self.partitions() - 1).expect("the greatest number of a partition fits 16 bits");
         (0..=last)
@@ -157,12 +157,12 @@ impl Layout {
     }
 
     /// The positions of a tree's partition; `None` if there is no such tree.
-    pub(crate) fn interval_of(&self, tree: TreeId) -> Option<Interval> {
-        let is_used = tree.n == self.n || self.own_n.values().any(|&n| n == tree.n);
-        if !is_used || u32::from(tree.partition) >= self.partitions() {
+    pub(crate) fn interval_of(&self, group: TreeId) -> Option<Interval> {
+        let is_used = group.n == self.n || self.bucket_n.values().any(|&n| n == group.n);
+        if !is_used || u32::from(group.partition) >= self.partitions() {
             return None;
         }
-        let first = u128::from(tree.partition).checked_shl(u128::BITS - u32::from(self.bits)).unwrap_or(0);
+        let first = u128::from(group.partition).checked_shl(u128::BITS - u32::from(self.bits)).unwrap_or(0);
         Interval::new(first, self.bits)
     }
 }
@@ -171,8 +171,8 @@ impl Layout {
 mod tests {
     use super::*;
 
-    fn layout(partitions: u32) -> Option<Layout> {
-        Layout::new(partitions, 3, BTreeMap::from([(BucketId(9), 5), (BucketId(10), 3)]))
+    fn layout(partitions: u32) -> Option<GroupLayout> {
+        GroupLayout::new(partitions, 3, BTreeMap::from([(BucketId(9), 5), (BucketId(10), 3)]))
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn only_powers_of_two_up_to_65536_cut_the_ring() {
+    fn partition_count_must_be_a_power_of_two_up_to_65536() {
         for partitions in [0, 3, 255, 131_072, u32::MAX] {
             assert_eq!(layout(partitions), None, "{partitions}");
         }
@@ -201,18 +201,18 @@ mod tests {
     }
 
     #[test]
-    fn each_partition_has_a_tree_for_every_n_in_use() {
+    fn each_partition_has_a_group_for_every_replication_factor() {
         let layout = layout(2).unwrap();
-        let tree = |partition, n| TreeId { partition, n };
-        assert_eq!(layout.trees().collect::<Vec<_>>(), [tree(0, 3), tree(0, 5), tree(1, 3), tree(1, 5)]);
-        let tree_in = |bucket| layout.tree_of(&StoreKey::new(BucketId(bucket), u128::MAX, "k"));
-        assert_eq!([tree_in(0), tree_in(9), tree_in(10)], [tree(1, 3), tree(1, 5), tree(1, 3)]);
-        assert_eq!(layout.interval_of(tree(0, 4)), None);
-        assert_eq!(layout.interval_of(tree(1, 3)), layout.interval_of(tree(1, 5)));
+        let group = |partition, n| TreeId { partition, n };
+        assert_eq!(layout.groups().collect::<Vec<_>>(), [group(0, 3), group(0, 5), group(1, 3), group(1, 5)]);
+        let group_in = |bucket| layout.group_of(&StoreKey::new(BucketId(bucket), u128::MAX, "k"));
+        assert_eq!([group_in(0), group_in(9), group_in(10)], [group(1, 3), group(1, 5), group(1, 3)]);
+        assert_eq!(layout.interval_of(group(0, 4)), None);
+        assert_eq!(layout.interval_of(group(1, 3)), layout.interval_of(group(1, 5)));
     }
 
     #[test]
-    fn a_bucket_has_the_same_id_everywhere_and_for_ever() {
+    fn bucket_ids_are_stable() {
         assert_eq!(BucketId::of("default"), BucketId::DEFAULT);
         assert_eq!(BucketId::of("carts"), BucketId(1_749_125_778));
     }

@@ -8,7 +8,7 @@
 //! injected disk faults.
 //!
 //! ```
-//! use chinwag_storage::{BucketId, Causal, Content, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey};
+//! use chinwag_storage::{BucketId, DotSet, Content, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey};
 //! use std::sync::Arc;
 //!
 //! let open = |seed| {
@@ -20,8 +20,8 @@
 //! let says = |text: &'static str| Content::Value(text.into());
 //!
 //! // Two clients write, neither having seen the other.
-//! let milk = here.put(&key, &Causal::default(), says("milk"), 0)?;
-//! let eggs = there.put(&key, &Causal::default(), says("eggs"), 0)?;
+//! let milk = here.put(&key, &DotSet::default(), says("milk"), 0)?;
+//! let eggs = there.put(&key, &DotSet::default(), says("eggs"), 0)?;
 //! milk.commit.wait()?; // durable: only now may anyone be told
 //!
 //! // Replicas pass on whole states. Nothing is lost: the values are siblings.
@@ -56,19 +56,21 @@ pub use backup::{
 };
 pub use chinwag_merkle::{TreeId, TreeKey};
 pub use engine::{
-    Appender, Batch, CloseError, Commit, CommitError, Damage, DamagedRecords, DiskEngine, DiskOptions,
-    Durability, Engine, FileKind, Health, IoFault, KeyRange, Losses, LostRange, MemoryEngine, OpenError,
-    Page, ReadError, Refusal, SimulatedDisk, Table,
+    AdmissionError, CloseError, ColumnFamily, Commit, CommitError, DamagedRecords, DiskEngine, DiskOptions,
+    Durability, Engine, EngineHealth, EngineOpenError, FileDamage, FileKind, IoFault, KeyRange, LossReport,
+    LostRange, MemoryEngine, ReadError, RecordPage, SimulatedDisk, WalAppender, WriteBatch,
 };
-pub use format::BadRecord;
+pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
-    Answer, Backlog, Bound, Change, Counters, Dropped, Fault, Identity, IndexPage, Inspection, Integrity,
-    Item, Journals, Life, Merged, Offset, Outset, ParkError, Parked, Purged, Recovery, RegisterBatch,
-    RegisterPage, RegisterTables, Scrubbed, Size, StatePage, Store, StoreOpenError, StoreOptions, Swap,
-    SwapError, WriteError, Written, inspect,
+    ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot, HintBacklog, IndexPage,
+    InspectedRecord, Inspection, InspectionFault, KeyStateChange, LossRecovery, NodeGeneration,
+    OfferResponse, PurgeResult, RegisterBatch, RegisterPage, RegisterStore, ScrubStats, StateExchange,
+    StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity, StoreMergeResult,
+    StoreOpenError, StoreOptions, StorePutResult, StoredHint, StoredLayout, VoteIntegrity, WriteError,
+    inspect,
 };
 pub use version::{
-    Actor, Causal, Content, ContextError, ContextKey, Delta, Dot, Draft, Floors, KeyState, MergeReport,
-    SessionPast, Sibling, Stamp, StampClock, TreeClocks, WrittenAt,
+    Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, HlcSource, HlcTimestamp,
+    KeyState, MergeReport, NewVersion, ReplicaClocks, SessionState, StateDelta, StoredSibling, WrittenAt,
 };

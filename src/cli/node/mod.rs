@@ -18,7 +18,7 @@ use chinwag_gateway::Listener;
 use chinwag_node::membership::{
     CopiesError, Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError,
 };
-use chinwag_node::storage::{Appender, DiskEngine, DiskOptions, OpenError};
+use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppender};
 use chinwag_node::{
     Config, ConfigError, EndpointError, Environment, Node, NodeFailure, StartError, UdpSockets, WallClock,
 };
@@ -94,7 +94,7 @@ pub(crate) enum NodeError {
     #[error(transparent)]
     Addresses(#[from] AddressesError),
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] EngineOpenError),
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
@@ -113,7 +113,7 @@ impl Explained for NodeError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Seed(error) => error.hint(),
-            Self::Open(OpenError::Damaged { .. }) => Some(store::START_EMPTY.to_owned()),
+            Self::Open(EngineOpenError::Corrupt { .. }) => Some(store::START_EMPTY.to_owned()),
             Self::Addresses(_) => Some("--listen HOST:PORT says it anew".to_owned()),
             Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
                 hint_about_listening(
@@ -175,7 +175,7 @@ impl NodeCommand {
         Ok(threads::run(executor, appender, running.serve(orders)).map_err(NodeError::Thread)??)
     }
 
-    async fn start(self, urgent: urgent::Urgent) -> Result<(Running, Orders, Appender), Failure> {
+    async fn start(self, urgent: urgent::Urgent) -> Result<(Running, Orders, WalAppender), Failure> {
         let given = self.settings()?;
         let mut settings = given.clone();
         let log = Log::start(

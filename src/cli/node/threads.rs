@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use chinwag_node::storage::Appender;
+use chinwag_node::storage::WalAppender;
 use parking_lot::Mutex;
 
 use super::urgent::Executor;
@@ -26,9 +26,9 @@ pub(super) trait Chore: Send + 'static {
     fn run(&mut self);
 }
 
-impl Chore for Appender {
+impl Chore for WalAppender {
     async fn due(&self) {
-        self.due().await;
+        self.wait_for_batches().await;
     }
 
     fn run(&mut self) {

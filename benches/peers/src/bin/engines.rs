@@ -10,7 +10,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use chinwag_storage::{Appender, Batch, DiskEngine, DiskOptions, Engine as _, Refusal, Table};
+use chinwag_storage::{
+    AdmissionError, ColumnFamily, DiskEngine, DiskOptions, Engine as _, WalAppender, WriteBatch,
+};
 
 const GROUP: u64 = 16;
 const WRITES_MIN: u64 = 1_000_000;
@@ -23,7 +25,7 @@ const RECORD_BYTES: usize = 150;
 type Entry = [u8; KEY_BYTES + RECORD_BYTES];
 
 enum Engine {
-    Chinwag(Appender, DiskEngine),
+    Chinwag(WalAppender, DiskEngine),
     Bitcask { log: File, end: u64, index: HashMap<Box<[u8]>, u64> },
     Fjall(fjall::Database, fjall::Keyspace),
 }
@@ -118,11 +120,11 @@ impl Engine {
         let pairs = entries.iter().map(|it| it.split_at(KEY_BYTES));
         match self {
             Self::Chinwag(appender, engine) => {
-                while engine.admit() == Err(Refusal::Busy) {
+                while engine.admit() == Err(AdmissionError::Busy) {
                     std::thread::sleep(Duration::from_millis(1));
                 }
-                let mut batch = Batch::default();
-                pairs.for_each(|(key, record)| batch.put(Table::Keys, key, record.to_vec()));
+                let mut batch = WriteBatch::default();
+                pairs.for_each(|(key, record)| batch.put(ColumnFamily::Keys, key, record.to_vec()));
                 drop(engine.commit(batch));
                 appender.append();
             }
@@ -141,7 +143,7 @@ impl Engine {
 
     fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         Ok(match self {
-            Self::Chinwag(_, engine) => engine.get(Table::Keys, key)?.map(|it| it.to_vec()),
+            Self::Chinwag(_, engine) => engine.get(ColumnFamily::Keys, key)?.map(|it| it.to_vec()),
             Self::Fjall(_, keyspace) => keyspace.get(key)?.map(|it| it.to_vec()),
             Self::Bitcask { log, index, .. } => {
                 let mut record = vec![0; RECORD_BYTES];

@@ -506,7 +506,7 @@ impl GossipTask {
         if bytes == self.persisted_members {
             return;
         }
-        if let Err(error) = self.cluster.store.put_note(metadata::MEMBERS, &bytes) {
+        if let Err(error) = self.cluster.store.put_metadata(metadata::MEMBERS, &bytes) {
             tracing::warn!(%error, "the members could not be noted");
             return;
         }

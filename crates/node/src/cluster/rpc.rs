@@ -13,7 +13,7 @@ use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, Written};
-use chinwag_storage::{Actor, BucketId, KeyState, StoreKey, TreeClocks};
+use chinwag_storage::{Actor, BucketId, KeyState, ReplicaClocks, StoreKey};
 use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
@@ -290,7 +290,7 @@ impl Cluster {
     }
 
     /// Tells another member what sessions are to wait for no more.
-    pub(crate) async fn abandon_versions(&self, node: NodeId, versions: TreeClocks, epoch: Epoch) {
+    pub(crate) async fn abandon_versions(&self, node: NodeId, versions: ReplicaClocks, epoch: Epoch) {
         if let Err(error) = self.send_and_wait(node, &PeerRequest::AbandonVersions { versions, epoch }).await
         {
             tracing::warn!(%error, "a member was not told that a loss is accepted, and goes on reporting it");

@@ -13,7 +13,8 @@ use chinwag_protocol::session::WireToken;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
 use chinwag_storage::{
-    Actor, BucketId, Causal, Delta, IndexPage, KeyState, RegisterKey, RegisterPage, StoreKey, TreeClocks,
+    Actor, BucketId, DotSet, IndexPage, KeyState, RegisterKey, RegisterPage, ReplicaClocks, StateDelta,
+    StoreKey,
 };
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +59,7 @@ pub(crate) enum PeerRequest {
     /// What have you seen of these actors, if you are `member`?
     ReplicaClocks { member: NodeId, epoch_tag: Fence, actors: Vec<(TreeId, Actor)> },
     /// These versions are lost, and so is any configuration up to this one that you lack: let no session wait for them.
-    AbandonVersions { versions: TreeClocks, epoch: Epoch },
+    AbandonVersions { versions: ReplicaClocks, epoch: Epoch },
     /// Answer this as an acceptor of the register.
     Register { key: RegisterKey, epoch_tag: Fence, request: register::Ask },
     /// What do you hold of a tree's registers beyond this place, if you are `member`?
@@ -79,7 +80,7 @@ pub(crate) enum PeerRequest {
     /// My journal of this bucket has grown since you read it.
     ChangeLogGrew(BucketId),
     /// As a `Write` to an owner, without the siblings that you should have already.
-    WriteDelta { key: StoreKey, epoch_tag: Fence, delta: Box<Delta>, trace: Option<u64> },
+    WriteDelta { key: StoreKey, epoch_tag: Fence, delta: Box<StateDelta>, trace: Option<u64> },
     /// Requests the node's [`Settings`]. Since version 0.2.0.
     Settings,
 }
@@ -146,7 +147,7 @@ pub(crate) struct ReadOptions {
 /// What a member has seen of some actors.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ReplicaClocksResponse {
-    pub(crate) seen: TreeClocks,
+    pub(crate) seen: ReplicaClocks,
     /// Whether it surely has nothing else of them, not as a hint either.
     pub(crate) is_complete: bool,
 }
@@ -205,7 +206,7 @@ pub(crate) enum PeerResponse {
     /// To `StorageUsage`.
     StorageUsage(StorageUsage),
     /// To the `Read` of a session, from a complete copy: the state unless it is the asker's, and the clock of its tree.
-    StateWithClock(Option<Arc<KeyState>>, Causal),
+    StateWithClock(Option<Arc<KeyState>>, DotSet),
     /// To `ReplicaClocks`.
     ReplicaClocks(ReplicaClocksResponse),
     /// To `Register`, from the acceptor with this number.
@@ -247,9 +248,9 @@ pub(crate) struct StorageUsage {
 pub(crate) enum ExchangeFrame {
     /// The initiator's first word: who it is, which tree, as of which cut, the tree's clock as it stands, and what of
     /// that is younger than the cut.
-    Open { from: NodeId, group: TreeId, epoch_tag: Fence, cutoff: Cut, clock: Causal, recent_dots: Causal },
+    Open { from: NodeId, group: TreeId, epoch_tag: Fence, cutoff: Cut, clock: DotSet, recent_dots: DotSet },
     /// The responder's first word: its clock as it stands, and what of that is younger than the cut.
-    Accepted { clock: Causal, recent_dots: Causal },
+    Accepted { clock: DotSet, recent_dots: DotSet },
     /// The responder is in another exchange; ask again later.
     Busy,
     /// A step of the tree exchange, either way.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_protocol::session::WireToken;
 use chinwag_protocol::wire::{Evidence, Got, GotSibling, Refusal, RequestOptions};
-use chinwag_storage::{Causal, Dot, KeyState};
+use chinwag_storage::{Dot, DotSet, KeyState};
 use smallvec::smallvec;
 use tokio::time::Instant;
 
@@ -142,7 +142,7 @@ impl Coordinator {
     }
 
     /// The context a client is given: none where the last writer wins, whatever it has seen.
-    pub(super) fn seal_context(&self, location: &KeyLocation, context: &Causal) -> Bytes {
+    pub(super) fn seal_context(&self, location: &KeyLocation, context: &DotSet) -> Bytes {
         match location.bucket.kind {
             Kind::Siblings => self.context_key.seal(context, &location.key),
             Kind::Lww | Kind::Register => Bytes::new(),
@@ -155,18 +155,18 @@ impl Coordinator {
         read: SessionRead,
         location: &KeyLocation,
         state: &KeyState,
-        mut seen: Causal,
+        mut seen: DotSet,
         replicas: Option<Vec<String>>,
     ) -> Result<Got, Refusal> {
         let SessionRead { mut session, waiting, .. } = read;
         // A clock that is ahead of the cluster's would end values for this session at all members.
         let now_ms = self.context.now_ms().min(self.context.cluster_time.now_ms());
-        seen.unite(&session.superseded(location.group, state, self.replica.max_timestamp()));
+        seen.union_with(&session.superseded(location.group, state, self.replica.max_timestamp()));
         let now_ms = session.record_read(location.group, state, now_ms, self.replica.max_timestamp());
         let session = self.session_tokens.seal(&mut session);
         check_token_size(session.len())?;
         let waited = waiting.map(|(since, _)| since.elapsed()).inspect(|_| self.outcomes.waited.increment());
-        seen.unite(state.context());
+        seen.union_with(state.context());
         Ok(Got { session, waited, ..self.build_response(location, state, now_ms, &seen, replicas) })
     }
 
@@ -176,7 +176,7 @@ impl Coordinator {
         location: &KeyLocation,
         state: &KeyState,
         now_ms: u64,
-        seen: &Causal,
+        seen: &DotSet,
         replicas: Option<Vec<String>>,
     ) -> Got {
         let mut siblings = Vec::with_capacity(state.siblings().len());

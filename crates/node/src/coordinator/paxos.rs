@@ -73,7 +73,7 @@ impl Surroundings<RegisterKey, Completion> for ProposerContext<'_> {
     }
 
     fn acceptors(&self, key: &RegisterKey) -> Acceptors {
-        let placement = self.view.placement(key.tree());
+        let placement = self.view.placement(key.group());
         let count = placement.readers().len().try_into().expect("a slot has 7 owners at most");
         Acceptors { epoch: placement.changed(), count }
     }
@@ -156,7 +156,7 @@ impl PaxosDriver {
     /// Comes to terms with an acceptor that goes by another configuration, for the rounds to come.
     fn catch_up(&self, call: u64, acceptor: u8) {
         let group =
-            self.proposer.lock().as_ref().and_then(|proposer| proposer.key_of(call)).map(RegisterKey::tree);
+            self.proposer.lock().as_ref().and_then(|proposer| proposer.key_of(call)).map(RegisterKey::group);
         let cluster = self.cluster.clone();
         if let Some(node) = group
             .and_then(|group| cluster.view().placement(group).readers().get(usize::from(acceptor)).copied())
@@ -201,11 +201,11 @@ impl PaxosDriver {
         deadline: Instant,
     ) {
         self.rounds.increment();
-        let epoch_tag = view.epoch_tag(key.tree());
+        let epoch_tag = view.epoch_tag(key.group());
         let encoded =
             codec::encode(&PeerRequest::Register { key: key.clone(), epoch_tag, request: request.clone() });
         for (tag, &acceptor) in
-            (PAXOS_TAG_BIT | call << u8::BITS..).zip(view.placement(key.tree()).readers().iter())
+            (PAXOS_TAG_BIT | call << u8::BITS..).zip(view.placement(key.group()).readers().iter())
         {
             if acceptor == self.cluster.me {
                 let this = self.clone();
@@ -229,7 +229,7 @@ impl PaxosDriver {
         on_response: impl FnOnce(PeerResponse) + Send + 'static,
     ) {
         let vote = || self.replica.registers.handle_request(key, request, self.context.now_ms());
-        match self.cluster.as_acceptor(key.tree(), epoch_tag, vote) {
+        match self.cluster.as_acceptor(key.group(), epoch_tag, vote) {
             Ok((acceptor, Ok((response, commit)))) => {
                 self.replica.on_durable(commit, move |durable| {
                     on_response(durable.map_or_else(PeerResponse::Failed, |()| PeerResponse::Register {
@@ -239,7 +239,7 @@ impl PaxosDriver {
                 })
             }
             Ok((_, Err(error))) => {
-                if matches!(error, WriteError::Read(ReadError::Damaged { .. })) {
+                if matches!(error, WriteError::Read(ReadError::Corrupt { .. })) {
                     self.cluster.notify_possible_corruption();
                 }
                 on_response(PeerResponse::Failed(error.to_string()));

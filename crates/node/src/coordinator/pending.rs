@@ -15,7 +15,7 @@ use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
-use chinwag_storage::{Causal, Dot, KeyState, Stamp};
+use chinwag_storage::{Dot, DotSet, HlcTimestamp, KeyState};
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
@@ -98,7 +98,7 @@ pub(super) enum ReplicaResponse {
     /// It is an owner that is being filled.
     IncompleteState(Arc<KeyState>),
     /// To a session: what it holds unless that is the same, and what it has seen of the tree.
-    StateWithClock(Option<Arc<KeyState>>, Causal),
+    StateWithClock(Option<Arc<KeyState>>, DotSet),
     Stored,
 }
 
@@ -123,7 +123,7 @@ pub(super) enum CoordinatorAction<A> {
         state: Arc<KeyState>,
         replicas: PerReplica<NodeId>,
         /// With what these replicas have seen of the tree.
-        session: Option<(Box<SessionRead>, Causal)>,
+        session: Option<(Box<SessionRead>, DotSet)>,
         /// If the client has waited for it.
         staleness: Option<Staleness>,
     },
@@ -179,7 +179,7 @@ pub(super) struct ReplicaRequest {
 /// What a member knows that the machine does not.
 pub(super) struct CoordinatorContext<'a> {
     /// The last stamp that can have been given to a version of this key by now.
-    pub(super) max_timestamp: &'a dyn Fn(&KeyLocation) -> Option<Stamp>,
+    pub(super) max_timestamp: &'a dyn Fn(&KeyLocation) -> Option<HlcTimestamp>,
     pub(super) accepts_writes: &'a dyn Fn(NodeId) -> bool,
     pub(super) now: &'a dyn Fn() -> Instant,
     /// What time it is for the cluster, in milliseconds.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::{Refusal, RefusalCode, RequestOptions, Written};
-use chinwag_storage::{Causal, KeyState};
+use chinwag_storage::{DotSet, KeyState};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
@@ -88,7 +88,7 @@ impl Coordinator {
     }
 
     /// Refuses a bad put before anything is sent; finds its key's place and opens its context.
-    fn validate_put(&self, view: &ClusterView, put: &ForwardedPut) -> Result<(KeyLocation, Causal), Refusal> {
+    fn validate_put(&self, view: &ClusterView, put: &ForwardedPut) -> Result<(KeyLocation, DotSet), Refusal> {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         location.required_replicas(put.options.consistency)?;
         location.check_value(put.value.as_ref(), self.config.limits.value_bytes)?;
@@ -108,7 +108,7 @@ impl Coordinator {
                     "a delete needs the context of what it deletes: get the key first",
                 ));
             }
-            None => Causal::default(),
+            None => DotSet::default(),
         };
         Ok((location, context))
     }
@@ -265,16 +265,16 @@ impl Coordinator {
     fn write_local(
         &self,
         location: &KeyLocation,
-        context: &Causal,
+        context: &DotSet,
         put: ForwardedPut,
-    ) -> Result<(chinwag_storage::Written, Bytes), Refusal> {
+    ) -> Result<(chinwag_storage::StorePutResult, Bytes), Refusal> {
         let Some(token) = &put.session else {
             return Ok((self.replica.put(location, context, put.value, Bytes::new())?, Bytes::new()));
         };
         let mut session = self.session_tokens.open(token)?;
         // Once it is written it is too late to refuse.
         check_token_size(self.session_tokens.seal(&mut session).len() + TOKEN_GROWTH_MAX)?;
-        if let Some(timestamp) = session.state.stamp() {
+        if let Some(timestamp) = session.state.timestamp() {
             self.replica.observe_timestamp(timestamp);
         }
         let dependencies = match location.bucket.kind {
@@ -293,7 +293,7 @@ impl Coordinator {
         &self,
         view: Arc<ClusterView>,
         location: KeyLocation,
-        context: &Causal,
+        context: &DotSet,
         put: ForwardedPut,
         responder: Responder,
     ) {

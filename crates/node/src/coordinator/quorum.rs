@@ -7,7 +7,7 @@ use chinwag_membership::NodeId;
 use chinwag_membership::chain::Quorum;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::staleness::Staleness;
-use chinwag_storage::{Causal, KeyState, Stamp};
+use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
 
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
 
@@ -101,7 +101,7 @@ pub(super) struct ReadQuorum {
     incomplete: Vec<(NodeId, Arc<KeyState>)>,
     pub(super) failed: Vec<(NodeId, String)>,
     /// What those that answered a session have seen of the key's tree, together.
-    pub(super) clock: Causal,
+    pub(super) clock: DotSet,
     /// Whether enough have answered, and the session needs more.
     pub(super) is_behind: bool,
     /// What the client was told.
@@ -111,14 +111,14 @@ pub(super) struct ReadQuorum {
 impl ReadQuorum {
     /// What those know together that hold anything: what the others may be given. `max_timestamp` is the last stamp that can have been
     /// given by now.
-    pub(super) fn merged(&self, max_timestamp: Option<Stamp>) -> Arc<KeyState> {
+    pub(super) fn merged(&self, max_timestamp: Option<HlcTimestamp>) -> Arc<KeyState> {
         let mut states =
             self.responses.iter().map(|(_, state)| state).filter(|state| !state.siblings().is_empty());
         let Some(first) = states.next() else { return Arc::default() };
         let mut merged = first.clone();
         // Mostly they hold the same, and then nothing is copied.
         for state in states.filter(|state| !Arc::ptr_eq(state, first) && *state != first) {
-            Arc::make_mut(&mut merged).take_answer(state, max_timestamp);
+            Arc::make_mut(&mut merged).merge_response(state, max_timestamp);
         }
         merged
     }
@@ -136,7 +136,7 @@ impl ReadQuorum {
     pub(super) fn staleness(
         &self,
         primary_count: usize,
-        max_timestamp: Option<Stamp>,
+        max_timestamp: Option<HlcTimestamp>,
         began_ms: impl FnOnce() -> u64,
     ) -> Option<Staleness> {
         let returned = self.returned.as_ref()?;
@@ -185,7 +185,7 @@ impl ReadQuorum {
     /// The owners that hold less than is `merged`. What a fallback lacks is none of its business.
     pub(super) fn stale_primaries(&self, merged: &KeyState) -> Vec<ReplicaTarget> {
         let is_stale = |(target, state): &&(ReplicaTarget, Arc<KeyState>)| {
-            target.hint_for.is_none() && !std::ptr::eq(&**state, merged) && state.lacks_of(merged)
+            target.hint_for.is_none() && !std::ptr::eq(&**state, merged) && state.is_stale_against(merged)
         };
         self.responses.iter().filter(is_stale).map(|(target, _)| *target).collect()
     }
@@ -315,7 +315,7 @@ mod tests {
 
     fn state(seq: u64, value: &'static [u8]) -> KeyState {
         let mut state = KeyState::default();
-        state.put(&Causal::default(), Dot { actor: Actor(7), seq }, Content::Value(value.into()), 0);
+        state.put(&DotSet::default(), Dot { actor: Actor(7), seq }, Content::Value(value.into()), 0);
         state
     }
 

@@ -61,7 +61,7 @@ async fn collect_group(paxos: &Arc<PaxosDriver>, group: TreeId) -> Result<bool, 
         if !acceptors.iter().all(|&it| view.is_reachable(it)) {
             return Ok(false);
         }
-        let mut page = paxos.replica.registers.tables.absences(group, after)?;
+        let mut page = paxos.replica.registers.tables.tombstones(group, after)?;
         is_clean &= page.records.is_empty();
         let now_ms = paxos.context.now_ms();
         page.records.retain(|(_, since_ms)| now_ms.abs_diff(*since_ms) >= GRACE_MS * (rank as u64 + 1));

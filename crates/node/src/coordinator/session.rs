@@ -13,7 +13,9 @@ use chinwag_membership::chain::Epoch;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::Guarantees;
 use chinwag_protocol::wire::Refusal;
-use chinwag_storage::{Causal, Floors, KeyState, SessionPast, Sibling, Stamp, TreeClocks};
+use chinwag_storage::{
+    Dependencies, DotSet, HlcTimestamp, KeyState, ReplicaClocks, SessionState, StoredSibling,
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -25,13 +27,13 @@ const LISTED_RUNS_MAX: usize = 4;
 #[derive(Debug)]
 pub(super) struct ActiveSession {
     pub(super) guarantees: Guarantees,
-    pub(super) state: SessionPast,
+    pub(super) state: SessionState,
 }
 
 /// What is not there, of a session's past: versions, and a configuration unless that is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MissingDependencies {
-    pub(super) versions: TreeClocks,
+    pub(super) versions: ReplicaClocks,
     pub(super) epoch: Epoch,
 }
 
@@ -54,33 +56,43 @@ pub(super) struct SessionRead {
 impl ActiveSession {
     /// What is stored with its next write.
     pub(super) fn dependencies(&self) -> Bytes {
-        if self.has_dependencies() { self.state.before_writes.encode() } else { Bytes::new() }
+        if self.has_dependencies() { self.state.write_dependencies.encode() } else { Bytes::new() }
     }
 
     /// The encoded dependencies of this session's next write to `group` in a last-writer-wins bucket. They include the versions
     /// that the session's reads need in that tree, so that the write is known to [supersede](Self::superseded) those of its key.
     pub(super) fn lww_dependencies(&self, group: TreeId) -> Bytes {
-        let mut dependencies = self.state.before_writes.clone();
-        dependencies.unite_in(group, &self.state.before_reads);
+        let mut dependencies = self.state.write_dependencies.clone();
+        dependencies.union_in_group(group, &self.state.read_dependencies);
         dependencies.encode()
     }
 
     /// Versions in `group` that are older than the last-writer-wins version in `state`. A read of that key need not wait for them:
     /// each belongs to another key, or loses. Empty for siblings. `max_timestamp` is the last stamp that can have been given.
-    pub(super) fn superseded(&self, group: TreeId, state: &KeyState, max_timestamp: Option<Stamp>) -> Causal {
-        let (Some(timestamp), [version]) = (state.stamp(), state.siblings()) else {
-            return Causal::default();
+    pub(super) fn superseded(
+        &self,
+        group: TreeId,
+        state: &KeyState,
+        max_timestamp: Option<HlcTimestamp>,
+    ) -> DotSet {
+        let (Some(timestamp), [version]) = (state.timestamp(), state.siblings()) else {
+            return DotSet::default();
         };
-        let mut superseded = Floors::decode(&version.dependencies).unwrap_or_default().of(group);
+        let mut superseded = Dependencies::decode(&version.dependencies).unwrap_or_default().of_group(group);
         let is_trusted = max_timestamp.is_some() && !timestamp.is_ahead_of(max_timestamp);
-        if is_trusted && Some(timestamp.time()) >= self.state.stamp() {
-            superseded.unite(&self.state.before_reads.of(group));
+        if is_trusted && Some(timestamp.without_epoch()) >= self.state.timestamp() {
+            superseded.union_with(&self.state.read_dependencies.of_group(group));
         }
         superseded
     }
 
     /// Takes in its own write. `max_timestamp` is the last stamp that can have been given.
-    pub(super) fn record_write(&mut self, group: TreeId, version: &Sibling, max_timestamp: Option<Stamp>) {
+    pub(super) fn record_write(
+        &mut self,
+        group: TreeId,
+        version: &StoredSibling,
+        max_timestamp: Option<HlcTimestamp>,
+    ) {
         let sets = self.dependency_sets(Guarantees::READ_YOUR_WRITES, Guarantees::MONOTONIC_WRITES);
         sets.for_each(|dependencies| dependencies.add(group, version, 0, max_timestamp));
     }
@@ -91,9 +103,9 @@ impl ActiveSession {
         group: TreeId,
         state: &KeyState,
         now_ms: u64,
-        max_timestamp: Option<Stamp>,
+        max_timestamp: Option<HlcTimestamp>,
     ) -> u64 {
-        let now_ms = self.state.time(now_ms);
+        let now_ms = self.state.read_time_ms(now_ms);
         for dependencies in self.dependency_sets(Guarantees::MONOTONIC_READS, Guarantees::WRITES_FOLLOW_READS)
         {
             state
@@ -105,16 +117,19 @@ impl ActiveSession {
     }
 
     /// What it inherits from a value that was written with these dependencies.
-    pub(super) fn inherited_dependencies(&self, dependencies: &[u8]) -> Result<Floors, Refusal> {
-        let decoded =
-            if self.has_dependencies() { Floors::decode(dependencies) } else { Some(Floors::default()) };
+    pub(super) fn inherited_dependencies(&self, dependencies: &[u8]) -> Result<Dependencies, Refusal> {
+        let decoded = if self.has_dependencies() {
+            Dependencies::decode(dependencies)
+        } else {
+            Some(Dependencies::default())
+        };
         decoded.ok_or_else(|| Refusal::internal("a version's dependencies cannot be read"))
     }
 
-    pub(super) fn inherit(&mut self, dependencies: &Floors) {
-        self.state.before_reads.unite(dependencies);
+    pub(super) fn inherit(&mut self, dependencies: &Dependencies) {
+        self.state.read_dependencies.union_with(dependencies);
         if self.guarantees.contains(Guarantees::CAUSAL) {
-            self.state.before_writes.unite(dependencies);
+            self.state.write_dependencies.union_with(dependencies);
         }
     }
 
@@ -123,8 +138,8 @@ impl ActiveSession {
         &mut self,
         reads: Guarantees,
         writes: Guarantees,
-    ) -> impl Iterator<Item = &mut Floors> {
-        let both = [(reads, &mut self.state.before_reads), (writes, &mut self.state.before_writes)];
+    ) -> impl Iterator<Item = &mut Dependencies> {
+        let both = [(reads, &mut self.state.read_dependencies), (writes, &mut self.state.write_dependencies)];
         both.into_iter()
             .filter(|(guarantee, _)| self.guarantees.contains(*guarantee))
             .map(|(_, dependencies)| dependencies)
@@ -145,17 +160,17 @@ impl SessionRead {
         &mut self,
         group: TreeId,
         state: &KeyState,
-        seen: &Causal,
+        seen: &DotSet,
         epoch: Epoch,
-        max_timestamp: Option<Stamp>,
+        max_timestamp: Option<HlcTimestamp>,
     ) -> Result<Option<MissingDependencies>, Refusal> {
-        let mut inherited = Floors::default();
+        let mut inherited = Dependencies::default();
         for version in state.siblings() {
-            inherited.unite(&self.session.inherited_dependencies(&version.dependencies)?);
+            inherited.union_with(&self.session.inherited_dependencies(&version.dependencies)?);
         }
         let session_state = &self.session.state;
-        let mut versions = session_state.before_reads.of(group);
-        versions.unite(&inherited.of(group));
+        let mut versions = session_state.read_dependencies.of_group(group);
+        versions.union_with(&inherited.of_group(group));
         // What the context covers is of another key, or this state holds or has replaced it.
         let superseded = self.session.superseded(group, state, max_timestamp);
         for known in
@@ -163,7 +178,7 @@ impl SessionRead {
         {
             versions.subtract(known);
         }
-        let needed = session_state.before_reads.epoch.max(inherited.epoch);
+        let needed = session_state.read_dependencies.epoch.max(inherited.epoch);
         let epoch = if needed > epoch.max(self.abandoned.epoch) { needed } else { 0 };
         if !versions.is_empty() || epoch > 0 {
             return Ok(Some(MissingDependencies { versions: [(group, versions)].into(), epoch }));
@@ -182,12 +197,12 @@ impl SessionRead {
 
 impl MissingDependencies {
     pub(super) fn is_empty(&self) -> bool {
-        self.epoch == 0 && self.versions.values().all(Causal::is_empty)
+        self.epoch == 0 && self.versions.values().all(DotSet::is_empty)
     }
 
     /// For a person.
     pub(super) fn describe(&self) -> String {
-        let runs = self.versions.values().flat_map(Causal::runs).map(|(first, last_seq)| {
+        let runs = self.versions.values().flat_map(DotSet::runs).map(|(first, last_seq)| {
             if first.seq == last_seq {
                 format!("version {first:?}")
             } else {

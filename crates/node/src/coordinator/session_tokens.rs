@@ -15,7 +15,7 @@ use chinwag_membership::chain::Epoch;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireToken};
 use chinwag_protocol::wire::{Refusal, RefusalCode};
-use chinwag_storage::{Actor, ContextKey, Floors, SessionPast, Store, TreeClocks};
+use chinwag_storage::{Actor, ContextKey, Dependencies, ReplicaClocks, SessionState, Store};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -54,7 +54,7 @@ impl SessionTokens {
     ) -> Self {
         // Without the note a loss is reported once more.
         let stored = store
-            .note(metadata::ABANDONED_DEPENDENCIES)
+            .metadata(metadata::ABANDONED_DEPENDENCIES)
             .ok()
             .flatten()
             .and_then(|it| postcard::from_bytes(&it).ok());
@@ -68,7 +68,7 @@ impl SessionTokens {
         &WireToken { guarantees, ref sealed }: &WireToken,
     ) -> Result<ActiveSession, Refusal> {
         let state = if sealed.is_empty() {
-            Ok(SessionPast::default())
+            Ok(SessionState::default())
         } else {
             self.key.open_session(sealed, guarantees.into())
         };
@@ -77,7 +77,7 @@ impl SessionTokens {
             Ok(state) if state.cluster.zip(cluster).is_none_or(|(theirs, ours)| theirs == ours) => {
                 Ok(ActiveSession {
                     guarantees,
-                    state: SessionPast { cluster: state.cluster.or(cluster), ..state },
+                    state: SessionState { cluster: state.cluster.or(cluster), ..state },
                 })
             }
             Ok(_) | Err(_) => Err(Refusal::invalid(
@@ -88,7 +88,8 @@ impl SessionTokens {
 
     /// Drops what the session need not wait for any more, and seals the rest.
     pub(super) fn seal(&self, session: &mut ActiveSession) -> Bytes {
-        let SessionPast { before_reads, before_writes, .. } = &mut session.state;
+        let SessionState { read_dependencies: before_reads, write_dependencies: before_writes, .. } =
+            &mut session.state;
         self.stable_versions.prune(before_reads);
         if session.guarantees == Guarantees::CAUSAL {
             before_writes.clone_from(before_reads);
@@ -120,7 +121,7 @@ impl SessionTokens {
     }
 
     /// What all owners have seen of the actors in these floors.
-    async fn query_stable(&self, dependencies: &Floors) -> TreeClocks {
+    async fn query_stable(&self, dependencies: &Dependencies) -> ReplicaClocks {
         let (view, mut requests) = (self.cluster.view(), BTreeMap::<NodeId, Vec<_>>::new());
         for (group, actor) in dependencies
             .actors()
@@ -129,7 +130,7 @@ impl SessionTokens {
             view.primaries(group)
                 .for_each(|primary| requests.entry(primary).or_default().push((group, actor)));
         }
-        let mut stable = TreeClocks::new();
+        let mut stable = ReplicaClocks::new();
         for _ in 0..ROUNDS {
             let responses =
                 join_all(requests.iter().map(|(&primary, actors)| self.fetch_clocks(&view, primary, actors)))
@@ -200,7 +201,7 @@ impl SessionTokens {
     }
 
     /// Lets no session wait for these versions any more, nor for a configuration up to this one.
-    pub(crate) fn abandon(&self, versions: TreeClocks, epoch: Epoch) {
+    pub(crate) fn abandon(&self, versions: ReplicaClocks, epoch: Epoch) {
         let (lost, mut abandoned) = (MissingDependencies { versions, epoch }, self.abandoned.lock());
         tracing::warn!(lost = %lost.describe(), "a loss was accepted: sessions no longer wait for it");
         self.stable_versions.add(&lost.versions);
@@ -208,7 +209,7 @@ impl SessionTokens {
         union_clocks(&mut abandoned.versions, &lost.versions);
         abandoned.epoch = abandoned.epoch.max(epoch);
         if let Err(error) =
-            self.store.put_note(metadata::ABANDONED_DEPENDENCIES, &metadata::encode(abandoned))
+            self.store.put_metadata(metadata::ABANDONED_DEPENDENCIES, &metadata::encode(abandoned))
         {
             tracing::warn!(%error, "after a restart it will be reported again");
         }

@@ -135,6 +135,6 @@ impl Node {
     /// # Errors
     /// The store's, if a record cannot be read.
     pub fn partitions_with_wrong_trees(&self) -> Result<Vec<u16>, ReadError> {
-        Ok(self.service.store.wrong_trees()?.into_iter().map(|it| it.partition).collect())
+        Ok(self.service.store.mismatched_groups()?.into_iter().map(|it| it.partition).collect())
     }
 }

@@ -61,7 +61,7 @@ pub(super) async fn load(
         partitions: config.parameters.partitions.count(),
         n: config.parameters.n.get(),
 
-        stamps: Some(hlc.clone()),
+        hlc: Some(hlc.clone()),
         register_has_value: registers::has_value,
         cache_bytes: config.limits.memory / 2,
         ..StoreOptions::new(tree_key(secret), rng.random(), environment.clock.now().as_secs())
@@ -111,7 +111,7 @@ async fn load_membership(
         state.configuration.version().epoch() > 0 && state.configuration.members().len() > 1
     };
     // Facts that nobody else has agreed to bind nobody before something is stored.
-    let is_bound = store.bound()?.to_founding || stored.as_ref().is_some_and(has_peers);
+    let is_bound = store.stored_layout()?.has_records || stored.as_ref().is_some_and(has_peers);
     if let Some(stored_parameters) = read_metadata(store, metadata::CLUSTER_PARAMETERS)?.filter(|_| is_bound)
     {
         config.parameters.compare(&stored_parameters).map_err(StartError::ParameterMismatch)?;
@@ -134,8 +134,8 @@ async fn load_membership(
     let membership =
         Membership::new(settings, record, config.parameters.clone(), known, rng.random(), Time::ORIGIN)?;
 
-    drop(store.put_note(metadata::CLUSTER_PARAMETERS, &metadata::encode(&config.parameters))?);
-    drop(store.put_note(metadata::STORAGE_ID, &metadata::encode(&storage_id))?);
+    drop(store.put_metadata(metadata::CLUSTER_PARAMETERS, &metadata::encode(&config.parameters))?);
+    drop(store.put_metadata(metadata::STORAGE_ID, &metadata::encode(&storage_id))?);
     persist_configuration(store, config.name.id(), &before.configuration, &voter_state)?;
     store.barrier().await?;
     Ok((membership, voter_state))
@@ -162,12 +162,12 @@ fn first_configuration(
 }
 
 fn read_metadata<T: serde::de::DeserializeOwned>(store: &Store, name: &str) -> Result<Option<T>, StartError> {
-    let read = store.note(name)?.map(|bytes| postcard::from_bytes(&bytes));
+    let read = store.metadata(name)?.map(|bytes| postcard::from_bytes(&bytes));
     read.transpose().map_err(|_malformed| StartError::Metadata(name.to_owned()))
 }
 
 fn known_members(store: &Store) -> Result<Vec<Remembered>, StartError> {
-    let Some(bytes) = store.note(metadata::MEMBERS)? else { return Ok(Vec::new()) };
+    let Some(bytes) = store.metadata(metadata::MEMBERS)? else { return Ok(Vec::new()) };
     Ok(postcard::from_bytes(&bytes).unwrap_or_else(|error| {
         // It only spares the member its seeds.
         tracing::warn!(%error, "the members of the last run are forgotten");

@@ -12,7 +12,7 @@ use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Fence, Rule};
 use chinwag_merkle::{Cut, ROOTS_MAX, Roots, Sum, TreeId, element};
 use chinwag_protocol::wire::{MemberState, NotCompared, Refusal, RepairReport, RepairScope};
-use chinwag_storage::{Causal, Life, WriteError};
+use chinwag_storage::{DotSet, NodeGeneration, WriteError};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use rand::RngExt;
@@ -349,7 +349,7 @@ async fn exchange_group(
 
 /// Removes what tombstones can go.
 async fn purge_tombstones(repair: &RepairService) {
-    for group in repair.store.trees_with_tombstones(repair.purge_horizon_ms()) {
+    for group in repair.store.groups_with_tombstones(repair.purge_horizon_ms()) {
         let Some(others) = repair.other_primary_generations(group) else { continue };
         if let Err(error) = purge_group(repair, group, &others).await {
             tracing::debug!(%error, "tombstones stay");
@@ -358,7 +358,11 @@ async fn purge_tombstones(repair: &RepairService) {
     }
 }
 
-async fn purge_group(repair: &RepairService, group: TreeId, others: &[Life]) -> Result<(), WriteError> {
+async fn purge_group(
+    repair: &RepairService,
+    group: TreeId,
+    others: &[NodeGeneration],
+) -> Result<(), WriteError> {
     loop {
         let purged = repair.store.purge(group, others, repair.purge_horizon_ms(), |state| {
             repair.replica.stable_versions.allows_purge(state)
@@ -376,12 +380,12 @@ async fn purge_group(repair: &RepairService, group: TreeId, others: &[Life]) -> 
 #[derive(Debug)]
 struct ComparedClocks {
     wanted: BTreeSet<TreeId>,
-    clocks: BTreeMap<TreeId, Causal>,
+    clocks: BTreeMap<TreeId, DotSet>,
 }
 
 impl ComparedClocks {
     fn new(repair: &RepairService) -> Self {
-        let wanted = repair.store.trees_with_tombstones(repair.purge_horizon_ms()).into_iter().collect();
+        let wanted = repair.store.groups_with_tombstones(repair.purge_horizon_ms()).into_iter().collect();
         Self { wanted, clocks: BTreeMap::new() }
     }
 
@@ -415,7 +419,7 @@ impl RepairService {
     }
 
     /// The owners of a tree but this member, whether they are there or not; `None` if one was never met, or this is none.
-    fn other_primary_generations(&self, group: TreeId) -> Option<Vec<Life>> {
+    fn other_primary_generations(&self, group: TreeId) -> Option<Vec<NodeGeneration>> {
         let view = self.cluster.view();
         let (me, placement) = (self.cluster.me, view.placement(group));
         let is_awaited = |node: &NodeId| {

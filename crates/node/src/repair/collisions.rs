@@ -44,7 +44,8 @@ impl ExchangeSession<'_> {
     /// Whether keys at this position are to be told apart before any is handed over.
     pub(super) fn has_collisions(&self, position: u128) -> bool {
         self.compared.contains_key(&position)
-            || (1..=COLLIDING_KEYS_MAX).contains(&self.shared.store.crowd(self.peer_and_group.1, position))
+            || (1..=COLLIDING_KEYS_MAX)
+                .contains(&self.shared.store.collision_count(self.peer_and_group.1, position))
     }
 
     /// Opens a comparison of the keys at a position; returns those that the other side does not hold alike.
@@ -66,7 +67,8 @@ impl ExchangeSession<'_> {
     /// Takes part in a comparison that the other side opens, and notes which keys it does not hold alike.
     pub(super) async fn serve_collisions(&mut self, position: u128) -> Result<(), ExchangeError> {
         // Who holds too much there compares nothing, is offered all the other has, and then hands over its own.
-        let fits_in_memory = self.shared.store.crowd(self.peer_and_group.1, position) <= COLLIDING_KEYS_MAX;
+        let fits_in_memory =
+            self.shared.store.collision_count(self.peer_and_group.1, position) <= COLLIDING_KEYS_MAX;
         let collisions = if fits_in_memory {
             self.shared.read_collisions(self.peer_and_group.1, position).await?
         } else {
@@ -91,7 +93,8 @@ impl ExchangeContext {
         loop {
             let began = Instant::now();
             let page = self.store.states_at(group, &[position], after.as_ref(), KEYS_PER_STEP)?;
-            let keys = page.states.into_iter().map(|(key, state)| (self.store.element(&key, &state).0, key));
+            let keys =
+                page.states.into_iter().map(|(key, state)| (self.store.entry_hash(&key, &state).0, key));
             collisions.0.extend(keys);
             self.throttle.charge_work(began).await;
             after = page.next;

@@ -2,7 +2,7 @@
 //! the states there in both directions. If it was whole, both sides take in the other's clock as it stood at the start:
 //! if there was no difference, or if it had no cut and went over all positions.
 //!
-//! What is handed over and what is made of it is `chinwag_storage::Swap`'s; here it is carried. Refuses to know where the
+//! What is handed over and what is made of it is `chinwag_storage::StateExchange`'s; here it is carried. Refuses to know where the
 //! frames come from, and who else there is.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,7 +15,8 @@ use chinwag_merkle::{self as merkle, Action, Cut, Exchange, Input, TreeId, TreeK
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::frame::{Closed, FrameError, FrameSender};
 use chinwag_storage::{
-    Causal, Change, CommitError, Merged, Outset, ReadError, StatePage, Store, StoreKey, Swap, SwapError,
+    CommitError, DotSet, ExchangeSnapshot, KeyStateChange, ReadError, StateExchange, StateExchangeError,
+    StatePage, Store, StoreKey, StoreMergeResult,
 };
 
 use parking_lot::Mutex;
@@ -70,7 +71,7 @@ pub(crate) enum ExchangeError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    StateExchange(#[from] SwapError),
+    StateExchange(#[from] StateExchangeError),
     #[error(transparent)]
     Commit(#[from] CommitError),
 }
@@ -143,14 +144,14 @@ pub(super) struct PreparedExchange {
     from: NodeId,
     group: TreeId,
     cutoff: Cut,
-    snapshot: Outset,
+    snapshot: ExchangeSnapshot,
 }
 
 impl PreparedExchange {
     /// The first frame's body.
     pub(super) fn opening_frame(&self, epoch_tag: Fence) -> Bytes {
         let &Self { from, group, cutoff, ref snapshot } = self;
-        let (clock, recent_dots) = (snapshot.clock.clone(), snapshot.young.clone());
+        let (clock, recent_dots) = (snapshot.clock.clone(), snapshot.recent_dots.clone());
         codec::encode(&ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots })
     }
 }
@@ -188,7 +189,7 @@ impl ExchangeContext {
         if initial_copies.contains(&group) {
             return Err(ExchangeError::Busy);
         }
-        let is_first = self.store.filled(group).is_none() && self.store.keys_in(group) == 0;
+        let is_first = self.store.synced_epoch(group).is_none() && self.store.keys_in(group) == 0;
         Ok((is_first && initial_copies.insert(group)).then(|| InitialCopyGuard(self, group)))
     }
 
@@ -214,7 +215,7 @@ impl ExchangeContext {
         frames: InboundFrames,
         writer: FrameSender,
         start: Option<u128>,
-        on_clock: impl FnOnce(&Causal) + Send,
+        on_clock: impl FnOnce(&DotSet) + Send,
     ) -> Result<ExchangeOutcome, ExchangeError> {
         let PreparedExchange { group, cutoff, snapshot, .. } = opening;
         let mut stream = ExchangeStream::new(&self.throttle, frames, writer);
@@ -224,7 +225,7 @@ impl ExchangeContext {
             _ => return Err(ExchangeError::UnexpectedFrame),
         };
         on_clock(&clock);
-        let state_exchange = Swap::new(&snapshot, clock, recent_dots);
+        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
         let salt = self.context.with_rng(|rng| rng.random());
         let (exchange, first) = Exchange::initiate(group, snapshot.tree, self.tree_key.id(), salt, start);
         let mut exchange = exchange.exact(cutoff == Cut::NONE);
@@ -250,7 +251,7 @@ impl ExchangeContext {
         let ExchangeFrame::Finished { .. } = session.stream.next().await? else {
             return Err(ExchangeError::UnexpectedFrame);
         };
-        session.state_exchange.conclude(&self.store, is_complete)?.await?;
+        session.state_exchange.finish(&self.store, is_complete)?.await?;
         let ExchangeStream { bytes, turns, .. } = session.stream;
         Ok(ExchangeOutcome {
             resume,
@@ -263,8 +264,8 @@ impl ExchangeContext {
     }
 
     /// This replica as it stood at a cut, once it is durable: others act upon what they are told of it.
-    async fn durable_snapshot(&self, group: TreeId, cutoff: Cut) -> Result<Outset, ExchangeError> {
-        let snapshot = self.store.outset(group, cutoff).ok_or(ExchangeError::TreeNotReady)?;
+    async fn durable_snapshot(&self, group: TreeId, cutoff: Cut) -> Result<ExchangeSnapshot, ExchangeError> {
+        let snapshot = self.store.exchange_snapshot(group, cutoff).ok_or(ExchangeError::TreeNotReady)?;
         self.store.barrier().await?;
         Ok(snapshot)
     }
@@ -276,7 +277,7 @@ impl ExchangeContext {
         opening: &Bytes,
         frames: InboundFrames,
         writer: FrameSender,
-        on_clock: impl FnOnce(TreeId, Fence, NodeId, &Causal) -> bool + Send,
+        on_clock: impl FnOnce(TreeId, Fence, NodeId, &DotSet) -> bool + Send,
     ) -> Result<(), ExchangeError> {
         let ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots } =
             codec::decode(opening)?
@@ -291,11 +292,13 @@ impl ExchangeContext {
             return stream.send(&ExchangeFrame::Busy).await;
         };
         let snapshot = self.durable_snapshot(group, cutoff).await?;
-        let accepted =
-            ExchangeFrame::Accepted { clock: snapshot.clock.clone(), recent_dots: snapshot.young.clone() };
+        let accepted = ExchangeFrame::Accepted {
+            clock: snapshot.clock.clone(),
+            recent_dots: snapshot.recent_dots.clone(),
+        };
         stream.send(&accepted).await?;
 
-        let state_exchange = Swap::new(&snapshot, clock, recent_dots);
+        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
         let mut exchange =
             Exchange::respond(group, snapshot.tree, self.tree_key.id()).exact(cutoff == Cut::NONE);
         let mut session = ExchangeSession::new(self, (from, group), cutoff, stream, state_exchange);
@@ -318,7 +321,7 @@ impl ExchangeContext {
                     session.stream.send(&ExchangeFrame::EndOfTurn { everything: false }).await?;
                 }
                 ExchangeFrame::Finished { is_complete } => {
-                    session.state_exchange.conclude(&self.store, is_complete)?.await?;
+                    session.state_exchange.finish(&self.store, is_complete)?.await?;
                     return session.stream.send(&ExchangeFrame::Finished { is_complete }).await;
                 }
                 ExchangeFrame::Open { .. }
@@ -422,7 +425,7 @@ pub(super) struct ExchangeSession<'a> {
     /// Whether no difference may be missed: in the background the next round finds it.
     pub(super) is_exact: bool,
     pub(super) stream: ExchangeStream<'a>,
-    state_exchange: Swap,
+    state_exchange: StateExchange,
     /// The keys that differ, of each position whose keys were compared one by one.
     pub(super) compared: BTreeMap<u128, Vec<StoreKey>>,
     outcome: ExchangeOutcome,
@@ -435,7 +438,7 @@ impl<'a> ExchangeSession<'a> {
         peer_and_group: (NodeId, TreeId),
         cutoff: Cut,
         stream: ExchangeStream<'a>,
-        state_exchange: Swap,
+        state_exchange: StateExchange,
     ) -> Self {
         let (outcome, log_position) = (ExchangeOutcome::default(), log::RepairLogPosition::default());
         Self {
@@ -549,14 +552,14 @@ impl<'a> ExchangeSession<'a> {
     async fn respond_to_offer(&mut self) -> Result<(), ExchangeError> {
         loop {
             let began = Instant::now();
-            let Some(response) = self.state_exchange.answer(&self.shared.store, KEYS_PER_STEP)? else {
+            let Some(response) = self.state_exchange.next_response(&self.shared.store, KEYS_PER_STEP)? else {
                 break;
             };
             self.shared.throttle.charge_work(began).await;
             self.outcome.sent += response.states.len() as u64;
             self.stream.send_states(response.states).await?;
-            if !response.gone.is_empty() {
-                self.stream.send(&ExchangeFrame::Purged(response.gone)).await?;
+            if !response.absent.is_empty() {
+                self.stream.send(&ExchangeFrame::Purged(response.absent)).await?;
             }
         }
         self.stream.send(&ExchangeFrame::EndOfResponse).await
@@ -567,10 +570,10 @@ impl<'a> ExchangeSession<'a> {
         let (began, mut changed) = (Instant::now(), 0);
         for (key, state) in page::unpack(states)? {
             // Of a bucket that this member has yet to hear of.
-            if self.shared.store.tree_of(&key) != self.peer_and_group.1 {
+            if self.shared.store.group_of(&key) != self.peer_and_group.1 {
                 return Err(RpcError::EpochMismatch.into());
             }
-            let merge = || self.state_exchange.accept(&self.shared.store, key.clone(), &state);
+            let merge = || self.state_exchange.merge_state(&self.shared.store, key.clone(), &state);
             let merged = self.shared.context.cluster_time.merge_with_time_check(merge).await?;
             self.shared.replica.trace_merge(&key, &merged, MergeSource::Exchange);
             changed += self.record_merge(&merged);
@@ -583,7 +586,7 @@ impl<'a> ExchangeSession<'a> {
     fn apply_purged(&mut self, keys: &[StoreKey]) -> Result<u64, ExchangeError> {
         let mut changed = 0;
         for key in keys {
-            let merged = self.state_exchange.gone(&self.shared.store, key)?;
+            let merged = self.state_exchange.merge_absent(&self.shared.store, key)?;
             changed += self.record_merge(&merged);
         }
         Ok(changed)
@@ -591,18 +594,18 @@ impl<'a> ExchangeSession<'a> {
 
     /// Counts what became of one key. One whose tombstone the other side has removed already is not repaired, it is
     /// done with.
-    fn record_merge(&mut self, merged: &Merged) -> u64 {
+    fn record_merge(&mut self, merged: &StoreMergeResult) -> u64 {
         let (peer, group) = self.peer_and_group;
         let counters = &self.shared.counters;
         match merged.change {
-            Change::None | Change::Past => {}
-            Change::Tidied => counters.tombstones_purged.increment(),
-            Change::Versions => {
+            KeyStateChange::None | KeyStateChange::ContextOnly => {}
+            KeyStateChange::TombstonesRemoved => counters.tombstones_purged.increment(),
+            KeyStateChange::Versions => {
                 counters.keys_repaired.increment();
                 self.shared.log.record_change(&mut self.log_position, peer, group);
             }
         }
-        u64::from(merged.change != Change::None)
+        u64::from(merged.change != KeyStateChange::None)
     }
 }
 

@@ -96,7 +96,7 @@ impl OwnershipHandoff<'_> {
             let synced_epoch = |&group: &TreeId| {
                 (group, view.must_keep(group, cluster.me).then(|| view.placement(group).named()))
             };
-            store.set_filled(&done.iter().map(synced_epoch).collect::<Vec<_>>())?;
+            store.set_synced_epoch(&done.iter().map(synced_epoch).collect::<Vec<_>>())?;
             for group in done.into_iter().filter(|&group| !view.must_keep(group, cluster.me)) {
                 let dropped = self.drop_group(group, view.epoch_tag(group)).await?;
                 (keys, bytes) = (keys + dropped.0, bytes + dropped.1);
@@ -114,7 +114,7 @@ impl OwnershipHandoff<'_> {
         let mut peers: BTreeMap<NodeId, Vec<TreeId>> = BTreeMap::new();
         // Without an owner there is nobody to hand over to.
         for &group in groups.iter().filter(|&&group| view.primaries(group).next().is_some()) {
-            let baseline = (view.epoch_tag(group), store.losses(group));
+            let baseline = (view.epoch_tag(group), store.loss_count(group));
             if self.groups.get(&group).is_none_or(|progress| progress.baseline != baseline) {
                 self.groups
                     .insert(group, HandoffProgress { baseline, remaining: self.required_peers(view, group) });
@@ -140,7 +140,7 @@ impl OwnershipHandoff<'_> {
         let current_view = cluster.view();
         let is_done = |group: &TreeId, progress: &mut HandoffProgress| {
             progress.remaining.is_empty()
-                && progress.baseline == (current_view.epoch_tag(*group), store.losses(*group))
+                && progress.baseline == (current_view.epoch_tag(*group), store.loss_count(*group))
         };
         self.groups.extract_if(.., is_done).map(|(group, _)| group).collect()
     }

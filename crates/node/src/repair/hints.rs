@@ -149,7 +149,7 @@ impl HintDelivery<'_> {
     /// Stores one hint where it belongs and forgets it; false if it stays although it could have gone, `None` if it has
     /// to wait for its target.
     async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, String> {
-        let (cluster, group) = (&self.repair.cluster, self.repair.store.tree_of(key));
+        let (cluster, group) = (&self.repair.cluster, self.repair.store.group_of(key));
         let view = cluster.view();
         let primaries = match view.is_primary(group, self.target) || Rule::Reroute.is_off() {
             true if self.is_alive => vec![self.target],
@@ -178,7 +178,7 @@ impl HintDelivery<'_> {
             }
         }
         // A put that arrived meanwhile has grown the hint: then it stays for the next pass.
-        let deletion = self.repair.store.unpark(self.target.0, key, state);
+        let deletion = self.repair.store.delete_hint(self.target.0, key, state);
         if let Some(commit) = deletion.map_err(|error| error.to_string())? {
             commit.await.map_err(|error| error.to_string())?;
         }

@@ -27,7 +27,7 @@ use chinwag_membership::NodeId;
 use chinwag_membership::chain::Rule;
 use chinwag_merkle::{Cut, TreeId, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
-use chinwag_storage::{Causal, Life, Store};
+use chinwag_storage::{DotSet, NodeGeneration, Store};
 use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;
@@ -127,7 +127,7 @@ impl RepairService {
         let (_initial_copy, epoch_tag) = (self.exchanges.admit(group)?, self.cluster.view().epoch_tag(group));
         let opening = self.exchanges.prepare(group, cutoff).await?;
         let (reader, writer) = self.cluster.open_exchange(peer, opening.opening_frame(epoch_tag)).await?;
-        let on_clock = |clock: &Causal| self.record_peer_clock(group, peer, clock);
+        let on_clock = |clock: &DotSet| self.record_peer_clock(group, peer, clock);
         self.exchanges.initiate(peer, opening, stream::frames(reader), writer, start, on_clock).await
     }
 
@@ -138,7 +138,7 @@ impl RepairService {
         reader: FrameReader,
         writer: FrameSender,
     ) -> Option<()> {
-        let on_clock = |group, epoch_tag, peer, clock: &Causal| {
+        let on_clock = |group, epoch_tag, peer, clock: &DotSet| {
             let agree = self.cluster.view().epoch_tag(group) == epoch_tag || Rule::FillSealed.is_off();
             if agree {
                 self.record_peer_clock(group, peer, clock);
@@ -154,14 +154,14 @@ impl RepairService {
     }
 
     /// Tells the store what another member has seen of a tree, in the life in which it is known now.
-    fn record_peer_clock(&self, group: TreeId, peer: NodeId, clock: &Causal) {
+    fn record_peer_clock(&self, group: TreeId, peer: NodeId, clock: &DotSet) {
         if let Some(generation) = self.generation_of(peer) {
-            self.store.hear_clock(group, generation, clock);
+            self.store.record_peer_clock(group, generation, clock);
         }
     }
 
-    fn generation_of(&self, peer: NodeId) -> Option<Life> {
+    fn generation_of(&self, peer: NodeId) -> Option<NodeGeneration> {
         let generation = self.cluster.view().members.get(&peer)?.info.generation;
-        Some(Life { member: peer.0, generation })
+        Some(NodeGeneration { node: peer.0, generation })
     }
 }

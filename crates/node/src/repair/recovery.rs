@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_storage::{Recovery, WriteError};
+use chinwag_storage::{LossRecovery, WriteError};
 use tokio::time::{Instant, sleep};
 
 use super::RepairService;
@@ -39,7 +39,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 
 async fn recover(repair: &RepairService) -> Result<(), WriteError> {
     loop {
-        if let Some(Recovery { losses, commit }) = repair.cluster.recover_store()?
+        if let Some(LossRecovery { losses, commit }) = repair.cluster.recover_store()?
             && commit.await.is_ok()
         {
             repair.store.finish_recovery(&losses);

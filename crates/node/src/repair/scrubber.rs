@@ -26,28 +26,28 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 
 /// Scans all that is in doubt, at once.
 pub(super) async fn rebuild_dirty_leaves(repair: &RepairService) -> Result<(), ReadError> {
-    while repair.store.mend(REBUILD_LEAVES)? {
+    while repair.store.rebuild_dirty_leaves(REBUILD_LEAVES)? {
         tokio::task::yield_now().await;
     }
     Ok(())
 }
 
 async fn run_scrubber(repair: &RepairService) {
-    repair.store.settle(repair.context.cluster_time.now_ms());
-    while ok_or_log(repair.store.mend(REBUILD_LEAVES)).unwrap_or(false) {
+    repair.store.advance_time(repair.context.cluster_time.now_ms());
+    while ok_or_log(repair.store.rebuild_dirty_leaves(REBUILD_LEAVES)).unwrap_or(false) {
         sleep(REBUILD_PAUSE).await;
-        repair.store.settle(repair.context.cluster_time.now_ms());
+        repair.store.advance_time(repair.context.cluster_time.now_ms());
     }
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_checkpoint = Instant::now();
     loop {
         ticks.tick().await;
-        repair.store.settle(repair.context.cluster_time.now_ms());
+        repair.store.advance_time(repair.context.cluster_time.now_ms());
         ok_or_log(repair.store.scrub(SCRUB_LEAVES));
-        ok_or_log(repair.store.mend(REBUILD_LEAVES));
+        ok_or_log(repair.store.rebuild_dirty_leaves(REBUILD_LEAVES));
         if repair.context.foreground_load.is_idle() {
-            repair.store.give_back();
+            repair.store.release_memory();
         }
         if last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
             ok_or_log(repair.store.checkpoint());

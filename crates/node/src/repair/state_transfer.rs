@@ -13,7 +13,7 @@ use chinwag_consensus::register::{Floor, Record};
 use chinwag_membership::NodeId;
 use chinwag_membership::chain::{Fence, RangeCopy, Role, Rule, Seat};
 use chinwag_merkle::TreeId;
-use chinwag_storage::{Integrity, RegisterPage, WriteError};
+use chinwag_storage::{RegisterPage, VoteIntegrity, WriteError};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 
@@ -238,11 +238,11 @@ async fn fetch_page(
 /// version 0.1.1 reject both.
 fn to_response(
     status: Seat,
-    (page, gc_watermark, integrity): (RegisterPage<Record>, Floor, Integrity),
+    (page, gc_watermark, integrity): (RegisterPage<Record>, Floor, VoteIntegrity),
 ) -> FetchRegistersResponse {
     let status = match integrity {
-        Integrity::Intact | Integrity::Uncertain => status,
-        Integrity::Lost => Seat::Vacant,
+        VoteIntegrity::Intact | VoteIntegrity::Uncertain => status,
+        VoteIntegrity::Lost => Seat::Vacant,
     };
     FetchRegistersResponse { status, page, gc_watermark }
 }
@@ -250,7 +250,7 @@ fn to_response(
 /// Drops the registers that other nodes own by now. Returns false if some must be kept for the time being.
 async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
     let (cluster, registers) = (&repair.cluster, &repair.replica.registers);
-    let groups = registers.tables.trees()?;
+    let groups = registers.tables.groups()?;
     // Nobody waited for a removed node, so it may have the last copy. It asks whether the owners have their own.
     let is_removed = cluster.view().configuration.role(cluster.me) == Some(Role::Removed);
     let primaries = groups

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
-use chinwag_storage::{Commit, Refusal};
+use chinwag_storage::{AdmissionError, Commit};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -92,7 +92,7 @@ impl Replica {
     /// Waits until the disk has not answered for too long, and says so.
     async fn disk_stalled(&self) -> String {
         loop {
-            if let Err(error @ Refusal::Hangs { .. }) = self.store.admit() {
+            if let Err(error @ AdmissionError::Stalled { .. }) = self.store.admit() {
                 return error.to_string();
             }
             sleep(STALL_CHECK_INTERVAL).await;

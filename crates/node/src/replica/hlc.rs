@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use chinwag_storage::{Stamp, StampClock};
+use chinwag_storage::{HlcSource, HlcTimestamp};
 use parking_lot::Mutex;
 
 use crate::cluster_time::{ClusterTime, SKEW_MAX};
@@ -12,7 +12,7 @@ use crate::cluster_time::{ClusterTime, SKEW_MAX};
 #[derive(Debug)]
 pub(crate) struct HybridLogicalClock {
     cluster_time: Arc<ClusterTime>,
-    latest: Mutex<Option<Stamp>>,
+    latest: Mutex<Option<HlcTimestamp>>,
 }
 
 impl HybridLogicalClock {
@@ -21,8 +21,8 @@ impl HybridLogicalClock {
     }
 
     /// Takes a stamp that was given here or elsewhere, so that the next is above it. One from too far ahead moves nothing.
-    pub(crate) fn observe(&self, timestamp: Stamp) {
-        let timestamp = timestamp.time();
+    pub(crate) fn observe(&self, timestamp: HlcTimestamp) {
+        let timestamp = timestamp.without_epoch();
         if timestamp <= max_timestamp_at(self.cluster_time.now_ms()) {
             let mut latest = self.latest.lock();
             *latest = (*latest).max(Some(timestamp));
@@ -30,18 +30,18 @@ impl HybridLogicalClock {
     }
 }
 
-impl StampClock for HybridLogicalClock {
-    fn least(&self) -> Stamp {
+impl HlcSource for HybridLogicalClock {
+    fn min_next(&self) -> HlcTimestamp {
         let now_us = self.cluster_time.now_us();
         let now_ms = now_us / 1000;
         let latest = *self.latest.lock();
         // If the clock was set back, what was given before is from too far ahead now.
-        let next = latest.map(Stamp::next).filter(|next| *next <= max_timestamp_at(now_ms));
-        let current = Stamp::at_micros(now_us);
+        let next = latest.map(HlcTimestamp::next).filter(|next| *next <= max_timestamp_at(now_ms));
+        let current = HlcTimestamp::at_micros(now_us);
         next.map_or(current, |next| next.max(current))
     }
 
-    fn last(&self) -> Option<Stamp> {
+    fn max_plausible(&self) -> Option<HlcTimestamp> {
         self.cluster_time.agreed_ms().map(max_timestamp_at)
     }
 
@@ -51,8 +51,8 @@ impl StampClock for HybridLogicalClock {
 }
 
 /// The last stamp that a clock which is right can have given.
-fn max_timestamp_at(now_ms: u64) -> Stamp {
-    Stamp::at(now_ms.saturating_add(u64::try_from(SKEW_MAX.as_millis()).unwrap_or(u64::MAX)))
+fn max_timestamp_at(now_ms: u64) -> HlcTimestamp {
+    HlcTimestamp::at(now_ms.saturating_add(u64::try_from(SKEW_MAX.as_millis()).unwrap_or(u64::MAX)))
 }
 
 #[cfg(test)]
@@ -76,16 +76,24 @@ mod tests {
     async fn timestamps_increase_when_the_clock_stalls_or_steps_back_slightly() {
         let clock = Arc::new(ManualClock(AtomicU64::new(5000)));
         let hlc = HybridLogicalClock::new(Arc::new(ClusterTime::new(clock.clone())));
-        assert_eq!(hlc.least(), Stamp::at(5000));
-        hlc.observe(Stamp::at(5000));
-        assert_eq!(hlc.least(), Stamp::at(5000).next());
-        hlc.observe(Stamp::at(5900));
+        assert_eq!(hlc.min_next(), HlcTimestamp::at(5000));
+        hlc.observe(HlcTimestamp::at(5000));
+        assert_eq!(hlc.min_next(), HlcTimestamp::at(5000).next());
+        hlc.observe(HlcTimestamp::at(5900));
         clock.0.store(4950, Relaxed);
-        assert_eq!(hlc.least(), Stamp::at(5900).next(), "above what others gave");
-        hlc.observe(Stamp::at(8200));
-        assert_eq!(hlc.least(), Stamp::at(5900).next(), "what is too far ahead does not move the clock");
+        assert_eq!(hlc.min_next(), HlcTimestamp::at(5900).next(), "above what others gave");
+        hlc.observe(HlcTimestamp::at(8200));
+        assert_eq!(
+            hlc.min_next(),
+            HlcTimestamp::at(5900).next(),
+            "what is too far ahead does not move the clock"
+        );
         clock.0.store(4000, Relaxed);
-        assert_eq!(hlc.least(), Stamp::at(4000), "nor does what was given by a clock that went back by more");
-        assert_eq!(hlc.last(), None, "it has asked nobody for the time");
+        assert_eq!(
+            hlc.min_next(),
+            HlcTimestamp::at(4000),
+            "nor does what was given by a clock that went back by more"
+        );
+        assert_eq!(hlc.max_plausible(), None, "it has asked nobody for the time");
     }
 }

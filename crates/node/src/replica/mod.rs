@@ -15,8 +15,8 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::{Element, TreeId};
 use chinwag_protocol::wire::Refusal;
 use chinwag_storage::{
-    Causal, Change, Commit, Delta, Draft, KeyState, Merged, ParkError, ReadError, Stamp, StampClock, Store,
-    StoreKey, WriteError, Written,
+    Commit, DotSet, HlcSource, HlcTimestamp, KeyState, KeyStateChange, NewVersion, ReadError, StateDelta,
+    Store, StoreHintError, StoreKey, StoreMergeResult, StorePutResult, WriteError,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -103,15 +103,15 @@ impl Replica {
     fn read_with_hints(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
         let mut hinted = KeyState::default();
         for backlog in self.store.backlogs() {
-            if let Some(state) = self.store.hinted(backlog.target, key)? {
-                hinted.take_answer(&state, self.max_timestamp());
+            if let Some(state) = self.store.get_hint(backlog.target, key)? {
+                hinted.merge_response(&state, self.max_timestamp());
             }
         }
         if hinted.siblings().is_empty() {
-            return self.store.read_with_element(key);
+            return self.store.read_with_hash(key);
         }
         if let Some(state) = self.store.get(key)? {
-            hinted.take_answer(&state, self.max_timestamp());
+            hinted.merge_response(&state, self.max_timestamp());
         }
         Ok((Arc::new(hinted), None))
     }
@@ -126,15 +126,15 @@ impl Replica {
         &self,
         key: &StoreKey,
         trace: Option<u64>,
-    ) -> Result<(Arc<KeyState>, Option<Element>, Causal), ReadError> {
+    ) -> Result<(Arc<KeyState>, Option<Element>, DotSet), ReadError> {
         let result = self.store.read_with_clock(key)?;
         self.trace_message(trace, self.me, TraceEvent::Served);
         Ok(result)
     }
 
     /// The state that `delta` stands for, if its other siblings are here.
-    pub(crate) fn expand_delta(&self, key: &StoreKey, delta: Delta) -> Option<KeyState> {
-        delta.complete(&*self.store.get(key).ok()??).inspect(|_| self.deltas.increment())
+    pub(crate) fn expand_delta(&self, key: &StoreKey, delta: StateDelta) -> Option<KeyState> {
+        delta.reconstruct(&*self.store.get(key).ok()??).inspect(|_| self.deltas.increment())
     }
 
     /// Notes that a session waits for something of a tree.
@@ -150,7 +150,7 @@ impl Replica {
     }
 
     /// Makes the stamps of all further writes later than this one, unless it is from too far ahead.
-    pub(crate) fn observe_timestamp(&self, timestamp: Stamp) {
+    pub(crate) fn observe_timestamp(&self, timestamp: HlcTimestamp) {
         self.hlc.observe(timestamp);
     }
 
@@ -165,7 +165,7 @@ impl Replica {
     ) -> Result<(), String> {
         let confirmation = self.context.cluster_time.next_confirmation();
         let mut result = self.merge_or_store_hint(key, state, hint_for, trace);
-        if let Err(WriteError::TimeInDoubt) = result {
+        if let Err(WriteError::TimeUnconfirmed) = result {
             confirmation.await;
             result = self.merge_or_store_hint(key, state, hint_for, trace);
         }
@@ -184,7 +184,7 @@ impl Replica {
         match self.merge_or_store_hint(key, state, hint_for, trace) {
             Ok(Ok(commit)) => self.on_durable(commit, on_done),
             Ok(Err(reason)) => on_done(Err(reason)),
-            Err(WriteError::TimeInDoubt) => {
+            Err(WriteError::TimeUnconfirmed) => {
                 let (this, key, state) = (self.clone(), key.clone(), state.clone());
                 let writing = async move { on_done(this.write(&key, &state, hint_for, trace).await) };
                 self.context.tasks.spawn(writing.in_current_span());
@@ -201,28 +201,28 @@ impl Replica {
         hint_for: Option<NodeId>,
         trace: Option<u64>,
     ) -> Result<Result<Commit, String>, WriteError> {
-        if let Some(timestamp) = state.stamp() {
+        if let Some(timestamp) = state.timestamp() {
             self.hlc.observe(timestamp);
         }
         let commit = match hint_for {
             None => {
                 let merged = self.store.merge(key, state)?;
                 self.trace_merge(key, &merged, trace.map_or(MergeSource::Hint, MergeSource::Request));
-                if let Some(timestamp) = merged.ahead {
+                if let Some(timestamp) = merged.future_timestamp {
                     return Ok(Err(self.too_far_ahead(timestamp)));
                 }
                 merged.commit
             }
             Some(primary) => {
                 if let Some(timestamp) =
-                    state.stamp().filter(|timestamp| timestamp.is_ahead_of(self.max_timestamp()))
+                    state.timestamp().filter(|timestamp| timestamp.is_ahead_of(self.max_timestamp()))
                 {
                     return Ok(Err(self.too_far_ahead(timestamp)));
                 }
-                match self.store.park(primary.0, key, state, self.context.now_ms()) {
+                match self.store.store_hint(primary.0, key, state, self.context.now_ms()) {
                     Ok(hint) => hint.commit,
-                    Err(ParkError::Write(error)) => return Err(error),
-                    Err(error @ ParkError::Quota { .. }) => {
+                    Err(StoreHintError::Write(error)) => return Err(error),
+                    Err(error @ StoreHintError::Quota { .. }) => {
                         self.missed_writes.lock().insert(primary);
                         return Ok(Err(error.to_string()));
                     }
@@ -233,7 +233,7 @@ impl Replica {
         Ok(Ok(commit))
     }
 
-    fn too_far_ahead(&self, timestamp: Stamp) -> String {
+    fn too_far_ahead(&self, timestamp: HlcTimestamp) -> String {
         let ahead =
             Duration::from_millis(timestamp.millis().saturating_sub(self.context.cluster_time.now_ms()));
         format!("the version's stamp is {ahead:?} ahead of the cluster's time: compare the members' clocks")
@@ -243,13 +243,13 @@ impl Replica {
     pub(crate) fn put(
         &self,
         location: &KeyLocation,
-        context: &Causal,
+        context: &DotSet,
         value: Option<Bytes>,
         dependencies: Bytes,
-    ) -> Result<Written, Refusal> {
+    ) -> Result<StorePutResult, Refusal> {
         let now_ms = self.context.cluster_time.now_ms();
         let version =
-            Draft { content: content(&location.bucket, value, self.context.now_ms()), dependencies };
+            NewVersion { content: content(&location.bucket, value, self.context.now_ms()), dependencies };
         if location.bucket.kind == Kind::Siblings {
             let value_bytes = version.content.value_bytes();
             let check = |state: &KeyState| check_siblings(location, state, context, value_bytes);
@@ -258,8 +258,8 @@ impl Replica {
             self.record_sibling_count(&location.bucket.name, written.state.siblings().len());
             return Ok(written);
         }
-        let written = self.store.put_latest(&location.key, version).map_err(|error| cannot_write(&error))?;
-        if let Some(timestamp) = written.state.stamp() {
+        let written = self.store.put_lww(&location.key, version).map_err(|error| cannot_write(&error))?;
+        if let Some(timestamp) = written.state.timestamp() {
             self.hlc.observe(timestamp);
         }
         Ok(written)
@@ -281,8 +281,8 @@ impl Replica {
     }
 
     /// The last stamp that can have been given by now; `None` while the cluster's time is not known.
-    pub(crate) fn max_timestamp(&self) -> Option<Stamp> {
-        self.hlc.last()
+    pub(crate) fn max_timestamp(&self) -> Option<HlcTimestamp> {
+        self.hlc.max_plausible()
     }
 
     /// The first of these members that misses a write for which no hint could be kept: it is the next to be compared with.
@@ -304,8 +304,8 @@ impl Replica {
     }
 
     /// Tells the witness, if there is one, of what this replica took in.
-    pub(crate) fn trace_merge(&self, key: &StoreKey, merged: &Merged, source: MergeSource) {
-        if let Some(tracer) = self.tracer.as_ref().filter(|_| merged.change == Change::Versions) {
+    pub(crate) fn trace_merge(&self, key: &StoreKey, merged: &StoreMergeResult, source: MergeSource) {
+        if let Some(tracer) = self.tracer.as_ref().filter(|_| merged.change == KeyStateChange::Versions) {
             let dots = merged.state.siblings().iter().map(|sibling| (sibling.dot.actor.0, sibling.dot.seq));
             tracer.on_merge(self.me, &key.key, dots.collect(), source);
         }
@@ -317,10 +317,10 @@ impl Replica {
 fn check_siblings(
     location: &KeyLocation,
     state: &KeyState,
-    context: &Causal,
+    context: &DotSet,
     value_bytes: usize,
 ) -> Result<(), Refusal> {
-    let remaining = state.siblings().iter().filter(|sibling| !context.covers(sibling.dot));
+    let remaining = state.siblings().iter().filter(|sibling| !context.contains(sibling.dot));
     let (count, bytes) = remaining.fold((0, 0), |(count, bytes), sibling| {
         (
             count + 1,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use chinwag_consensus::register::{self, Answer, Ask, Floor, Record, Version, is_absent};
 use chinwag_merkle::TreeId;
 use chinwag_storage::{
-    Commit, Integrity, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterTables, WriteError,
+    Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterStore, VoteIntegrity, WriteError,
 };
 use parking_lot::Mutex;
 
@@ -16,7 +16,7 @@ use crate::counters::Counter;
 /// The acceptor's side of all registers.
 #[derive(Debug)]
 pub(crate) struct RegisterAcceptor {
-    pub(crate) tables: RegisterTables,
+    pub(crate) tables: RegisterStore,
     /// Records that were dropped since the start because they held nothing.
     pub(crate) collected: Counter,
     /// As they are stored, once they were read.
@@ -26,7 +26,7 @@ pub(crate) struct RegisterAcceptor {
 }
 
 impl RegisterAcceptor {
-    pub(super) fn new(tables: RegisterTables) -> Self {
+    pub(super) fn new(tables: RegisterStore) -> Self {
         Self {
             tables,
             collected: Counter::default(),
@@ -42,7 +42,7 @@ impl RegisterAcceptor {
         request: Ask,
         now_ms: u64,
     ) -> Result<(Answer, Commit), WriteError> {
-        let (mut record, mut gc_watermark) = (self.tables.get(key)?, self.gc_watermark(key.tree())?);
+        let (mut record, mut gc_watermark) = (self.tables.get(key)?, self.gc_watermark(key.group())?);
         let before = record.clone();
         let effect = register::answer(&mut record, &mut gc_watermark, request);
         let mut stored = None;
@@ -52,14 +52,14 @@ impl RegisterAcceptor {
             stored = Some(if record.is_some() {
                 self.tables.commit(batch)?
             } else {
-                self.commit_with_watermark(batch, key.tree(), gc_watermark)
+                self.commit_with_watermark(batch, key.group(), gc_watermark)
                     .inspect(|_| self.collected.increment())?
             });
         }
         let commit = if effect.awaits_sync {
             stored.unwrap_or_else(|| self.tables.barrier())
         } else {
-            Commit::settled(Ok(()))
+            Commit::resolved(Ok(()))
         };
         Ok((effect.answer, commit))
     }
@@ -69,7 +69,7 @@ impl RegisterAcceptor {
         &self,
         group: TreeId,
         after: Option<Bytes>,
-    ) -> Result<(RegisterPage<Record>, Floor, Integrity), ReadError> {
+    ) -> Result<(RegisterPage<Record>, Floor, VoteIntegrity), ReadError> {
         // The floor is read first, because reading a corrupt one changes the integrity of the first page.
         let gc_watermark = default_if_corrupt(self.gc_watermark(group))?;
         let (page, integrity) = self.tables.votes(group, after)?;
@@ -85,7 +85,7 @@ impl RegisterAcceptor {
         now_ms: u64,
     ) -> Result<Commit, WriteError> {
         let mut batch = RegisterBatch::default();
-        for (key, other) in records.into_iter().filter(|(key, _)| key.tree() == group) {
+        for (key, other) in records.into_iter().filter(|(key, _)| key.group() == group) {
             let own: Option<Record> = default_if_corrupt(self.tables.get(&key))?;
             if let Some(better) = register::copy(own.as_ref(), other) {
                 self.set(&mut batch, &key, Some(&better), own.as_ref(), now_ms);
@@ -141,7 +141,7 @@ impl RegisterAcceptor {
     pub(crate) async fn drop_group(&self, group: TreeId) -> Result<(), WriteError> {
         self.drop_range(group, None, None, false).await?;
         let mut batch = RegisterBatch::default();
-        batch.set_floor(group, None::<&Floor>);
+        batch.set_gc_watermark(group, None::<&Floor>);
         self.gc_watermarks.lock().remove(&group);
         self.tables.commit(batch).map(drop)
     }
@@ -149,7 +149,7 @@ impl RegisterAcceptor {
     /// The trees that may have got records without a value since the last call.
     pub(crate) fn take_gc_candidates(&self) -> Vec<TreeId> {
         let mut gc_candidates = self.gc_candidates.lock();
-        let groups = gc_candidates.take().map(Vec::from_iter).or_else(|| self.tables.trees().ok());
+        let groups = gc_candidates.take().map(Vec::from_iter).or_else(|| self.tables.groups().ok());
         *gc_candidates = groups.as_ref().map(|_| BTreeSet::new());
         groups.unwrap_or_default()
     }
@@ -171,13 +171,13 @@ impl RegisterAcceptor {
         batch.set(key, record);
         let [old_value, new_value] = [before, record].map(|it| register::value(it?));
         if old_value != new_value {
-            batch.note_change(key, old_value.is_some(), new_value.is_some());
+            batch.record_change(key, old_value.is_some(), new_value.is_some());
         }
         if record.is_some_and(is_absent) {
-            batch.set_absence(key, Some(now_ms));
-            self.add_gc_candidate(key.tree());
+            batch.set_tombstone(key, Some(now_ms));
+            self.add_gc_candidate(key.group());
         } else if before.is_some_and(is_absent) {
-            batch.set_absence(key, None);
+            batch.set_tombstone(key, None);
         }
     }
 
@@ -186,7 +186,7 @@ impl RegisterAcceptor {
         if let Some(gc_watermark) = gc_watermarks.get(&group) {
             return Ok(*gc_watermark);
         }
-        Ok(*gc_watermarks.entry(group).or_insert(self.tables.floor(group)?.unwrap_or_default()))
+        Ok(*gc_watermarks.entry(group).or_insert(self.tables.gc_watermark(group)?.unwrap_or_default()))
     }
 
     fn commit_with_watermark(
@@ -195,7 +195,7 @@ impl RegisterAcceptor {
         group: TreeId,
         gc_watermark: Floor,
     ) -> Result<Commit, WriteError> {
-        batch.set_floor(group, Some(&gc_watermark));
+        batch.set_gc_watermark(group, Some(&gc_watermark));
         let commit = self.tables.commit(batch)?;
         self.gc_watermarks.lock().insert(group, gc_watermark);
         Ok(commit)
@@ -210,7 +210,7 @@ pub(crate) fn has_value(record: &[u8]) -> bool {
 /// Replaces a corrupt record by the default. The store has marked its replica group as damaged by then.
 fn default_if_corrupt<T: Default>(read: Result<T, ReadError>) -> Result<T, ReadError> {
     match read {
-        Err(ReadError::Damaged { .. }) => Ok(T::default()),
+        Err(ReadError::Corrupt { .. }) => Ok(T::default()),
         read => read,
     }
 }

@@ -1,26 +1,26 @@
 //! Which versions nobody need wait for any more, as far as this member knows, and of which it would like to know. Refuses to
 //! find out: that is `requests/tokens.rs`'s.
 
-use chinwag_storage::{Floors, KeyState, TreeClocks};
+use chinwag_storage::{Dependencies, KeyState, ReplicaClocks};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// What all its owners have seen, or was lost and given up.
 #[derive(Debug, Default)]
 pub(crate) struct StableVersions {
-    clocks: Mutex<TreeClocks>,
+    clocks: Mutex<ReplicaClocks>,
     /// What was left of floors since the last inquiry.
-    unstable: Mutex<Floors>,
+    unstable: Mutex<Dependencies>,
     due: Notify,
 }
 
 impl StableVersions {
     /// Drops what is settled, and has the rest inquired about; whether there is none.
-    pub(crate) fn prune(&self, dependencies: &mut Floors) -> bool {
+    pub(crate) fn prune(&self, dependencies: &mut Dependencies) -> bool {
         dependencies.prune(&self.clocks.lock());
         let is_empty = dependencies.actors().len() == 0;
         if !is_empty {
-            self.unstable.lock().unite(dependencies);
+            self.unstable.lock().union_with(dependencies);
             self.due.notify_one();
         }
         is_empty
@@ -31,7 +31,7 @@ impl StableVersions {
         state
             .siblings()
             .iter()
-            .all(|it| Floors::decode(&it.dependencies).is_none_or(|mut it| self.prune(&mut it)))
+            .all(|it| Dependencies::decode(&it.dependencies).is_none_or(|mut it| self.prune(&mut it)))
     }
 
     /// Waits until there is something to inquire about.
@@ -39,17 +39,17 @@ impl StableVersions {
         self.due.notified().await;
     }
 
-    pub(crate) fn take_unstable(&self) -> Floors {
+    pub(crate) fn take_unstable(&self) -> Dependencies {
         std::mem::take(&mut self.unstable.lock())
     }
 
-    pub(crate) fn add(&self, more: &TreeClocks) {
+    pub(crate) fn add(&self, more: &ReplicaClocks) {
         union_clocks(&mut self.clocks.lock(), more);
     }
 }
 
-pub(crate) fn union_clocks(clocks: &mut TreeClocks, more: &TreeClocks) {
+pub(crate) fn union_clocks(clocks: &mut ReplicaClocks, more: &ReplicaClocks) {
     for (group, dots) in more {
-        clocks.entry(*group).or_default().unite(dots);
+        clocks.entry(*group).or_default().union_with(dots);
     }
 }

@@ -61,7 +61,7 @@ impl NodeService {
 
     /// How much this member holds.
     pub(super) fn storage_usage(&self) -> StorageUsage {
-        let groups = self.store.trees_with_data();
+        let groups = self.store.groups_with_data();
         let sampled = groups.iter().step_by(groups.len() / SAMPLE_SIZE + 1);
         let pages = sampled.filter_map(|&group| self.store.states_of(group, None, SAMPLE_SIZE).ok());
         let (keys, bytes) =

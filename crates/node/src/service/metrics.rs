@@ -4,7 +4,7 @@
 use chinwag_membership::NodeId;
 use chinwag_protocol::metrics::{Metric, MetricKind, Sample, sample};
 use chinwag_protocol::wire::{ChangeKind, MemberState};
-use chinwag_storage::Backlog;
+use chinwag_storage::HintBacklog;
 
 use super::NodeService;
 use crate::cluster::gossip;
@@ -158,7 +158,7 @@ fn clocks(service: &NodeService, metrics: &mut MetricsBuilder) {
         "chinwag_clock_written_again_total",
         "Versions in buckets of kind lww that were written again here, as one from a clock that was ahead would have taken \
          their place.",
-        service.store.counters().written_again,
+        service.store.counters().lww_rewrites,
     );
 }
 
@@ -301,7 +301,7 @@ fn hints(service: &NodeService, metrics: &mut MetricsBuilder) {
     let view = service.cluster.view();
     let backlogs = service.store.backlogs();
     let now_ms = service.context.now_ms();
-    let each = |value: &dyn Fn(&Backlog) -> u64| {
+    let each = |value: &dyn Fn(&HintBacklog) -> u64| {
         let samples = backlogs
             .iter()
             .map(|backlog| sample(&[("target", &view.name(NodeId(backlog.target)))], value(backlog)));
@@ -316,7 +316,7 @@ fn hints(service: &NodeService, metrics: &mut MetricsBuilder) {
     metrics.gauges(
         "chinwag_hints_oldest_age_seconds",
         "How long the oldest of them has waited.",
-        each(&|it| now_ms.saturating_sub(it.oldest) / 1000),
+        each(&|it| now_ms.saturating_sub(it.oldest_ms) / 1000),
     );
     metrics.gauge(
         "chinwag_hints_due",
@@ -349,7 +349,7 @@ fn anti_entropy(service: &NodeService, metrics: &mut MetricsBuilder) {
             age,
         );
     }
-    let scrubbed = service.store.scrubbed();
+    let scrubbed = service.store.scrub_stats();
     metrics.counter(
         "chinwag_scrub_keys_total",
         "Records read by the scrubber, which looks for rot.",
@@ -358,12 +358,12 @@ fn anti_entropy(service: &NodeService, metrics: &mut MetricsBuilder) {
     metrics.counter(
         "chinwag_scrub_rounds_total",
         "Times the scrubber has read every record.",
-        scrubbed.rounds,
+        scrubbed.passes,
     );
     metrics.counter(
         "chinwag_scrub_drifted_total",
         "Leaves of trees that did not say what the records say; each was set right.",
-        scrubbed.drifted,
+        scrubbed.mismatched,
     );
 }
 
@@ -393,17 +393,17 @@ fn storage(service: &NodeService, metrics: &mut MetricsBuilder) {
     metrics.counter(
         "chinwag_storage_bad_records_total",
         "Records found damaged; each counts as absent until another replica fills it in.",
-        counters.bad_records,
+        counters.corrupt_records,
     );
     metrics.counter(
         "chinwag_storage_skewed_dots_total",
         "Versions met with two contents: a data directory was used twice. Nothing is lost; look who.",
-        counters.skewed_dots,
+        counters.reused_dots,
     );
     metrics.counter(
         "chinwag_storage_actors_drawn_total",
         "New actors taken because this store had forgotten something it once wrote.",
-        counters.actors_drawn,
+        counters.actor_renewals,
     );
 }
 

@@ -26,7 +26,7 @@ use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{Ask, Located, Refusal, Request, Response, RingInfo};
-use chinwag_storage::{Refusal as StoreRefusal, Store, StoreKey};
+use chinwag_storage::{AdmissionError as StoreRefusal, Store, StoreKey};
 use rand::RngExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -237,7 +237,7 @@ impl NodeService {
             return PeerResponse::EpochMismatch;
         };
         if !options.is_session_read
-            && known_hash.is_some_and(|hash| self.store.surely_holds(key, hash))
+            && known_hash.is_some_and(|hash| self.store.has_only_cached_record(key, hash))
             && self.cluster.is_complete(&view, group, options.is_strict) == Ok(true)
         {
             self.replica.trace_message(trace, self.cluster.me, TraceEvent::Served);
@@ -328,7 +328,7 @@ impl NodeService {
     /// What a write is refused with while the disk is full, or does not answer.
     fn write_rejection_reason(&self) -> Option<String> {
         match self.store.admit() {
-            Err(error @ (StoreRefusal::NoSpace { .. } | StoreRefusal::Hangs { .. })) => {
+            Err(error @ (StoreRefusal::NoSpace { .. } | StoreRefusal::Stalled { .. })) => {
                 Some(error.to_string())
             }
             Err(StoreRefusal::Busy | StoreRefusal::Poisoned | StoreRefusal::Closed) | Ok(()) => None,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use chinwag_membership::{NodeId, Position};
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{DumpEntry, DumpPage, Refusal, Response, WireDot};
-use chinwag_storage::{KeyState, ReadError, Sibling, StoreKey};
+use chinwag_storage::{KeyState, ReadError, StoreKey, StoredSibling};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -98,6 +98,6 @@ fn read_cursor<T: DeserializeOwned>(after: Option<Bytes>) -> Result<Option<T>, R
     cursor.map_err(|error| Refusal::invalid(format!("no page of these ended with this cursor: {error}")))
 }
 
-fn version(sibling: &Sibling, now_ms: u64) -> (WireDot, Option<Bytes>) {
+fn version(sibling: &StoredSibling, now_ms: u64) -> (WireDot, Option<Bytes>) {
     ((sibling.dot.actor.0, sibling.dot.seq), sibling.content.value_at(now_ms).cloned())
 }

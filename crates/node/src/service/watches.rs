@@ -9,7 +9,7 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{Changed, ChangesRequest, Excerpt, Keys, Offset};
 use chinwag_protocol::wire::Refusal;
-use chinwag_storage::{BucketId, Journals, ReadError, WriteError};
+use chinwag_storage::{BucketId, ChangeLogs, ReadError, WriteError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -39,7 +39,7 @@ const EXPIRY_DELAY_MS: u64 = 1000;
 /// Who waits for changes at this member.
 #[derive(Debug)]
 pub(crate) struct WatchRegistry {
-    change_logs: Arc<Journals>,
+    change_logs: Arc<ChangeLogs>,
     grown: Arc<ChangeLogWaker>,
     /// The members to call back, each once the journal is beyond this entry.
     readers: Mutex<BTreeMap<(BucketId, NodeId), u64>>,
@@ -59,7 +59,7 @@ impl Wake for ChangeLogWaker {
 }
 
 impl WatchRegistry {
-    pub(crate) fn new(change_logs: Arc<Journals>) -> Self {
+    pub(crate) fn new(change_logs: Arc<ChangeLogs>) -> Self {
         let grown = Arc::<ChangeLogWaker>::default();
         change_logs.on_change(grown.clone().into());
         Self {

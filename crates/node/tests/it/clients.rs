@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_merkle::TreeKey;
 use chinwag_node::membership::{Partitioner, Partitions};
-use chinwag_node::storage::{BucketId, Causal, Content, MemoryEngine, Store, StoreKey, StoreOptions};
+use chinwag_node::storage::{BucketId, Content, DotSet, MemoryEngine, Store, StoreKey, StoreOptions};
 use chinwag_node::{Config, Node};
 
 use super::dump_all;
@@ -57,7 +57,7 @@ async fn measure_repair(keys: impl Iterator<Item = (Vec<u8>, MissingOn)>) -> Rep
     for (key, lacks) in keys {
         let key = StoreKey::new(BucketId::DEFAULT, Partitioner::ByteOrdered.position(&key).0, key);
         let (writer, other) = if lacks == MissingOn::First { (&two, &one) } else { (&one, &two) };
-        let written = writer.put(&key, &Causal::EMPTY, Content::Value("value".into()), 0).unwrap();
+        let written = writer.put(&key, &DotSet::EMPTY, Content::Value("value".into()), 0).unwrap();
         if lacks == MissingOn::Neither {
             other.merge(&key, &written.state).unwrap().commit.await.unwrap();
         }

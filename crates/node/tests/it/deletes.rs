@@ -8,8 +8,8 @@ use chinwag_merkle::TreeKey;
 use chinwag_node::Node;
 use chinwag_node::membership::{Name, NodeId, Partitioner};
 use chinwag_node::storage::{
-    Actor, Batch, BucketId, Causal, Content, Dot, Engine, KeyState, MemoryEngine, Store, StoreKey,
-    StoreOptions, Table,
+    Actor, BucketId, ColumnFamily, Content, Dot, DotSet, Engine, KeyState, MemoryEngine, Store, StoreKey,
+    StoreOptions, WriteBatch,
 };
 
 use super::dump_all;
@@ -39,8 +39,8 @@ fn open(engine: &MemoryEngine) -> Store {
 /// What a disk holds now, on another disk.
 fn copy(engine: &MemoryEngine) -> MemoryEngine {
     let copy = MemoryEngine::new();
-    let mut batch = Batch::default();
-    for table in Table::ALL {
+    let mut batch = WriteBatch::default();
+    for table in ColumnFamily::ALL {
         for (key, record) in engine.reopen().scan(table, &[], None, usize::MAX).unwrap() {
             batch.put(table, key, record);
         }
@@ -94,7 +94,7 @@ async fn deleted_keys_are_purged_and_never_resurrected() {
     let target = NodeId::of(&Name::new("c").unwrap()).0;
     for number in 0..KEYS {
         if let Some(state) = from.get(&store_key(&key(number))).unwrap() {
-            store.park(target, &store_key(&key(number)), &state, 1).unwrap().commit.await.unwrap();
+            store.store_hint(target, &store_key(&key(number)), &state, 1).unwrap().commit.await.unwrap();
         }
     }
     store.close().unwrap();
@@ -126,8 +126,8 @@ async fn hints_are_delivered_to_the_current_primaries() {
     let target = NodeId::of(&Name::new("a").unwrap()).0;
     for number in 0..KEYS {
         let mut state = KeyState::default();
-        state.put(&Causal::EMPTY, Dot::new(Actor(5), number as u64 + 1), Content::Value("parked".into()), 0);
-        store.park(target, &store_key(&key(number)), &state, 1).unwrap().commit.await.unwrap();
+        state.put(&DotSet::EMPTY, Dot::new(Actor(5), number as u64 + 1), Content::Value("parked".into()), 0);
+        store.store_hint(target, &store_key(&key(number)), &state, 1).unwrap().commit.await.unwrap();
     }
     store.close().unwrap();
     let a = start(two_node_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;

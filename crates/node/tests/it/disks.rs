@@ -10,7 +10,8 @@ use chinwag_client::wire::{ChangeKind, MemberInfo};
 use chinwag_client::{Consistency, RequestError};
 use chinwag_node::membership::chain::Rule;
 use chinwag_node::storage::{
-    Batch, CloseError, Commit, Engine, Health, MemoryEngine, Page, ReadError, Refusal, Table,
+    AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
+    RecordPage, WriteBatch,
 };
 use chinwag_node::{Node, NodeFailure};
 
@@ -53,24 +54,30 @@ impl fmt::Debug for FaultyEngine {
     }
 }
 
-fn full() -> Refusal {
-    Refusal::NoSpace { directory: std::path::Path::new("/full").into(), free: 0, needed: 1 << 20 }
+fn full() -> AdmissionError {
+    AdmissionError::NoSpace { directory: std::path::Path::new("/full").into(), free: 0, needed: 1 << 20 }
 }
 
 impl Engine for FaultyEngine {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<bytes::Bytes>, ReadError> {
+    fn get(&self, table: ColumnFamily, key: &[u8]) -> Result<Option<bytes::Bytes>, ReadError> {
         self.memory.get(table, key)
     }
-    fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError> {
+    fn scan(
+        &self,
+        table: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<RecordPage, ReadError> {
         self.memory.scan(table, from, to, limit)
     }
-    fn admit(&self) -> Result<(), Refusal> {
+    fn admit(&self) -> Result<(), AdmissionError> {
         if self.has_pending_writes() {
-            return Err(Refusal::Hangs { directory: std::path::Path::new("/silent").into() });
+            return Err(AdmissionError::Stalled { directory: std::path::Path::new("/silent").into() });
         }
         if self.state.load(Ordering::Relaxed) == FULL { Err(full()) } else { self.memory.admit() }
     }
-    fn commit(&self, batch: Batch) -> Commit {
+    fn commit(&self, batch: WriteBatch) -> Commit {
         let commit = self.memory.commit(batch);
         if self.state.load(Ordering::Relaxed) != SILENT {
             return commit;
@@ -79,12 +86,12 @@ impl Engine for FaultyEngine {
         self.waiting.lock().unwrap().push(Box::new(finish));
         commit
     }
-    fn health(&self) -> Health {
+    fn health(&self) -> EngineHealth {
         match self.state.load(Ordering::Relaxed) {
-            FULL => Health::NoSpace { reason: full().to_string() },
-            STALLED => Health::Stalled { waiting: 3, stuck: Duration::from_secs(31) },
-            BROKEN => Health::Poisoned { reason: "/data: input/output error".to_owned() },
-            _ => Health::Well,
+            FULL => EngineHealth::NoSpace { reason: full().to_string() },
+            STALLED => EngineHealth::Stalled { waiting: 3, stalled_for: Duration::from_secs(31) },
+            BROKEN => EngineHealth::Poisoned { reason: "/data: input/output error".to_owned() },
+            _ => EngineHealth::Healthy,
         }
     }
     fn close(&self) -> Result<(), CloseError> {

@@ -22,7 +22,7 @@ use chinwag_client::{Client, Consistency};
 use chinwag_merkle::TreeKey;
 use chinwag_node::Node;
 use chinwag_node::membership::Partitioner;
-use chinwag_node::storage::{BucketId, Causal, Content, MemoryEngine, Store, StoreKey, StoreOptions};
+use chinwag_node::storage::{BucketId, Content, DotSet, MemoryEngine, Store, StoreKey, StoreOptions};
 use support::{client, cluster_client, quiet_config, start, two_node_config, until, until_converged};
 
 /// An engine that holds `keys`, each with the value given, as a member that has never met another would.
@@ -33,7 +33,7 @@ fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) ->
     for (key, value) in keys {
         let position = Partitioner::Md5.position(key.as_bytes()).0;
         let key = StoreKey::new(BucketId::DEFAULT, position, key);
-        store.put(&key, &Causal::default(), Content::Value(value.into()), 0).unwrap().commit.wait().unwrap();
+        store.put(&key, &DotSet::default(), Content::Value(value.into()), 0).unwrap().commit.wait().unwrap();
     }
     store.close().unwrap();
     Arc::new(engine.reopen())

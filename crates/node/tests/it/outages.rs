@@ -7,7 +7,7 @@ use chinwag_client::wire::MemberState;
 use chinwag_merkle::TreeKey;
 use chinwag_node::membership::{Copies, Partitions, Preset};
 use chinwag_node::storage::{
-    BucketId, Causal, Content, Engine, MemoryEngine, Store, StoreKey, StoreOptions, Table,
+    BucketId, ColumnFamily, Content, DotSet, Engine, MemoryEngine, Store, StoreKey, StoreOptions,
 };
 use chinwag_node::{Config, Node, StartError};
 
@@ -97,7 +97,7 @@ async fn failed_start_leaves_the_data_directory_unchanged() {
     a.shutdown().await.unwrap();
     let metadata = |engine: &MemoryEngine| {
         let store = Store::open(Arc::new(engine.reopen()), &options(256)).unwrap();
-        let metadata = ["founding", "members"].map(|name| store.note(name).unwrap());
+        let metadata = ["founding", "members"].map(|name| store.metadata(name).unwrap());
         store.close().unwrap();
         metadata
     };
@@ -131,7 +131,7 @@ async fn hints_after_a_crash() -> Option<usize> {
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     client(&a).put("10", "v").consistency(Consistency::One).await.unwrap();
     let stored_hints =
-        |engine: &MemoryEngine| engine.reopen().scan(Table::Hints, &[], None, 10).unwrap().len();
+        |engine: &MemoryEngine| engine.reopen().scan(ColumnFamily::Hints, &[], None, 10).unwrap().len();
     let had_failed = stored_hints(&engine) > 0;
     a.crash().await;
     (!had_failed).then(|| stored_hints(&engine))
@@ -148,7 +148,7 @@ async fn anti_entropy_covers_a_ring_with_many_partitions() {
     let engine = MemoryEngine::new();
     let store = Store::open(Arc::new(engine.reopen()), &options(partitions)).unwrap();
     let last = StoreKey::new(BucketId::DEFAULT, u128::MAX, "k");
-    store.put(&last, &Causal::EMPTY, Content::Value("v".into()), 0).unwrap().commit.await.unwrap();
+    store.put(&last, &DotSet::EMPTY, Content::Value("v".into()), 0).unwrap().commit.await.unwrap();
     store.close().unwrap();
     let a = start(config("a", &[]), Arc::new(engine.reopen())).await;
     let b = start(config("b", &[&a]), memory()).await;

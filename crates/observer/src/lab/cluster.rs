@@ -165,7 +165,7 @@ pub enum ClusterError {
         /// The member.
         member: String,
         /// Why.
-        source: chinwag_node::storage::OpenError,
+        source: chinwag_node::storage::EngineOpenError,
     },
     /// A member could not be started.
     #[error("cannot start {member}: {source}")]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use chinwag_fuzz_net::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileDamage, IoProblem};
 use chinwag_node::storage::{
-    Damage, DamagedRecords, DiskOptions, Durability, Engine, FileKind, IoFault, MemoryEngine, OpenError,
-    SimulatedDisk,
+    DamagedRecords, DiskOptions, Durability, Engine, EngineOpenError, FileDamage, FileKind, IoFault,
+    MemoryEngine, SimulatedDisk,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -58,7 +58,7 @@ impl Disks {
         &mut self,
         node: &str,
         runtime: &dyn quinn::Runtime,
-    ) -> Result<Arc<dyn Engine>, OpenError> {
+    ) -> Result<Arc<dyn Engine>, EngineOpenError> {
         match self {
             Self::InMemory(engines) => {
                 // The reopened engine keeps the data of the previous process, whose handle can no longer write.
@@ -117,13 +117,19 @@ impl FaultyDisks {
     }
 
     /// Damages a file. If no such file has a suitable place, a bit is flipped instead, so that the node is always damaged.
-    fn damage(&mut self, node: &str, damage: Damage, kind: FileKind, is_distinct: bool) -> io::Result<()> {
+    fn damage(
+        &mut self,
+        node: &str,
+        damage: FileDamage,
+        kind: FileKind,
+        is_distinct: bool,
+    ) -> io::Result<()> {
         let mut spare = DamagedRecords::default();
         for (_, records) in self.damaged.iter().filter(|(other, _)| is_distinct && *other != node) {
             spare.extend(records);
         }
-        let flips =
-            [kind, FileKind::SsTable, FileKind::Wal, FileKind::SyncLog].map(|kind| (Damage::FlipBit, kind));
+        let flips = [kind, FileKind::SsTable, FileKind::Wal, FileKind::SyncLog]
+            .map(|kind| (FileDamage::FlipBit, kind));
         for (damage, kind) in std::iter::once((damage, kind)).chain(flips) {
             if let Some(records) = self.of(node).damage(damage, kind, &spare)? {
                 self.damaged.entry(node.to_owned()).or_default().extend(&records);
@@ -139,12 +145,12 @@ impl FaultyDisks {
     }
 }
 
-const fn damage_of(damage: FileDamage) -> Damage {
+const fn damage_of(damage: FileDamage) -> FileDamage {
     match damage {
-        FileDamage::FlipBit => Damage::FlipBit,
-        FileDamage::ZeroPage => Damage::ZeroPage,
-        FileDamage::Truncate => Damage::Truncate,
-        FileDamage::Delete => Damage::Delete,
+        FileDamage::FlipBit => FileDamage::FlipBit,
+        FileDamage::ZeroPage => FileDamage::ZeroPage,
+        FileDamage::Truncate => FileDamage::Truncate,
+        FileDamage::Delete => FileDamage::Delete,
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, Consistency, Expect, Guarantees, OperationId, RegisterError, RequestError};
 use chinwag_node::membership::chain::{Phase, Rule, Slot};
-use chinwag_node::storage::{Batch, Engine, Table};
+use chinwag_node::storage::{ColumnFamily, Engine, WriteBatch};
 use tokio::time::sleep;
 
 use crate::stage::{ALL, Stage};
@@ -85,8 +85,12 @@ impl Stage {
 
     /// Damages a member's record of a register, counted from the last.
     fn damage(&self, member: char, which: usize) {
-        let (disk, mut rot) = (&self.disks[&member], Batch::default());
-        rot.put(Table::Registers, disk.all(Table::Registers).into_iter().nth_back(which).unwrap().0, "rot");
+        let (disk, mut rot) = (&self.disks[&member], WriteBatch::default());
+        rot.put(
+            ColumnFamily::Registers,
+            disk.all(ColumnFamily::Registers).into_iter().nth_back(which).unwrap().0,
+            "rot",
+        );
         disk.commit(rot).wait().unwrap();
     }
 
@@ -110,7 +114,7 @@ fn it_copies_so_many_that_every_majority_is_met() {
     needs(&[Rule::FetchMost], async |s| {
         s.write_without("a").await;
         s.leave("abc").await;
-        assert_eq!(s.disks[&'b'].all(Table::Registers), [], "a former acceptor drops its copy");
+        assert_eq!(s.disks[&'b'].all(ColumnFamily::Registers), [], "a former acceptor drops its copy");
         s.holds('d').await != Some(true)
     });
 }
@@ -296,10 +300,14 @@ fn deletes_and_mismatches_leave_only_a_floor_once_all_owners_are_back() {
         s.crash("c").await;
         s.registers('f').cas("never written", Expect::Version(1), "").await.unwrap_err();
         s.delete_and_forget().await;
-        assert_eq!(s.disks[&'a'].all(Table::Absences).len(), 2);
+        assert_eq!(s.disks[&'a'].all(ColumnFamily::RegisterTombstones).len(), 2);
         s.start("c").await;
         for owner in "abc".chars() {
-            assert_eq!([Table::Registers, Table::Absences].map(|it| s.disks[&owner].all(it).len()), [1, 0]);
+            assert_eq!(
+                [ColumnFamily::Registers, ColumnFamily::RegisterTombstones]
+                    .map(|it| s.disks[&owner].all(it).len()),
+                [1, 0]
+            );
         }
         s.leave("abc").await;
         assert_eq!(s.registers('e').cas("key", Expect::Absent, "again").await.unwrap(), 3);

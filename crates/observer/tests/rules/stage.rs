@@ -16,7 +16,8 @@ use chinwag_fuzz_net::{FaultTable, Selector, SimNet, SimRuntime};
 use chinwag_node::membership::chain::Phase;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
 use chinwag_node::storage::{
-    Batch, CloseError, Commit, Engine, Health, MemoryEngine, Page, ReadError, Refusal, Table,
+    AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
+    RecordPage, WriteBatch,
 };
 use chinwag_node::{Config, Environment, Node, RepairConfig, SocketFactory, WallClock};
 use chinwag_protocol::pinned;
@@ -234,13 +235,13 @@ impl Disk {
         })
     }
 
-    pub(crate) fn all(&self, table: Table) -> Page {
+    pub(crate) fn all(&self, table: ColumnFamily) -> RecordPage {
         self.scan(table, b"", None, usize::MAX).unwrap()
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Self> {
-        let (copy, mut batch) = (Self::new(MemoryEngine::new()), Batch::default());
-        for table in Table::ALL {
+        let (copy, mut batch) = (Self::new(MemoryEngine::new()), WriteBatch::default());
+        for table in ColumnFamily::ALL {
             self.all(table).into_iter().for_each(|(place, record)| batch.put(table, place, record));
         }
         copy.commit(batch).wait().unwrap();
@@ -249,26 +250,32 @@ impl Disk {
 }
 
 impl Engine for Disk {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+    fn get(&self, table: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.records.get(table, key)
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError> {
+    fn scan(
+        &self,
+        table: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<RecordPage, ReadError> {
         self.records.scan(table, from, to, limit)
     }
 
-    fn admit(&self) -> Result<(), Refusal> {
-        if self.rejects_all.load(Relaxed) { Err(Refusal::Closed) } else { self.records.admit() }
+    fn admit(&self) -> Result<(), AdmissionError> {
+        if self.rejects_all.load(Relaxed) { Err(AdmissionError::Closed) } else { self.records.admit() }
     }
 
-    fn commit(&self, batch: Batch) -> Commit {
+    fn commit(&self, batch: WriteBatch) -> Commit {
         let is_at = |end: &str| batch.changes().any(|(_, place, _)| place.ends_with(end.as_bytes()));
         self.is_stalled.fetch_or(batch.is_synced() && self.stalls_at.lock().is_some_and(is_at), Relaxed);
         let commit = self.records.commit(batch);
         if self.is_stalled.load(Relaxed) { Commit::pending().1 } else { commit }
     }
 
-    fn health(&self) -> Health {
+    fn health(&self) -> EngineHealth {
         self.records.health()
     }
 

@@ -3,8 +3,8 @@
 use super::*;
 use crate::engine::MemoryEngine;
 use crate::key::{BucketId, StoreKey};
-use crate::store::{Change, Store, StoreOptions};
-use crate::version::{Causal, Content};
+use crate::store::{KeyStateChange, Store, StoreOptions};
+use crate::version::{Content, DotSet};
 use chinwag_merkle::{TreeId, TreeKey};
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ fn key(index: u32) -> StoreKey {
 
 fn put(store: &Store, index: u32) {
     let value = Content::Value(vec![7; 1000].into());
-    store.put(&key(index), &Causal::EMPTY, value, 0).unwrap().commit.wait().unwrap();
+    store.put(&key(index), &DotSet::EMPTY, value, 0).unwrap().commit.wait().unwrap();
 }
 
-fn write(engine: &dyn Engine, mut between: impl FnMut()) -> Vec<u8> {
+fn write_backup(engine: &dyn Engine, mut between_pages: impl FnMut()) -> Vec<u8> {
     let mut writer = BackupWriter::new(Vec::new()).unwrap();
     let mut page = backup_page(engine, None).unwrap();
     loop {
-        between();
+        between_pages();
         let next = page.next.clone();
         writer.add(page).unwrap();
         let Some(next) = next else { return writer.finish().unwrap().0 };
@@ -34,40 +34,40 @@ fn write(engine: &dyn Engine, mut between: impl FnMut()) -> Vec<u8> {
 }
 
 #[test]
-fn a_restored_store_holds_all_and_takes_a_new_actor() {
+fn restored_store_has_all_data_and_a_new_actor() {
     let engine = Arc::new(MemoryEngine::new());
     let store = Store::open(engine.clone(), &options()).unwrap();
     (0..3000).for_each(|index| put(&store, index));
-    store.park(5, &key(1), &store.get(&key(1)).unwrap().unwrap(), 10).unwrap().commit.wait().unwrap();
-    store.put_note("n", b"note").unwrap().wait().unwrap();
+    store.store_hint(5, &key(1), &store.get(&key(1)).unwrap().unwrap(), 10).unwrap().commit.wait().unwrap();
+    store.put_metadata("n", b"note").unwrap().wait().unwrap();
     let before = store.identity();
     store.close().unwrap();
-    let file = write(&engine.reopen(), || ());
-    assert_eq!(verify_backup(&file[..]).unwrap().damaged, 0);
+    let file = write_backup(&engine.reopen(), || ());
+    assert_eq!(verify_backup(&file[..]).unwrap().corrupt, 0);
 
     let directory = tempfile::TempDir::new().unwrap();
     restore_backup(&file[..], directory.path()).unwrap();
     let restored = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
     let restored = Store::open(Arc::new(restored), &options()).unwrap();
-    assert_eq!(restored.scan(None, 9999).unwrap(), store_after(&engine).scan(None, 9999).unwrap());
-    assert_eq!(restored.hinted(5, &key(1)).unwrap(), restored.get(&key(1)).unwrap());
-    assert_eq!(restored.note("n").unwrap().as_deref(), Some(&b"note"[..]));
+    assert_eq!(restored.scan(None, 9999).unwrap(), reopen_store(&engine).scan(None, 9999).unwrap());
+    assert_eq!(restored.get_hint(5, &key(1)).unwrap(), restored.get(&key(1)).unwrap());
+    assert_eq!(restored.metadata("n").unwrap().as_deref(), Some(&b"note"[..]));
     assert_ne!(restored.identity().actor, before.actor, "although the stop was clean");
     assert!(restored.identity().generation > before.generation);
 }
 
-fn store_after(engine: &MemoryEngine) -> Store {
+fn reopen_store(engine: &MemoryEngine) -> Store {
     Store::open(Arc::new(engine.reopen()), &options()).unwrap()
 }
 
 /// A clock may know less than the versions beside it; it must not know more, or nobody would give back what is missing.
 #[test]
-fn writes_meanwhile_leave_no_clock_that_knows_more_than_is_there() {
+fn concurrent_writes_leave_no_clock_ahead_of_the_backup() {
     let engine = Arc::new(MemoryEngine::new());
     let store = Store::open(engine.clone(), &options()).unwrap();
     (0..3000).for_each(|index| put(&store, index));
     let mut index = 3000;
-    let file = write(&*engine, || {
+    let file = write_backup(&*engine, || {
         (index..index + 50).for_each(|index| put(&store, index));
         index += 50;
     });
@@ -76,31 +76,31 @@ fn writes_meanwhile_leave_no_clock_that_knows_more_than_is_there() {
     restore_backup(&file[..], directory.path()).unwrap();
     let restored = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
     let restored = Store::open(restored, &options()).unwrap();
-    let held: Causal = {
+    let stored_dots: DotSet = {
         let states = restored.scan(None, 9999).unwrap().states;
-        states.iter().flat_map(|(_, state)| state.siblings().iter().map(|it| it.dot)).collect()
+        states.iter().flat_map(|(_, state)| state.siblings().iter().map(|sibling| sibling.dot)).collect()
     };
     for partition in 0..4 {
-        let tree = TreeId { partition, n: 3 };
-        assert!(held.includes(&restored.clock(tree)), "partition {partition}");
+        let group = TreeId { partition, n: 3 };
+        assert!(stored_dots.includes(&restored.clock(group)), "partition {partition}");
     }
 }
 
 #[test]
-fn a_file_that_is_not_whole_is_refused() {
+fn truncated_or_corrupt_backup_is_rejected() {
     let engine = Arc::new(MemoryEngine::new());
     let store = Store::open(engine.clone(), &options()).unwrap();
     (0..20).for_each(|index| put(&store, index));
-    let file = write(&*engine, || ());
-    for cut in 0..file.len() {
-        assert!(matches!(verify_backup(&file[..cut]), Err(BackupError::Truncated)), "cut at {cut}");
+    let file = write_backup(&*engine, || ());
+    for length in 0..file.len() {
+        assert!(matches!(verify_backup(&file[..length]), Err(BackupError::Truncated)), "cut at {length}");
     }
     for at in 0..file.len() {
-        let mut damaged = file.clone();
-        damaged[at] ^= 1;
-        let Err(error) = verify_backup(&damaged[..]) else { panic!("flipped at {at}") };
+        let mut corrupt = file.clone();
+        corrupt[at] ^= 1;
+        let Err(error) = verify_backup(&corrupt[..]) else { panic!("flipped at {at}") };
         match at {
-            0..15 => assert!(matches!(error, BackupError::Foreign), "{at}: {error}"),
+            0..15 => assert!(matches!(error, BackupError::NotABackup), "{at}: {error}"),
             15 => assert!(matches!(error, BackupError::Version), "{at}: {error}"),
             _ => {}
         }
@@ -109,34 +109,34 @@ fn a_file_that_is_not_whole_is_refused() {
 
 /// Its clock would claim the lost versions: this replica would refuse them, and have the others drop theirs.
 #[test]
-fn what_was_damaged_where_the_backup_was_made_is_taken_from_the_others() {
+fn record_missing_from_backup_is_accepted_from_other_replicas() {
     let engine = Arc::new(MemoryEngine::new());
     let store = Store::open(engine.clone(), &options()).unwrap();
     (0..3).for_each(|index| put(&store, index));
     let lost = store.get(&key(1)).unwrap().unwrap();
     store.close().unwrap();
     let engine = engine.reopen();
-    let mut batch = Batch::default();
-    batch.put(Table::Keys, format::state_key(&key(1)), "rotten");
+    let mut batch = WriteBatch::default();
+    batch.put(ColumnFamily::Keys, format::state_key(&key(1)), "rotten");
     engine.commit(batch).wait().unwrap();
-    let file = write(&engine, || ());
+    let file = write_backup(&engine, || ());
 
     let directory = tempfile::TempDir::new().unwrap();
-    assert_eq!(restore_backup(&file[..], directory.path()).unwrap().damaged, 1);
+    assert_eq!(restore_backup(&file[..], directory.path()).unwrap().corrupt, 1);
     let restored = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
     let restored = Store::open(restored, &options()).unwrap();
     let dot = lost.siblings()[0].dot;
-    assert!(!restored.clock(restored.tree_of(&key(1))).covers(dot));
-    assert_eq!(restored.merge(&key(1), &lost).unwrap().change, Change::Versions);
+    assert!(!restored.clock(restored.group_of(&key(1))).contains(dot));
+    assert_eq!(restored.merge(&key(1), &lost).unwrap().change, KeyStateChange::Versions);
     assert_eq!(restored.get(&key(1)).unwrap(), Some(lost));
 }
 
 #[test]
-fn damaged_records_are_left_out_and_counted() {
+fn corrupt_records_are_skipped_and_counted() {
     let engine = MemoryEngine::new();
-    let mut batch = Batch::default();
-    batch.put(Table::Keys, "k", "rotten");
+    let mut batch = WriteBatch::default();
+    batch.put(ColumnFamily::Keys, "k", "rotten");
     engine.commit(batch).wait().unwrap();
     let page = backup_page(&engine, None).unwrap();
-    assert_eq!((page.records.len(), page.damaged, page.next), (0, 1, None));
+    assert_eq!((page.records.len(), page.corrupt, page.next), (0, 1, None));
 }

@@ -2,10 +2,10 @@
 //!
 //! In production each worker has a thread. A simulation calls the workers itself.
 
-use super::disk::Files;
-use super::log::LogDirectories;
-use super::recent::Recent;
-use super::tables::{in_words, is_corruption};
+use super::disk::EngineFiles;
+use super::memtable::Memtable;
+use super::sstables::{describe_error, is_corruption};
+use super::wal::WalDirectories;
 use parking_lot::Mutex;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,37 +21,37 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SCRUB_PASS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// A stretch of the log for the tables.
-pub(super) struct Stretch {
-    pub(super) recent: Arc<Recent>,
+pub(super) struct FlushJob {
+    pub(super) memtable: Arc<Memtable>,
     /// The number of its last batch.
-    pub(super) last: u64,
+    pub(super) last_batch: u64,
     /// The last file of the log that it reaches into.
     pub(super) segment: u64,
     /// Called once the tables have it.
-    pub(super) done: Box<dyn FnOnce() + Send>,
+    pub(super) on_flushed: Box<dyn FnOnce() + Send>,
 }
 
 /// The handle through which the writer gives work to the workers. Dropping it stops their threads after their current step.
-pub(super) struct Background {
-    files: Arc<Files>,
-    stretches: Option<Sender<Stretch>>,
+pub(super) struct BackgroundWorkers {
+    files: Arc<EngineFiles>,
+    jobs: Option<Sender<FlushJob>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 /// The worker that flushes memtables.
 #[derive(Debug)]
 pub(super) struct Flusher {
-    files: Arc<Files>,
-    log: LogDirectories,
-    stretches: Receiver<Stretch>,
+    files: Arc<EngineFiles>,
+    wal_directories: WalDirectories,
+    jobs: Receiver<FlushJob>,
 }
 
-impl Background {
+impl BackgroundWorkers {
     /// Creates the handle and the flusher, without threads.
-    pub(super) fn new(files: &Arc<Files>, log: LogDirectories) -> (Self, Flusher) {
-        let (sender, stretches) = channel();
-        let background = Self { files: Arc::clone(files), stretches: Some(sender), threads: Vec::new() };
-        (background, Flusher { files: Arc::clone(files), log, stretches })
+    pub(super) fn new(files: &Arc<EngineFiles>, wal_directories: WalDirectories) -> (Self, Flusher) {
+        let (sender, jobs) = channel();
+        let background = Self { files: Arc::clone(files), jobs: Some(sender), threads: Vec::new() };
+        (background, Flusher { files: Arc::clone(files), wal_directories, jobs })
     }
 
     /// Starts a thread for each worker.
@@ -60,21 +60,21 @@ impl Background {
         self.threads.push(named("chinwag-tables").spawn(move || flusher.run())?);
         let files = Arc::clone(&self.files);
         let maintainer = named("chinwag-merge").spawn(move || run_maintenance(&files))?;
-        self.files.requests.serve_on(maintainer.thread().clone());
+        self.files.maintenance.set_worker(maintainer.thread().clone());
         self.threads.push(maintainer);
         Ok(())
     }
 
     /// Takes over a stretch of the log; false if its thread has ended, as it does when the library panics.
-    pub(super) fn take(&self, stretch: Stretch) -> bool {
-        self.stretches.as_ref().is_some_and(|stretches| stretches.send(stretch).is_ok())
+    pub(super) fn submit_flush(&self, job: FlushJob) -> bool {
+        self.jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok())
     }
 }
 
-impl Drop for Background {
+impl Drop for BackgroundWorkers {
     fn drop(&mut self) {
-        self.files.requests.is_stopping.store(true, Ordering::Relaxed);
-        drop(self.stretches.take());
+        self.files.maintenance.is_stopping.store(true, Ordering::Relaxed);
+        drop(self.jobs.take());
         for thread in self.threads.drain(..) {
             thread.thread().unpark();
             // One that panicked has left everything as it was: the log has what the tables lack.
@@ -85,53 +85,53 @@ impl Drop for Background {
 
 impl Flusher {
     fn run(self) {
-        while let Ok(stretch) = self.stretches.recv() {
-            while let Err(error) = self.files.tables.add(&stretch.recent, stretch.last) {
+        while let Ok(job) = self.jobs.recv() {
+            while let Err(error) = self.files.sstables.flush(&job.memtable, job.last_batch) {
                 tracing::error!(
-                    error = in_words(&error),
+                    error = describe_error(&error),
                     "memtable flush failed; retrying in {RETRY_PAUSE:?}"
                 );
                 thread::park_timeout(RETRY_PAUSE);
-                if self.files.requests.is_stopping.load(Ordering::Relaxed) {
+                if self.files.maintenance.is_stopping.load(Ordering::Relaxed) {
                     return;
                 }
             }
-            self.finish(stretch);
+            self.finish(job);
         }
     }
 
     /// Flushes the memtable that is waiting, if there is one.
     pub(super) fn flush_waiting(&self) -> lsm_tree::Result<()> {
-        if let Ok(stretch) = self.stretches.try_recv() {
-            self.files.tables.add(&stretch.recent, stretch.last)?;
-            self.finish(stretch);
+        if let Ok(job) = self.jobs.try_recv() {
+            self.files.sstables.flush(&job.memtable, job.last_batch)?;
+            self.finish(job);
         }
         Ok(())
     }
 
-    fn finish(&self, stretch: Stretch) {
-        if let Err(error) = self.log.remove_through(stretch.segment) {
+    fn finish(&self, job: FlushJob) {
+        if let Err(error) = self.wal_directories.remove_through(job.segment) {
             tracing::warn!(%error, "cannot remove a WAL segment that is no longer needed");
         }
-        (stretch.done)();
-        self.files.requests.ask(|pending| pending.compaction = true);
+        (job.on_flushed)();
+        self.files.maintenance.request(|pending| pending.compaction = true);
     }
 }
 
 /// Work that was requested of the maintenance worker.
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+pub(super) struct PendingMaintenance {
     pub(super) compaction: bool,
     /// The next compaction is to rewrite all files.
     pub(super) rewrite: bool,
     /// A read has met corruption.
     pub(super) salvage: bool,
-    pub(super) scrub: Scrub,
+    pub(super) scrub: FileScrubState,
 }
 
 /// The progress of the scrubber, which verifies the checksum of each SSTable file in turn.
 #[derive(Debug, Default)]
-pub(super) struct Scrub {
+pub(super) struct FileScrubState {
     /// The bytes that the scrubber may still verify. Negative after a file that was larger than the allowance.
     allowance: i64,
     /// The id from which the scrubber continues. `None` between two passes.
@@ -140,7 +140,7 @@ pub(super) struct Scrub {
     next_pass: Option<Instant>,
 }
 
-impl Scrub {
+impl FileScrubState {
     /// Lets the scrubber verify `bytes` more. An unused allowance does not accumulate.
     pub(super) fn allow(&mut self, bytes: u64) {
         self.allowance = self.allowance.min(0).saturating_add_unsigned(bytes);
@@ -154,34 +154,34 @@ impl Scrub {
 
 /// The queue of the maintenance worker.
 #[derive(Debug, Default)]
-pub(super) struct Requests {
-    pending: Mutex<Pending>,
+pub(super) struct MaintenanceQueue {
+    pending: Mutex<PendingMaintenance>,
     worker: OnceLock<Thread>,
     is_stopping: AtomicBool,
 }
 
-impl Requests {
+impl MaintenanceQueue {
     /// Changes the pending work, and wakes the worker.
-    pub(super) fn ask(&self, request: impl FnOnce(&mut Pending)) {
-        request(&mut self.pending.lock());
+    pub(super) fn request(&self, update: impl FnOnce(&mut PendingMaintenance)) {
+        update(&mut self.pending.lock());
         self.worker.get().inspect(|worker| worker.unpark());
     }
 
-    fn serve_on(&self, worker: Thread) {
+    fn set_worker(&self, worker: Thread) {
         self.worker.get_or_init(|| worker).unpark();
     }
 }
 
-fn run_maintenance(files: &Files) {
-    while !files.requests.is_stopping.load(Ordering::Relaxed) {
+fn run_maintenance(files: &EngineFiles) {
+    while !files.maintenance.is_stopping.load(Ordering::Relaxed) {
         match maintain(files) {
             Ok(true) => {}
             Ok(false) => thread::park(),
             Err(error) => {
-                tracing::error!(error = in_words(&error), "SSTable maintenance failed");
+                tracing::error!(error = describe_error(&error), "SSTable maintenance failed");
                 // Each failed read unparks this thread, so the pause needs a loop.
                 let resume = Instant::now() + RETRY_PAUSE;
-                while !files.requests.is_stopping.load(Ordering::Relaxed) && Instant::now() < resume {
+                while !files.maintenance.is_stopping.load(Ordering::Relaxed) && Instant::now() < resume {
                     thread::park_timeout(RETRY_PAUSE);
                 }
             }
@@ -190,8 +190,8 @@ fn run_maintenance(files: &Files) {
 }
 
 /// Does one step of the most urgent pending work. Returns false if there is none.
-pub(super) fn maintain(files: &Files) -> lsm_tree::Result<bool> {
-    let mut pending = files.requests.pending.lock();
+pub(super) fn maintain(files: &EngineFiles) -> lsm_tree::Result<bool> {
+    let mut pending = files.maintenance.pending.lock();
     if std::mem::take(&mut pending.salvage) {
         drop(pending);
         files.salvage_suspect()?;
@@ -201,8 +201,8 @@ pub(super) fn maintain(files: &Files) -> lsm_tree::Result<bool> {
         compact(files, is_rewrite)?;
     } else if let Some(from) = pending.scrub.next_file.filter(|_| pending.scrub.allowance > 0) {
         drop(pending);
-        let verified = files.tables.verify_file(from);
-        let scrub = &mut files.requests.pending.lock().scrub;
+        let verified = files.sstables.verify_file(from);
+        let scrub = &mut files.maintenance.pending.lock().scrub;
         // A pass that fails ends, and the next one starts from the first file.
         scrub.next_file = None;
         if let Some((id, bytes)) = verified? {
@@ -215,16 +215,16 @@ pub(super) fn maintain(files: &Files) -> lsm_tree::Result<bool> {
     Ok(true)
 }
 
-fn compact(files: &Files, is_rewrite: bool) -> lsm_tree::Result<()> {
+fn compact(files: &EngineFiles, is_rewrite: bool) -> lsm_tree::Result<()> {
     let compacted = if is_rewrite {
-        files.tables.rewrite().map(|()| false)
+        files.sstables.major_compact().map(|()| false)
     } else {
-        files.tables.compact(files.free().unwrap_or(0))
+        files.sstables.compact(files.free_bytes().unwrap_or(0))
     };
     match compacted {
-        Ok(may_have_more) => files.requests.ask(|pending| pending.compaction |= may_have_more),
+        Ok(may_have_more) => files.maintenance.request(|pending| pending.compaction |= may_have_more),
         // A compaction reads whole files, and does not say which one is damaged. The next flush starts it again.
-        Err(error) if is_corruption(&error) => files.tables.salvage(None)?,
+        Err(error) if is_corruption(&error) => files.sstables.salvage(None)?,
         Err(error) => return Err(error),
     }
     Ok(())

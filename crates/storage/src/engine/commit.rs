@@ -14,12 +14,12 @@ use tokio::sync::Notify;
 /// learns of it.
 #[derive(Debug)]
 #[must_use = "a write must not be acknowledged before its commit resolves"]
-pub struct Commit(State);
+pub struct Commit(CommitState);
 
 #[derive(Debug)]
-enum State {
-    Settled(Result<(), CommitError>),
-    Submitted { number: u64, progress: Arc<Progress> },
+enum CommitState {
+    Resolved(Result<(), CommitError>),
+    Submitted { number: u64, progress: Arc<CommitTracker> },
 }
 
 /// Why a batch did not become durable. It may or may not be found after a restart; the engine takes no other.
@@ -41,13 +41,13 @@ pub enum CommitError {
 
 impl Commit {
     /// A commit that is over.
-    pub const fn settled(outcome: Result<(), CommitError>) -> Self {
-        Self(State::Settled(outcome))
+    pub const fn resolved(outcome: Result<(), CommitError>) -> Self {
+        Self(CommitState::Resolved(outcome))
     }
 
     /// A commit that resolves once the function is called, for engines that are built elsewhere.
     pub fn pending() -> (impl FnOnce() + Send + 'static, Self) {
-        let progress = Arc::<Progress>::default();
+        let progress = Arc::<CommitTracker>::default();
         let commit = progress.clone().commit(1);
         (move || progress.finish(1), commit)
     }
@@ -57,8 +57,8 @@ impl Commit {
     #[must_use]
     pub fn outcome(&self) -> Option<Result<(), CommitError>> {
         match &self.0 {
-            State::Settled(outcome) => Some(outcome.clone()),
-            State::Submitted { number, progress } => progress.outcome(*number),
+            CommitState::Resolved(outcome) => Some(outcome.clone()),
+            CommitState::Submitted { number, progress } => progress.outcome(*number),
         }
     }
 
@@ -68,8 +68,8 @@ impl Commit {
     /// See [`CommitError`].
     pub fn wait(mut self) -> Result<(), CommitError> {
         // This may be the appender's thread.
-        if let State::Submitted { progress, .. } = &self.0 {
-            progress.rouse_thread();
+        if let CommitState::Submitted { progress, .. } = &self.0 {
+            progress.wake_writer_thread();
             progress.run_stepped_writer();
         }
         let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
@@ -88,18 +88,18 @@ impl Future for Commit {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &self.0 {
-            State::Settled(outcome) => Poll::Ready(outcome.clone()),
-            State::Submitted { number, progress } => progress.poll(*number, context),
+            CommitState::Resolved(outcome) => Poll::Ready(outcome.clone()),
+            CommitState::Submitted { number, progress } => progress.poll(*number, context),
         }
     }
 }
 
 impl Drop for Commit {
     fn drop(&mut self) {
-        if let State::Submitted { number, progress } = &self.0
+        if let CommitState::Submitted { number, progress } = &self.0
             && progress.outcome(*number).is_none()
         {
-            progress.rouse();
+            progress.wake_writer();
         }
     }
 }
@@ -109,16 +109,16 @@ impl Drop for Commit {
 /// Whoever writes them is roused when a commit is first waited for, or dropped, and not when it is submitted: batches that are
 /// submitted together are so written together.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct CommitTracker {
     /// This batch and all before it are durable.
     finished: AtomicU64,
     writer: OnceLock<Thread>,
     /// The writer while it has no thread of its own.
     pub(super) stepped_writer: OnceLock<Weak<dyn SteppedWriter>>,
-    /// Whether there is an [`Appender`](super::Appender). It is then told in place of the thread.
+    /// Whether there is an [`WalAppender`](super::WalAppender). It is then told in place of the thread.
     pub(super) has_appender: AtomicBool,
     pub(super) appender: Notify,
-    waiting: Mutex<Waiting>,
+    waiters: Mutex<CommitWaiters>,
 }
 
 /// A writer that works only when it is called.
@@ -128,34 +128,34 @@ pub(super) trait SteppedWriter: Send + Sync {
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct CommitWaiters {
     wakers: BTreeMap<u64, Waker>,
     /// The last batch of those that could not be written, and why. None after it is tried.
     failed: Option<(u64, Arc<str>)>,
 }
 
-impl Progress {
+impl CommitTracker {
     pub(super) const fn commit(self: Arc<Self>, number: u64) -> Commit {
-        Commit(State::Submitted { number, progress: self })
+        Commit(CommitState::Submitted { number, progress: self })
     }
 
     /// Names the thread that writes.
-    pub(super) fn written_by(&self, writer: Thread) {
+    pub(super) fn set_writer_thread(&self, writer: Thread) {
         // It is named once, where it is started.
         drop(self.writer.set(writer));
     }
 
     /// Has what was submitted written.
-    fn rouse(&self) {
+    fn wake_writer(&self) {
         if self.has_appender.load(Ordering::SeqCst) {
             self.appender.notify_one()
         } else {
-            self.rouse_thread()
+            self.wake_writer_thread()
         }
     }
 
     /// Has the writing thread see what is to be done.
-    pub(super) fn rouse_thread(&self) {
+    pub(super) fn wake_writer_thread(&self) {
         match self.writer.get() {
             Some(writer) => writer.unpark(),
             None => self.appender.notify_one(),
@@ -174,18 +174,18 @@ impl Progress {
     /// Resolves the commits of a batch and all before it.
     pub(super) fn finish(&self, number: u64) {
         self.finished.fetch_max(number, Ordering::Release);
-        let mut waiting = self.waiting.lock();
-        for (_, waker) in waiting.wakers.extract_if(..=number, |_, _| true) {
+        let mut waiters = self.waiters.lock();
+        for (_, waker) in waiters.wakers.extract_if(..=number, |_, _| true) {
             waker.wake();
         }
     }
 
     /// Resolves all that is not finished: up to batch `number` with the reason, and beyond because of it.
     pub(super) fn fail(&self, number: u64, reason: Arc<str>) {
-        let mut waiting = self.waiting.lock();
-        waiting.failed.get_or_insert((number, reason));
-        let resolved = std::mem::take(&mut waiting.wakers);
-        drop(waiting);
+        let mut waiters = self.waiters.lock();
+        waiters.failed.get_or_insert((number, reason));
+        let resolved = std::mem::take(&mut waiters.wakers);
+        drop(waiters);
         resolved.into_values().for_each(Waker::wake);
     }
 
@@ -193,28 +193,28 @@ impl Progress {
         if self.finished.load(Ordering::Acquire) >= number {
             return Some(Ok(()));
         }
-        self.waiting.lock().outcome(number)
+        self.waiters.lock().outcome(number)
     }
 
     fn poll(&self, number: u64, context: &Context<'_>) -> Poll<Result<(), CommitError>> {
         if self.finished.load(Ordering::Acquire) >= number {
             return Poll::Ready(Ok(()));
         }
-        self.rouse();
-        let mut waiting = self.waiting.lock();
+        self.wake_writer();
+        let mut waiters = self.waiters.lock();
         // It may have finished since, and whoever finishes looks at the wakers under the lock, afterwards.
         if self.finished.load(Ordering::Acquire) >= number {
             return Poll::Ready(Ok(()));
         }
-        if let Some(outcome) = waiting.outcome(number) {
+        if let Some(outcome) = waiters.outcome(number) {
             return Poll::Ready(outcome);
         }
-        waiting.wakers.insert(number, context.waker().clone());
+        waiters.wakers.insert(number, context.waker().clone());
         Poll::Pending
     }
 }
 
-impl Waiting {
+impl CommitWaiters {
     fn outcome(&self, number: u64) -> Option<Result<(), CommitError>> {
         let (last, reason) = self.failed.as_ref()?;
         let failed = CommitError::Failed { reason: Arc::clone(reason) };

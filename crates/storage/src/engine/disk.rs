@@ -1,23 +1,29 @@
 //! Owns the disk engine: a log, and sorted tables for what it grows too long for. Refuses to leave a hang or a half-readable
 //! directory unreported.
 //!
-//! A batch is written to the log ([`log`](super::log)) and stays in memory, where reads see it. From time to time the tables
-//! are given a whole stretch of the log at once ([`tables`](super::tables)), in the background. So whenever the process
+//! A batch is written to the log ([`wal`](super::wal)) and stays in memory, where reads see it. From time to time the tables
+//! are given a whole stretch of the log at once ([`sstables`](super::sstables)), in the background. So whenever the process
 //! ends, tables and log together are what the directory held after some batch.
 //!
 //! Opening replays the WAL, flushes the result, and starts a new segment. So no later start depends on bytes that a failed
-//! sync left only in the page cache. Damage is repaired where a second copy exists, and reported as [`Losses`] otherwise.
+//! sync left only in the page cache. Damage is repaired where a second copy exists, and reported as [`LossReport`] otherwise.
 
-use super::background::{Background, Flusher, Requests, Stretch};
+use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue};
 use super::device::{Device, SystemDevice};
-use super::directory::{LockedDirectory, OpenError};
+use super::directory::{EngineOpenError, LockedDirectory};
 use super::files::if_present;
-use super::log::{self, Batches, Flushed, Log, LogDirectories, Recovered};
-use super::losses::{KeyRange, Losses, LostRange};
-use super::mirror::mirror_tables;
-use super::tables::{Tables, in_words, is_corruption};
-use super::writer::{Appender, Changes, Frozen, Patience, Reserve, Sink, Start, Stepper, SyncPolicy, Writer};
-use super::{Batch, CloseError, Commit, Engine, Health, Metadata, Page, ReadError, Refusal, Table};
+use super::losses::{KeyRange, LossReport, LostRange};
+use super::mirror::mirror_sstables;
+use super::sstables::{SsTables, describe_error, is_corruption};
+use super::wal::{self, FlushedState, RecoveredWal, Wal, WalBuffer, WalDirectories};
+use super::writer::{
+    DiskReserve, FrozenMemtable, MemtablePage, StallLimits, SyncPolicy, WalAppender, WalSink, WalWriter,
+    WriterDriver, WriterStart,
+};
+use super::{
+    AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, Metadata, ReadError, RecordPage,
+    WriteBatch,
+};
 use crate::format;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -30,9 +36,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Bytes of a file of the log beyond which the tables are given what is in it.
-const LOG_BYTES_MAX: u64 = 64 << 20;
+const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
 /// So much of what was written lately stays in memory while nothing is asked.
-const IDLE_BYTES_MAX: usize = 4 << 20;
+const IDLE_MEMTABLE_BYTES_MAX: usize = 4 << 20;
 /// The tables are written anew for the sake of removed records only if these are one in so many at least.
 const RECLAIMED_ONE_IN: u64 = 16;
 /// The file in which version 0.1.1 noted that its SSTables have a corrupt block.
@@ -61,7 +67,7 @@ pub struct DiskOptions {
     /// The size in bytes at which a memtable is flushed. Default: a quarter of `memory_bytes`.
     pub memtable_bytes: Option<NonZeroUsize>,
     /// For how long no commit may finish, while some wait, before the engine calls itself unhealthy. Default: 30 s.
-    pub stall_bound: Duration,
+    pub stall_timeout: Duration,
     /// Bytes of the disk that stay free: with less, writes are refused before the database meets an error it cannot
     /// take back. Enough for all that it may still write of its own accord: what is queued, memtables, compactions.
     /// Default: 256 MiB.
@@ -74,7 +80,7 @@ impl Default for DiskOptions {
             durability: Durability::default(),
             memory_bytes: 128 << 20,
             memtable_bytes: None,
-            stall_bound: Duration::from_secs(30),
+            stall_timeout: Duration::from_secs(30),
             reserve_bytes: 256 << 20,
         }
     }
@@ -82,17 +88,17 @@ impl Default for DiskOptions {
 
 /// Key states in a directory on disk, which it locks.
 pub struct DiskEngine {
-    writer: Writer,
+    writer: WalWriter,
     durability: Durability,
     /// Gone once closed, so that the directory can be opened again while handles to this engine linger.
-    files: Mutex<Option<Arc<Files>>>,
+    files: Mutex<Option<Arc<EngineFiles>>>,
 }
 
 /// The state that reads and background work share. Its fields are dropped in order: the lock goes last.
 #[derive(Debug)]
-pub(super) struct Files {
-    pub(super) tables: Tables,
-    pub(super) requests: Requests,
+pub(super) struct EngineFiles {
+    pub(super) sstables: SsTables,
+    pub(super) maintenance: MaintenanceQueue,
     /// The keys at which a read last met corruption.
     suspect: Mutex<Option<LostRange>>,
     /// Held while `suspect` is salvaged.
@@ -102,29 +108,29 @@ pub(super) struct Files {
 }
 
 /// A recovered data directory whose workers have not been started.
-struct Opened {
-    files: Arc<Files>,
-    log: Log,
-    start: Start,
+struct RecoveredEngine {
+    files: Arc<EngineFiles>,
+    wal: Wal,
+    start: WriterStart,
 }
 
 /// The workers of an engine that has no threads.
 #[derive(Debug)]
-pub(super) struct Workers {
-    pub(super) writer: Stepper,
+pub(super) struct SteppedWorkers {
+    pub(super) writer: WriterDriver,
     pub(super) flusher: Flusher,
-    pub(super) files: Arc<Files>,
+    pub(super) files: Arc<EngineFiles>,
 }
 
 impl DiskEngine {
     /// Opens the store in `path`, creating it if there is nothing.
     ///
     /// # Errors
-    /// See [`OpenError`].
-    pub fn open(path: impl AsRef<Path>, options: DiskOptions) -> Result<Self, OpenError> {
+    /// See [`EngineOpenError`].
+    pub fn open(path: impl AsRef<Path>, options: DiskOptions) -> Result<Self, EngineOpenError> {
         let path = path.as_ref();
-        let opened = Opened::recover(path, &options, Arc::new(SystemDevice))?;
-        let (mut background, flusher) = Background::new(&opened.files, LogDirectories::within(path));
+        let opened = RecoveredEngine::recover(path, &options, Arc::new(SystemDevice))?;
+        let (mut background, flusher) = BackgroundWorkers::new(&opened.files, WalDirectories::within(path));
         background.spawn(flusher).map_err(|source| unusable(path, source))?;
         let (engine, stepper) = opened.into_engine(Some(background), &options);
         engine.writer.spawn(stepper).map_err(|source| unusable(path, source))?;
@@ -136,12 +142,12 @@ impl DiskEngine {
         path: &Path,
         options: &DiskOptions,
         device: Arc<dyn Device>,
-    ) -> Result<(Self, Workers), OpenError> {
-        let opened = Opened::recover(path, options, device)?;
+    ) -> Result<(Self, SteppedWorkers), EngineOpenError> {
+        let opened = RecoveredEngine::recover(path, options, device)?;
         let files = Arc::clone(&opened.files);
-        let (background, flusher) = Background::new(&files, LogDirectories::within(path));
+        let (background, flusher) = BackgroundWorkers::new(&files, WalDirectories::within(path));
         let (engine, writer) = opened.into_engine(Some(background), options);
-        Ok((engine, Workers { writer, flusher, files }))
+        Ok((engine, SteppedWorkers { writer, flusher, files }))
     }
 
     /// Opens the store of a stopped node for reading, and keeps the node from starting meanwhile. Verifies all its files;
@@ -149,31 +155,31 @@ impl DiskEngine {
     /// an empty directory that the caller removes afterwards.
     ///
     /// # Errors
-    /// See [`OpenError`]; a directory without a store is `Foreign`.
-    pub fn open_stopped(path: impl AsRef<Path>, scratch: &Path) -> Result<Self, OpenError> {
+    /// See [`EngineOpenError`]; a directory without a store is `NotAStore`.
+    pub fn open_stopped(path: impl AsRef<Path>, scratch: &Path) -> Result<Self, EngineOpenError> {
         let path = path.as_ref();
         let directory = LockedDirectory::open_stopped(path)?;
-        mirror_tables(path, scratch).map_err(|source| unusable(path, source))?;
+        mirror_sstables(path, scratch).map_err(|source| unusable(path, source))?;
         let options = DiskOptions { reserve_bytes: 0, ..DiskOptions::default() };
-        let files = Files::open(directory, scratch, &options, Arc::new(SystemDevice))?;
-        files.tables.salvage(None).map_err(|error| open_error(path, error))?;
-        let recovered = files.replay_log()?;
-        let (engine, stepper) = Opened::new(files, scratch, recovered)?.into_engine(None, &options);
+        let files = EngineFiles::open(directory, scratch, &options, Arc::new(SystemDevice))?;
+        files.sstables.salvage(None).map_err(|error| open_error(path, error))?;
+        let recovered = files.replay_wal()?;
+        let (engine, stepper) = RecoveredEngine::new(files, scratch, recovered)?.into_engine(None, &options);
         engine.writer.spawn(stepper).map_err(|source| unusable(path, source))?;
         Ok(engine)
     }
 
     /// Lets the caller append to the log, which saves handing each group of batches to another thread and back.
-    pub fn appender(&self) -> Appender {
+    pub fn appender(&self) -> WalAppender {
         self.writer.appender()
     }
 
     /// About how many records there are, the removed and overwritten ones that are still on disk included.
     ///
     /// # Errors
-    /// [`Refusal::Closed`] once it is closed.
-    pub fn records_about(&self) -> Result<usize, Refusal> {
-        Ok(self.files()?.tables.len_about() + self.writer.recent_len())
+    /// [`AdmissionError::Closed`] once it is closed.
+    pub fn approximate_len(&self) -> Result<usize, AdmissionError> {
+        Ok(self.files()?.sstables.approximate_len() + self.writer.memtable_len())
     }
 
     /// Has the tables given all that was written so far, as it happens when much is written.
@@ -183,79 +189,93 @@ impl DiskEngine {
     }
 
     #[cfg(test)]
-    pub(crate) fn recent_bytes(&self) -> usize {
-        self.writer.recent_bytes()
+    pub(crate) fn memtable_bytes(&self) -> usize {
+        self.writer.memtable_bytes()
     }
 
-    fn files(&self) -> Result<Arc<Files>, Refusal> {
-        self.files.lock().clone().ok_or(Refusal::Closed)
+    fn files(&self) -> Result<Arc<EngineFiles>, AdmissionError> {
+        self.files.lock().clone().ok_or(AdmissionError::Closed)
     }
 }
 
-impl Opened {
-    fn recover(path: &Path, options: &DiskOptions, device: Arc<dyn Device>) -> Result<Self, OpenError> {
+impl RecoveredEngine {
+    fn recover(path: &Path, options: &DiskOptions, device: Arc<dyn Device>) -> Result<Self, EngineOpenError> {
         let unusable = |source| unusable(path, source);
-        let files = Files::open(LockedDirectory::open(path)?, path, options, device)?;
+        let files = EngineFiles::open(LockedDirectory::open(path)?, path, options, device)?;
         if_present(fs::remove_file(path.join(LEGACY_DAMAGE_FLAG))).map_err(unusable)?;
-        let mut recovered = files.replay_log()?;
-        let recent = std::mem::take(&mut recovered.recent);
-        if recovered.last > 0 {
-            files.tables.add(&recent, recovered.last).map_err(|error| open_error(path, error))?;
+        let mut recovered = files.replay_wal()?;
+        let memtable = std::mem::take(&mut recovered.memtable);
+        if recovered.last_batch > 0 {
+            files.sstables.flush(&memtable, recovered.last_batch).map_err(|error| open_error(path, error))?;
         }
         let replayed = recovered.segment;
-        let directories = LogDirectories::within(path);
+        let directories = WalDirectories::within(path);
         if !recovered.losses.corruptions.is_empty()
-            && let Err(error) = directories.preserve_through(replayed, &files.directory.aside())
+            && let Err(error) =
+                directories.preserve_through(replayed, &files.directory.corrupt_wal_directory())
         {
             tracing::warn!(%error, "the damaged WAL cannot be kept for inspection");
         }
         let opened = Self::new(files, path, recovered)?;
         directories.remove_through(replayed).map_err(unusable)?;
-        opened.files.requests.ask(|pending| pending.compaction = true);
+        opened.files.maintenance.request(|pending| pending.compaction = true);
         Ok(opened)
     }
 
     /// Starts a new WAL segment in the data directory `root`.
-    fn new(files: Files, root: &Path, recovered: Recovered) -> Result<Self, OpenError> {
-        let Recovered { recent, metadata, last, segment, losses: _ } = recovered;
+    fn new(files: EngineFiles, root: &Path, recovered: RecoveredWal) -> Result<Self, EngineOpenError> {
+        let RecoveredWal { memtable, metadata, last_batch: last, segment, losses: _ } = recovered;
         let device = Arc::clone(&files.device);
-        let log = Log::begin(device, LogDirectories::within(root), segment + 1, last, metadata.clone())
+        let wal = Wal::begin(device, WalDirectories::within(root), segment + 1, last, metadata.clone())
             .map_err(|source| unusable(root, source))?;
-        Ok(Self { files: Arc::new(files), log, start: Start { recent, metadata, last } })
+        Ok(Self { files: Arc::new(files), wal, start: WriterStart { memtable, metadata, last_batch: last } })
     }
 
     /// Without `background`, memtables are never flushed.
-    fn into_engine(self, background: Option<Background>, options: &DiskOptions) -> (DiskEngine, Stepper) {
-        let Self { files, log, start } = self;
+    fn into_engine(
+        self,
+        background: Option<BackgroundWorkers>,
+        options: &DiskOptions,
+    ) -> (DiskEngine, WriterDriver) {
+        let Self { files, wal, start } = self;
         let policy = match options.durability {
             Durability::Buffered => SyncPolicy::OnRequest,
             Durability::Interval(interval) => SyncPolicy::Every(interval),
             Durability::Fsync => SyncPolicy::Always,
         };
-        let reserve = Reserve { directory: files.directory.path().into(), bytes: options.reserve_bytes };
+        let reserve = DiskReserve { directory: files.directory.path().into(), bytes: options.reserve_bytes };
         let memory = usize::try_from(options.memory_bytes).unwrap_or(usize::MAX);
-        let recent_bytes_due = options.memtable_bytes.map_or(memory / 4, usize::from);
-        let disk = Disk { log, background, files: Arc::clone(&files), recent_bytes_due };
-        let patience = Patience { stall_bound: options.stall_bound, bytes: memory - memory / 8 };
-        let (writer, stepper) = Writer::new(disk, policy, patience, reserve, start);
+        let memtable_bytes_max = options.memtable_bytes.map_or(memory / 4, usize::from);
+        let disk = DiskSink { wal, background, files: Arc::clone(&files), memtable_bytes_max };
+        let limits = StallLimits { stall_timeout: options.stall_timeout, bytes: memory - memory / 8 };
+        let (writer, stepper) = WalWriter::new(disk, policy, limits, reserve, start);
         (DiskEngine { writer, durability: options.durability, files: Mutex::new(Some(files)) }, stepper)
     }
 }
 
 impl Engine for DiskEngine {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        if table == Table::Meta {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        if family == ColumnFamily::Meta {
             return Ok(self.writer.metadata(key)?);
         }
         let files = self.files()?;
-        if let Some(recent) = self.writer.recent(table, key)? {
-            return Ok(recent);
+        if let Some(memtable) = self.writer.memtable_get(family, key)? {
+            return Ok(memtable);
         }
-        files.tables.get(table, key).inspect_err(|error| files.note_error(error, || KeyRange::single(key)))
+        files
+            .sstables
+            .get(family, key)
+            .inspect_err(|error| files.schedule_salvage(error, || KeyRange::single(key)))
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError> {
-        let mut page = Page::new();
+    fn scan(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<RecordPage, ReadError> {
+        let mut page = RecordPage::new();
         if limit == 0 || to.is_some_and(|to| to <= from) {
             return Ok(page);
         }
@@ -263,14 +283,14 @@ impl Engine for DiskEngine {
         let mut from = Bytes::copy_from_slice(from);
         loop {
             // Looked at first: what goes from here to the tables meanwhile is found there.
-            let Changes { changes, more } = self.writer.recent_between(table, &from, to, limit)?;
+            let MemtablePage { changes, more } = self.writer.memtable_range(family, &from, to, limit)?;
             let end = changes.last().filter(|_| more).map(|(key, _)| format::successor(key));
             let keys = KeyRange::new(&from, end.as_deref().or(to));
             files
-                .tables
-                .range(table, &keys)
-                .and_then(|stored| lay_over(&mut page, stored, changes, limit))
-                .inspect_err(|error| files.note_error(error, || keys))?;
+                .sstables
+                .range(family, &keys)
+                .and_then(|stored| overlay_changes(&mut page, stored, changes, limit))
+                .inspect_err(|error| files.schedule_salvage(error, || keys))?;
             match end.filter(|_| page.len() < limit) {
                 Some(end) => from = end,
                 None => return Ok(page),
@@ -278,31 +298,31 @@ impl Engine for DiskEngine {
         }
     }
 
-    fn admit(&self) -> Result<(), Refusal> {
+    fn admit(&self) -> Result<(), AdmissionError> {
         self.writer.admit()
     }
 
-    fn commit(&self, batch: Batch) -> Commit {
+    fn commit(&self, batch: WriteBatch) -> Commit {
         self.writer.commit(batch)
     }
 
     fn has_new_losses(&self) -> bool {
-        self.files().is_ok_and(|files| files.tables.has_unreported_losses())
+        self.files().is_ok_and(|files| files.sstables.has_unreported_losses())
     }
 
-    fn take_losses(&self) -> Losses {
-        let Ok(files) = self.files() else { return Losses::default() };
-        let mut losses = files.tables.take_losses();
-        if losses.affects(Table::Meta) {
+    fn take_losses(&self) -> LossReport {
+        let Ok(files) = self.files() else { return LossReport::default() };
+        let mut losses = files.sstables.take_losses();
+        if losses.affects(ColumnFamily::Meta) {
             self.writer.rewrite_metadata();
-            losses.ranges.retain(|range| range.table != Table::Meta);
+            losses.ranges.retain(|range| range.family != ColumnFamily::Meta);
         }
         losses
     }
 
-    fn forget_losses(&self, handled: &Losses) {
+    fn forget_losses(&self, handled: &LossReport) {
         if let Ok(files) = self.files()
-            && let Err(error) = files.tables.forget_losses(handled)
+            && let Err(error) = files.sstables.forget_losses(handled)
         {
             tracing::warn!(%error, "cannot remove the list of lost key ranges; the next start repeats their recovery");
         }
@@ -310,29 +330,29 @@ impl Engine for DiskEngine {
 
     fn salvage(&self) -> Result<(), ReadError> {
         let salvaged = self.files()?.salvage_suspect();
-        salvaged.map_err(|error| ReadError::Io { table: Table::Keys, reason: in_words(&error) })
+        salvaged.map_err(|error| ReadError::Io { family: ColumnFamily::Keys, reason: describe_error(&error) })
     }
 
     fn scrub(&self, bytes: u64) {
         if let Ok(files) = self.files() {
-            files.requests.ask(|pending| pending.scrub.allow(bytes));
+            files.maintenance.request(|pending| pending.scrub.allow(bytes));
         }
     }
 
     fn reclaim(&self, removed: u64) -> bool {
         let Ok(files) = self.files() else { return false };
-        if removed < files.tables.len_about() as u64 / RECLAIMED_ONE_IN
-            || files.free().is_none_or(|it| it / 2 < files.tables.bytes())
+        if removed < files.sstables.approximate_len() as u64 / RECLAIMED_ONE_IN
+            || files.free_bytes().is_none_or(|free_bytes| free_bytes / 2 < files.sstables.bytes())
         {
             return false;
         }
-        files.requests.ask(|pending| pending.rewrite = true);
-        self.writer.begin_flush()
+        files.maintenance.request(|pending| pending.rewrite = true);
+        self.writer.request_flush()
     }
 
-    fn give_back(&self) {
-        if self.writer.recent_bytes() >= IDLE_BYTES_MAX {
-            self.writer.begin_flush();
+    fn release_memory(&self) {
+        if self.writer.memtable_bytes() >= IDLE_MEMTABLE_BYTES_MAX {
+            self.writer.request_flush();
         }
     }
 
@@ -340,7 +360,7 @@ impl Engine for DiskEngine {
         Some(self.durability)
     }
 
-    fn health(&self) -> Health {
+    fn health(&self) -> EngineHealth {
         self.writer.health()
     }
 
@@ -369,30 +389,31 @@ impl fmt::Debug for DiskEngine {
     }
 }
 
-impl Files {
+impl EngineFiles {
     /// Opens the SSTables in `root`, which is `directory` or a mirror of it.
     fn open(
         directory: LockedDirectory,
         root: &Path,
         options: &DiskOptions,
         device: Arc<dyn Device>,
-    ) -> Result<Self, OpenError> {
+    ) -> Result<Self, EngineOpenError> {
         let path = directory.path();
-        let tables = Tables::open(root, options.memory_bytes / 8).map_err(|error| open_error(path, error))?;
+        let sstables =
+            SsTables::open(root, options.memory_bytes / 8).map_err(|error| open_error(path, error))?;
         if path.join(LEGACY_DAMAGE_FLAG).exists() {
-            tables.salvage(None).map_err(|error| open_error(path, error))?;
-            if !tables.has_unreported_losses() {
+            sstables.salvage(None).map_err(|error| open_error(path, error))?;
+            if !sstables.has_unreported_losses() {
                 // Version 0.1.1 has already dropped the corrupt block, and with it tables that were intact.
-                let mut losses = Losses::default();
+                let mut losses = LossReport::default();
                 losses.report("an earlier salvage was interrupted".to_owned());
-                Table::ALL.into_iter().for_each(|table| losses.lose_table(table));
-                tables.add_losses(losses).map_err(|source| unusable(path, source))?;
+                ColumnFamily::ALL.into_iter().for_each(|family| losses.lose_family(family));
+                sstables.add_losses(losses).map_err(|source| unusable(path, source))?;
             }
         }
-        let requests = Requests::default();
+        let requests = MaintenanceQueue::default();
         Ok(Self {
-            tables,
-            requests,
+            sstables,
+            maintenance: requests,
             suspect: Mutex::default(),
             salvaging: Mutex::default(),
             device,
@@ -401,46 +422,47 @@ impl Files {
     }
 
     /// Replays the WAL over the SSTables, and makes its losses durable.
-    fn replay_log(&self) -> Result<Recovered, OpenError> {
+    fn replay_wal(&self) -> Result<RecoveredWal, EngineOpenError> {
         let path = self.directory.path();
         let flushed = match self.read_flushed() {
             Err(ReadError::Salvaging { .. }) => {
-                self.tables.salvage(None).map_err(|error| open_error(path, error))?;
+                self.sstables.salvage(None).map_err(|error| open_error(path, error))?;
                 self.read_flushed()
             }
             flushed => flushed,
         };
         let flushed = flushed
-            .map_err(|error| OpenError::Damaged { path: path.to_owned(), reason: error.to_string() })?;
-        let recovered = log::recover(&*self.device, &LogDirectories::within(path), flushed)
+            .map_err(|error| EngineOpenError::Corrupt { path: path.to_owned(), reason: error.to_string() })?;
+        let recovered = wal::recover(&*self.device, &WalDirectories::within(path), flushed)
             .map_err(|source| unusable(path, source))?;
         if recovered.losses.is_tail_uncertain {
             tracing::warn!(
                 "the end of the write-ahead log is incomplete; it will be checked against the other replicas"
             );
         }
-        self.tables.add_losses(recovered.losses.clone()).map_err(|source| unusable(path, source))?;
+        self.sstables.add_losses(recovered.losses.clone()).map_err(|source| unusable(path, source))?;
         Ok(recovered)
     }
 
-    fn read_flushed(&self) -> Result<Flushed, ReadError> {
-        let is_metadata_damaged = self.tables.take_losses().affects(Table::Meta);
-        let metadata = self.tables.range(Table::Meta, &KeyRange::ALL)?.collect::<Result<Metadata, _>>()?;
-        Ok(Flushed { last: self.tables.last_batch()?, metadata, is_metadata_damaged })
+    fn read_flushed(&self) -> Result<FlushedState, ReadError> {
+        let is_metadata_corrupt = self.sstables.take_losses().affects(ColumnFamily::Meta);
+        let metadata =
+            self.sstables.range(ColumnFamily::Meta, &KeyRange::ALL)?.collect::<Result<Metadata, _>>()?;
+        Ok(FlushedState { last_batch: self.sstables.last_batch()?, metadata, is_metadata_corrupt })
     }
 
     /// Bytes that are free on their disk; `None` if it does not say.
-    pub(super) fn free(&self) -> Option<u64> {
+    pub(super) fn free_bytes(&self) -> Option<u64> {
         self.device.free_bytes(self.directory.path())
     }
 
     /// Has the files verified in which a read of `keys` has failed.
-    fn note_error(&self, error: &ReadError, keys: impl FnOnce() -> KeyRange) {
-        if let ReadError::Salvaging { table, .. } | ReadError::Io { table, .. } = *error
-            && !self.tables.has_unreported_losses()
+    fn schedule_salvage(&self, error: &ReadError, keys: impl FnOnce() -> KeyRange) {
+        if let ReadError::Salvaging { family, .. } | ReadError::Io { family, .. } = *error
+            && !self.sstables.has_unreported_losses()
         {
-            *self.suspect.lock() = Some(LostRange { table, keys: keys() });
-            self.requests.ask(|pending| pending.salvage = true);
+            *self.suspect.lock() = Some(LostRange { family, keys: keys() });
+            self.maintenance.request(|pending| pending.salvage = true);
         }
     }
 
@@ -448,61 +470,65 @@ impl Files {
     pub(super) fn salvage_suspect(&self) -> lsm_tree::Result<()> {
         let _salvaging = self.salvaging.lock();
         let suspect = self.suspect.lock().take();
-        suspect.map_or(Ok(()), |suspect| self.tables.salvage(Some(&suspect)))
+        suspect.map_or(Ok(()), |suspect| self.sstables.salvage(Some(&suspect)))
     }
 }
 
 /// The disk as the writer sees it.
-struct Disk {
-    log: Log,
+struct DiskSink {
+    wal: Wal,
     /// None if nothing goes to the tables.
-    background: Option<Background>,
-    files: Arc<Files>,
+    background: Option<BackgroundWorkers>,
+    files: Arc<EngineFiles>,
     /// With so many bytes written lately in memory, the tables are given them.
-    recent_bytes_due: usize,
+    memtable_bytes_max: usize,
 }
 
-impl Disk {
-    fn failed(&self, error: &io::Error) -> Arc<str> {
+impl DiskSink {
+    fn error_message(&self, error: &io::Error) -> Arc<str> {
         format!("{}: {error}", self.files.directory.path().display()).into()
     }
 }
 
-impl Sink for Disk {
-    fn write(&mut self, batches: &Batches) -> Result<(), Arc<str>> {
-        self.log.write(batches).map_err(|error| self.failed(&error))
+impl WalSink for DiskSink {
+    fn write(&mut self, batches: &WalBuffer) -> Result<(), Arc<str>> {
+        self.wal.append(batches).map_err(|error| self.error_message(&error))
     }
 
     fn sync(&mut self) -> Result<(), Arc<str>> {
-        self.log.sync().map_err(|error| self.failed(&error))
+        self.wal.sync().map_err(|error| self.error_message(&error))
     }
 
     fn close(&mut self) -> Result<(), Arc<str>> {
-        self.log.close().map_err(|error| self.failed(&error))
+        self.wal.close().map_err(|error| self.error_message(&error))
     }
 
-    fn free(&mut self) -> Option<u64> {
-        self.files.free()
+    fn free_bytes(&mut self) -> Option<u64> {
+        self.files.free_bytes()
     }
 
-    fn is_due(&self, recent_bytes: usize) -> bool {
-        let is_much = self.log.bytes() >= LOG_BYTES_MAX || recent_bytes >= self.recent_bytes_due;
-        is_much && self.background.is_some()
+    fn is_flush_due(&self, memtable_bytes: usize) -> bool {
+        let is_full = self.wal.bytes() >= WAL_SEGMENT_BYTES_MAX || memtable_bytes >= self.memtable_bytes_max;
+        is_full && self.background.is_some()
     }
 
-    fn hand_over(&mut self, frozen: Frozen, done: Box<dyn FnOnce() + Send>) -> Result<(), Arc<str>> {
-        let Frozen { recent, metadata, last } = frozen;
-        let segment = self.log.segment();
-        self.log.next(metadata).map_err(|error| self.failed(&error))?;
-        let stretch = Stretch { recent, last, segment, done };
-        let is_taken = self.background.as_ref().is_some_and(|background| background.take(stretch));
-        if is_taken { Ok(()) } else { Err("nobody adds to the tables any more".into()) }
+    fn start_flush(
+        &mut self,
+        frozen: FrozenMemtable,
+        on_flushed: Box<dyn FnOnce() + Send>,
+    ) -> Result<(), Arc<str>> {
+        let FrozenMemtable { memtable, metadata, last_batch } = frozen;
+        let segment = self.wal.segment();
+        self.wal.rotate(metadata).map_err(|error| self.error_message(&error))?;
+        let job = FlushJob { memtable, last_batch, segment, on_flushed };
+        let is_submitted = self.background.as_ref().is_some_and(|background| background.submit_flush(job));
+        if is_submitted { Ok(()) } else { Err("nobody adds to the tables any more".into()) }
     }
 }
 
 /// Merges what is stored with what was written lately over it, both in key order, until the page is full.
-fn lay_over(
-    page: &mut Page,
+fn overlay_changes(
+    page: &mut RecordPage,
     stored: impl Iterator<Item = Result<(Bytes, Bytes), ReadError>>,
     changes: Vec<(Bytes, Option<Bytes>)>,
     limit: usize,
@@ -511,14 +537,14 @@ fn lay_over(
     for entry in stored {
         let (key, record) = entry?;
         while page.len() < limit
-            && let Some((earlier, change)) = changes.next_if(|(its_key, _)| *its_key < key)
+            && let Some((earlier, change)) = changes.next_if(|(changed_key, _)| *changed_key < key)
         {
             page.extend(change.map(|record| (earlier, record)));
         }
         if page.len() >= limit {
             return Ok(());
         }
-        match changes.next_if(|(its_key, _)| *its_key == key) {
+        match changes.next_if(|(changed_key, _)| *changed_key == key) {
             Some((_, change)) => page.extend(change.map(|record| (key, record))),
             None => page.push((key, record)),
         }
@@ -528,14 +554,14 @@ fn lay_over(
     Ok(())
 }
 
-fn unusable(path: &Path, source: io::Error) -> OpenError {
-    OpenError::Unusable { path: path.to_owned(), source }
+fn unusable(path: &Path, source: io::Error) -> EngineOpenError {
+    EngineOpenError::Unusable { path: path.to_owned(), source }
 }
 
-fn open_error(path: &Path, error: lsm_tree::Error) -> OpenError {
+fn open_error(path: &Path, error: lsm_tree::Error) -> EngineOpenError {
     let is_corrupt = is_corruption(&error);
     match error {
         lsm_tree::Error::Io(source) if !is_corrupt => unusable(path, source),
-        other => OpenError::Damaged { path: path.to_owned(), reason: in_words(&other) },
+        other => EngineOpenError::Corrupt { path: path.to_owned(), reason: describe_error(&other) },
     }
 }

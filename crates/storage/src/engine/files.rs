@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The result of reading a file that [`store`] wrote.
 #[derive(Debug)]
-pub(super) enum Loaded<T> {
+pub(super) enum LoadedFile<T> {
     Intact(T),
     Corrupt,
     Missing,
@@ -23,13 +23,13 @@ pub(super) fn store(path: &Path, value: &impl Serialize) -> io::Result<()> {
 }
 
 /// Reads a file that [`store`] wrote.
-pub(super) fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Loaded<T>> {
-    let Some(bytes) = if_present(fs::read(path))? else { return Ok(Loaded::Missing) };
+pub(super) fn load<T: DeserializeOwned>(path: &Path) -> io::Result<LoadedFile<T>> {
+    let Some(bytes) = if_present(fs::read(path))? else { return Ok(LoadedFile::Missing) };
     let value = bytes
         .split_last_chunk()
         .filter(|(body, checksum)| xxh3_64(body) == u64::from_le_bytes(**checksum))
         .and_then(|(body, _)| postcard::from_bytes(body).ok());
-    Ok(value.map_or(Loaded::Corrupt, Loaded::Intact))
+    Ok(value.map_or(LoadedFile::Corrupt, LoadedFile::Intact))
 }
 
 /// Replaces the contents of the file at `path`, atomically and durably.

@@ -3,14 +3,14 @@
 //! The engine knows key ranges, not their meaning. The store decides what a loss means for replica clocks, Merkle trees,
 //! votes and indexes. The engine keeps each report in a file until the store has made those decisions durable.
 
-use super::Table;
+use super::ColumnFamily;
 use crate::format;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// Damage that an engine has found, and the records that are lost with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Losses {
+pub struct LossReport {
     /// One sentence for each corruption that was found, including corruption that the engine repaired without loss.
     pub corruptions: Vec<String>,
     /// The key ranges in which a record may be missing, or may have reverted to an older value.
@@ -20,22 +20,22 @@ pub struct Losses {
     pub is_tail_uncertain: bool,
 }
 
-impl Losses {
+impl LossReport {
     /// True if nothing is damaged.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// True if records of `table` may be lost.
+    /// True if records of `family` may be lost.
     #[must_use]
-    pub fn affects(&self, table: Table) -> bool {
-        self.ranges_of(table).next().is_some()
+    pub fn affects(&self, family: ColumnFamily) -> bool {
+        self.ranges_of(family).next().is_some()
     }
 
     /// The lost ranges of one table.
-    pub(crate) fn ranges_of(&self, table: Table) -> impl Iterator<Item = &KeyRange> {
-        self.ranges.iter().filter(move |range| range.table == table).map(|range| &range.keys)
+    pub(crate) fn ranges_of(&self, family: ColumnFamily) -> impl Iterator<Item = &KeyRange> {
+        self.ranges.iter().filter(move |range| range.family == family).map(|range| &range.keys)
     }
 
     pub(super) fn append(&mut self, other: Self) {
@@ -50,9 +50,9 @@ impl Losses {
         self.corruptions.push(corruption);
     }
 
-    /// Adds all keys of `table` to the lost ranges.
-    pub(super) fn lose_table(&mut self, table: Table) {
-        self.ranges.push(LostRange { table, keys: KeyRange::ALL });
+    /// Adds all keys of `family` to the lost ranges.
+    pub(super) fn lose_family(&mut self, family: ColumnFamily) {
+        self.ranges.push(LostRange { family, keys: KeyRange::ALL });
     }
 }
 
@@ -60,7 +60,7 @@ impl Losses {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostRange {
     /// The table.
-    pub table: Table,
+    pub family: ColumnFamily,
     /// The keys.
     pub keys: KeyRange,
 }

@@ -1,7 +1,10 @@
 //! Owns the engine that keeps everything in memory: simulations and throw-away experiments. Refuses to outlive the
 //! process; within it, what it holds survives the stores that are opened on it.
 
-use super::{Batch, CloseError, Commit, CommitError, Engine, Health, Page, ReadError, Refusal, Table};
+use super::{
+    AdmissionError, CloseError, ColumnFamily, Commit, CommitError, Engine, EngineHealth, ReadError,
+    RecordPage, WriteBatch,
+};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,11 +14,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// Tables in ordered maps. Every commit is over at once, so runs are reproducible.
 #[derive(Debug, Default)]
 pub struct MemoryEngine {
-    tables: Arc<Mutex<Tables>>,
+    families: Arc<Mutex<MemoryFamilies>>,
     closed: AtomicBool,
 }
 
-type Tables = BTreeMap<Table, BTreeMap<Bytes, Bytes>>;
+type MemoryFamilies = BTreeMap<ColumnFamily, BTreeMap<Bytes, Bytes>>;
 
 impl MemoryEngine {
     /// An engine that holds nothing.
@@ -29,50 +32,56 @@ impl MemoryEngine {
     #[must_use]
     pub fn reopen(&self) -> Self {
         self.closed.store(true, Ordering::Relaxed);
-        Self { tables: Arc::clone(&self.tables), closed: AtomicBool::new(false) }
+        Self { families: Arc::clone(&self.families), closed: AtomicBool::new(false) }
     }
 
-    fn tables(&self) -> Result<MutexGuard<'_, Tables>, Refusal> {
+    fn families(&self) -> Result<MutexGuard<'_, MemoryFamilies>, AdmissionError> {
         self.admit()?;
-        Ok(self.tables.lock().expect("no code panics while it holds the tables"))
+        Ok(self.families.lock().expect("no code panics while it holds the tables"))
     }
 }
 
 impl Engine for MemoryEngine {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        Ok(self.tables()?.get(&table).and_then(|records| records.get(key).cloned()))
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        Ok(self.families()?.get(&family).and_then(|records| records.get(key).cloned()))
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError> {
-        let tables = self.tables()?;
+    fn scan(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<RecordPage, ReadError> {
+        let families = self.families()?;
         let upper = match to {
-            Some(to) if to <= from => return Ok(Page::new()),
+            Some(to) if to <= from => return Ok(RecordPage::new()),
             Some(to) => Bound::Excluded(to),
             None => Bound::Unbounded,
         };
-        let Some(records) = tables.get(&table) else { return Ok(Page::new()) };
+        let Some(records) = families.get(&family) else { return Ok(RecordPage::new()) };
         let range = records.range::<[u8], _>((Bound::Included(from), upper));
         Ok(range.take(limit).map(|(key, record)| (key.clone(), record.clone())).collect())
     }
 
-    fn admit(&self) -> Result<(), Refusal> {
-        if self.closed.load(Ordering::Relaxed) { Err(Refusal::Closed) } else { Ok(()) }
+    fn admit(&self) -> Result<(), AdmissionError> {
+        if self.closed.load(Ordering::Relaxed) { Err(AdmissionError::Closed) } else { Ok(()) }
     }
 
-    fn commit(&self, batch: Batch) -> Commit {
-        let Ok(mut tables) = self.tables() else { return Commit::settled(Err(CommitError::Closed)) };
+    fn commit(&self, batch: WriteBatch) -> Commit {
+        let Ok(mut families) = self.families() else { return Commit::resolved(Err(CommitError::Closed)) };
         for change in batch.changes {
-            let records = tables.entry(change.table).or_default();
+            let records = families.entry(change.family).or_default();
             match change.record {
                 Some(record) => records.insert(Bytes::copy_from_slice(&change.key), record),
                 None => records.remove(&change.key[..]),
             };
         }
-        Commit::settled(Ok(()))
+        Commit::resolved(Ok(()))
     }
 
-    fn health(&self) -> Health {
-        Health::Well
+    fn health(&self) -> EngineHealth {
+        EngineHealth::Healthy
     }
 
     fn close(&self) -> Result<(), CloseError> {

@@ -4,14 +4,14 @@
 //! copied, and the files themselves, none of which ever changes once it is written, are linked to.
 
 use super::files::if_present;
-use super::tables::{CATALOG, DATABASE, LOSSES};
+use super::sstables::{CATALOG, DATABASE, LOSSES};
 use lsm_tree::file::TABLES_FOLDER;
 use std::fs;
 use std::io;
 use std::path::Path;
 
 /// Gives the empty directory `copy` the SSTables of the data directory `root`.
-pub(super) fn mirror_tables(root: &Path, copy: &Path) -> io::Result<()> {
+pub(super) fn mirror_sstables(root: &Path, copy: &Path) -> io::Result<()> {
     for name in [CATALOG, LOSSES] {
         if_present(fs::copy(root.join(name), copy.join(name)))?;
     }

@@ -6,29 +6,29 @@ mod commit;
 mod device;
 mod directory;
 mod disk;
+#[cfg(test)]
+mod faulty_disk;
 mod files;
-mod log;
 mod losses;
 mod memory;
+mod memtable;
 mod mirror;
-#[cfg(test)]
-mod platter;
-mod recent;
 mod simulated;
-mod tables;
+mod sstables;
+mod wal;
 mod writer;
 
 pub use commit::{Commit, CommitError};
-pub use directory::OpenError;
+pub use directory::EngineOpenError;
 pub use disk::{DiskEngine, DiskOptions, Durability};
 #[cfg(test)]
-pub(crate) use log::ends_of_batches;
-pub use losses::{KeyRange, Losses, LostRange};
+pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
+pub use losses::{KeyRange, LossReport, LostRange};
 pub use memory::MemoryEngine;
+pub use simulated::{DamagedRecords, FileDamage, FileKind, IoFault, SimulatedDisk};
 #[cfg(test)]
-pub(crate) use platter::{Fault, Platter};
-pub use simulated::{Damage, DamagedRecords, FileKind, IoFault, SimulatedDisk};
-pub use writer::Appender;
+pub(crate) use wal::batch_end_offsets;
+pub use writer::WalAppender;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ use std::time::Duration;
 
 /// The tables an engine keeps. Each maps byte keys to byte records in key order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Table {
+pub enum ColumnFamily {
     /// Key states, by bucket, position and key.
     Keys,
     /// Key states parked for absent primaries, by target and then as in `Keys`.
@@ -51,32 +51,32 @@ pub enum Table {
     /// What the directory knows of itself: identity, notes.
     Meta,
     /// Sums of the trees' leaves, by tree and position. They can be made anew from `Keys`.
-    Sums,
+    LeafDigests,
     /// The leaves that were written to since their sums were saved.
-    Marks,
+    DirtyLeaves,
     /// Votes on registers, and what stands in for the forgotten ones, by tree, bucket and key.
     Registers,
     /// Those of the registers that hold no value, and since when.
-    Absences,
+    RegisterTombstones,
     /// The keys and registers that have a value, by bucket and key. It can be made anew from the tables above.
     Index,
     /// Which keys have changed lately, by bucket and with the newest first.
-    Journal,
+    ChangeLog,
 }
 
-impl Table {
+impl ColumnFamily {
     /// Every table, in order.
     pub const ALL: [Self; 10] = [
         Self::Keys,
         Self::Hints,
         Self::Clocks,
         Self::Meta,
-        Self::Sums,
-        Self::Marks,
+        Self::LeafDigests,
+        Self::DirtyLeaves,
         Self::Registers,
-        Self::Absences,
+        Self::RegisterTombstones,
         Self::Index,
-        Self::Journal,
+        Self::ChangeLog,
     ];
 
     /// The table's name on disk.
@@ -87,28 +87,28 @@ impl Table {
             Self::Hints => "hints",
             Self::Clocks => "clocks",
             Self::Meta => "meta",
-            Self::Sums => "sums",
-            Self::Marks => "marks",
+            Self::LeafDigests => "sums",
+            Self::DirtyLeaves => "marks",
             Self::Registers => "registers",
-            Self::Absences => "absences",
+            Self::RegisterTombstones => "absences",
             Self::Index => "index",
-            Self::Journal => "journal",
+            Self::ChangeLog => "journal",
         }
     }
 
-    /// The table's number in checksums and keys on disk, which is also its index in [`Table::ALL`].
+    /// The table's number in checksums and keys on disk, which is also its index in [`ColumnFamily::ALL`].
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Keys => 0,
             Self::Hints => 1,
             Self::Clocks => 2,
             Self::Meta => 3,
-            Self::Sums => 4,
-            Self::Marks => 5,
+            Self::LeafDigests => 4,
+            Self::DirtyLeaves => 5,
             Self::Registers => 6,
-            Self::Absences => 7,
+            Self::RegisterTombstones => 7,
             Self::Index => 8,
-            Self::Journal => 9,
+            Self::ChangeLog => 9,
         }
     }
 
@@ -124,11 +124,11 @@ impl Table {
             Self::Keys
             | Self::Hints
             | Self::Clocks
-            | Self::Sums
-            | Self::Marks
-            | Self::Absences
+            | Self::LeafDigests
+            | Self::DirtyLeaves
+            | Self::RegisterTombstones
             | Self::Index
-            | Self::Journal => RecoverySource::Repair,
+            | Self::ChangeLog => RecoverySource::Repair,
         }
     }
 }
@@ -157,26 +157,32 @@ pub trait Engine: Send + Sync + Debug {
     ///
     /// # Errors
     /// See [`ReadError`].
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
     /// Up to `limit` records in key order, from `from` on and below `to` (`None`: to the table's end). Fewer than
     /// `limit` means there are no more.
     ///
     /// # Errors
     /// See [`ReadError`].
-    fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError>;
+    fn scan(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<RecordPage, ReadError>;
 
     /// Whether the engine would take another batch now. Callers ask before they change anything on the strength of a
     /// batch to come: `commit` itself takes what it is given, so that a change once made is not refused half-way. The
     /// queue is bounded as long as every caller asks.
     ///
     /// # Errors
-    /// See [`Refusal`].
-    fn admit(&self) -> Result<(), Refusal>;
+    /// See [`AdmissionError`].
+    fn admit(&self) -> Result<(), AdmissionError>;
 
     /// Submits a batch. The returned future resolves when the batch, and with it every earlier one, is durable as
     /// configured; it may be dropped. An empty batch is a barrier: it resolves when all earlier ones have.
-    fn commit(&self, batch: Batch) -> Commit;
+    fn commit(&self, batch: WriteBatch) -> Commit;
 
     /// True if the engine has found damage since the last call of [`take_losses`](Self::take_losses).
     fn has_new_losses(&self) -> bool {
@@ -187,12 +193,12 @@ pub trait Engine: Send + Sync + Debug {
     ///
     /// Reads in a newly lost range fail with [`ReadError::Salvaging`] until this call, and succeed after it. The caller
     /// must therefore stop relying on the lost ranges before it reads again.
-    fn take_losses(&self) -> Losses {
-        Losses::default()
+    fn take_losses(&self) -> LossReport {
+        LossReport::default()
     }
 
     /// Forgets `handled`, a result of [`take_losses`](Self::take_losses) whose consequences the caller has made durable.
-    fn forget_losses(&self, _handled: &Losses) {}
+    fn forget_losses(&self, _handled: &LossReport) {}
 
     /// Salvages the data at which a read last failed with [`ReadError::Salvaging`], and blocks until that is done. The
     /// engine otherwise does it in the background.
@@ -213,7 +219,7 @@ pub trait Engine: Send + Sync + Debug {
     }
 
     /// Begins to give back memory that it keeps for the sake of speed.
-    fn give_back(&self) {}
+    fn release_memory(&self) {}
 
     /// When a commit counts as done. `None` for an engine without a disk.
     fn durability(&self) -> Option<Durability> {
@@ -221,7 +227,7 @@ pub trait Engine: Send + Sync + Debug {
     }
 
     /// Whether commits get through. To be asked every few seconds.
-    fn health(&self) -> Health;
+    fn health(&self) -> EngineHealth;
 
     /// Writes out all that was submitted, makes it durable whatever the configured durability, and stops. Blocks;
     /// calling it again does nothing.
@@ -232,46 +238,46 @@ pub trait Engine: Send + Sync + Debug {
 }
 
 /// Records in key order.
-pub type Page = Vec<(Bytes, Bytes)>;
+pub type RecordPage = Vec<(Bytes, Bytes)>;
 
-/// All records of [`Table::Meta`], by key.
+/// All records of [`ColumnFamily::Meta`], by key.
 type Metadata = BTreeMap<Bytes, Bytes>;
 
 /// A key of a table. A short one needs no memory of its own, and is compared without following a pointer.
-pub(crate) type Place = SmallVec<[u8; 40]>;
+pub(crate) type RawKey = SmallVec<[u8; 40]>;
 
 /// Changes that take effect together.
 #[derive(Debug, Clone, Default)]
-pub struct Batch {
-    changes: SmallVec<[Change; 2]>,
+pub struct WriteBatch {
+    changes: SmallVec<[BatchEntry; 2]>,
     sync: bool,
 }
 
 /// One change of a batch: a record to write, or `None` to remove what is there.
 #[derive(Debug, Clone)]
-struct Change {
-    table: Table,
-    key: Place,
+struct BatchEntry {
+    family: ColumnFamily,
+    key: RawKey,
     record: Option<Bytes>,
 }
 
-impl Batch {
+impl WriteBatch {
     /// Writes `record` at `key`, over what is there.
-    pub fn put(&mut self, table: Table, key: impl AsRef<[u8]>, record: impl Into<Bytes>) {
-        self.changes.push(Change {
-            table,
-            key: Place::from_slice(key.as_ref()),
+    pub fn put(&mut self, family: ColumnFamily, key: impl AsRef<[u8]>, record: impl Into<Bytes>) {
+        self.changes.push(BatchEntry {
+            family,
+            key: RawKey::from_slice(key.as_ref()),
             record: Some(record.into()),
         });
     }
 
     /// Removes what is at `key`, if anything.
-    pub fn remove(&mut self, table: Table, key: impl AsRef<[u8]>) {
-        self.changes.push(Change { table, key: Place::from_slice(key.as_ref()), record: None });
+    pub fn remove(&mut self, family: ColumnFamily, key: impl AsRef<[u8]>) {
+        self.changes.push(BatchEntry { family, key: RawKey::from_slice(key.as_ref()), record: None });
     }
 
     /// Asks that this batch survive a loss of power, whatever the engine's configured durability. The disk engine does
-    /// that for every batch that changes [`Table::Meta`].
+    /// that for every batch that changes [`ColumnFamily::Meta`].
     #[must_use]
     pub const fn synced(mut self) -> Self {
         self.sync = true;
@@ -285,8 +291,8 @@ impl Batch {
     }
 
     /// What it changes, in order: where, and the record to write there or `None` to remove what is there.
-    pub fn changes(&self) -> impl Iterator<Item = (Table, &[u8], Option<&Bytes>)> {
-        self.changes.iter().map(|change| (change.table, &change.key[..], change.record.as_ref()))
+    pub fn changes(&self) -> impl Iterator<Item = (ColumnFamily, &[u8], Option<&Bytes>)> {
+        self.changes.iter().map(|change| (change.family, &change.key[..], change.record.as_ref()))
     }
 
     /// True if the batch changes nothing.
@@ -300,37 +306,37 @@ impl Batch {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The record does not match its checksum. It is lost here; other replicas have it.
-    #[error("damaged data in table {}: {reason}", .table.name())]
-    Damaged {
+    #[error("damaged data in table {}: {reason}", .family.name())]
+    Corrupt {
         /// The table that was read.
-        table: Table,
+        family: ColumnFamily,
         /// The engine's words.
         reason: String,
     },
     /// The read met a corrupt file, which the engine is salvaging. Try again in a few seconds, or at another replica.
-    #[error("corrupt data in table {} is being salvaged ({reason}); try again in a few seconds", .table.name())]
+    #[error("corrupt data in table {} is being salvaged ({reason}); try again in a few seconds", .family.name())]
     Salvaging {
         /// The table that was read.
-        table: Table,
+        family: ColumnFamily,
         /// The kind of corruption.
         reason: String,
     },
     /// The operating system refused to read. Trying again may help; if not, the disk needs a person.
-    #[error("cannot read table {}: {reason}", .table.name())]
+    #[error("cannot read table {}: {reason}", .family.name())]
     Io {
         /// The table that was read.
-        table: Table,
+        family: ColumnFamily,
         /// The system's words.
         reason: String,
     },
-    /// The engine was closed or poisoned; see [`Refusal`].
+    /// The engine was closed or poisoned; see [`AdmissionError`].
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] AdmissionError),
 }
 
 /// Why the engine takes no batch now. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AdmissionError {
     /// More is queued than the disk has kept up with. Try again a little later, or elsewhere.
     #[error("the disk does not keep up: too many writes are queued")]
     Busy,
@@ -351,7 +357,7 @@ pub enum Refusal {
     /// The disk has not finished a write for more than a second, although some wait. Reads go on; writes do by themselves as
     /// soon as it answers.
     #[error("the disk of {} does not answer; reads go on, and writes will once it does", .directory.display())]
-    Hangs {
+    Stalled {
         /// The data directory.
         directory: Arc<Path>,
     },
@@ -365,10 +371,10 @@ pub enum Refusal {
 
 /// What an engine says of itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Health {
+pub enum EngineHealth {
     /// Commits get through.
-    Well,
-    /// The disk is full: nothing is admitted until there is space. Nothing is broken; see [`Refusal::NoSpace`].
+    Healthy,
+    /// The disk is full: nothing is admitted until there is space. Nothing is broken; see [`AdmissionError::NoSpace`].
     NoSpace {
         /// For a person: which disk, how much is free and how much is needed.
         reason: String,
@@ -379,9 +385,9 @@ pub enum Health {
         /// How many submitted batches wait.
         waiting: usize,
         /// For how long nothing finished, as seen by whoever asks for the health.
-        stuck: Duration,
+        stalled_for: Duration,
     },
-    /// A commit failed; see [`Refusal::Poisoned`].
+    /// A commit failed; see [`AdmissionError::Poisoned`].
     Poisoned {
         /// The engine's words.
         reason: String,
@@ -399,10 +405,10 @@ pub enum CloseError {
     },
     /// The writer did not finish within the configured bound and was left behind. What was not acknowledged may be
     /// lost; the directory stays locked until the process ends.
-    #[error("the disk engine did not finish within {bound:?}")]
+    #[error("the disk engine did not finish within {timeout:?}")]
     Stalled {
         /// The configured bound.
-        bound: Duration,
+        timeout: Duration,
     },
 }
 

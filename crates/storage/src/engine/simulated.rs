@@ -9,17 +9,17 @@ mod damage;
 #[cfg(test)]
 mod tests;
 
-pub use damage::{Damage, DamagedRecords, FileKind};
+pub use damage::{DamagedRecords, FileDamage, FileKind};
 
 use super::background::maintain;
 use super::device::Device;
-use super::disk::Workers;
+use super::disk::SteppedWorkers;
 use super::files::if_present;
-use super::tables::in_words;
-use super::writer::Step;
+use super::sstables::describe_error;
+use super::writer::WriterStep;
 use super::{
-    Batch, CloseError, Commit, DiskEngine, DiskOptions, Engine, Health, Losses, OpenError, Page, ReadError,
-    Refusal, Table,
+    AdmissionError, CloseError, ColumnFamily, Commit, DiskEngine, DiskOptions, Engine, EngineHealth,
+    EngineOpenError, LossReport, ReadError, RecordPage, WriteBatch,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -66,21 +66,21 @@ pub enum IoFault {
 ///
 /// # Examples
 /// ```
-/// use chinwag_storage::{Batch, DiskOptions, SimulatedDisk, Table};
+/// use chinwag_storage::{WriteBatch, DiskOptions, SimulatedDisk, ColumnFamily};
 ///
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
 /// let directory = tempfile::tempdir()?;
 /// let disk = SimulatedDisk::new(directory.path(), 7);
 /// let (engine, workers) = disk.open(&DiskOptions::default())?;
 /// tokio::spawn(workers);
-/// let mut batch = Batch::default();
-/// batch.put(Table::Keys, "key", "value");
+/// let mut batch = WriteBatch::default();
+/// batch.put(ColumnFamily::Keys, "key", "value");
 /// engine.commit(batch.synced()).await?;
 ///
 /// disk.kill();
 /// disk.lose_power()?;
 /// let (engine, _workers) = disk.open(&DiskOptions::default())?;
-/// assert_eq!(engine.get(Table::Keys, b"key")?, Some("value".into()));
+/// assert_eq!(engine.get(ColumnFamily::Keys, b"key")?, Some("value".into()));
 /// # Ok::<_, Box<dyn std::error::Error>>(()) })?;
 /// # Ok::<_, Box<dyn std::error::Error>>(())
 /// ```
@@ -89,7 +89,7 @@ pub struct SimulatedDisk {
     root: PathBuf,
     device: Arc<SimulatedDevice>,
     /// The engine that is open, if there is one.
-    process: Mutex<Option<Arc<Process>>>,
+    process: Mutex<Option<Arc<SimulatedEngine>>>,
 }
 
 #[derive(Debug)]
@@ -101,12 +101,12 @@ struct DeviceState {
     /// The time at which each fault ends.
     faults: BTreeMap<IoFault, Instant>,
     /// The bytes that a power loss may drop, by file.
-    volatile: BTreeMap<PathBuf, Volatile>,
+    volatile: BTreeMap<PathBuf, UnsyncedBytes>,
 }
 
 /// The bytes of one file that are only in the page cache.
 #[derive(Debug, Clone, Default)]
-struct Volatile {
+struct UnsyncedBytes {
     /// The bytes that the next sync writes.
     dirty: Option<Range<usize>>,
     /// The bytes that a failed sync has marked as clean.
@@ -115,10 +115,10 @@ struct Volatile {
 
 /// An open engine and its workers.
 #[derive(Debug)]
-struct Process {
+struct SimulatedEngine {
     engine: DiskEngine,
     /// `None` once the engine has ended.
-    workers: Mutex<Option<Workers>>,
+    workers: Mutex<Option<SteppedWorkers>>,
     device: Arc<SimulatedDevice>,
 }
 
@@ -142,15 +142,18 @@ impl SimulatedDisk {
     /// disk work and ends with the engine.
     ///
     /// # Errors
-    /// See [`OpenError`].
+    /// See [`EngineOpenError`].
     pub fn open(
         &self,
         options: &DiskOptions,
-    ) -> Result<(Arc<dyn Engine>, impl Future<Output = ()> + Send + use<>), OpenError> {
+    ) -> Result<(Arc<dyn Engine>, impl Future<Output = ()> + Send + use<>), EngineOpenError> {
         self.kill();
         let (engine, workers) = DiskEngine::open_stepped(&self.data(), options, self.device.clone())?;
-        let process =
-            Arc::new(Process { engine, workers: Mutex::new(Some(workers)), device: self.device.clone() });
+        let process = Arc::new(SimulatedEngine {
+            engine,
+            workers: Mutex::new(Some(workers)),
+            device: self.device.clone(),
+        });
         *self.process.lock() = Some(process.clone());
         Ok((process.clone(), process.work()))
     }
@@ -177,7 +180,7 @@ impl SimulatedDisk {
     pub fn lose_power(&self) -> io::Result<()> {
         self.kill();
         let DeviceState { rng, volatile, .. } = &mut *self.device.0.lock();
-        for (path, Volatile { dirty, abandoned }) in std::mem::take(volatile) {
+        for (path, UnsyncedBytes { dirty, abandoned }) in std::mem::take(volatile) {
             let Some(mut bytes) = if_present(fs::read(&path))? else { continue };
             for range in abandoned.iter().chain(&dirty) {
                 for page in
@@ -308,7 +311,7 @@ impl Device for SimulatedDevice {
     }
 }
 
-impl Process {
+impl SimulatedEngine {
     async fn work(self: Arc<Self>) {
         let woken = || self.workers.lock().as_ref().map(|workers| workers.writer.woken());
         while let Some(woken) = woken() {
@@ -317,18 +320,20 @@ impl Process {
                 continue;
             }
             match self.step() {
-                Ok(Step::Worked) => sleep(STEP_LATENCY).await,
-                Ok(Step::Idle(time)) => drop(timeout(time.map_or(POLL, |time| time.min(POLL)), woken).await),
-                Ok(Step::Ended) => drop(self.workers.lock().take()),
-                Err(error) => self.kill(&in_words(&error)),
+                Ok(WriterStep::Worked) => sleep(STEP_LATENCY).await,
+                Ok(WriterStep::Idle(time)) => {
+                    drop(timeout(time.map_or(POLL, |time| time.min(POLL)), woken).await)
+                }
+                Ok(WriterStep::Ended) => drop(self.workers.lock().take()),
+                Err(error) => self.kill(&describe_error(&error)),
             }
         }
     }
 
     /// Takes one step of each worker, and returns the writer's.
-    fn step(&self) -> lsm_tree::Result<Step> {
+    fn step(&self) -> lsm_tree::Result<WriterStep> {
         let workers = self.workers.lock();
-        let Some(Workers { writer, flusher, files }) = &*workers else { return Ok(Step::Ended) };
+        let Some(SteppedWorkers { writer, flusher, files }) = &*workers else { return Ok(WriterStep::Ended) };
         flusher.flush_waiting()?;
         maintain(files)?;
         Ok(writer.step())
@@ -342,30 +347,36 @@ impl Process {
         self.engine.close().ok();
     }
 
-    fn check_read(&self, table: Table) -> Result<(), ReadError> {
-        self.device.check_read().map_err(|error| ReadError::Io { table, reason: error.to_string() })
+    fn check_read(&self, family: ColumnFamily) -> Result<(), ReadError> {
+        self.device.check_read().map_err(|error| ReadError::Io { family, reason: error.to_string() })
     }
 }
 
-impl Engine for Process {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+impl Engine for SimulatedEngine {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         // The engine serves metadata from memory.
-        if table != Table::Meta {
-            self.check_read(table)?;
+        if family != ColumnFamily::Meta {
+            self.check_read(family)?;
         }
-        self.engine.get(table, key)
+        self.engine.get(family, key)
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError> {
-        self.check_read(table)?;
-        self.engine.scan(table, from, to, limit)
+    fn scan(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<RecordPage, ReadError> {
+        self.check_read(family)?;
+        self.engine.scan(family, from, to, limit)
     }
 
-    fn admit(&self) -> Result<(), Refusal> {
+    fn admit(&self) -> Result<(), AdmissionError> {
         self.engine.admit()
     }
 
-    fn commit(&self, batch: Batch) -> Commit {
+    fn commit(&self, batch: WriteBatch) -> Commit {
         self.engine.commit(batch)
     }
 
@@ -373,11 +384,11 @@ impl Engine for Process {
         self.engine.has_new_losses()
     }
 
-    fn take_losses(&self) -> Losses {
+    fn take_losses(&self) -> LossReport {
         self.engine.take_losses()
     }
 
-    fn forget_losses(&self, handled: &Losses) {
+    fn forget_losses(&self, handled: &LossReport) {
         self.engine.forget_losses(handled);
     }
 
@@ -393,11 +404,11 @@ impl Engine for Process {
         self.engine.reclaim(removed)
     }
 
-    fn give_back(&self) {
-        self.engine.give_back();
+    fn release_memory(&self) {
+        self.engine.release_memory();
     }
 
-    fn health(&self) -> Health {
+    fn health(&self) -> EngineHealth {
         self.engine.health()
     }
 

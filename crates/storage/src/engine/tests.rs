@@ -12,9 +12,9 @@ trait Medium {
     fn open(&self) -> Arc<dyn Engine>;
 }
 
-struct Memory(RefCell<Arc<MemoryEngine>>);
+struct MemoryMedium(RefCell<Arc<MemoryEngine>>);
 
-impl Medium for Memory {
+impl Medium for MemoryMedium {
     fn open(&self) -> Arc<dyn Engine> {
         let engine = Arc::new(self.0.borrow().reopen());
         self.0.replace(Arc::clone(&engine));
@@ -22,9 +22,9 @@ impl Medium for Memory {
     }
 }
 
-struct Disk(TempDir, DiskOptions);
+struct DiskMedium(TempDir, DiskOptions);
 
-impl Medium for Disk {
+impl Medium for DiskMedium {
     fn open(&self) -> Arc<dyn Engine> {
         Arc::new(DiskEngine::open(self.0.path(), self.1).unwrap())
     }
@@ -32,29 +32,30 @@ impl Medium for Disk {
 
 /// Every kind of engine, empty.
 fn media() -> Vec<Box<dyn Medium>> {
-    let disk =
-        |durability| Disk(TempDir::new().unwrap(), DiskOptions { durability, ..DiskOptions::default() });
+    let disk = |durability| {
+        DiskMedium(TempDir::new().unwrap(), DiskOptions { durability, ..DiskOptions::default() })
+    };
     vec![
-        Box::new(Memory(RefCell::default())),
+        Box::new(MemoryMedium(RefCell::default())),
         Box::new(disk(Durability::Buffered)),
         Box::new(disk(Durability::Interval(Duration::from_millis(5)))),
         Box::new(disk(Durability::Fsync)),
     ]
 }
 
-fn batch(changes: &[(Table, &'static str, Option<&'static str>)]) -> Batch {
-    let mut batch = Batch::default();
-    for &(table, key, record) in changes {
+fn batch(changes: &[(ColumnFamily, &'static str, Option<&'static str>)]) -> WriteBatch {
+    let mut batch = WriteBatch::default();
+    for &(family, key, record) in changes {
         match record {
-            Some(record) => batch.put(table, key, record),
-            None => batch.remove(table, key),
+            Some(record) => batch.put(family, key, record),
+            None => batch.remove(family, key),
         }
     }
     batch
 }
 
 fn scan(engine: &dyn Engine, from: &str, to: Option<&str>, limit: usize) -> String {
-    let page = engine.scan(Table::Keys, from.as_bytes(), to.map(str::as_bytes), limit).unwrap();
+    let page = engine.scan(ColumnFamily::Keys, from.as_bytes(), to.map(str::as_bytes), limit).unwrap();
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     page.iter()
         .map(|(key, record)| format!("{}{} ", text(key), text(record)))
@@ -64,28 +65,28 @@ fn scan(engine: &dyn Engine, from: &str, to: Option<&str>, limit: usize) -> Stri
 }
 
 #[test]
-fn a_batch_is_seen_at_once_and_by_the_next_process() {
+fn batch_is_visible_immediately_and_after_restart() {
     for medium in media() {
         let engine = medium.open();
         let commit = engine.commit(batch(&[
-            (Table::Keys, "k", Some("1")),
-            (Table::Hints, "k", Some("2")),
-            (Table::Clocks, "k", Some("3")),
-            (Table::Meta, "k", Some("4")),
-            (Table::Sums, "k", Some("5")),
-            (Table::Marks, "k", Some("6")),
-            (Table::Registers, "k", Some("7")),
-            (Table::Absences, "k", Some("8")),
-            (Table::Index, "k", Some("9")),
-            (Table::Journal, "k", Some("10")),
+            (ColumnFamily::Keys, "k", Some("1")),
+            (ColumnFamily::Hints, "k", Some("2")),
+            (ColumnFamily::Clocks, "k", Some("3")),
+            (ColumnFamily::Meta, "k", Some("4")),
+            (ColumnFamily::LeafDigests, "k", Some("5")),
+            (ColumnFamily::DirtyLeaves, "k", Some("6")),
+            (ColumnFamily::Registers, "k", Some("7")),
+            (ColumnFamily::RegisterTombstones, "k", Some("8")),
+            (ColumnFamily::Index, "k", Some("9")),
+            (ColumnFamily::ChangeLog, "k", Some("10")),
         ]));
-        let all = |engine: &dyn Engine| Table::ALL.map(|table| engine.get(table, b"k").unwrap());
+        let all = |engine: &dyn Engine| ColumnFamily::ALL.map(|family| engine.get(family, b"k").unwrap());
         let expected =
             ["1", "2", "3", "4", "5", "6", "7", "8", "9", "10"].map(|record| Some(Bytes::from(record)));
         assert_eq!(all(&*engine), expected, "before the commit resolved");
         commit.wait().unwrap();
         assert_eq!(all(&*engine), expected, "after the commit resolved");
-        assert_eq!(engine.get(Table::Keys, b"kk").unwrap(), None);
+        assert_eq!(engine.get(ColumnFamily::Keys, b"kk").unwrap(), None);
         drop(engine);
         assert_eq!(all(&*medium.open()), expected, "after a restart");
     }
@@ -97,20 +98,20 @@ fn batches_take_effect_in_the_order_of_submission() {
         let engine = medium.open();
         let mut commits = Vec::new();
         for round in 0..300u32 {
-            let mut batch = Batch::default();
-            batch.put(Table::Keys, "last", round.to_string());
-            batch.put(Table::Keys, format!("at{}", round % 7), round.to_string());
-            batch.remove(Table::Keys, format!("at{}", (round + 1) % 7));
+            let mut batch = WriteBatch::default();
+            batch.put(ColumnFamily::Keys, "last", round.to_string());
+            batch.put(ColumnFamily::Keys, format!("at{}", round % 7), round.to_string());
+            batch.remove(ColumnFamily::Keys, format!("at{}", (round + 1) % 7));
             commits.push(engine.commit(batch));
-            assert_eq!(engine.get(Table::Keys, b"last").unwrap(), Some(round.to_string().into()));
+            assert_eq!(engine.get(ColumnFamily::Keys, b"last").unwrap(), Some(round.to_string().into()));
         }
         let expected = "at0294 at1295 at2296 at3297 at4298 at5299 last299";
         assert_eq!(scan(&*engine, "", None, 99), expected);
-        engine.commit(Batch::default()).wait().expect("a barrier");
+        engine.commit(WriteBatch::default()).wait().expect("a barrier");
         for mut commit in commits {
             let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-            let settled = std::pin::Pin::new(&mut commit).poll(&mut context);
-            assert_eq!(settled, std::task::Poll::Ready(Ok(())), "a barrier waits for all before it");
+            let polled = std::pin::Pin::new(&mut commit).poll(&mut context);
+            assert_eq!(polled, std::task::Poll::Ready(Ok(())), "a barrier waits for all before it");
         }
         assert_eq!(scan(&*engine, "", None, 99), expected);
         drop(engine);
@@ -119,19 +120,19 @@ fn batches_take_effect_in_the_order_of_submission() {
 }
 
 #[test]
-fn a_scan_keeps_its_bounds() {
+fn scan_respects_its_bounds_and_limit() {
     for medium in media() {
         let engine = medium.open();
         let earlier = [("b", "1"), ("d", "1"), ("f", "1"), ("h", "1")];
-        let changes = earlier.map(|(key, record)| (Table::Keys, key, Some(record)));
+        let changes = earlier.map(|(key, record)| (ColumnFamily::Keys, key, Some(record)));
         engine.commit(batch(&changes)).wait().unwrap();
         // Over what is stored: one more, one less, one changed, and a neighbour table that must not show.
         let commit = engine.commit(batch(&[
-            (Table::Keys, "c", Some("2")),
-            (Table::Keys, "d", None),
-            (Table::Keys, "f", Some("2")),
-            (Table::Keys, "i", Some("2")),
-            (Table::Hints, "a", Some("2")),
+            (ColumnFamily::Keys, "c", Some("2")),
+            (ColumnFamily::Keys, "d", None),
+            (ColumnFamily::Keys, "f", Some("2")),
+            (ColumnFamily::Keys, "i", Some("2")),
+            (ColumnFamily::Hints, "a", Some("2")),
         ]));
         let check = |engine: &dyn Engine| {
             assert_eq!(scan(engine, "", None, 99), "b1 c2 f2 h1 i2");
@@ -151,19 +152,22 @@ fn a_scan_keeps_its_bounds() {
 }
 
 #[test]
-fn a_closed_engine_refuses() {
+fn closed_engine_rejects_reads_and_writes() {
     for medium in media() {
         let engine = medium.open();
-        engine.commit(batch(&[(Table::Keys, "k", Some("1"))])).wait().unwrap();
+        engine.commit(batch(&[(ColumnFamily::Keys, "k", Some("1"))])).wait().unwrap();
         engine.close().unwrap();
         engine.close().expect("closing twice is closing once");
-        assert_eq!(engine.admit(), Err(Refusal::Closed));
-        assert_eq!(engine.commit(batch(&[(Table::Keys, "k", Some("2"))])).wait(), Err(CommitError::Closed));
-        assert_eq!(engine.get(Table::Keys, b"k"), Err(Refusal::Closed.into()));
-        assert_eq!(engine.scan(Table::Keys, b"", None, 1), Err(Refusal::Closed.into()));
+        assert_eq!(engine.admit(), Err(AdmissionError::Closed));
+        assert_eq!(
+            engine.commit(batch(&[(ColumnFamily::Keys, "k", Some("2"))])).wait(),
+            Err(CommitError::Closed)
+        );
+        assert_eq!(engine.get(ColumnFamily::Keys, b"k"), Err(AdmissionError::Closed.into()));
+        assert_eq!(engine.scan(ColumnFamily::Keys, b"", None, 1), Err(AdmissionError::Closed.into()));
         // The directory is free although a handle lingers.
         assert_eq!(scan(&*medium.open(), "", None, 9), "k1");
-        assert_eq!(engine.health(), Health::Well);
+        assert_eq!(engine.health(), EngineHealth::Healthy);
     }
 }
 
@@ -171,8 +175,8 @@ fn a_closed_engine_refuses() {
 fn a_commit_may_be_dropped() {
     for medium in media() {
         let engine = medium.open();
-        drop(engine.commit(batch(&[(Table::Keys, "k", Some("1"))])));
-        engine.commit(batch(&[(Table::Keys, "l", Some("2"))])).wait().unwrap();
+        drop(engine.commit(batch(&[(ColumnFamily::Keys, "k", Some("1"))])));
+        engine.commit(batch(&[(ColumnFamily::Keys, "l", Some("2"))])).wait().unwrap();
         assert_eq!(scan(&*engine, "", None, 9), "k1 l2");
     }
 }
@@ -182,59 +186,59 @@ fn a_directory_serves_one_engine_at_a_time() {
     let directory = TempDir::new().unwrap();
     let first = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
     let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-    assert!(matches!(&error, OpenError::InUse { path } if path == directory.path()), "{error}");
+    assert!(matches!(&error, EngineOpenError::InUse { path } if path == directory.path()), "{error}");
     assert!(error.to_string().contains(&directory.path().display().to_string()), "{error}");
     drop(first);
     DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
 }
 
 #[test]
-fn a_store_without_its_mark_says_how_to_restore_it() {
+fn missing_marker_error_explains_the_remedy() {
     let directory = TempDir::new().unwrap();
     let open = || DiskEngine::open(directory.path(), DiskOptions::default()).map(drop);
     open().unwrap();
-    let mark = directory.path().join("chinwag-store");
-    std::fs::write(&mark, "xx").unwrap();
-    assert!(matches!(open(), Err(OpenError::Unmarked { .. })));
-    std::fs::remove_file(&mark).unwrap();
+    let marker = directory.path().join("chinwag-store");
+    std::fs::write(&marker, "xx").unwrap();
+    assert!(matches!(open(), Err(EngineOpenError::MissingMarker { .. })));
+    std::fs::remove_file(&marker).unwrap();
     let message = open().unwrap_err().to_string();
-    std::fs::write(&mark, message.split('"').nth(1).unwrap()).unwrap();
+    std::fs::write(&marker, message.split('"').nth(1).unwrap()).unwrap();
     open().unwrap();
 }
 
 #[test]
-fn a_directory_of_something_else_is_left_alone() {
+fn foreign_directory_is_rejected_unchanged() {
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("thesis.tex"), "years of work").unwrap();
     let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-    assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
+    assert!(matches!(error, EngineOpenError::NotAStore { .. }), "{error}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "nothing was added");
 
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("chinwag-store"), "chinwag store, layout 7\n").unwrap();
     let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-    assert!(matches!(&error, OpenError::Layout { found, .. } if found == "7"), "{error}");
+    assert!(matches!(&error, EngineOpenError::Layout { found, .. } if found == "7"), "{error}");
 
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("chinwag-store"), vec![0xff; 999]).unwrap();
     let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-    assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
+    assert!(matches!(error, EngineOpenError::NotAStore { .. }), "{error}");
 }
 
 #[test]
-fn a_directory_that_cannot_be_is_an_error() {
+fn path_through_a_regular_file_is_an_error() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("file");
     std::fs::write(&file, "").unwrap();
     for path in [file.clone(), file.join("below")] {
         let error = DiskEngine::open(&path, DiskOptions::default()).unwrap_err();
-        assert!(matches!(error, OpenError::Unusable { .. }), "{error}");
+        assert!(matches!(error, EngineOpenError::Unusable { .. }), "{error}");
         assert!(error.to_string().contains("file") && !error.to_string().contains("exists"), "{error}");
     }
 }
 
 #[test]
-fn a_missing_directory_is_made_and_a_first_start_cut_short_is_gone_on_with() {
+fn open_creates_missing_directory_and_resumes_interrupted_first_start() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("a/b");
     drop(DiskEngine::open(&path, DiskOptions::default()).unwrap());
@@ -247,7 +251,7 @@ fn a_missing_directory_is_made_and_a_first_start_cut_short_is_gone_on_with() {
 
 /// Bytes that nothing makes shorter, so that a record fills blocks of its own.
 fn noise(seed: u32) -> Vec<u8> {
-    let next = |it: &u32| Some(it.wrapping_mul(747_796_405).wrapping_add(2_891_336_453));
+    let next = |state: &u32| Some(state.wrapping_mul(747_796_405).wrapping_add(2_891_336_453));
     std::iter::successors(Some(seed), next).map(|it| it.to_be_bytes()[0]).take(10_000).collect()
 }
 
@@ -256,24 +260,27 @@ fn a_corrupt_block_is_an_error_until_its_loss_is_reported() {
     let directory = TempDir::new().unwrap();
     let open = || DiskEngine::open(directory.path(), DiskOptions::default());
     let engine = open().unwrap();
-    let mut records = Batch::default();
-    records.put(Table::Keys, "k", noise(1));
-    records.put(Table::Meta, "k", "1");
+    let mut records = WriteBatch::default();
+    records.put(ColumnFamily::Keys, "k", noise(1));
+    records.put(ColumnFamily::Meta, "k", "1");
     engine.commit(records).wait().unwrap();
     engine.flush();
     drop(engine);
-    flip_in_table(&directory, &noise(1)[..20]);
+    flip_bit_in_sstable(&directory, &noise(1)[..20]);
     let engine = open().unwrap();
-    assert!(matches!(engine.get(Table::Keys, b"k"), Err(ReadError::Salvaging { table: Table::Keys, .. })));
-    assert_eq!(engine.get(Table::Meta, b"k").unwrap(), Some("1".into()), "the rest can be read");
+    assert!(matches!(
+        engine.get(ColumnFamily::Keys, b"k"),
+        Err(ReadError::Salvaging { family: ColumnFamily::Keys, .. })
+    ));
+    assert_eq!(engine.get(ColumnFamily::Meta, b"k").unwrap(), Some("1".into()), "the rest can be read");
     engine.salvage().unwrap();
     assert!(engine.has_new_losses());
     assert!(
-        engine.scan(Table::Keys, b"", None, 9).is_err(),
+        engine.scan(ColumnFamily::Keys, b"", None, 9).is_err(),
         "a lost record is not absent until the store knows"
     );
     let losses = engine.take_losses();
-    assert_eq!(losses.ranges, [LostRange { table: Table::Keys, keys: KeyRange::single(b"k") }]);
+    assert_eq!(losses.ranges, [LostRange { family: ColumnFamily::Keys, keys: KeyRange::single(b"k") }]);
     assert_eq!(scan(&engine, "", None, 9), "");
     drop(engine);
 
@@ -286,7 +293,10 @@ fn a_corrupt_block_is_an_error_until_its_loss_is_reported() {
     std::fs::write(directory.path().join("db/current"), "").unwrap();
     std::fs::write(directory.path().join("catalog"), "").unwrap();
     let error = open().unwrap_err();
-    assert!(matches!(error, OpenError::Damaged { .. }), "both copies of the manifest are damaged: {error}");
+    assert!(
+        matches!(error, EngineOpenError::Corrupt { .. }),
+        "both copies of the manifest are damaged: {error}"
+    );
 }
 
 /// A compaction reads all of its files, and may be the first to.
@@ -296,46 +306,47 @@ fn a_corrupt_block_that_stops_a_compaction_is_salvaged() {
     let open = || DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
     let engine = open();
     let flush = |engine: &DiskEngine, round: u32| {
-        let mut batch = Batch::default();
-        batch.put(Table::Keys, format!("a{round:05}"), noise(round));
+        let mut batch = WriteBatch::default();
+        batch.put(ColumnFamily::Keys, format!("a{round:05}"), noise(round));
         engine.commit(batch).wait().unwrap();
         engine.flush();
     };
     (1..=2).for_each(|round| flush(&engine, round));
     drop(engine);
-    flip_in_table(&directory, &noise(2)[..20]);
+    flip_bit_in_sstable(&directory, &noise(2)[..20]);
 
     let engine = open();
     let mut rounds = 3..;
     while !engine.has_new_losses() {
         rounds.by_ref().take(1).for_each(|round| flush(&engine, round));
     }
-    engine.commit(batch(&[(Table::Meta, "k", Some("1"))])).wait().expect("the member goes on");
+    engine.commit(batch(&[(ColumnFamily::Meta, "k", Some("1"))])).wait().expect("the member goes on");
     drop(engine);
 
-    let keys = open().scan(Table::Keys, b"", None, usize::MAX).unwrap().into_iter().map(|(key, _)| key);
+    let keys =
+        open().scan(ColumnFamily::Keys, b"", None, usize::MAX).unwrap().into_iter().map(|(key, _)| key);
     let kept = (1..rounds.start).filter(|&round| round != 2).map(|round| format!("a{round:05}"));
     assert_eq!(keys.collect::<BTreeSet<_>>(), kept.map(Bytes::from).collect());
 }
 
 #[test]
-fn a_directory_that_is_deleted_under_the_engine_takes_no_writes() {
+fn write_fails_after_the_data_directory_is_deleted() {
     let directory = TempDir::new().unwrap();
     let engine = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
-    engine.commit(batch(&[(Table::Keys, "k", Some("1"))])).wait().unwrap();
+    engine.commit(batch(&[(ColumnFamily::Keys, "k", Some("1"))])).wait().unwrap();
     std::fs::remove_dir_all(directory.path()).unwrap();
-    let error = engine.commit(batch(&[(Table::Keys, "k", Some("2"))])).wait().unwrap_err();
+    let error = engine.commit(batch(&[(ColumnFamily::Keys, "k", Some("2"))])).wait().unwrap_err();
     assert!(error.to_string().contains("deleted"), "{error}");
-    assert!(matches!(engine.health(), Health::Poisoned { .. }));
+    assert!(matches!(engine.health(), EngineHealth::Poisoned { .. }));
 }
 
 /// Flips a bit in the block that begins with a record, in the one file of the tables that has it.
-fn flip_in_table(directory: &TempDir, what: &[u8]) {
+fn flip_bit_in_sstable(directory: &TempDir, pattern: &[u8]) {
     let files = std::fs::read_dir(directory.path().join("db/tables")).unwrap();
     let mut flipped = 0;
     for file in files.map(|file| file.unwrap().path()) {
         let mut bytes = std::fs::read(&file).unwrap();
-        if let Some(at) = bytes.windows(what.len()).position(|window| window == what) {
+        if let Some(at) = bytes.windows(pattern.len()).position(|window| window == pattern) {
             bytes[at + 30] ^= 1;
             std::fs::write(file, bytes).unwrap();
             flipped += 1;

@@ -14,7 +14,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 /// What a state takes beside its bytes: its place in the cache.
 const ENTRY_BYTES: u64 = 72;
 /// The allocator rounds up to about this anyway, and so a context can grow a little where it is.
-const ROOM_STEP: usize = 32;
+const CAPACITY_STEP: usize = 32;
 /// The cache remembers keys that have left it, one for eight that it holds: one that comes back is kept for longer. They are not counted
 /// in its bytes.
 const GHOSTS_PER_STATE: f64 = 0.125;
@@ -24,70 +24,78 @@ const PARTS: u8 = 32;
 /// With values of this size on average a state takes hardly more memory when it is decoded.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 /// However short memory is, one in so many of the bytes that the cache was given stay its own.
-const KEPT_ONE_IN: u64 = 8;
+const MIN_CAPACITY_DIVISOR: u64 = 8;
 /// Smaller states share the allocator's pages with so many others that the system gets nothing back until nearly all are gone.
 const RETURNED_BYTES_MIN: u64 = 4 << 10;
 
 /// The states read or written lately, up to a number of bytes. They are kept under a keyed hash of their key, so that clients cannot
 /// choose keys that collide.
-pub(super) struct HotStates {
-    states: States,
+pub(super) struct KeyCache {
+    states: StateCache,
     /// What it may take if memory is not short.
     bytes_max: u64,
     hasher: SipHasher13,
 }
 
-type States = Cache<u128, Hot, Weight, BuildHasherDefault<LastBytes>, DefaultLifecycle<u128, Hot>>;
+type StateCache = Cache<
+    u128,
+    CacheEntry,
+    EntryWeighter,
+    BuildHasherDefault<PassThroughHasher>,
+    DefaultLifecycle<u128, CacheEntry>,
+>;
 
-fn states(bytes: u64) -> States {
+fn new_state_cache(bytes: u64) -> StateCache {
     let options = OptionsBuilder::new()
-        .weight_capacity(in_parts(bytes))
+        .weight_capacity(round_to_parts(bytes))
         .hot_allocation(1.0 - 1.0 / f64::from(PARTS))
         .ghost_allocation(GHOSTS_PER_STATE)
         .build();
     let options = options.expect("the capacity is given, and the shares are below 1");
-    Cache::with_options(options, Weight, BuildHasherDefault::new(), DefaultLifecycle::default())
+    Cache::with_options(options, EntryWeighter, BuildHasherDefault::new(), DefaultLifecycle::default())
 }
 
-fn in_parts(bytes: u64) -> u64 {
+fn round_to_parts(bytes: u64) -> u64 {
     bytes - bytes % u64::from(PARTS)
 }
 
 /// A state and the element of its record, which costs a hash of all of it to compute.
-pub(super) struct Hot {
-    kept: Kept,
-    pub(super) element: Element,
+pub(super) struct CacheEntry {
+    stored: CachedState,
+    pub(super) entry_hash: Element,
 }
 
-enum Kept {
+enum CachedState {
     /// The body of its record, which is several times smaller. Room for a longer one may follow it.
     Encoded(Box<[u8]>),
     /// Its large values are shared with whoever reads or writes them.
     Decoded(Box<KeyState>),
 }
 
-impl Hot {
+impl CacheEntry {
     pub(super) fn state(&self) -> KeyState {
-        match &self.kept {
-            Kept::Encoded(body) => postcard::from_bytes(body).expect("it was a state when it was kept"),
-            Kept::Decoded(state) => KeyState::clone(state),
+        match &self.stored {
+            CachedState::Encoded(body) => {
+                postcard::from_bytes(body).expect("it was a state when it was kept")
+            }
+            CachedState::Decoded(state) => KeyState::clone(state),
         }
     }
 }
 
-impl HotStates {
+impl KeyCache {
     pub(super) fn new(bytes: u64, seed: u64) -> Self {
-        Self { states: states(bytes), bytes_max: bytes, hasher: SipHasher13::new_with_keys(seed, 0) }
+        Self { states: new_state_cache(bytes), bytes_max: bytes, hasher: SipHasher13::new_with_keys(seed, 0) }
     }
 
     /// Takes so many bytes less than it does from now on, if its states are large; false if it gives up none.
     pub(super) fn shrink_by(&mut self, bytes: u64) -> bool {
-        let (weight, least) = (self.states.weight(), self.bytes_max / KEPT_ONE_IN);
-        let is_of_use = weight > least && weight >= RETURNED_BYTES_MIN * self.states.len() as u64;
-        if is_of_use {
+        let (weight, least) = (self.states.weight(), self.bytes_max / MIN_CAPACITY_DIVISOR);
+        let is_worthwhile = weight > least && weight >= RETURNED_BYTES_MIN * self.states.len() as u64;
+        if is_worthwhile {
             self.resize(weight.saturating_sub(bytes).max(least));
         }
-        is_of_use
+        is_worthwhile
     }
 
     /// May take so many bytes more, up to what it was given.
@@ -96,18 +104,18 @@ impl HotStates {
     }
 
     /// Forgets so many bytes of the coldest states; with the last ones their table goes too.
-    pub(super) fn forget(&mut self, bytes: u64) {
+    pub(super) fn evict(&mut self, bytes: u64) {
         let capacity = self.states.capacity();
         if self.states.weight() > bytes {
             self.resize(self.states.weight() - bytes);
             self.resize(capacity);
         } else {
-            self.states = states(capacity);
+            self.states = new_state_cache(capacity);
         }
     }
 
     fn resize(&mut self, bytes: u64) {
-        self.states.set_capacity(in_parts(bytes));
+        self.states.set_capacity(round_to_parts(bytes));
     }
 
     /// How much memory the states take, about.
@@ -116,39 +124,42 @@ impl HotStates {
     }
 
     /// Keeps a state, of which `body` is the encoding.
-    pub(super) fn insert(&mut self, key: &StoreKey, state: &KeyState, body: &[u8], element: Element) {
+    pub(super) fn insert(&mut self, key: &StoreKey, state: &KeyState, body: &[u8], entry_hash: Element) {
         let hash = self.hash(key);
         if body.len() >= SHARED_BYTES_MIN * state.siblings().len().max(1) {
-            return self.states.insert(hash, Hot { kept: Kept::Decoded(Box::new(state.clone())), element });
+            return self.states.insert(
+                hash,
+                CacheEntry { stored: CachedState::Decoded(Box::new(state.clone())), entry_hash },
+            );
         }
-        if let Some(mut hot) = self.states.get_mut(&hash)
-            && let Kept::Encoded(before) = &mut hot.kept
+        if let Some(mut entry) = self.states.get_mut(&hash)
+            && let CachedState::Encoded(before) = &mut entry.stored
             && fits(body, before.len())
         {
             before[..body.len()].copy_from_slice(body);
-            hot.element = element;
+            entry.entry_hash = entry_hash;
             return;
         }
-        let room = body.len().next_multiple_of(ROOM_STEP);
-        let mut kept = Vec::with_capacity(room);
-        kept.extend_from_slice(body);
-        kept.resize(room, 0);
-        self.states.insert(hash, Hot { kept: Kept::Encoded(kept.into()), element });
+        let capacity = body.len().next_multiple_of(CAPACITY_STEP);
+        let mut buffer = Vec::with_capacity(capacity);
+        buffer.extend_from_slice(body);
+        buffer.resize(capacity, 0);
+        self.states.insert(hash, CacheEntry { stored: CachedState::Encoded(buffer.into()), entry_hash });
     }
 
     pub(super) fn remove(&mut self, key: &StoreKey) {
         self.states.remove(&self.hash(key));
     }
 
-    pub(super) fn get(&self, key: &StoreKey) -> Option<&Hot> {
+    pub(super) fn get(&self, key: &StoreKey) -> Option<&CacheEntry> {
         self.states.get(&self.hash(key))
     }
 
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a StoreKey>) {
         let hashes: SmallVec<[u128; 64]> = keys.map(|key| self.hash(key)).collect();
-        prefetch(hashes.iter().filter_map(|hash| match &self.states.peek(hash)?.kept {
-            Kept::Encoded(body) => Some(&**body),
-            Kept::Decoded(_) => None,
+        prefetch(hashes.iter().filter_map(|hash| match &self.states.peek(hash)?.stored {
+            CachedState::Encoded(body) => Some(&**body),
+            CachedState::Decoded(_) => None,
         }));
     }
 
@@ -161,7 +172,7 @@ impl HotStates {
     }
 }
 
-impl fmt::Debug for HotStates {
+impl fmt::Debug for KeyCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HotStates")
             .field("states", &self.states.len())
@@ -170,13 +181,13 @@ impl fmt::Debug for HotStates {
     }
 }
 
-struct Weight;
+struct EntryWeighter;
 
-impl Weighter<u128, Hot> for Weight {
-    fn weight(&self, _: &u128, hot: &Hot) -> u64 {
-        let bytes = match &hot.kept {
-            Kept::Encoded(body) => body.len(),
-            Kept::Decoded(state) => state.weight(),
+impl Weighter<u128, CacheEntry> for EntryWeighter {
+    fn weight(&self, _: &u128, entry: &CacheEntry) -> u64 {
+        let bytes = match &entry.stored {
+            CachedState::Encoded(body) => body.len(),
+            CachedState::Decoded(state) => state.weight(),
         };
         ENTRY_BYTES + bytes as u64
     }
@@ -184,9 +195,9 @@ impl Weighter<u128, Hot> for Weight {
 
 /// For what is a hash already.
 #[derive(Default)]
-struct LastBytes([u8; 8]);
+struct PassThroughHasher([u8; 8]);
 
-impl Hasher for LastBytes {
+impl Hasher for PassThroughHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = bytes.last_chunk().copied().unwrap_or_default();
     }
@@ -199,17 +210,17 @@ impl Hasher for LastBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::encode_between;
+    use crate::format::encode_padded;
     use crate::key::BucketId;
-    use crate::version::{Actor, Causal, Content, Dot};
+    use crate::version::{Actor, Content, Dot, DotSet};
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
     /// Keeps a state with a value of this size, which is returned.
-    fn keep(hot: &mut HotStates, key: &StoreKey, bytes: usize) -> KeyState {
+    fn insert_state(cache: &mut KeyCache, key: &StoreKey, bytes: usize) -> KeyState {
         let mut state = KeyState::default();
-        state.put(&Causal::EMPTY, Dot::new(Actor(1), 1), Content::Value(vec![7; bytes].into()), 0);
-        hot.insert(key, &state, &encode_between(0, &state, 0), Element(bytes as u128));
+        state.put(&DotSet::EMPTY, Dot::new(Actor(1), 1), Content::Value(vec![7; bytes].into()), 0);
+        cache.insert(key, &state, &encode_padded(0, &state, 0), Element(bytes as u128));
         state
     }
 
@@ -218,62 +229,62 @@ mod tests {
     }
 
     /// Offers more states of this size than fit into a MiB, and returns the KiB that are taken then.
-    fn fill(hot: &mut HotStates, bytes: usize) -> u64 {
+    fn fill(cache: &mut KeyCache, bytes: usize) -> u64 {
         for position in 0..(2 << 20) / bytes {
-            keep(hot, &key(position as u128), bytes);
+            insert_state(cache, &key(position as u128), bytes);
         }
-        hot.bytes() >> 10
+        cache.bytes() >> 10
     }
 
     #[test]
-    fn large_values_are_shared_and_take_the_place_of_small_ones_and_back() {
-        let mut hot = HotStates::new(1 << 20, 1);
+    fn large_values_are_shared_and_interchange_with_small_ones() {
+        let mut cache = KeyCache::new(1 << 20, 1);
         let value = |state: &KeyState| state.siblings()[0].content.value_at(0).unwrap().as_ptr();
         for bytes in [100, 90, SHARED_BYTES_MIN, 10 * SHARED_BYTES_MIN, SHARED_BYTES_MIN - 100, 100] {
-            let state = keep(&mut hot, &key(1), bytes);
-            let kept = hot.get(&key(1)).unwrap();
-            assert_eq!((&kept.state(), kept.element), (&state, Element(bytes as u128)));
-            assert_eq!(value(&kept.state()) == value(&state), bytes >= SHARED_BYTES_MIN);
-            assert!((bytes..bytes + 512).contains(&usize::try_from(hot.bytes()).unwrap()));
+            let state = insert_state(&mut cache, &key(1), bytes);
+            let entry = cache.get(&key(1)).unwrap();
+            assert_eq!((&entry.state(), entry.entry_hash), (&state, Element(bytes as u128)));
+            assert_eq!(value(&entry.state()) == value(&state), bytes >= SHARED_BYTES_MIN);
+            assert!((bytes..bytes + 512).contains(&usize::try_from(cache.bytes()).unwrap()));
         }
     }
 
     #[test]
-    fn a_state_that_is_too_large_to_be_kept_takes_the_one_before_along() {
+    fn oversized_state_evicts_the_previous_one() {
         for capacity in [0, 1 << 20] {
-            let mut hot = HotStates::new(capacity, 1);
-            keep(&mut hot, &key(1), 100);
-            keep(&mut hot, &key(1), 1 << 20);
-            assert!(hot.get(&key(1)).is_none());
+            let mut cache = KeyCache::new(capacity, 1);
+            insert_state(&mut cache, &key(1), 100);
+            insert_state(&mut cache, &key(1), 1 << 20);
+            assert!(cache.get(&key(1)).is_none());
         }
     }
 
     #[test]
-    fn a_cache_of_large_states_shrinks_to_an_eighth_and_grows_to_what_it_was() {
-        let mut hot = HotStates::new(1 << 20, 1);
-        let full = fill(&mut hot, 8 << 10);
-        assert!(hot.shrink_by(512 << 10));
-        assert!((490..=512).contains(&fill(&mut hot, 8 << 10)));
-        assert!(hot.shrink_by(u64::MAX) && !hot.shrink_by(u64::MAX));
-        assert!((112..=128).contains(&fill(&mut hot, 8 << 10)));
-        hot.grow_by(u64::MAX);
-        assert_eq!(fill(&mut hot, 8 << 10), full);
+    fn cache_of_large_states_shrinks_to_an_eighth_and_grows_back() {
+        let mut cache = KeyCache::new(1 << 20, 1);
+        let full = fill(&mut cache, 8 << 10);
+        assert!(cache.shrink_by(512 << 10));
+        assert!((490..=512).contains(&fill(&mut cache, 8 << 10)));
+        assert!(cache.shrink_by(u64::MAX) && !cache.shrink_by(u64::MAX));
+        assert!((112..=128).contains(&fill(&mut cache, 8 << 10)));
+        cache.grow_by(u64::MAX);
+        assert_eq!(fill(&mut cache, 8 << 10), full);
     }
 
     #[test]
-    fn a_cache_that_was_resized_for_hours_keeps_what_a_new_one_would() {
+    fn repeated_resizing_does_not_change_the_hit_rate() {
         let hits = |resizes| {
-            let (mut hot, mut rng) = (HotStates::new(1 << 20, 1), StdRng::seed_from_u64(1));
+            let (mut cache, mut rng) = (KeyCache::new(1 << 20, 1), StdRng::seed_from_u64(1));
             for bytes in 1..resizes {
-                hot.resize((1 << 20) - bytes);
-                hot.grow_by(u64::MAX);
+                cache.resize((1 << 20) - bytes);
+                cache.grow_by(u64::MAX);
             }
             // The lower a position, the more often it is asked for.
             let keys = (0..20_000).map(|_| key((rng.random::<u16>() >> rng.random_range(2..16)).into()));
             keys.filter(|key| {
-                let is_hit = hot.get(key).is_some();
+                let is_hit = cache.get(key).is_some();
                 if !is_hit {
-                    keep(&mut hot, key, 8 << 10);
+                    insert_state(&mut cache, key, 8 << 10);
                 }
                 is_hit
             })
@@ -283,10 +294,10 @@ mod tests {
     }
 
     #[test]
-    fn small_states_are_not_given_up() {
-        let mut hot = HotStates::new(1 << 20, 1);
-        let full = fill(&mut hot, 200);
-        assert!(!hot.shrink_by(512 << 10));
-        assert_eq!(hot.bytes() >> 10, full);
+    fn cache_of_small_states_does_not_shrink() {
+        let mut cache = KeyCache::new(1 << 20, 1);
+        let full = fill(&mut cache, 200);
+        assert!(!cache.shrink_by(512 << 10));
+        assert_eq!(cache.bytes() >> 10, full);
     }
 }

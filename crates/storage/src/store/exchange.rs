@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! initiator                                    responder
-//!   Outset, its clock                      ─►    Outset, its clock
+//!   ExchangeSnapshot, its clock                      ─►    ExchangeSnapshot, its clock
 //!   (the trees are compared: each learns where it holds what the other does not hold alike)
 //!   offer(its positions): every key there  ─►    accept(key, state), for each
 //!   accept(key, state), gone(key)          ◄─    answer(): what became of those that are not held alike now
@@ -28,62 +28,62 @@
 //!
 //! A record found damaged meanwhile is not one that was overwritten: it ends the exchange.
 
-use super::rule::Rule;
+use super::rule::SafetyRule;
 use super::scan::PAGE_BYTES_MAX;
-use super::{Merged, StatePage, Store, WriteError};
+use super::{StatePage, Store, StoreMergeResult, WriteError};
 use crate::engine::{Commit, ReadError};
 use crate::key::StoreKey;
-use crate::version::{Causal, KeyState};
+use crate::version::{DotSet, KeyState};
 use chinwag_merkle::{Cut, Snapshot, Sum, TreeId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A replica as it stands when an exchange begins.
 #[derive(Debug)]
-pub struct Outset {
-    id: TreeId,
+pub struct ExchangeSnapshot {
+    group: TreeId,
     /// What it has seen: what the other side is told.
-    pub clock: Causal,
+    pub clock: DotSet,
     /// What of that does not count at the cut: the other side is told that too.
-    pub young: Causal,
+    pub recent_dots: DotSet,
     /// What it holds, as of the cut.
     pub tree: Snapshot,
-    losses: u64,
+    loss_count: u64,
 }
 
 /// One side of a swap.
 #[derive(Debug)]
-pub struct Swap {
-    id: TreeId,
-    losses: u64,
+pub struct StateExchange {
+    group: TreeId,
+    loss_count: u64,
     /// What the other side had seen when the exchange began.
-    theirs: Causal,
+    peer_clock: DotSet,
     /// What of that did not count in the comparison.
-    young: Causal,
+    recent_dots: DotSet,
     /// Keys that it sent: what is to be said of them is in the answer.
-    accepted: BTreeSet<StoreKey>,
+    received: BTreeSet<StoreKey>,
     /// Those of them that are not held here as it sent them, and it has not been told.
-    unlike: BTreeSet<StoreKey>,
+    differing: BTreeSet<StoreKey>,
 }
 
 /// What a side answers to an offer.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct OfferResponse {
     /// What is held here of keys that were offered, and not alike.
     pub states: Vec<(StoreKey, Arc<KeyState>)>,
     /// Keys that were offered and of which nothing is left here.
-    pub gone: Vec<StoreKey>,
+    pub absent: Vec<StoreKey>,
 }
 
 /// Keys of offers that are remembered so as not to be offered in turn.
-const ACCEPTED_MAX: usize = 1 << 15;
+const RECEIVED_KEYS_MAX: usize = 1 << 15;
 
 /// Why an exchange must end. Nothing was taken in wrongly; what was swapped before stays.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SwapError {
+pub enum StateExchangeError {
     /// A record of the tree was found damaged since the exchange began. The next exchange begins with what is left.
     #[error("a record was found damaged meanwhile")]
-    Lost,
+    RecordLost,
     /// See [`ReadError`].
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -96,83 +96,90 @@ impl Store {
     /// This replica's side of a tree as it stood at a cut; `None` if there is no such tree, if it is not
     /// [mended](Self::mend) yet, or if the cut is too long ago.
     #[must_use]
-    pub fn outset(&self, id: TreeId, cut: Cut) -> Option<Outset> {
-        let replica = self.lock();
-        if !replica.contents.is_sure(id) {
+    pub fn exchange_snapshot(&self, group: TreeId, cutoff: Cut) -> Option<ExchangeSnapshot> {
+        let inner = self.lock();
+        if !inner.forest.is_clean(group) {
             return None;
         }
-        let tree = replica.contents.tree(id, |tree| tree.at(cut))??;
-        let (clock, young) = (replica.clock(id).clone(), replica.young_at(id, cut));
-        Some(Outset { id, clock, young, tree, losses: replica.losses(id) })
+        let tree = inner.forest.with_tree(group, |tree| tree.at(cutoff))??;
+        let (clock, recent_dots) = (inner.clock(group).clone(), inner.recent_dots_at(group, cutoff));
+        Some(ExchangeSnapshot { group, clock, recent_dots, tree, loss_count: inner.loss_count(group) })
     }
 
     /// The sum of all that a tree held at a cut, and what this replica had seen of it; `None` as for
-    /// [`outset`](Self::outset).
+    /// [`snapshot`](Self::exchange_snapshot).
     #[must_use]
-    pub fn root(&self, id: TreeId, cut: Cut) -> Option<(Sum, Causal)> {
-        let replica = self.lock();
-        if !replica.contents.is_sure(id) {
+    pub fn root(&self, group: TreeId, cutoff: Cut) -> Option<(Sum, DotSet)> {
+        let inner = self.lock();
+        if !inner.forest.is_clean(group) {
             return None;
         }
-        let sum = replica.contents.tree(id, |tree| tree.total_at(cut))??;
-        let mut clock = replica.clock(id).clone();
-        clock.subtract(&replica.young_at(id, cut));
-        Some((sum, clock))
+        let digest = inner.forest.with_tree(group, |tree| tree.total_at(cutoff))??;
+        let mut clock = inner.clock(group).clone();
+        clock.subtract(&inner.recent_dots_at(group, cutoff));
+        Some((digest, clock))
     }
 
     /// Tells the time, in milliseconds of wall time since 1970: to be called at the start and every few seconds. From the
     /// first call on it is remembered for 20 s what keys were before they were written.
-    pub fn settle(&self, now: u64) {
-        self.lock().settle(now);
+    pub fn advance_time(&self, now_ms: u64) {
+        self.lock().advance_time(now_ms);
     }
 }
 
-impl Swap {
-    /// The side that began at `outset`, with one that had seen `theirs`, of which `young` did not count at the cut.
+impl StateExchange {
+    /// The side that began at `snapshot`, with one that had seen `peer_clock`, of which `recent_dots` did not count at the cut.
     #[must_use]
-    pub const fn new(outset: &Outset, theirs: Causal, young: Causal) -> Self {
-        let Outset { id, losses, .. } = *outset;
-        Self { id, losses, theirs, young, accepted: BTreeSet::new(), unlike: BTreeSet::new() }
+    pub const fn new(snapshot: &ExchangeSnapshot, peer_clock: DotSet, recent_dots: DotSet) -> Self {
+        let ExchangeSnapshot { group, loss_count, .. } = *snapshot;
+        Self {
+            group,
+            loss_count,
+            peer_clock,
+            recent_dots,
+            received: BTreeSet::new(),
+            differing: BTreeSet::new(),
+        }
     }
 
     /// Whether all that this side said so far was true. To be asked before anything is said that the store was read for.
     ///
     /// # Errors
-    /// [`SwapError::Lost`] if it was not.
-    pub fn check(&self, store: &Store) -> Result<(), SwapError> {
-        let losses = store.lock().losses(self.id);
-        if losses == self.losses { Ok(()) } else { Err(SwapError::Lost) }
+    /// [`StateExchangeError::RecordLost`] if it was not.
+    pub fn check(&self, store: &Store) -> Result<(), StateExchangeError> {
+        let loss_count = store.lock().loss_count(self.group);
+        if loss_count == self.loss_count { Ok(()) } else { Err(StateExchangeError::RecordLost) }
     }
 
     /// What this side holds at `positions`, which ascend, but for what the other side sent; the page after that which ended
     /// with `after`.
     ///
     /// # Errors
-    /// See [`SwapError`].
+    /// See [`StateExchangeError`].
     pub fn offer(
         &self,
         store: &Store,
         positions: &[u128],
         after: Option<&StoreKey>,
         limit: usize,
-    ) -> Result<StatePage, SwapError> {
-        let mut page = store.states_at(self.id, positions, after, limit)?;
+    ) -> Result<StatePage, StateExchangeError> {
+        let mut page = store.states_at(self.group, positions, after, limit)?;
         self.check(store)?;
-        page.states.retain(|(key, _)| !self.accepted.contains(key));
+        page.states.retain(|(key, _)| !self.received.contains(key));
         Ok(page)
     }
 
     /// What this side holds of the next of `keys`, but for what the other side sent.
     ///
     /// # Errors
-    /// See [`SwapError`].
+    /// See [`StateExchangeError`].
     pub fn offer_keys(
         &self,
         store: &Store,
         keys: &mut impl Iterator<Item = StoreKey>,
         limit: usize,
-    ) -> Result<StatePage, SwapError> {
-        let page = store.states_of_keys(&mut keys.filter(|key| !self.accepted.contains(key)), limit)?;
+    ) -> Result<StatePage, StateExchangeError> {
+        let page = store.states_of_keys(&mut keys.filter(|key| !self.received.contains(key)), limit)?;
         self.check(store)?;
         Ok(page)
     }
@@ -181,14 +188,14 @@ impl Swap {
     /// `after`.
     ///
     /// # Errors
-    /// See [`SwapError`].
+    /// See [`StateExchangeError`].
     pub fn offer_all(
         &self,
         store: &Store,
         after: Option<&StoreKey>,
         limit: usize,
-    ) -> Result<StatePage, SwapError> {
-        let page = store.states_of(self.id, after, limit)?;
+    ) -> Result<StatePage, StateExchangeError> {
+        let page = store.states_of(self.group, after, limit)?;
         self.check(store)?;
         Ok(page)
     }
@@ -196,14 +203,19 @@ impl Swap {
     /// Takes in what the other side holds of a key.
     ///
     /// # Errors
-    /// See [`SwapError`].
-    pub fn accept(&mut self, store: &Store, key: StoreKey, state: &KeyState) -> Result<Merged, SwapError> {
+    /// See [`StateExchangeError`].
+    pub fn merge_state(
+        &mut self,
+        store: &Store,
+        key: StoreKey,
+        state: &KeyState,
+    ) -> Result<StoreMergeResult, StateExchangeError> {
         let merged = self.merge(store, &key, state)?;
         if merged.state != *state {
-            self.unlike.insert(key.clone());
+            self.differing.insert(key.clone());
         }
-        if self.accepted.len() < ACCEPTED_MAX {
-            self.accepted.insert(key);
+        if self.received.len() < RECEIVED_KEYS_MAX {
+            self.received.insert(key);
         }
         Ok(merged)
     }
@@ -211,55 +223,68 @@ impl Swap {
     /// Takes in that the other side holds nothing of a key that it was offered.
     ///
     /// # Errors
-    /// See [`SwapError`].
-    pub fn gone(&self, store: &Store, key: &StoreKey) -> Result<Merged, SwapError> {
+    /// See [`StateExchangeError`].
+    pub fn merge_absent(
+        &self,
+        store: &Store,
+        key: &StoreKey,
+    ) -> Result<StoreMergeResult, StateExchangeError> {
         self.merge(store, key, &KeyState::default())
     }
 
     /// What the other side is to know of keys that it sent, up to `limit` of them or 4 MiB; `None` once it knows all.
     ///
     /// # Errors
-    /// See [`SwapError`].
-    pub fn answer(&mut self, store: &Store, limit: usize) -> Result<Option<Answer>, SwapError> {
-        let (mut answer, mut bytes) = (Answer::default(), 0);
-        while answer.states.len() + answer.gone.len() < limit.max(1)
+    /// See [`StateExchangeError`].
+    pub fn next_response(
+        &mut self,
+        store: &Store,
+        limit: usize,
+    ) -> Result<Option<OfferResponse>, StateExchangeError> {
+        let (mut response, mut bytes) = (OfferResponse::default(), 0);
+        while response.states.len() + response.absent.len() < limit.max(1)
             && bytes < PAGE_BYTES_MAX
-            && let Some(key) = self.unlike.pop_first()
+            && let Some(key) = self.differing.pop_first()
         {
             match store.get(&key)? {
                 Some(state) => {
                     bytes += state.weight();
-                    answer.states.push((key, state));
+                    response.states.push((key, state));
                 }
-                None => answer.gone.push(key),
+                None => response.absent.push(key),
             }
         }
         self.check(store)?;
-        Ok(Some(answer).filter(|answer| !answer.states.is_empty() || !answer.gone.is_empty()))
+        Ok(Some(response).filter(|response| !response.states.is_empty() || !response.absent.is_empty()))
     }
 
     /// Ends the exchange; if it was whole, this replica from now on vouches for what the other had
     /// seen by the cut. The commit resolves when all it took in is durable.
     ///
     /// # Errors
-    /// See [`SwapError`].
-    pub fn conclude(self, store: &Store, is_whole: bool) -> Result<Commit, SwapError> {
+    /// See [`StateExchangeError`].
+    pub fn finish(self, store: &Store, is_complete: bool) -> Result<Commit, StateExchangeError> {
         store.admit_from_reserve().map_err(WriteError::from)?;
-        let mut replica = store.lock();
-        if is_whole && replica.losses(self.id) != self.losses {
-            return Err(SwapError::Lost);
+        let mut inner = store.lock();
+        if is_complete && inner.loss_count(self.group) != self.loss_count {
+            return Err(StateExchangeError::RecordLost);
         }
-        let mut vouched = if is_whole { self.theirs } else { Causal::EMPTY };
-        vouched.subtract(&self.young);
-        Ok(replica.merge_clock(self.id, &vouched))
+        let mut proven_dots = if is_complete { self.peer_clock } else { DotSet::EMPTY };
+        proven_dots.subtract(&self.recent_dots);
+        Ok(inner.merge_clock(self.group, &proven_dots))
     }
 
-    fn merge(&self, store: &Store, key: &StoreKey, state: &KeyState) -> Result<Merged, SwapError> {
+    fn merge(
+        &self,
+        store: &Store,
+        key: &StoreKey,
+        state: &KeyState,
+    ) -> Result<StoreMergeResult, StateExchangeError> {
         store.engine.admit().map_err(WriteError::from)?;
-        let mut replica = store.lock();
-        if !replica.obeys(Rule::HolderLearns) {
-            return Ok(replica.merge(key, state, &Causal::EMPTY)?);
+        let mut inner = store.lock();
+        if !inner.obeys(SafetyRule::DropSupersededByPeer) {
+            return Ok(inner.merge(key, state, &DotSet::EMPTY)?);
         }
-        Ok(replica.merge(key, state, &self.theirs)?)
+        Ok(inner.merge(key, state, &self.peer_clock)?)
     }
 }

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::scan::{Records, read_state};
+use super::scan::{RecordCursor, read_state};
 use super::{Store, WriteError};
-use crate::engine::{Batch, ReadError, Table};
+use crate::engine::{ColumnFamily, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
 use crate::version::{Content, KeyState};
@@ -37,7 +37,7 @@ impl ExpirySchedule {
 
 fn expiry_times_ms(state: Option<&KeyState>) -> impl Iterator<Item = u64> {
     state.into_iter().flat_map(KeyState::siblings).filter_map(|sibling| match sibling.content {
-        Content::Expiring { expires_at, .. } => Some(expires_at),
+        Content::Expiring { expires_at_ms, .. } => Some(expires_at_ms),
         Content::Value(_) | Content::Tombstone => None,
     })
 }
@@ -49,14 +49,15 @@ impl Store {
     /// # Errors
     /// See [`ReadError`]. The next call continues at the same key.
     pub fn schedule_stored_expiries(&self, bucket: BucketId) -> Result<bool, ReadError> {
-        let replica = &mut *self.lock();
-        if replica.journals.head(bucket).is_none() {
+        let inner = &mut *self.lock();
+        if inner.change_logs.head(bucket).is_none() {
             return Ok(false);
         }
-        let schedule = &mut replica.expiries;
+        let schedule = &mut inner.expiries;
         let start = || Some(format::position_bound(bucket, 0));
         let Some(from) = schedule.scans.entry(bucket).or_insert_with(start).clone() else { return Ok(false) };
-        let mut records = Records::new(Table::Keys, from, format::after_position(bucket, u128::MAX));
+        let mut records =
+            RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, u128::MAX));
         for _ in 0..RECORDS_PER_CALL {
             let Some((raw_key, record)) = records.next(&*self.engine)? else {
                 schedule.scans.insert(bucket, None);
@@ -77,8 +78,8 @@ impl Store {
     /// # Errors
     /// See [`WriteError`]. The expiries stay scheduled.
     pub fn record_expiries(&self, time_ms: u64) -> Result<bool, WriteError> {
-        let replica = &mut *self.lock();
-        let pending = &mut replica.expiries.pending;
+        let inner = &mut *self.lock();
+        let pending = &mut inner.expiries.pending;
         let due =
             pending.iter().take(RECORDS_PER_CALL).take_while(|(expiry_ms, _)| *expiry_ms <= time_ms).count();
         if due == 0 {
@@ -87,7 +88,7 @@ impl Store {
         self.engine.admit()?;
         let expired: Vec<_> = std::iter::from_fn(|| pending.pop_first()).take(due).collect();
         let keys = expired.iter().map(|(_, key)| (key.bucket, &key.key[..]));
-        drop(replica.journals.commit(Batch::default(), keys));
+        drop(inner.change_logs.commit(WriteBatch::default(), keys));
         Ok(due == RECORDS_PER_CALL)
     }
 }

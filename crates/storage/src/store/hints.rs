@@ -1,11 +1,11 @@
 //! Owns hints: key states parked for absent primaries, until they are delivered. Refuses to know who the primaries are;
 //! a target is a number the caller chose.
 
-use super::replica::{Found, Replica};
-use super::scan::{PageInMaking, Records};
+use super::replica::{RecordLookup, StoreState};
+use super::scan::{RecordCursor, StatePageBuilder};
 use super::{StatePage, Store, WriteError};
-use crate::engine::{Batch, Commit, ReadError, Table};
-use crate::format::{self, BadRecord, HintBody};
+use crate::engine::{ColumnFamily, Commit, ReadError, WriteBatch};
+use crate::format::{self, HintBody, RecordError};
 use crate::key::StoreKey;
 use crate::version::KeyState;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// What waits for one absent primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Backlog {
+pub struct HintBacklog {
     /// For whom.
     pub target: u64,
     /// How many keys wait.
@@ -22,12 +22,12 @@ pub struct Backlog {
     /// Their bytes on disk, which the quota counts.
     pub bytes: u64,
     /// When the oldest was parked, in milliseconds of wall time as it was handed in.
-    pub oldest: u64,
+    pub oldest_ms: u64,
 }
 
 /// A parked hint.
 #[derive(Debug)]
-pub struct Parked {
+pub struct StoredHint {
     /// Everything parked for the target under this key now.
     pub state: Arc<KeyState>,
     /// Resolves when it is durable. Only then may the hint count towards a write's quorum.
@@ -36,7 +36,7 @@ pub struct Parked {
 
 /// Why a hint was not parked. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ParkError {
+pub enum StoreHintError {
     /// The target's hints are at their quota. Another fallback may have room; anti-entropy delivers what none takes.
     #[error("hints for {target:016x} hold {bytes} bytes and may hold {quota}")]
     Quota {
@@ -53,24 +53,30 @@ pub enum ParkError {
 }
 
 impl Store {
-    /// Parks a key's state for an absent primary, merged with what is already parked for it under the key. `now` is
+    /// Parks a key's state for an absent primary, merged with what is already parked for it under the key. `now_ms` is
     /// wall time in milliseconds.
     ///
     /// # Errors
-    /// See [`ParkError`].
-    pub fn park(&self, target: u64, key: &StoreKey, state: &KeyState, now: u64) -> Result<Parked, ParkError> {
+    /// See [`StoreHintError`].
+    pub fn store_hint(
+        &self,
+        target: u64,
+        key: &StoreKey,
+        state: &KeyState,
+        now_ms: u64,
+    ) -> Result<StoredHint, StoreHintError> {
         self.engine.admit().map_err(WriteError::from)?;
-        self.lock().park(target, key, state, now)
+        self.lock().store_hint(target, key, state, now_ms)
     }
 
     /// What is parked for a target under a key: what a fallback answers in the absent primary's stead.
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn hinted(&self, target: u64, key: &StoreKey) -> Result<Option<Arc<KeyState>>, ReadError> {
-        match self.lock().read::<HintBody>(Table::Hints, &format::hint_key(target, key))? {
-            Found::Record { body: hint, .. } => Ok(Some(Arc::new(hint.state))),
-            Found::Nothing | Found::Bad => Ok(None),
+    pub fn get_hint(&self, target: u64, key: &StoreKey) -> Result<Option<Arc<KeyState>>, ReadError> {
+        match self.lock().read::<HintBody>(ColumnFamily::Hints, &format::hint_key(target, key))? {
+            RecordLookup::Record { body: hint, .. } => Ok(Some(Arc::new(hint.state))),
+            RecordLookup::Missing | RecordLookup::Corrupt => Ok(None),
         }
     }
 
@@ -80,14 +86,15 @@ impl Store {
     /// See [`ReadError`].
     pub fn hints(&self, target: u64, after: Option<&StoreKey>, limit: usize) -> Result<StatePage, ReadError> {
         let from = after.map_or_else(
-            || format::hints_of(target),
+            || format::hint_prefix(target),
             |key| format::successor(&format::hint_key(target, key)),
         );
-        let to = target.checked_add(1).map(format::hints_of);
-        let read =
-            |place: &Bytes, record: &Bytes| read_hint(place, record).map(|(_, key, hint)| (key, hint.state));
-        let mut page = PageInMaking::new(limit);
-        page.fill(&mut self.lock(), Table::Hints, from, to, read)?;
+        let to = target.checked_add(1).map(format::hint_prefix);
+        let read = |raw_key: &Bytes, record: &Bytes| {
+            read_hint(raw_key, record).map(|(_, key, hint)| (key, hint.state))
+        };
+        let mut page = StatePageBuilder::new(limit);
+        page.fill(&mut self.lock(), ColumnFamily::Hints, from, to, read)?;
         Ok(page.finish())
     }
 
@@ -96,118 +103,129 @@ impl Store {
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn unpark(
+    pub fn delete_hint(
         &self,
         target: u64,
         key: &StoreKey,
         delivered: &KeyState,
     ) -> Result<Option<Commit>, WriteError> {
         self.admit_from_reserve()?;
-        self.lock().unpark(target, key, delivered)
+        self.lock().delete_hint(target, key, delivered)
     }
 
     /// What waits for whom, in order of target.
     #[must_use]
-    pub fn backlogs(&self) -> Vec<Backlog> {
+    pub fn backlogs(&self) -> Vec<HintBacklog> {
         self.lock().backlogs.all()
     }
 
     /// The most bytes that ever waited for one target since the store was opened, and the most that may.
     #[must_use]
     pub fn hint_bytes(&self) -> (u64, u64) {
-        let replica = self.lock();
-        (replica.backlogs.most, replica.backlogs.quota)
+        let inner = self.lock();
+        (inner.backlogs.peak_bytes, inner.backlogs.quota)
     }
 }
 
-impl Replica {
-    fn park(&mut self, target: u64, key: &StoreKey, state: &KeyState, now: u64) -> Result<Parked, ParkError> {
-        let place = format::hint_key(target, key);
-        let found = self.read::<HintBody>(Table::Hints, &place).map_err(WriteError::from)?;
+impl StoreState {
+    fn store_hint(
+        &mut self,
+        target: u64,
+        key: &StoreKey,
+        state: &KeyState,
+        now_ms: u64,
+    ) -> Result<StoredHint, StoreHintError> {
+        let raw_key = format::hint_key(target, key);
+        let found = self.read::<HintBody>(ColumnFamily::Hints, &raw_key).map_err(WriteError::from)?;
         let (old, old_size) = match found {
-            Found::Record { body, record } => (Some(body), size(&place, &record)),
-            Found::Nothing | Found::Bad => (None, 0),
+            RecordLookup::Record { body, record } => (Some(body), size(&raw_key, &record)),
+            RecordLookup::Missing | RecordLookup::Corrupt => (None, 0),
         };
-        let old_parked_at = old.as_ref().map(|hint| hint.parked_at);
-        let mut hint = old.unwrap_or_else(|| HintBody { parked_at: now, state: KeyState::default() });
+        let old_stored_at_ms = old.as_ref().map(|hint| hint.stored_at_ms);
+        let mut hint = old.unwrap_or_else(|| HintBody { stored_at_ms: now_ms, state: KeyState::default() });
         let before = hint.state.clone();
-        hint.state.take_answer(state, self.last_stamp());
+        hint.state.merge_response(state, self.max_plausible_timestamp());
         if hint.state == before {
-            return Ok(Parked { state: Arc::new(hint.state), commit: self.engine.commit(Batch::default()) });
+            return Ok(StoredHint {
+                state: Arc::new(hint.state),
+                commit: self.engine.commit(WriteBatch::default()),
+            });
         }
-        let record = format::seal(Table::Hints, &place, &hint);
-        let new_size = size(&place, &record);
-        self.backlogs.admit(target, old_size, new_size)?;
+        let record = format::encode_record(ColumnFamily::Hints, &raw_key, &hint);
+        let new_size = size(&raw_key, &record);
+        self.backlogs.check_quota(target, old_size, new_size)?;
 
-        self.renew_actor_if_forgetful(self.tree_of(key), state.context());
-        let mut batch = Batch::default();
-        batch.put(Table::Hints, place.clone(), record);
-        self.bad.remove(&(Table::Hints, place));
-        if let Some(parked_at) = old_parked_at {
-            self.backlogs.remove(target, old_size, parked_at);
+        self.renew_actor_if_behind(self.group_of(key), state.context());
+        let mut batch = WriteBatch::default();
+        batch.put(ColumnFamily::Hints, raw_key.clone(), record);
+        self.known_corrupt.remove(&(ColumnFamily::Hints, raw_key));
+        if let Some(stored_at_ms) = old_stored_at_ms {
+            self.backlogs.remove(target, old_size, stored_at_ms);
         }
-        self.backlogs.add(target, new_size, hint.parked_at);
-        Ok(Parked { state: Arc::new(hint.state), commit: self.engine.commit(batch) })
+        self.backlogs.add(target, new_size, hint.stored_at_ms);
+        Ok(StoredHint { state: Arc::new(hint.state), commit: self.engine.commit(batch) })
     }
 
     /// Counts anew what waits for a target, after one of its hints was found damaged.
     pub(super) fn recount_hints(&mut self, target: u64) {
-        self.backlogs.forget(target);
-        let to = target.checked_add(1).map(format::hints_of);
-        let mut records = Records::new(Table::Hints, format::hints_of(target), to);
-        while let Ok(Some((place, record))) = records.next(&*self.engine) {
+        self.backlogs.clear_target(target);
+        let to = target.checked_add(1).map(format::hint_prefix);
+        let mut records = RecordCursor::new(ColumnFamily::Hints, format::hint_prefix(target), to);
+        while let Ok(Some((raw_key, record))) = records.next(&*self.engine) {
             // Another bad one is reported when it is read for itself.
-            if let Err(bad) = self.backlogs.recover(&place, &record) {
-                tracing::debug!(%bad, "a damaged hint is not counted");
+            if let Err(error) = self.backlogs.recover(&raw_key, &record) {
+                tracing::debug!(bad = %error, "a damaged hint is not counted");
             }
         }
     }
 
-    fn unpark(
+    fn delete_hint(
         &mut self,
         target: u64,
         key: &StoreKey,
         delivered: &KeyState,
     ) -> Result<Option<Commit>, WriteError> {
-        let place = format::hint_key(target, key);
-        let Found::Record { body: hint, record } = self.read::<HintBody>(Table::Hints, &place)? else {
+        let raw_key = format::hint_key(target, key);
+        let RecordLookup::Record { body: hint, record } =
+            self.read::<HintBody>(ColumnFamily::Hints, &raw_key)?
+        else {
             return Ok(None);
         };
         if hint.state != *delivered {
             return Ok(None);
         }
-        self.backlogs.remove(target, size(&place, &record), hint.parked_at);
-        let mut batch = Batch::default();
-        batch.remove(Table::Hints, place);
+        self.backlogs.remove(target, size(&raw_key, &record), hint.stored_at_ms);
+        let mut batch = WriteBatch::default();
+        batch.remove(ColumnFamily::Hints, raw_key);
         Ok(Some(self.engine.commit(batch)))
     }
 }
 
 /// The totals of what is parked, by target.
 #[derive(Debug)]
-pub(super) struct Backlogs {
+pub(super) struct HintBacklogs {
     quota: u64,
     /// The most that ever waited for one target.
-    most: u64,
-    targets: BTreeMap<u64, Tally>,
+    peak_bytes: u64,
+    targets: BTreeMap<u64, BacklogTotals>,
 }
 
 #[derive(Debug, Default)]
-struct Tally {
+struct BacklogTotals {
     bytes: u64,
     /// How many hints were parked at each time.
-    parked: BTreeMap<u64, u64>,
+    hints_by_time: BTreeMap<u64, u64>,
 }
 
-impl Backlogs {
+impl HintBacklogs {
     pub(super) const fn new(quota: u64) -> Self {
-        Self { quota, most: 0, targets: BTreeMap::new() }
+        Self { quota, peak_bytes: 0, targets: BTreeMap::new() }
     }
 
     /// Accounts for a hint found on disk.
-    pub(super) fn recover(&mut self, place: &Bytes, record: &Bytes) -> Result<(), BadRecord> {
-        let (target, _, hint) = read_hint(place, record)?;
-        self.add(target, size(place, record), hint.parked_at);
+    pub(super) fn recover(&mut self, raw_key: &Bytes, record: &Bytes) -> Result<(), RecordError> {
+        let (target, _, hint) = read_hint(raw_key, record)?;
+        self.add(target, size(raw_key, record), hint.stored_at_ms);
         Ok(())
     }
 
@@ -217,55 +235,60 @@ impl Backlogs {
     }
 
     /// Forgets a target's totals, to be recovered anew.
-    fn forget(&mut self, target: u64) {
+    fn clear_target(&mut self, target: u64) {
         self.targets.remove(&target);
     }
 
     /// Whether a hint may grow from one size to another. One that shrinks always may.
-    fn admit(&self, target: u64, old_size: u64, new_size: u64) -> Result<(), ParkError> {
-        let bytes = self.targets.get(&target).map_or(0, |tally| tally.bytes);
+    fn check_quota(&self, target: u64, old_size: u64, new_size: u64) -> Result<(), StoreHintError> {
+        let bytes = self.targets.get(&target).map_or(0, |totals| totals.bytes);
         if new_size > old_size && bytes.saturating_sub(old_size).saturating_add(new_size) > self.quota {
-            return Err(ParkError::Quota { target, bytes, quota: self.quota });
+            return Err(StoreHintError::Quota { target, bytes, quota: self.quota });
         }
         Ok(())
     }
 
-    fn add(&mut self, target: u64, size: u64, parked_at: u64) {
-        let tally = self.targets.entry(target).or_default();
-        tally.bytes += size;
-        self.most = self.most.max(tally.bytes);
-        *tally.parked.entry(parked_at).or_default() += 1;
+    fn add(&mut self, target: u64, size: u64, stored_at_ms: u64) {
+        let totals = self.targets.entry(target).or_default();
+        totals.bytes += size;
+        self.peak_bytes = self.peak_bytes.max(totals.bytes);
+        *totals.hints_by_time.entry(stored_at_ms).or_default() += 1;
     }
 
-    fn remove(&mut self, target: u64, size: u64, parked_at: u64) {
-        let Some(tally) = self.targets.get_mut(&target) else { return };
-        tally.bytes = tally.bytes.saturating_sub(size);
-        if let Some(count) = tally.parked.get_mut(&parked_at) {
+    fn remove(&mut self, target: u64, size: u64, stored_at_ms: u64) {
+        let Some(totals) = self.targets.get_mut(&target) else { return };
+        totals.bytes = totals.bytes.saturating_sub(size);
+        if let Some(count) = totals.hints_by_time.get_mut(&stored_at_ms) {
             *count -= 1;
             if *count == 0 {
-                tally.parked.remove(&parked_at);
+                totals.hints_by_time.remove(&stored_at_ms);
             }
         }
-        if tally.parked.is_empty() {
+        if totals.hints_by_time.is_empty() {
             self.targets.remove(&target);
         }
     }
 
-    pub(super) fn all(&self) -> Vec<Backlog> {
-        let backlog = |(&target, tally): (&u64, &Tally)| {
-            let (&oldest, _) = tally.parked.first_key_value()?;
-            Some(Backlog { target, hints: tally.parked.values().sum(), bytes: tally.bytes, oldest })
+    pub(super) fn all(&self) -> Vec<HintBacklog> {
+        let backlog = |(&target, totals): (&u64, &BacklogTotals)| {
+            let (&oldest_ms, _) = totals.hints_by_time.first_key_value()?;
+            Some(HintBacklog {
+                target,
+                hints: totals.hints_by_time.values().sum(),
+                bytes: totals.bytes,
+                oldest_ms,
+            })
         };
         self.targets.iter().filter_map(backlog).collect()
     }
 }
 
-pub(super) fn read_hint(place: &Bytes, record: &Bytes) -> Result<(u64, StoreKey, HintBody), BadRecord> {
-    let hint = format::open(Table::Hints, place, record)?;
-    let (target, key) = format::parse_hint_key(place).ok_or(BadRecord::Truncated)?;
+pub(super) fn read_hint(raw_key: &Bytes, record: &Bytes) -> Result<(u64, StoreKey, HintBody), RecordError> {
+    let hint = format::decode_record(ColumnFamily::Hints, raw_key, record)?;
+    let (target, key) = format::parse_hint_key(raw_key).ok_or(RecordError::Truncated)?;
     Ok((target, key, hint))
 }
 
-fn size(place: &Bytes, record: &Bytes) -> u64 {
-    (place.len() + record.len()) as u64
+fn size(raw_key: &Bytes, record: &Bytes) -> u64 {
+    (raw_key.len() + record.len()) as u64
 }

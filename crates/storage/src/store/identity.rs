@@ -7,15 +7,15 @@
 //! copy from its original. An actor that gives no dot leaves no trace; one that does costs a run in the clocks,
 //! and on disk a record of its own that no other's writes touch.
 
-use crate::engine::{Batch, Table};
-use crate::format::{self, IDENTITY, IdentityBody, note_key};
-use crate::key::Layout;
+use crate::engine::{ColumnFamily, WriteBatch};
+use crate::format::{self, IDENTITY, IdentityBody, metadata_key};
+use crate::key::GroupLayout;
 use crate::version::Actor;
 use bytes::Bytes;
 
 /// Who a data directory is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct StoreIdentity {
     /// Drawn at random when the directory was created. A wiped directory is another one.
     pub directory: u64,
     /// Higher at every open than at any before, also after the directory was wiped, as long as
@@ -26,15 +26,15 @@ pub struct Identity {
 }
 
 /// Notes who the directory is now, and how its keys belong to trees.
-pub(super) fn put_identity(batch: &mut Batch, identity: &Identity, layout: &Layout) {
-    let Identity { directory, generation, actor: _ } = *identity;
-    let (partitions, n, own_n) = (layout.partitions(), layout.n(), layout.own_n().clone());
-    let body = IdentityBody { directory, generation, partitions, n, own_n };
-    batch.put(Table::Meta, IDENTITY, format::seal(Table::Meta, IDENTITY, &body));
+pub(super) fn put_identity(batch: &mut WriteBatch, identity: &StoreIdentity, layout: &GroupLayout) {
+    let StoreIdentity { directory, generation, actor: _ } = *identity;
+    let (partitions, n, bucket_n) = (layout.partitions(), layout.n(), layout.bucket_n().clone());
+    let body = IdentityBody { directory, generation, partitions, n, bucket_n };
+    batch.put(ColumnFamily::Meta, IDENTITY, format::encode_record(ColumnFamily::Meta, IDENTITY, &body));
 }
 
-pub(super) fn put_note(batch: &mut Batch, name: &str, note: &[u8]) {
-    let key = note_key(name);
-    let record = format::seal(Table::Meta, &key, &Bytes::copy_from_slice(note));
-    batch.put(Table::Meta, key, record);
+pub(super) fn put_metadata(batch: &mut WriteBatch, name: &str, value: &[u8]) {
+    let key = metadata_key(name);
+    let record = format::encode_record(ColumnFamily::Meta, &key, &Bytes::copy_from_slice(value));
+    batch.put(ColumnFamily::Meta, key, record);
 }

@@ -1,13 +1,13 @@
 //! Owns the index: the keys that have a value, in their own order and not that of the ring. It changes in the batch that changes
 //! the key, and holds no versions, so that a value which takes the place of another costs it nothing.
 
-use super::identity::put_note;
-use super::replica::Replica;
-use super::scan::{Records, read_state};
+use super::identity::put_metadata;
+use super::replica::StoreState;
+use super::scan::{RecordCursor, read_state};
 use super::{Store, StoreOpenError, WriteError};
-use crate::engine::{Batch, Commit, ReadError, Table};
+use crate::engine::{ColumnFamily, Commit, ReadError, WriteBatch};
 use crate::format::{self, IndexBody};
-use crate::key::{BucketId, Layout, RegisterKey, StoreKey};
+use crate::key::{BucketId, GroupLayout, RegisterKey, StoreKey};
 use crate::version::KeyState;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ pub struct IndexPage {
 }
 
 impl Store {
-    /// Looks at up to `limit` keys that begin with `prefix` and come after `after`, and leaves out those that have expired by `now`,
+    /// Looks at up to `limit` keys that begin with `prefix` and come after `after`, and leaves out those that have expired by `now_ms`,
     /// in milliseconds since 1970.
     ///
     /// # Errors
@@ -60,26 +60,28 @@ impl Store {
         prefix: &[u8],
         after: &[u8],
         limit: usize,
-        now: u64,
+        now_ms: u64,
     ) -> Result<IndexPage, ReadError> {
-        let (table, first) = (Table::Index, format::index_key(bucket, prefix));
+        let (family, first) = (ColumnFamily::Index, format::index_key(bucket, prefix));
         let (to, from) =
             (format::after_prefix(&first), first.max(format::successor(&format::index_key(bucket, after))));
         let (records, mut page) =
-            (self.engine.scan(table, &from, to.as_deref(), limit.saturating_add(1))?, IndexPage::default());
+            (self.engine.scan(family, &from, to.as_deref(), limit.saturating_add(1))?, IndexPage::default());
         if self.lock().index_rebuild.is_some() {
-            return Err(ReadError::Salvaging { table, reason: "the index is being rebuilt".to_owned() });
+            return Err(ReadError::Salvaging { family, reason: "the index is being rebuilt".to_owned() });
         }
-        for (place, record) in records.iter().take(limit) {
-            let IndexBody { partition, expires_at } = format::open(table, place, record).map_err(|bad| {
-                let mut replica = self.lock();
-                replica.count_bad(table, place, &bad);
-                replica.restart_index();
-                ReadError::Damaged { table, reason: bad.to_string() }
-            })?;
-            let key = place.slice(size_of::<BucketId>()..);
+        for (raw_key, record) in records.iter().take(limit) {
+            let IndexBody { partition, expires_at_ms: expires_at } =
+                format::decode_record(family, raw_key, record).map_err(|error| {
+                    let mut inner = self.lock();
+                    inner.count_corrupt(family, raw_key, &error);
+                    inner.restart_index();
+                    ReadError::Corrupt { family, reason: error.to_string() }
+                })?;
+            let key = raw_key.slice(size_of::<BucketId>()..);
             page.next = (records.len() > limit).then(|| key.clone());
-            page.keys.extend(expires_at.is_none_or(|it| now < it).then_some((key, partition)));
+            page.keys
+                .extend(expires_at.is_none_or(|expiry_ms| now_ms < expiry_ms).then_some((key, partition)));
         }
         Ok(page)
     }
@@ -89,27 +91,27 @@ impl Store {
     /// # Errors
     /// See [`WriteError`]. The next call repeats the step.
     pub fn rebuild_index(&self) -> Result<bool, WriteError> {
-        let mut replica = self.lock();
-        if replica.index_rebuild.is_some() {
+        let mut inner = self.lock();
+        if inner.index_rebuild.is_some() {
             self.engine.admit()?;
-            replica.step_index_rebuild()?;
+            inner.step_index_rebuild()?;
         }
-        Ok(replica.index_rebuild.is_some())
+        Ok(inner.index_rebuild.is_some())
     }
 }
 
-impl Replica {
+impl StoreState {
     /// Marks the index as incomplete, and starts its rebuild from the beginning.
     pub(super) fn restart_index(&mut self) {
         self.index_rebuild = Some(IndexRebuild { phase: RebuildPhase::Clear, from: Bytes::new() });
-        let mut batch = Batch::default();
-        put_note(&mut batch, STATUS, INCOMPLETE);
+        let mut batch = WriteBatch::default();
+        put_metadata(&mut batch, STATUS, INCOMPLETE);
         drop(self.engine.commit(batch));
     }
 
     /// Rebuilds the index unless it is complete. Blocks.
     pub(super) fn complete_index(&mut self) -> Result<(), StoreOpenError> {
-        if self.note(STATUS)?.as_deref() != Some(COMPLETE) {
+        if self.metadata(STATUS)?.as_deref() != Some(COMPLETE) {
             self.index_rebuild = Some(IndexRebuild { phase: RebuildPhase::Clear, from: Bytes::new() });
         }
         let mut steps = 0_usize;
@@ -117,7 +119,7 @@ impl Replica {
             self.step_index_rebuild()?;
             steps += 1;
             if steps.is_multiple_of(STEPS_PER_SYNC) {
-                self.engine.commit(Batch::default().synced()).wait()?;
+                self.engine.commit(WriteBatch::default().synced()).wait()?;
             }
             if steps.is_multiple_of(STEPS_PER_LOG_LINE) {
                 tracing::info!(records = steps * STEP_RECORDS, "rebuilding the index of keys");
@@ -128,35 +130,35 @@ impl Replica {
 
     fn step_index_rebuild(&mut self) -> Result<(), ReadError> {
         let Some(IndexRebuild { phase, from }) = self.index_rebuild.clone() else { return Ok(()) };
-        let (table, next_phase) = match phase {
-            RebuildPhase::Clear => (Table::Index, Some(RebuildPhase::Keys)),
-            RebuildPhase::Keys => (Table::Keys, Some(RebuildPhase::Registers)),
-            RebuildPhase::Registers => (Table::Registers, None),
+        let (family, next_phase) = match phase {
+            RebuildPhase::Clear => (ColumnFamily::Index, Some(RebuildPhase::Keys)),
+            RebuildPhase::Keys => (ColumnFamily::Keys, Some(RebuildPhase::Registers)),
+            RebuildPhase::Registers => (ColumnFamily::Registers, None),
         };
         let mut next = next_phase.map(|phase| IndexRebuild { phase, from: Bytes::new() });
-        let mut batch = Batch::default();
-        let mut records = Records::new(table, from, None);
+        let mut batch = WriteBatch::default();
+        let mut records = RecordCursor::new(family, from, None);
         let mut count = 0;
-        let _no_votes_meanwhile = self.votes.lock_records();
-        while let Some((place, record)) = records.next(&*self.engine)? {
+        let _no_votes_meanwhile = self.vote_damage.lock_records();
+        while let Some((raw_key, record)) = records.next(&*self.engine)? {
             if count == STEP_RECORDS {
-                next = Some(IndexRebuild { phase, from: place });
+                next = Some(IndexRebuild { phase, from: raw_key });
                 break;
             }
             count += 1;
             // A corrupt record is left out. It is reported when it is read for itself.
             match phase {
-                RebuildPhase::Clear => batch.remove(table, place),
+                RebuildPhase::Clear => batch.remove(family, raw_key),
                 RebuildPhase::Keys => {
-                    if let Ok((key, state)) = read_state(&place, &record) {
-                        set(&mut batch, key.bucket, &key.key, entry(self.contents.layout(), &key, &state));
+                    if let Ok((key, state)) = read_state(&raw_key, &record) {
+                        set(&mut batch, key.bucket, &key.key, entry(self.forest.layout(), &key, &state));
                     }
                 }
-                RebuildPhase::Registers => self.index_register(&mut batch, place, &record)?,
+                RebuildPhase::Registers => self.index_register(&mut batch, raw_key, &record)?,
             }
         }
         if next.is_none() {
-            put_note(&mut batch, STATUS, COMPLETE);
+            put_metadata(&mut batch, STATUS, COMPLETE);
         }
         self.index_rebuild = next;
         drop(self.engine.commit(batch));
@@ -164,17 +166,20 @@ impl Replica {
     }
 
     /// Adds a register's entry in the index, or in the table of registers without a value, to `batch`.
-    fn index_register(&self, batch: &mut Batch, place: Bytes, record: &[u8]) -> Result<(), ReadError> {
-        let Ok(body) = format::checked_body(Table::Registers, &place, record) else { return Ok(()) };
+    fn index_register(&self, batch: &mut WriteBatch, raw_key: Bytes, record: &[u8]) -> Result<(), ReadError> {
+        let Ok(body) = format::checked_body(ColumnFamily::Registers, &raw_key, record) else { return Ok(()) };
         // A replica group's floor has a shorter key.
-        let Ok(key) = RegisterKey::try_from(place) else { return Ok(()) };
+        let Ok(key) = RegisterKey::try_from(raw_key) else { return Ok(()) };
         let has_value = (self.register_has_value)(body);
         set_register(batch, &key, has_value);
-        let absence = self.engine.get(Table::Absences, key.as_ref())?;
-        let is_listed_absent = absence.is_some_and(|it| format::is_sound(Table::Absences, key.as_ref(), &it));
+        let absence = self.engine.get(ColumnFamily::RegisterTombstones, key.as_ref())?;
+        let is_listed_absent = absence.is_some_and(|tombstone| {
+            format::is_intact(ColumnFamily::RegisterTombstones, key.as_ref(), &tombstone)
+        });
         if has_value == is_listed_absent {
-            let now_ms = self.contents.now().unwrap_or_else(|| self.identity.generation.saturating_mul(1000));
-            format::set(batch, Table::Absences, &key, (!has_value).then_some(&now_ms));
+            let now_ms =
+                self.forest.now_ms().unwrap_or_else(|| self.identity.generation.saturating_mul(1000));
+            format::set(batch, ColumnFamily::RegisterTombstones, &key, (!has_value).then_some(&now_ms));
         }
         Ok(())
     }
@@ -182,40 +187,40 @@ impl Replica {
     /// Commits a batch that changes a key, with what the index and the journal are to say of it.
     pub(super) fn commit_indexed(
         &self,
-        mut batch: Batch,
+        mut batch: WriteBatch,
         key: &StoreKey,
         before: Option<&KeyState>,
         after: Option<&KeyState>,
     ) -> Commit {
-        let [was, is] = [before, after].map(|state| entry(self.contents.layout(), key, state?));
+        let [was, is] = [before, after].map(|state| entry(self.forest.layout(), key, state?));
         // What seems to be new may take the place of a damaged record.
         if before.is_none() || was != is {
             set(&mut batch, key.bucket, &key.key, is);
         }
-        let is_news = match after {
-            Some(after) => before.is_none_or(|it| it.siblings() != after.siblings()),
+        let is_change = match after {
+            Some(after) => before.is_none_or(|before| before.siblings() != after.siblings()),
             // That a tombstone goes is none.
             None => was.is_some(),
         };
-        self.journals.commit(batch, is_news.then_some((key.bucket, &key.key[..])))
+        self.change_logs.commit(batch, is_change.then_some((key.bucket, &key.key[..])))
     }
 }
 
 /// `None` if all its versions are tombstones.
-fn entry(layout: &Layout, key: &StoreKey, state: &KeyState) -> Option<IndexBody> {
-    Some(IndexBody { partition: layout.tree_of(key).partition, expires_at: state.over_at() })
-        .filter(|it| it.expires_at != Some(0))
+fn entry(layout: &GroupLayout, key: &StoreKey, state: &KeyState) -> Option<IndexBody> {
+    Some(IndexBody { partition: layout.group_of(key).partition, expires_at_ms: state.dead_since_ms() })
+        .filter(|it| it.expires_at_ms != Some(0))
 }
 
-pub(super) fn set_register(batch: &mut Batch, key: &RegisterKey, has_value: bool) {
+pub(super) fn set_register(batch: &mut WriteBatch, key: &RegisterKey, has_value: bool) {
     set(
         batch,
         key.bucket(),
         key.key(),
-        has_value.then(|| IndexBody { partition: key.tree().partition, expires_at: None }),
+        has_value.then(|| IndexBody { partition: key.group().partition, expires_at_ms: None }),
     );
 }
 
-fn set(batch: &mut Batch, bucket: BucketId, key: &[u8], entry: Option<IndexBody>) {
-    format::set(batch, Table::Index, format::index_key(bucket, key), entry.as_ref());
+fn set(batch: &mut WriteBatch, bucket: BucketId, key: &[u8], entry: Option<IndexBody>) {
+    format::set(batch, ColumnFamily::Index, format::index_key(bucket, key), entry.as_ref());
 }

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::hints::{Backlog, read_hint};
-use super::scan::{Records, read_state};
-use crate::engine::{Engine, ReadError, Table};
-use crate::format::{self, BadRecord, IDENTITY, IdentityBody, SumBody};
-use crate::key::{Layout, StoreKey};
-use crate::version::{Causal, Content, KeyState};
+use super::hints::{HintBacklog, read_hint};
+use super::scan::{RecordCursor, read_state};
+use crate::engine::{ColumnFamily, Engine, ReadError};
+use crate::format::{self, IDENTITY, IdentityBody, LeafDigestBody, RecordError};
+use crate::key::{GroupLayout, StoreKey};
+use crate::version::{Content, DotSet, KeyState};
 use bytes::Bytes;
 use chinwag_merkle::TreeId;
 
@@ -18,34 +18,34 @@ const FAULTS_MAX: usize = 100;
 /// What an engine holds.
 #[derive(Debug, Clone, Default)]
 pub struct Inspection {
-    /// Which directory it is and its last generation, see [`Identity`](super::Identity); `None` if it never was a member's,
+    /// Which directory it is and its last generation, see [`StoreIdentity`](super::StoreIdentity); `None` if it never was a member's,
     /// or no longer knows.
     pub identity: Option<(u64, u64)>,
     /// How many partitions its clocks are kept for.
     pub partitions: Option<u32>,
-    /// Records and their bytes by table, as they were written and before compression, in the order of [`Table::ALL`].
-    pub tables: [Size; Table::ALL.len()],
+    /// Records and their bytes by table, as they were written and before compression, in the order of [`ColumnFamily::ALL`].
+    pub families: [ColumnFamilySize; ColumnFamily::ALL.len()],
     /// Keys by the number of their siblings, tombstones included.
     pub siblings: BTreeMap<usize, u64>,
     /// Versions that are tombstones.
     pub tombstones: u64,
     /// Hints by target.
-    pub hints: Vec<Backlog>,
+    pub hints: Vec<HintBacklog>,
     /// The trees that have a clock, and how many actors each knows.
     pub clocks: BTreeMap<TreeId, usize>,
     /// What the member noted, by name.
-    pub notes: BTreeMap<String, Bytes>,
+    pub metadata: BTreeMap<String, Bytes>,
     /// How keys belong to trees, if the directory knows.
-    layout: Option<Layout>,
+    layout: Option<GroupLayout>,
     /// What is wrong, the first of it.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<InspectionFault>,
     /// How much is wrong.
     pub fault_count: u64,
 }
 
 /// How much a table holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct ColumnFamilySize {
     /// Records.
     pub records: u64,
     /// Bytes of their keys and bodies.
@@ -54,22 +54,22 @@ pub struct Size {
 
 /// Something that is wrong.
 #[derive(Debug, Clone)]
-pub struct Fault {
+pub struct InspectionFault {
     /// The table of the faulty record. `None` if the fault is in a file and not in one record.
-    pub table: Option<Table>,
+    pub family: Option<ColumnFamily>,
     /// Where in it, for a person; `None` if that is not known.
-    pub place: Option<String>,
+    pub location: Option<String>,
     /// What.
     pub reason: String,
 }
 
 /// One thing an engine holds, as it is come by.
 #[derive(Debug)]
-pub enum Item<'a> {
+pub enum InspectedRecord<'a> {
     /// A key of this tree.
     State {
         /// The key's tree, if the directory knows how keys belong to trees.
-        tree: Option<TreeId>,
+        group: Option<TreeId>,
         /// The key.
         key: &'a StoreKey,
         /// What is stored of it.
@@ -91,196 +91,210 @@ pub enum Item<'a> {
 /// Looks through all that `engine` holds; `visit` sees each record as it is read.
 ///
 /// # Errors
-/// [`ReadError::Io`] and [`ReadError::Refused`]; damage is not an error but a finding.
-pub fn inspect(engine: &dyn Engine, mut visit: impl FnMut(Item<'_>)) -> Result<Inspection, ReadError> {
-    let mut found = Inspection::default();
+/// [`ReadError::Io`] and [`ReadError::Rejected`]; damage is not an error but a finding.
+pub fn inspect(
+    engine: &dyn Engine,
+    mut visit: impl FnMut(InspectedRecord<'_>),
+) -> Result<Inspection, ReadError> {
+    let mut inspection = Inspection::default();
     let losses = engine.take_losses();
     for corruption in &losses.corruptions {
-        found.fault(None, None, corruption);
+        inspection.add_fault(None, None, corruption);
     }
     if losses.is_tail_uncertain {
         let reason = "the end of the write-ahead log is incomplete, after a crash or through corruption";
-        found.fault(None, None, reason);
+        inspection.add_fault(None, None, reason);
     }
     // The keys come after the metadata, which says how they belong to replica groups.
-    found.look_at_meta(engine, &mut visit)?;
-    for table in Table::ALL {
-        match table {
-            Table::Meta => {}
-            Table::Keys => found.look_at_keys(engine, &mut visit)?,
-            Table::Hints => found.look_at_hints(engine, &mut visit)?,
-            Table::Clocks => found.look_at_clocks(engine, &mut visit)?,
-            Table::Sums => found.verify(engine, table, &mut visit, format::open::<SumBody>)?,
-            Table::Marks => found.verify(engine, table, &mut visit, format::open::<()>)?,
-            Table::Registers | Table::Absences | Table::Index | Table::Journal => {
+    inspection.inspect_metadata(engine, &mut visit)?;
+    for family in ColumnFamily::ALL {
+        match family {
+            ColumnFamily::Meta => {}
+            ColumnFamily::Keys => inspection.inspect_keys(engine, &mut visit)?,
+            ColumnFamily::Hints => inspection.inspect_hints(engine, &mut visit)?,
+            ColumnFamily::Clocks => inspection.inspect_clocks(engine, &mut visit)?,
+            ColumnFamily::LeafDigests => {
+                inspection.verify(engine, family, &mut visit, format::decode_record::<LeafDigestBody>)?
+            }
+            ColumnFamily::DirtyLeaves => {
+                inspection.verify(engine, family, &mut visit, format::decode_record::<()>)?
+            }
+            ColumnFamily::Registers
+            | ColumnFamily::RegisterTombstones
+            | ColumnFamily::Index
+            | ColumnFamily::ChangeLog => {
                 let check =
-                    |table, key: &[u8], record: &[u8]| format::checked_body(table, key, record).map(drop);
-                found.verify(engine, table, &mut visit, check)?;
+                    |family, key: &[u8], record: &[u8]| format::checked_body(family, key, record).map(drop);
+                inspection.verify(engine, family, &mut visit, check)?;
             }
         }
     }
-    Ok(found)
+    Ok(inspection)
 }
 
 impl Inspection {
     /// How much a table holds.
     #[must_use]
-    pub fn size(&self, table: Table) -> Size {
-        self.tables[table.index()]
+    pub fn size(&self, family: ColumnFamily) -> ColumnFamilySize {
+        self.families[family.index()]
     }
 
-    fn look_at_meta(
+    fn inspect_metadata(
         &mut self,
         engine: &dyn Engine,
-        visit: &mut impl FnMut(Item<'_>),
+        visit: &mut impl FnMut(InspectedRecord<'_>),
     ) -> Result<(), ReadError> {
-        let mut records = Records::new(Table::Meta, Bytes::new(), None);
-        while let Some((place, record)) = records.next(engine)? {
-            self.count(Table::Meta, &place, &record);
-            visit(Item::Other);
-            let read = if place == IDENTITY {
-                format::open::<IdentityBody>(Table::Meta, &place, &record).map(|body| self.identify(body))
+        let mut records = RecordCursor::new(ColumnFamily::Meta, Bytes::new(), None);
+        while let Some((raw_key, record)) = records.next(engine)? {
+            self.count(ColumnFamily::Meta, &raw_key, &record);
+            visit(InspectedRecord::Other);
+            let read = if raw_key == IDENTITY {
+                format::decode_record::<IdentityBody>(ColumnFamily::Meta, &raw_key, &record)
+                    .map(|body| self.identify(body))
             } else {
-                format::open::<Bytes>(Table::Meta, &place, &record).map(|note| self.keep_note(&place, note))
+                format::decode_record::<Bytes>(ColumnFamily::Meta, &raw_key, &record)
+                    .map(|value| self.add_metadata(&raw_key, value))
             };
-            self.report(Table::Meta, &place, read);
+            self.report(ColumnFamily::Meta, &raw_key, read);
         }
         if self.identity.is_none() {
-            self.fault(Some(Table::Meta), None, "the directory does not know who it is");
+            self.add_fault(Some(ColumnFamily::Meta), None, "the directory does not know who it is");
         }
         Ok(())
     }
 
-    fn keep_note(&mut self, place: &Bytes, note: Bytes) {
-        if let Some(name) = format::parse_note_key(place) {
-            self.notes.insert(name, note);
+    fn add_metadata(&mut self, raw_key: &Bytes, value: Bytes) {
+        if let Some(name) = format::parse_metadata_key(raw_key) {
+            self.metadata.insert(name, value);
         }
     }
 
     fn identify(&mut self, body: IdentityBody) {
-        let IdentityBody { directory, generation, partitions, n, own_n } = body;
+        let IdentityBody { directory, generation, partitions, n, bucket_n } = body;
         self.identity = Some((directory, generation));
         self.partitions = Some(partitions);
-        self.layout = Layout::new(partitions, n, own_n);
+        self.layout = GroupLayout::new(partitions, n, bucket_n);
     }
 
-    fn look_at_clocks(
+    fn inspect_clocks(
         &mut self,
         engine: &dyn Engine,
-        visit: &mut impl FnMut(Item<'_>),
+        visit: &mut impl FnMut(InspectedRecord<'_>),
     ) -> Result<(), ReadError> {
-        let mut records = Records::new(Table::Clocks, Bytes::new(), None);
-        while let Some((place, record)) = records.next(engine)? {
-            self.count(Table::Clocks, &place, &record);
-            visit(Item::Other);
-            let tree = format::parse_clock_key(&place).ok_or(BadRecord::Truncated);
-            let read = tree.and_then(|tree| {
-                let clock: Causal = format::open(Table::Clocks, &place, &record)?;
-                *self.clocks.entry(tree).or_default() += clock.actors().len();
+        let mut records = RecordCursor::new(ColumnFamily::Clocks, Bytes::new(), None);
+        while let Some((raw_key, record)) = records.next(engine)? {
+            self.count(ColumnFamily::Clocks, &raw_key, &record);
+            visit(InspectedRecord::Other);
+            let group = format::parse_clock_key(&raw_key).ok_or(RecordError::Truncated);
+            let read = group.and_then(|group| {
+                let clock: DotSet = format::decode_record(ColumnFamily::Clocks, &raw_key, &record)?;
+                *self.clocks.entry(group).or_default() += clock.actors().len();
                 Ok(())
             });
-            self.report(Table::Clocks, &place, read);
+            self.report(ColumnFamily::Clocks, &raw_key, read);
         }
         Ok(())
     }
 
-    fn look_at_keys(
+    fn inspect_keys(
         &mut self,
         engine: &dyn Engine,
-        visit: &mut impl FnMut(Item<'_>),
+        visit: &mut impl FnMut(InspectedRecord<'_>),
     ) -> Result<(), ReadError> {
-        let mut records = Records::new(Table::Keys, Bytes::new(), None);
-        while let Some((place, record)) = records.next(engine)? {
-            self.count(Table::Keys, &place, &record);
-            match read_state(&place, &record) {
+        let mut records = RecordCursor::new(ColumnFamily::Keys, Bytes::new(), None);
+        while let Some((raw_key, record)) = records.next(engine)? {
+            self.count(ColumnFamily::Keys, &raw_key, &record);
+            match read_state(&raw_key, &record) {
                 Ok((key, state)) => {
-                    let tree = self.layout.as_ref().map(|layout| layout.tree_of(&key));
-                    visit(Item::State { tree, key: &key, state: &state });
-                    self.look_at_state(&state);
+                    let group = self.layout.as_ref().map(|layout| layout.group_of(&key));
+                    visit(InspectedRecord::State { group, key: &key, state: &state });
+                    self.count_siblings(&state);
                 }
-                Err(bad) => {
-                    visit(Item::Other);
-                    self.report(Table::Keys, &place, Err(bad));
+                Err(error) => {
+                    visit(InspectedRecord::Other);
+                    self.report(ColumnFamily::Keys, &raw_key, Err(error));
                 }
             }
         }
         Ok(())
     }
 
-    fn look_at_state(&mut self, state: &KeyState) {
+    fn count_siblings(&mut self, state: &KeyState) {
         *self.siblings.entry(state.siblings().len()).or_default() += 1;
         let tombstones = state.siblings().iter().filter(|it| it.content == Content::Tombstone);
         self.tombstones += tombstones.count() as u64;
     }
 
-    fn look_at_hints(
+    fn inspect_hints(
         &mut self,
         engine: &dyn Engine,
-        visit: &mut impl FnMut(Item<'_>),
+        visit: &mut impl FnMut(InspectedRecord<'_>),
     ) -> Result<(), ReadError> {
-        let mut records = Records::new(Table::Hints, Bytes::new(), None);
-        while let Some((place, record)) = records.next(engine)? {
-            self.count(Table::Hints, &place, &record);
-            match read_hint(&place, &record) {
+        let mut records = RecordCursor::new(ColumnFamily::Hints, Bytes::new(), None);
+        while let Some((raw_key, record)) = records.next(engine)? {
+            self.count(ColumnFamily::Hints, &raw_key, &record);
+            match read_hint(&raw_key, &record) {
                 Ok((target, key, hint)) => {
-                    visit(Item::Hint { target, key: &key, state: &hint.state });
-                    self.add_hint(target, (place.len() + record.len()) as u64, hint.parked_at);
+                    visit(InspectedRecord::Hint { target, key: &key, state: &hint.state });
+                    self.add_hint(target, (raw_key.len() + record.len()) as u64, hint.stored_at_ms);
                 }
-                Err(bad) => {
-                    visit(Item::Other);
-                    self.report(Table::Hints, &place, Err(bad));
+                Err(error) => {
+                    visit(InspectedRecord::Other);
+                    self.report(ColumnFamily::Hints, &raw_key, Err(error));
                 }
             }
         }
         Ok(())
     }
 
-    /// Counts the records of `table`, and reports those that `open` rejects.
+    /// Counts the records of `family`, and reports those that `open` rejects.
     fn verify<T>(
         &mut self,
         engine: &dyn Engine,
-        table: Table,
-        visit: &mut impl FnMut(Item<'_>),
-        open: impl Fn(Table, &[u8], &[u8]) -> Result<T, BadRecord>,
+        family: ColumnFamily,
+        visit: &mut impl FnMut(InspectedRecord<'_>),
+        open: impl Fn(ColumnFamily, &[u8], &[u8]) -> Result<T, RecordError>,
     ) -> Result<(), ReadError> {
-        let mut records = Records::new(table, Bytes::new(), None);
-        while let Some((place, record)) = records.next(engine)? {
-            self.count(table, &place, &record);
-            visit(Item::Other);
-            self.report(table, &place, open(table, &place, &record).map(drop));
+        let mut records = RecordCursor::new(family, Bytes::new(), None);
+        while let Some((raw_key, record)) = records.next(engine)? {
+            self.count(family, &raw_key, &record);
+            visit(InspectedRecord::Other);
+            self.report(family, &raw_key, open(family, &raw_key, &record).map(drop));
         }
         Ok(())
     }
 
     /// Hints come in order of their targets.
-    fn add_hint(&mut self, target: u64, bytes: u64, parked_at: u64) {
+    fn add_hint(&mut self, target: u64, bytes: u64, stored_at_ms: u64) {
         match self.hints.last_mut() {
             Some(backlog) if backlog.target == target => {
                 backlog.hints += 1;
                 backlog.bytes += bytes;
-                backlog.oldest = backlog.oldest.min(parked_at);
+                backlog.oldest_ms = backlog.oldest_ms.min(stored_at_ms);
             }
-            Some(_) | None => self.hints.push(Backlog { target, hints: 1, bytes, oldest: parked_at }),
+            Some(_) | None => {
+                self.hints.push(HintBacklog { target, hints: 1, bytes, oldest_ms: stored_at_ms })
+            }
         }
     }
 
-    fn count(&mut self, table: Table, place: &Bytes, record: &Bytes) {
-        let size = &mut self.tables[table.index()];
+    fn count(&mut self, family: ColumnFamily, raw_key: &Bytes, record: &Bytes) {
+        let size = &mut self.families[family.index()];
         size.records += 1;
-        size.bytes += (place.len() + record.len()) as u64;
+        size.bytes += (raw_key.len() + record.len()) as u64;
     }
 
-    fn report(&mut self, table: Table, place: &Bytes, read: Result<(), BadRecord>) {
-        if let Err(bad) = read {
-            self.fault(Some(table), Some(place), &bad.to_string());
+    fn report(&mut self, family: ColumnFamily, raw_key: &Bytes, read: Result<(), RecordError>) {
+        if let Err(error) = read {
+            self.add_fault(Some(family), Some(raw_key), &error.to_string());
         }
     }
 
-    fn fault(&mut self, table: Option<Table>, place: Option<&Bytes>, reason: &str) {
+    fn add_fault(&mut self, family: Option<ColumnFamily>, raw_key: Option<&Bytes>, reason: &str) {
         self.fault_count += 1;
         if self.faults.len() < FAULTS_MAX {
-            let place = table.zip(place).map(|(table, place)| format::in_words(table, place));
-            self.faults.push(Fault { table, place, reason: reason.to_owned() });
+            let place = family.zip(raw_key).map(|(family, place)| format::describe_key(family, place));
+            self.faults.push(InspectionFault { family, location: place, reason: reason.to_owned() });
         }
     }
 }

@@ -1,61 +1,61 @@
 //! Owns a member's replica: key states, the clocks and trees that follow them, who the directory is. Refuses to know
 //! other members; what they sent is handed in, what they need is handed out.
 
-mod bound;
-mod by_tree;
 mod cache;
-mod contents;
-mod damage;
+mod change_log;
+mod checkpoint;
+mod corruption;
 mod exchange;
 mod expiry;
-mod graves;
+mod group_map;
 mod hints;
 mod identity;
 mod index;
 mod inspect;
-mod journal;
-mod latest;
+mod lww;
+mod merkle_forest;
 mod opening;
 mod ownership;
+mod recent_dots;
 mod recovery;
 mod registers;
 mod replica;
 mod rule;
-mod saved;
 mod scan;
+mod stored_layout;
+mod tombstone_gc;
 mod vote_damage;
-mod young;
 
-pub use bound::Bound;
-pub use exchange::{Answer, Outset, Swap, SwapError};
-pub use graves::{Life, Purged};
-pub use hints::{Backlog, ParkError, Parked};
-pub use identity::Identity;
+pub use change_log::{ChangeLogOffset, ChangeLogs};
+pub use checkpoint::ScrubStats;
+pub use exchange::{ExchangeSnapshot, OfferResponse, StateExchange, StateExchangeError};
+pub use hints::{HintBacklog, StoreHintError, StoredHint};
+pub use identity::StoreIdentity;
 pub use index::IndexPage;
-pub use inspect::{Fault, Inspection, Item, Size, inspect};
-pub use journal::{Journals, Offset};
+pub use inspect::{ColumnFamilySize, InspectedRecord, Inspection, InspectionFault, inspect};
 pub use opening::{StoreOpenError, StoreOptions};
-pub use ownership::Dropped;
-pub use recovery::Recovery;
-pub use registers::{RegisterBatch, RegisterPage, RegisterTables};
-pub use saved::Scrubbed;
+pub use ownership::DroppedPage;
+pub use recovery::LossRecovery;
+pub use registers::{RegisterBatch, RegisterPage, RegisterStore};
 pub use scan::StatePage;
-pub use vote_damage::Integrity;
+pub use stored_layout::StoredLayout;
+pub use tombstone_gc::{NodeGeneration, PurgeResult};
+pub use vote_damage::VoteIntegrity;
 
 use crate::backup::{BackupCursor, BackupPage, backup_page};
-use crate::engine::{Batch, CloseError, Commit, Engine, ReadError, Refusal, Table};
+use crate::engine::{AdmissionError, CloseError, ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::key::StoreKey;
-use crate::version::{Actor, Causal, Dot, Draft, KeyState, Stamp, TreeClocks};
+use crate::version::{Actor, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks};
 use bytes::Bytes;
 use chinwag_merkle::{Element, TreeId};
-use replica::{Loaded, Replica};
+use replica::{LoadedState, StoreState};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// So many bytes of hot states are not worth giving back.
-const IDLE_BYTES_MAX: u64 = 1 << 20;
+const IDLE_CACHE_BYTES_MAX: u64 = 1 << 20;
 /// So many are given back at a time.
-const GIVEN_BACK_BYTES: u64 = 16 << 20;
+const RELEASE_STEP_BYTES: u64 = 16 << 20;
 
 /// A member's replica on an engine.
 ///
@@ -67,17 +67,17 @@ const GIVEN_BACK_BYTES: u64 = 16 << 20;
 #[derive(Debug)]
 pub struct Store {
     engine: Arc<dyn Engine>,
-    replica: Mutex<Replica>,
+    inner: Mutex<StoreState>,
 }
 
 /// What a put did.
 #[derive(Debug)]
-pub struct Written {
+pub struct StorePutResult {
     /// The new version's name.
     pub dot: Dot,
     /// What the client has seen now: what it supplied and exactly its own dot. Not the state's context, which covers
     /// siblings that the client never saw.
-    pub context: Causal,
+    pub context: DotSet,
     /// The whole state after the put: what goes to the other owners.
     pub state: Arc<KeyState>,
     /// Resolves when the put is durable here.
@@ -86,44 +86,44 @@ pub struct Written {
 
 /// What a merge did.
 #[derive(Debug)]
-pub struct Merged {
+pub struct StoreMergeResult {
     /// What became of the key's state.
-    pub change: Change,
+    pub change: KeyStateChange,
     /// The whole state after the merge; without siblings if nothing is left of the key here.
     pub state: KeyState,
     /// Dots under which two different contents were met; see [`MergeReport`](crate::MergeReport).
-    pub skewed: Vec<Dot>,
+    pub reused_dots: Vec<Dot>,
     /// The stamp of a version that was news here and comes from a clock that was too far ahead. It is held until anything
     /// else is written, if it did not lose its place to another at once.
-    pub ahead: Option<Stamp>,
+    pub future_timestamp: Option<HlcTimestamp>,
     /// Resolves when everything in `state` is durable here, also what was here before.
     pub commit: Commit,
 }
 
 /// What a merge made of a key's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum KeyStateChange {
     /// Nothing: it is what it was.
     None,
     /// The versions are the same; more is known of those that they overwrote.
-    Past,
+    ContextOnly,
     /// Versions went that no reader is shown: tombstones, and values that have expired.
-    Tidied,
+    TombstonesRemoved,
     /// Other versions.
     Versions,
 }
 
 /// What happened to this store since it was opened, counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct StoreCounters {
     /// Corrupt records and files that were found. The other replicas refill the records that were lost with them.
-    pub bad_records: u64,
+    pub corrupt_records: u64,
     /// Dots met with two contents: evidence of a directory used twice. Nothing was lost; a person should look.
-    pub skewed_dots: u64,
+    pub reused_dots: u64,
     /// Actors drawn because this store had forgotten something it once wrote.
-    pub actors_drawn: u64,
+    pub actor_renewals: u64,
     /// Versions written again because one from a clock that was too far ahead would have taken their place.
-    pub written_again: u64,
+    pub lww_rewrites: u64,
 }
 
 /// Why a change was refused. Nothing was changed.
@@ -132,21 +132,21 @@ pub enum WriteError {
     /// What is there could not be read. See [`ReadError`].
     #[error(transparent)]
     Read(ReadError),
-    /// The engine takes no writes now. See [`Refusal`].
+    /// The engine takes no writes now. See [`AdmissionError`].
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] AdmissionError),
     /// A version's stamp seems to be from too far ahead, and the time is compared once more before that is believed.
     #[error(
         "the version's stamp is ahead of the time, which is being compared with the other members': try again"
     )]
-    TimeInDoubt,
+    TimeUnconfirmed,
 }
 
 impl From<ReadError> for WriteError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Refused(refusal) => Self::Refused(refusal),
-            ReadError::Damaged { .. } | ReadError::Salvaging { .. } | ReadError::Io { .. } => {
+            ReadError::Rejected(admission_error) => Self::Rejected(admission_error),
+            ReadError::Corrupt { .. } | ReadError::Salvaging { .. } | ReadError::Io { .. } => {
                 Self::Read(error)
             }
         }
@@ -160,32 +160,32 @@ impl Store {
     /// # Errors
     /// See [`StoreOpenError`].
     pub fn open(engine: Arc<dyn Engine>, options: &StoreOptions) -> Result<Self, StoreOpenError> {
-        let replica = opening::open(&engine, options)?;
-        Ok(Self { engine, replica: Mutex::new(replica) })
+        let inner = opening::open(&engine, options)?;
+        Ok(Self { engine, inner: Mutex::new(inner) })
     }
 
     /// Who this directory is. The actor changes when the store learns that it has forgotten something.
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> StoreIdentity {
         self.lock().identity
     }
 
     /// What happened since the store was opened.
     #[must_use]
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> StoreCounters {
         self.lock().counters
     }
 
     /// How many keys have a state, tombstones included.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.lock().contents.total().count
+        self.lock().forest.total().count
     }
 
     /// A hash of the records of all keys: the sum of its trees.
     #[must_use]
     pub fn fingerprint(&self) -> u128 {
-        self.lock().contents.total().sum
+        self.lock().forest.total().sum
     }
 
     /// True if no key has a state.
@@ -211,15 +211,15 @@ impl Store {
     /// # Errors
     /// See [`ReadError`].
     pub fn read(&self, key: &StoreKey) -> Result<Arc<KeyState>, ReadError> {
-        Ok(self.read_with_element(key)?.0)
+        Ok(self.read_with_hash(key)?.0)
     }
 
     /// The same with what the key's tree makes of the record, if there is one: replicas for which that is equal hold the same.
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn read_with_element(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
-        self.lock().for_reader(key)
+    pub fn read_with_hash(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+        self.lock().state_for_read(key)
     }
 
     /// The same with the clock of the key's tree at that very moment: what a session holds against its floor.
@@ -229,55 +229,55 @@ impl Store {
     pub fn read_with_clock(
         &self,
         key: &StoreKey,
-    ) -> Result<(Arc<KeyState>, Option<Element>, Causal), ReadError> {
-        let mut replica = self.lock();
-        let (state, element) = replica.for_reader(key)?;
-        Ok((state, element, replica.clock(replica.tree_of(key)).clone()))
+    ) -> Result<(Arc<KeyState>, Option<Element>, DotSet), ReadError> {
+        let mut inner = self.lock();
+        let (state, entry_hash) = inner.state_for_read(key)?;
+        Ok((state, entry_hash, inner.clock(inner.group_of(key)).clone()))
     }
 
     /// Whether a record with this element is all that is held of a key, as far as can be told without reading or decoding anything.
     #[must_use]
-    pub fn surely_holds(&self, key: &StoreKey, element: Element) -> bool {
-        let replica = self.lock();
-        replica.hot.get(key).is_some_and(|it| it.element == element) && replica.backlogs.all().is_empty()
+    pub fn has_only_cached_record(&self, key: &StoreKey, entry_hash: Element) -> bool {
+        let inner = self.lock();
+        inner.cache.get(key).is_some_and(|it| it.entry_hash == entry_hash) && inner.backlogs.all().is_empty()
     }
 
     /// Says that these keys are about to be read or written. It changes nothing but that they cost less together than one by one.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a StoreKey>) {
-        self.lock().hot.prefetch(keys);
+        self.lock().cache.prefetch(keys);
     }
 
     /// Coordinates a write: gives it a dot of this store's own and adds it to the key's state, dropping the siblings
-    /// that `seen`, the past its client supplied, covers. `now` is wall time in milliseconds since 1970.
+    /// that `seen`, the past its client supplied, covers. `now_ms` is wall time in milliseconds since 1970.
     ///
     /// # Errors
     /// See [`WriteError`].
     pub fn put(
         &self,
         key: &StoreKey,
-        seen: &Causal,
-        draft: impl Into<Draft>,
-        now: u64,
-    ) -> Result<Written, WriteError> {
-        let put = self.put_if(key, seen, draft, now, |_| Ok::<_, Infallible>(()))?;
+        seen: &DotSet,
+        version: impl Into<NewVersion>,
+        now_ms: u64,
+    ) -> Result<StorePutResult, WriteError> {
+        let put = self.put_if(key, seen, version, now_ms, |_| Ok::<_, Infallible>(()))?;
         let Ok(written) = put;
         Ok(written)
     }
 
-    /// The same if `may` has nothing against it, which is shown what is held of the key.
+    /// The same if `check` has nothing against it, which is shown what is held of the key.
     ///
     /// # Errors
-    /// See [`WriteError`]; inside it, what `may` says.
+    /// See [`WriteError`]; inside it, what `check` says.
     pub fn put_if<E>(
         &self,
         key: &StoreKey,
-        seen: &Causal,
-        draft: impl Into<Draft>,
-        now: u64,
-        may: impl FnOnce(&KeyState) -> Result<(), E>,
-    ) -> Result<Result<Written, E>, WriteError> {
+        seen: &DotSet,
+        version: impl Into<NewVersion>,
+        now_ms: u64,
+        check: impl FnOnce(&KeyState) -> Result<(), E>,
+    ) -> Result<Result<StorePutResult, E>, WriteError> {
         self.engine.admit()?;
-        self.lock().put(key, seen, draft.into(), now, may)
+        self.lock().put(key, seen, version.into(), now_ms, check)
     }
 
     /// Coordinates a write in a bucket that keeps the latest version: gives it a dot of this store's own and a stamp above
@@ -285,18 +285,22 @@ impl Store {
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn put_latest(&self, key: &StoreKey, draft: impl Into<Draft>) -> Result<Written, WriteError> {
+    pub fn put_lww(
+        &self,
+        key: &StoreKey,
+        version: impl Into<NewVersion>,
+    ) -> Result<StorePutResult, WriteError> {
         self.engine.admit()?;
-        self.lock().put_latest(key, draft.into())
+        self.lock().put_lww(key, version.into())
     }
 
     /// Takes in what another replica knows of a key, but for what this one has seen the end of.
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn merge(&self, key: &StoreKey, state: &KeyState) -> Result<Merged, WriteError> {
+    pub fn merge(&self, key: &StoreKey, state: &KeyState) -> Result<StoreMergeResult, WriteError> {
         self.engine.admit()?;
-        self.lock().merge(key, state, &Causal::EMPTY)
+        self.lock().merge(key, state, &DotSet::EMPTY)
     }
 
     /// See [`Engine::durability`].
@@ -308,22 +312,25 @@ impl Store {
     /// Whether changes would be taken now, without making one.
     ///
     /// # Errors
-    /// See [`Refusal`].
-    pub fn admit(&self) -> Result<(), Refusal> {
+    /// See [`AdmissionError`].
+    pub fn admit(&self) -> Result<(), AdmissionError> {
         self.engine.admit()
     }
 
     /// Like [`admit`](Self::admit), for changes that free space and may therefore use the reserve of a full disk.
-    fn admit_from_reserve(&self) -> Result<(), Refusal> {
+    fn admit_from_reserve(&self) -> Result<(), AdmissionError> {
         admit_from_reserve(&*self.engine)
     }
 
     /// Like [`admit`](Self::admit), for metadata. Metadata changes are small and rare, and callers cannot postpone them,
     /// so they are queued even while the disk is full, busy or stalled.
-    fn admit_metadata(&self) -> Result<(), Refusal> {
+    fn admit_metadata(&self) -> Result<(), AdmissionError> {
         match self.engine.admit() {
-            Ok(()) | Err(Refusal::NoSpace { .. } | Refusal::Busy | Refusal::Hangs { .. }) => Ok(()),
-            Err(refusal @ (Refusal::Poisoned | Refusal::Closed)) => Err(refusal),
+            Ok(())
+            | Err(AdmissionError::NoSpace { .. } | AdmissionError::Busy | AdmissionError::Stalled { .. }) => {
+                Ok(())
+            }
+            Err(error @ (AdmissionError::Poisoned | AdmissionError::Closed)) => Err(error),
         }
     }
 
@@ -334,11 +341,11 @@ impl Store {
     /// would cover writes that it lacks.
     pub fn backup_page(&self, cursor: Option<&BackupCursor>) -> Result<BackupPage, ReadError> {
         let recoveries = || {
-            let replica = self.lock();
-            (!replica.is_recovery_unfinished).then_some(replica.recoveries)
+            let inner = self.lock();
+            (!inner.is_recovery_unfinished).then_some(inner.recoveries)
         };
         let interrupted = || ReadError::Salvaging {
-            table: Table::Keys,
+            family: ColumnFamily::Keys,
             reason: "it was found while this backup was being read".to_owned(),
         };
         let current = recoveries().ok_or_else(interrupted)?;
@@ -350,37 +357,37 @@ impl Store {
 
     /// The tree that accounts for a key.
     #[must_use]
-    pub fn tree_of(&self, key: &StoreKey) -> TreeId {
-        self.lock().tree_of(key)
+    pub fn group_of(&self, key: &StoreKey) -> TreeId {
+        self.lock().group_of(key)
     }
 
     /// What this replica has seen of a tree; empty for one that holds nothing, or that is none.
     #[must_use]
-    pub fn clock(&self, tree: TreeId) -> Causal {
-        self.lock().clocks.get(tree).cloned().unwrap_or_default()
+    pub fn clock(&self, group: TreeId) -> DotSet {
+        self.lock().clocks.get(group).cloned().unwrap_or_default()
     }
 
     /// What this replica has seen of some actors in some trees, and whether it is sure to hold no more of them: after a
     /// crash it is not until its trees are [mended](Self::mend).
     #[must_use]
-    pub fn clocks_of(&self, actors: &[(TreeId, Actor)]) -> (TreeClocks, bool) {
-        let (replica, mut clocks) = (self.lock(), TreeClocks::new());
-        for &(tree, actor) in actors {
-            clocks.entry(tree).or_default().unite(&replica.clock(tree).of(actor));
+    pub fn clocks_of(&self, actors: &[(TreeId, Actor)]) -> (ReplicaClocks, bool) {
+        let (inner, mut clocks) = (self.lock(), ReplicaClocks::new());
+        for &(group, actor) in actors {
+            clocks.entry(group).or_default().union_with(&inner.clock(group).of_actor(actor));
         }
-        let is_sure = clocks.keys().all(|&tree| replica.contents.is_sure(tree));
-        (clocks, is_sure)
+        let is_complete = clocks.keys().all(|&group| inner.forest.is_clean(group));
+        (clocks, is_complete)
     }
 
     /// Resolves when everything this store has said so far is durable.
     pub fn barrier(&self) -> Commit {
-        self.engine.commit(Batch::default())
+        self.engine.commit(WriteBatch::default())
     }
 
     /// The trees in which any key has a state, in order.
     #[must_use]
-    pub fn trees_with_data(&self) -> Vec<TreeId> {
-        self.lock().contents.trees()
+    pub fn groups_with_data(&self) -> Vec<TreeId> {
+        self.lock().forest.groups()
     }
 
     /// Keeps a few bytes under a name, in place of what was there: what a member must remember besides its data. The
@@ -391,10 +398,10 @@ impl Store {
     ///
     /// # Errors
     /// Only if the engine is closed or has failed. A full, busy or stalled disk delays the commit.
-    pub fn put_note(&self, name: &str, note: &[u8]) -> Result<Commit, WriteError> {
+    pub fn put_metadata(&self, name: &str, value: &[u8]) -> Result<Commit, WriteError> {
         self.admit_metadata()?;
-        let mut batch = Batch::default();
-        identity::put_note(&mut batch, name, note);
+        let mut batch = WriteBatch::default();
+        identity::put_metadata(&mut batch, name, value);
         Ok(self.engine.commit(batch.synced()))
     }
 
@@ -402,29 +409,29 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn note(&self, name: &str) -> Result<Option<Bytes>, ReadError> {
-        self.lock().note(name)
+    pub fn metadata(&self, name: &str) -> Result<Option<Bytes>, ReadError> {
+        self.lock().metadata(name)
     }
 
     /// Gives back some of the memory that is kept for the sake of speed: for who is idle, again and again. A call takes
     /// milliseconds.
-    pub fn give_back(&self) {
-        let hot = &mut self.lock().hot;
-        if hot.bytes() > IDLE_BYTES_MAX {
-            hot.forget(GIVEN_BACK_BYTES);
+    pub fn release_memory(&self) {
+        let cache = &mut self.lock().cache;
+        if cache.bytes() > IDLE_CACHE_BYTES_MAX {
+            cache.evict(RELEASE_STEP_BYTES);
         }
-        self.engine.give_back();
+        self.engine.release_memory();
     }
 
     /// Gives up so many bytes of the cache of key states, until it may [grow](Self::grow_cache) again: 16 MiB at most, none of its last
     /// eighth, and none if its states are so small on average that the system would get nothing back. False if it gave up none.
     pub fn shrink_cache(&self, bytes: u64) -> bool {
-        self.lock().hot.shrink_by(bytes.min(GIVEN_BACK_BYTES))
+        self.lock().cache.shrink_by(bytes.min(RELEASE_STEP_BYTES))
     }
 
     /// Lets the cache of key states take so many bytes more, up to [`cache_bytes`](StoreOptions::cache_bytes).
     pub fn grow_cache(&self, bytes: u64) {
-        self.lock().hot.grow_by(bytes);
+        self.lock().cache.grow_by(bytes);
     }
 
     /// Stops: everything submitted is written and durable, and the next start has nothing to scan. Closes the engine, whatever the outcome. Blocks.
@@ -432,30 +439,30 @@ impl Store {
     /// # Errors
     /// See [`CloseError`].
     pub fn close(&self) -> Result<(), CloseError> {
-        if let Err(refusal) = self.checkpoint() {
-            tracing::debug!(%refusal, "the sums of the trees are not saved; the next start scans what changed");
+        if let Err(error) = self.checkpoint() {
+            tracing::debug!(refusal = %error, "the sums of the trees are not saved; the next start scans what changed");
         }
         self.engine.close()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Replica> {
-        self.replica.lock().expect("no code panics while it holds the replica")
+    fn lock(&self) -> MutexGuard<'_, StoreState> {
+        self.inner.lock().expect("no code panics while it holds the replica")
     }
 }
 
-fn admit_from_reserve(engine: &dyn Engine) -> Result<(), Refusal> {
+fn admit_from_reserve(engine: &dyn Engine) -> Result<(), AdmissionError> {
     match engine.admit() {
-        Err(Refusal::NoSpace { .. }) => Ok(()),
+        Err(AdmissionError::NoSpace { .. }) => Ok(()),
         admitted => admitted,
     }
 }
 
-impl Replica {
-    fn for_reader(&mut self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+impl StoreState {
+    fn state_for_read(&mut self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
         // Loaded first: a record that is found bad takes its versions out of the clock.
-        let Loaded { state, element } = self.load(key)?;
-        let vacant = || KeyState::vacant(self.clock(self.tree_of(key)).clone());
-        Ok((Arc::new(state.unwrap_or_else(vacant)), element))
+        let LoadedState { state, entry_hash } = self.load(key)?;
+        let without_record = || KeyState::context_only(self.clock(self.group_of(key)).clone());
+        Ok((Arc::new(state.unwrap_or_else(without_record)), entry_hash))
     }
 }
 

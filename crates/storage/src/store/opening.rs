@@ -1,23 +1,23 @@
 //! Owns how a store comes to life: who it is now, and what the records say. Refuses to open what it cannot read.
 
-use super::Counters;
-use super::bound::{Bound, buckets_of_keys};
-use super::by_tree::ByTree;
-use super::cache::HotStates;
-use super::contents::Contents;
+use super::StoreCounters;
+use super::cache::KeyCache;
+use super::change_log::ChangeLogs;
+use super::checkpoint::ScrubCursor;
 use super::expiry::ExpirySchedule;
-use super::graves::Graves;
-use super::hints::Backlogs;
-use super::identity::{Identity, put_identity};
-use super::journal::Journals;
-use super::replica::{Found, Replica};
-use super::saved::Walk;
-use super::scan::Records;
+use super::group_map::GroupMap;
+use super::hints::HintBacklogs;
+use super::identity::{StoreIdentity, put_identity};
+use super::merkle_forest::MerkleForest;
+use super::replica::{RecordLookup, StoreState};
+use super::scan::RecordCursor;
+use super::stored_layout::{StoredLayout, buckets_of_keys};
+use super::tombstone_gc::TombstoneIndex;
 use super::vote_damage::{self, VoteDamage};
-use crate::engine::{Batch, CommitError, Engine, Losses, ReadError, Table};
-use crate::format::{self, BadRecord, IDENTITY, IdentityBody};
-use crate::key::Layout;
-use crate::version::{Actor, Causal, StampClock};
+use crate::engine::{ColumnFamily, CommitError, Engine, LossReport, ReadError, WriteBatch};
+use crate::format::{self, IDENTITY, IdentityBody, RecordError};
+use crate::key::GroupLayout;
+use crate::version::{Actor, DotSet, HlcSource};
 use bytes::Bytes;
 use chinwag_merkle::{TreeId, TreeKey};
 use rand::rngs::StdRng;
@@ -31,7 +31,7 @@ use std::sync::Arc;
 pub struct StoreOptions {
     /// Into how many partitions the ring is cut: a power of two up to 65,536, fixed when the cluster is founded.
     pub partitions: u32,
-    /// How many replicas the keys of a bucket have, unless [`Store::set_own_n`](super::Store::set_own_n) says
+    /// How many replicas the keys of a bucket have, unless [`Store::set_bucket_n`](super::Store::set_bucket_n) says
     /// otherwise. Fixed like `partitions`.
     pub n: u8,
     /// The cluster's key for the hashes that replicas compare.
@@ -48,7 +48,7 @@ pub struct StoreOptions {
     pub hint_bytes_max: u64,
     /// Tells the time in buckets that keep the latest version. Without one the last of several writes is the one that knew
     /// the others, and no version is from too far ahead.
-    pub stamps: Option<Arc<dyn StampClock>>,
+    pub hlc: Option<Arc<dyn HlcSource>>,
     /// Tells from the encoded record of a register whether the register holds a value. The store needs that to rebuild
     /// its index. Default: every register does.
     pub register_has_value: fn(&[u8]) -> bool,
@@ -67,7 +67,7 @@ impl StoreOptions {
             first_generation,
             cache_bytes: 16 << 20,
             hint_bytes_max: 256 << 20,
-            stamps: None,
+            hlc: None,
             register_has_value: |_| true,
         }
     }
@@ -77,26 +77,26 @@ impl StoreOptions {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreOpenError {
     /// The configured number of partitions is impossible. Configure a power of two up to 65,536.
-    #[error("the ring cannot be cut into {asked} partitions: choose a power of two up to 65536")]
-    BadPartitions {
+    #[error("the ring cannot be cut into {configured} partitions: choose a power of two up to 65536")]
+    InvalidPartitionCount {
         /// The number configured.
-        asked: u32,
+        configured: u32,
     },
     /// What the directory holds belongs to a cluster with another number of partitions. Use the right directory or the right
     /// configuration.
     #[error(
-        "the data directory was written with partitions = {stored}, and the member is started with {asked}: use the one or \
+        "the data directory was written with partitions = {stored}, and the member is started with {configured}: use the one or \
          another directory"
     )]
-    OtherPartitions {
+    PartitionCountMismatch {
         /// The number it was founded with.
         stored: u32,
         /// The number configured.
-        asked: u32,
+        configured: u32,
     },
     /// The directory no longer knows who it is. Move it away and start empty; the other replicas fill the member again.
     #[error("the directory's identity is damaged: {0}")]
-    Identity(BadRecord),
+    Identity(RecordError),
     /// What is there cannot be read. See [`ReadError`].
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -106,7 +106,7 @@ pub enum StoreOpenError {
 }
 
 /// Opens or founds the replica on `engine`. Starts again after each corrupt file that the engine salvages.
-pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<Replica, StoreOpenError> {
+pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<StoreState, StoreOpenError> {
     let mut losses = engine.take_losses();
     loop {
         match open_with(engine, options, &losses) {
@@ -125,83 +125,84 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<R
 fn open_with(
     engine: &Arc<dyn Engine>,
     options: &StoreOptions,
-    losses: &Losses,
-) -> Result<Replica, StoreOpenError> {
+    losses: &LossReport,
+) -> Result<StoreState, StoreOpenError> {
     let stored = read_identity(&**engine)?;
-    let bound = Bound::of(&**engine)?;
+    let stored_layout = StoredLayout::of(&**engine)?;
     // Records stay in the trees that they were written for. A directory that has just lost all its records needs those
     // trees too, to mark them as damaged.
-    let (n, own_n) = match stored.as_ref().filter(|_| bound.to_founding || !losses.is_empty()) {
-        Some(stored) => (stored.n, stored.own_n.clone()),
+    let (n, bucket_n) = match stored.as_ref().filter(|_| stored_layout.has_records || !losses.is_empty()) {
+        Some(stored) => (stored.n, stored.bucket_n.clone()),
         None => (options.n, BTreeMap::new()),
     };
-    let layout = Layout::new(options.partitions, n, own_n)
-        .ok_or(StoreOpenError::BadPartitions { asked: options.partitions })?;
-    let differs = |stored: &&IdentityBody| bound.to_founding && stored.partitions != options.partitions;
+    let layout = GroupLayout::new(options.partitions, n, bucket_n)
+        .ok_or(StoreOpenError::InvalidPartitionCount { configured: options.partitions })?;
+    let differs =
+        |stored: &&IdentityBody| stored_layout.has_records && stored.partitions != options.partitions;
     if let Some(stored) = stored.as_ref().filter(differs) {
-        let (stored, asked) = (stored.partitions, options.partitions);
-        return Err(StoreOpenError::OtherPartitions { stored, asked });
+        let (stored, configured) = (stored.partitions, options.partitions);
+        return Err(StoreOpenError::PartitionCountMismatch { stored, configured });
     }
     // The generation goes into the seed: should the same one be given again, it draws another actor.
-    let past = stored.as_ref().map_or(0, |stored| stored.generation);
-    let generation = past.saturating_add(1).max(options.first_generation);
+    let previous_generation = stored.as_ref().map_or(0, |stored| stored.generation);
+    let generation = previous_generation.saturating_add(1).max(options.first_generation);
     let mut rng = StdRng::seed_from_u64(SipHasher24::new_with_keys(options.seed, generation).hash(b"ids"));
     let directory = stored.as_ref().map_or_else(|| rng.next_u64(), |stored| stored.directory);
     let term = SipHasher24::new_with_keys(options.seed, generation).hash(b"term");
-    let mut replica = Replica {
-        journals: Arc::new(Journals::open(engine.clone(), term)?),
+    let mut inner = StoreState {
+        change_logs: Arc::new(ChangeLogs::open(engine.clone(), term)?),
         engine: Arc::clone(engine),
-        identity: Identity { directory, generation, actor: Actor(0) },
-        clocks: ByTree::new(),
-        forgotten: BTreeMap::new(),
-        unsaved: ByTree::new(),
-        losses: BTreeMap::new(),
-        filled: ByTree::new(),
-        contents: Contents::new(layout, options.tree_key.clone()),
-        young: ByTree::new(),
-        walk: Walk::new(),
-        graves: Graves::default(),
+        identity: StoreIdentity { directory, generation, actor: Actor(0) },
+        clocks: GroupMap::new(),
+        stale_clock_actors: BTreeMap::new(),
+        unsaved: GroupMap::new(),
+        loss_counts: BTreeMap::new(),
+        synced_epochs: GroupMap::new(),
+        forest: MerkleForest::new(layout, options.tree_key.clone()),
+        recent_dots: GroupMap::new(),
+        scrub_cursor: ScrubCursor::new(),
+        tombstones: TombstoneIndex::default(),
         expiries: ExpirySchedule::default(),
-        backlogs: Backlogs::new(options.hint_bytes_max),
-        bad: BTreeSet::new(),
-        counters: Counters::default(),
+        backlogs: HintBacklogs::new(options.hint_bytes_max),
+        known_corrupt: BTreeSet::new(),
+        counters: StoreCounters::default(),
         last_corruption: None,
         recoveries: 0,
         is_recovery_unfinished: false,
-        votes: Arc::new(VoteDamage::new(Arc::clone(engine))),
+        vote_damage: Arc::new(VoteDamage::new(Arc::clone(engine))),
         index_rebuild: None,
         register_has_value: options.register_has_value,
-        hot: HotStates::new(options.cache_bytes, rng.next_u64()),
+        cache: KeyCache::new(options.cache_bytes, rng.next_u64()),
         rng,
-        stamps: options.stamps.clone(),
+        hlc: options.hlc.clone(),
         #[cfg(test)]
-        without: None,
+        disabled_rule: None,
     };
-    replica.load_state(losses)?;
-    replica.identity.actor = replica.draw_actor();
-    let mut batch = Batch::default();
-    put_identity(&mut batch, &replica.identity, replica.contents.layout());
+    inner.load_state(losses)?;
+    inner.identity.actor = inner.generate_actor();
+    let mut batch = WriteBatch::default();
+    put_identity(&mut batch, &inner.identity, inner.forest.layout());
     engine.commit(batch.synced()).wait()?;
-    Ok(replica)
+    Ok(inner)
 }
 
 fn read_identity(engine: &dyn Engine) -> Result<Option<IdentityBody>, StoreOpenError> {
-    let Some(record) = engine.get(Table::Meta, IDENTITY)? else { return Ok(None) };
-    format::open(Table::Meta, IDENTITY, &record).map(Some).map_err(StoreOpenError::Identity)
+    let Some(record) = engine.get(ColumnFamily::Meta, IDENTITY)? else { return Ok(None) };
+    format::decode_record(ColumnFamily::Meta, IDENTITY, &record).map(Some).map_err(StoreOpenError::Identity)
 }
 
-impl Replica {
+impl StoreState {
     /// Reads the state that is kept in memory, responds to `losses`, and completes the index. Blocks.
-    fn load_state(&mut self, losses: &Losses) -> Result<(), StoreOpenError> {
-        self.recover_filled()?;
-        match self.read::<Bytes>(Table::Meta, &format::note_key(vote_damage::NOTE))? {
-            Found::Nothing => {}
-            Found::Bad => self.votes.load(None, self.contents.layout()),
-            Found::Record { body, .. } => self.votes.load(Some(&body), self.contents.layout()),
+    fn load_state(&mut self, losses: &LossReport) -> Result<(), StoreOpenError> {
+        self.load_synced_epochs()?;
+        match self.read::<Bytes>(ColumnFamily::Meta, &format::metadata_key(vote_damage::METADATA_NAME))? {
+            RecordLookup::Missing => {}
+            RecordLookup::Corrupt => self.vote_damage.load(None, self.forest.layout()),
+            RecordLookup::Record { body, .. } => self.vote_damage.load(Some(&body), self.forest.layout()),
         }
         let lost = self.recover_clocks()?;
         for bucket in buckets_of_keys(&*self.engine)? {
-            self.contents.add_bucket(bucket);
+            self.forest.add_bucket(bucket);
         }
         self.recover_trees(&lost)?;
         self.recover_hints()?;
@@ -215,16 +216,16 @@ impl Replica {
     /// Returns the trees of such clocks.
     fn recover_clocks(&mut self) -> Result<BTreeSet<TreeId>, ReadError> {
         let mut lost = BTreeSet::new();
-        let mut records = Records::new(Table::Clocks, Bytes::new(), None);
-        while let Some((place, record)) = records.next(&*self.engine)? {
-            let tree = format::parse_clock_key(&place);
-            match (tree, format::open::<Causal>(Table::Clocks, &place, &record)) {
-                (Some(tree), Ok(clock)) => drop(self.clocks.or_default(tree).unite(&clock)),
-                (_, Err(bad)) => {
-                    self.report_bad(Table::Clocks, &place, &bad);
-                    lost.extend(tree);
+        let mut records = RecordCursor::new(ColumnFamily::Clocks, Bytes::new(), None);
+        while let Some((raw_key, record)) = records.next(&*self.engine)? {
+            let group = format::parse_clock_key(&raw_key);
+            match (group, format::decode_record::<DotSet>(ColumnFamily::Clocks, &raw_key, &record)) {
+                (Some(group), Ok(clock)) => drop(self.clocks.or_default(group).union_with(&clock)),
+                (_, Err(error)) => {
+                    self.report_corrupt(ColumnFamily::Clocks, &raw_key, &error);
+                    lost.extend(group);
                 }
-                (None, Ok(_)) => self.report_bad(Table::Clocks, &place, &BadRecord::Truncated),
+                (None, Ok(_)) => self.report_corrupt(ColumnFamily::Clocks, &raw_key, &RecordError::Truncated),
             }
         }
         Ok(lost)
@@ -232,14 +233,14 @@ impl Replica {
 
     pub(super) fn recover_hints(&mut self) -> Result<(), ReadError> {
         self.backlogs.clear();
-        let mut records = Records::new(Table::Hints, Bytes::new(), None);
-        let mut bad = Vec::new();
-        while let Some((place, record)) = records.next(&*self.engine)? {
-            bad.extend(self.backlogs.recover(&place, &record).err().map(|error| (place, error)));
+        let mut records = RecordCursor::new(ColumnFamily::Hints, Bytes::new(), None);
+        let mut corrupt = Vec::new();
+        while let Some((raw_key, record)) = records.next(&*self.engine)? {
+            corrupt.extend(self.backlogs.recover(&raw_key, &record).err().map(|error| (raw_key, error)));
         }
         // Reporting one counts its target's hints anew, so all must have been counted before.
-        for (place, error) in bad {
-            self.report_bad(Table::Hints, &place, &error);
+        for (raw_key, error) in corrupt {
+            self.report_corrupt(ColumnFamily::Hints, &raw_key, &error);
         }
         Ok(())
     }

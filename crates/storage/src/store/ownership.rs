@@ -3,29 +3,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::identity::{put_identity, put_note};
-use super::replica::Replica;
-use super::rule::Rule;
+use super::identity::{put_identity, put_metadata};
+use super::replica::StoreState;
+use super::rule::SafetyRule;
 use super::{Store, WriteError};
-use crate::engine::{Batch, Commit, ReadError};
+use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
 
 use chinwag_merkle::TreeId;
 
 /// The note of the copies that are complete.
-const FILLED: &str = "own/filled";
+const SYNCED_EPOCHS: &str = "own/filled";
 
 impl Store {
     /// The epoch for which the copy of a tree was last made complete; `None` if it never was, or has lost something since.
     #[must_use]
-    pub fn filled(&self, tree: TreeId) -> Option<u64> {
-        self.lock().filled.get(tree).copied()
+    pub fn synced_epoch(&self, group: TreeId) -> Option<u64> {
+        self.lock().synced_epochs.get(group).copied()
     }
 
     /// How often a tree has lost records since the store was opened. What was compared before a loss proves nothing.
     #[must_use]
-    pub fn losses(&self, tree: TreeId) -> u64 {
-        self.lock().losses(tree)
+    pub fn loss_count(&self, group: TreeId) -> u64 {
+        self.lock().loss_count(group)
     }
 
     /// Notes for which epoch the copies of these trees are complete, or that they are not. The former survives a loss of power,
@@ -33,30 +33,30 @@ impl Store {
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn set_filled(&self, trees: &[(TreeId, Option<u64>)]) -> Result<(), WriteError> {
+    pub fn set_synced_epoch(&self, epochs: &[(TreeId, Option<u64>)]) -> Result<(), WriteError> {
         self.admit_metadata()?;
-        self.lock().set_filled(trees);
+        self.lock().set_synced_epoch(epochs);
         Ok(())
     }
 
     /// The trees of which anything is kept: records, a clock, or that the copy is complete.
     #[must_use]
-    pub fn trees_kept(&self) -> BTreeSet<TreeId> {
-        let replica = self.lock();
-        let clocks = replica.clocks.iter().filter(|(_, clock)| !clock.is_empty()).map(|(tree, _)| tree);
-        replica
-            .contents
-            .trees()
+    pub fn stored_groups(&self) -> BTreeSet<TreeId> {
+        let inner = self.lock();
+        let clocks = inner.clocks.iter().filter(|(_, clock)| !clock.is_empty()).map(|(group, _)| group);
+        inner
+            .forest
+            .groups()
             .into_iter()
             .chain(clocks)
-            .chain(replica.filled.iter().map(|(tree, _)| tree))
+            .chain(inner.synced_epochs.iter().map(|(group, _)| group))
             .collect()
     }
 
     /// How many keys of a tree have a record.
     #[must_use]
-    pub fn keys_in(&self, tree: TreeId) -> u64 {
-        self.lock().contents.tree(tree, |it| it.directory().total().count).unwrap_or(0)
+    pub fn keys_in(&self, group: TreeId) -> u64 {
+        self.lock().forest.with_tree(group, |merkle_tree| merkle_tree.directory().total().count).unwrap_or(0)
     }
 
     /// Drops up to `limit` records of a tree that others own and have, beyond `after` or from its start.
@@ -68,43 +68,43 @@ impl Store {
     /// See [`WriteError`]; the rest can be dropped later.
     pub fn drop_page(
         &self,
-        tree: TreeId,
+        group: TreeId,
         after: Option<&StoreKey>,
         limit: usize,
-    ) -> Result<Dropped, WriteError> {
+    ) -> Result<DroppedPage, WriteError> {
         self.admit_from_reserve()?;
-        let page = self.states_of(tree, after, limit)?;
-        let mut replica = self.lock();
+        let page = self.states_of(group, after, limit)?;
+        let mut inner = self.lock();
         let mut loaded = Vec::with_capacity(page.states.len());
         for (key, _) in &page.states {
-            loaded.push((key, replica.load(key)?));
+            loaded.push((key, inner.load(key)?));
         }
-        let mut commit = self.engine.commit(replica.disown(tree));
+        let mut commit = self.engine.commit(inner.withdraw_group(group));
         for (key, old) in loaded {
             // A write may scan its leaf, which teaches the clock again.
-            let batch = replica.disown(tree);
-            (commit, _) = replica.write(key, &old, None, batch);
+            let batch = inner.withdraw_group(group);
+            (commit, _) = inner.write(key, &old, None, batch);
         }
-        Ok(Dropped { keys: page.states.len() as u64, bytes: page.bytes(), next: page.next, commit })
+        Ok(DroppedPage { keys: page.states.len() as u64, bytes: page.bytes(), next: page.next, commit })
     }
 
     /// Says how many replicas the keys of buckets have whose N is not the cluster's. A bucket that has a record keeps its N.
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn set_own_n(&self, mut own_n: BTreeMap<BucketId, u8>) -> Result<(), WriteError> {
-        let mut replica = self.lock();
-        if *replica.contents.layout().own_n() != own_n {
+    pub fn set_bucket_n(&self, mut bucket_n: BTreeMap<BucketId, u8>) -> Result<(), WriteError> {
+        let mut inner = self.lock();
+        if *inner.forest.layout().bucket_n() != bucket_n {
             self.admit_metadata()?;
-            for bucket in self.bound()?.to_buckets {
-                match replica.contents.layout().own_n().get(&bucket) {
-                    Some(&n) => own_n.insert(bucket, n),
-                    None => own_n.remove(&bucket),
+            for bucket in self.stored_layout()?.buckets_in_use {
+                match inner.forest.layout().bucket_n().get(&bucket) {
+                    Some(&n) => bucket_n.insert(bucket, n),
+                    None => bucket_n.remove(&bucket),
                 };
             }
-            replica.contents.layout_mut().set_own_n(own_n);
-            let mut batch = Batch::default();
-            put_identity(&mut batch, &replica.identity, replica.contents.layout());
+            inner.forest.layout_mut().set_bucket_n(bucket_n);
+            let mut batch = WriteBatch::default();
+            put_identity(&mut batch, &inner.identity, inner.forest.layout());
             drop(self.engine.commit(batch));
         }
         Ok(())
@@ -113,7 +113,7 @@ impl Store {
 
 /// What a call of [`Store::drop_page`] dropped.
 #[derive(Debug)]
-pub struct Dropped {
+pub struct DroppedPage {
     /// How many records.
     pub keys: u64,
     /// Their keys and values.
@@ -124,53 +124,55 @@ pub struct Dropped {
     pub commit: Commit,
 }
 
-impl Replica {
+impl StoreState {
     /// Reads which copies are complete.
-    pub(super) fn recover_filled(&mut self) -> Result<(), ReadError> {
-        let noted: Option<Vec<_>> = self.note(FILLED)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
-        for (tree, epoch) in noted.unwrap_or_default() {
-            self.filled.insert(tree, epoch);
+    pub(super) fn load_synced_epochs(&mut self) -> Result<(), ReadError> {
+        let stored: Option<Vec<_>> =
+            self.metadata(SYNCED_EPOCHS)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
+        for (group, epoch) in stored.unwrap_or_default() {
+            self.synced_epochs.insert(group, epoch);
         }
         Ok(())
     }
 
-    pub(super) fn set_filled(&mut self, trees: &[(TreeId, Option<u64>)]) {
+    pub(super) fn set_synced_epoch(&mut self, epochs: &[(TreeId, Option<u64>)]) {
         let mut is_changed = false;
-        for &(tree, epoch) in trees {
+        for &(group, epoch) in epochs {
             let before = match epoch {
-                Some(epoch) => self.filled.insert(tree, epoch),
-                None => self.filled.remove(tree),
+                Some(epoch) => self.synced_epochs.insert(group, epoch),
+                None => self.synced_epochs.remove(group),
             };
             is_changed |= before != epoch;
         }
         if is_changed {
-            let mut batch = Batch::default();
-            put_note(
+            let mut batch = WriteBatch::default();
+            put_metadata(
                 &mut batch,
-                FILLED,
-                &postcard::to_stdvec(&Vec::from_iter(self.filled.iter())).expect("numbers always serialize"),
+                SYNCED_EPOCHS,
+                &postcard::to_stdvec(&Vec::from_iter(self.synced_epochs.iter()))
+                    .expect("numbers always serialize"),
             );
             // Others act on a claim. One that is taken back need only reach the disk before what follows it.
-            let claims = trees.iter().any(|(_, epoch)| epoch.is_some());
+            let claims = epochs.iter().any(|(_, epoch)| epoch.is_some());
             drop(self.engine.commit(if claims { batch.synced() } else { batch }));
         }
     }
 
     /// Takes back all that this replica has claimed of a tree; the batch says so on disk.
-    fn disown(&mut self, tree: TreeId) -> Batch {
-        self.set_filled(&[(tree, None)]);
-        if self.obeys(Rule::DropAlone) {
-            *self.losses.entry(tree).or_default() += 1;
+    fn withdraw_group(&mut self, group: TreeId) -> WriteBatch {
+        self.set_synced_epoch(&[(group, None)]);
+        if self.obeys(SafetyRule::DropAbortsExchanges) {
+            *self.loss_counts.entry(group).or_default() += 1;
         }
         // The count of its own dots goes with the clock.
-        if self.clock(tree).highest(self.identity.actor) > 0 && self.obeys(Rule::NewActor) {
-            self.identity.actor = self.draw_actor();
+        if self.clock(group).highest(self.identity.actor) > 0 && self.obeys(SafetyRule::DropRenewsActor) {
+            self.identity.actor = self.generate_actor();
         }
-        if self.obeys(Rule::ClockFirst) {
-            self.forget_clock(tree);
+        if self.obeys(SafetyRule::DropClockFirst) {
+            self.reset_clock(group);
         }
-        let mut batch = Batch::default();
-        self.put_clock(&mut batch, tree, []);
+        let mut batch = WriteBatch::default();
+        self.put_clock(&mut batch, group, []);
         batch
     }
 }

@@ -13,28 +13,28 @@
 
 use std::collections::BTreeSet;
 
-use super::bound::buckets_of_keys;
-use super::replica::Replica;
-use super::scan::Records;
+use super::replica::StoreState;
+use super::scan::RecordCursor;
+use super::stored_layout::buckets_of_keys;
 use super::{Store, WriteError};
-use crate::engine::{Batch, Commit, KeyRange, Losses, ReadError, Table};
+use crate::engine::{ColumnFamily, Commit, KeyRange, LossReport, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, RegisterKey};
-use crate::version::Causal;
+use crate::version::DotSet;
 use chinwag_merkle::{Tree, TreeId};
 
 /// Losses that the store has responded to. Pass them to [`Store::finish_recovery`] once `commit` has resolved.
 #[derive(Debug)]
-pub struct Recovery {
+pub struct LossRecovery {
     /// The damage.
-    pub losses: Losses,
+    pub losses: LossReport,
     /// Resolves when the response is durable.
     pub commit: Commit,
 }
 
 /// The work that follows from some losses.
 #[derive(Debug, Default)]
-struct Response {
+struct RecoveryPlan {
     /// The replica groups whose keys or clocks are lost.
     incomplete: BTreeSet<TreeId>,
     /// The replica groups whose Merkle trees are rebuilt.
@@ -51,18 +51,18 @@ impl Store {
     ///
     /// # Errors
     /// See [`WriteError`]. The claims are already withdrawn in memory, and the next call finishes the work.
-    pub fn recover(&self) -> Result<Option<Recovery>, WriteError> {
-        let mut replica = self.lock();
-        if !replica.is_recovery_unfinished && !self.engine.has_new_losses() {
+    pub fn recover(&self) -> Result<Option<LossRecovery>, WriteError> {
+        let mut inner = self.lock();
+        if !inner.is_recovery_unfinished && !self.engine.has_new_losses() {
             return Ok(None);
         }
         let losses = self.engine.take_losses();
-        let commit = replica.recover(&losses)?;
-        Ok(Some(Recovery { losses, commit }))
+        let commit = inner.recover(&losses)?;
+        Ok(Some(LossRecovery { losses, commit }))
     }
 
-    /// Lets the engine forget losses whose [`Recovery::commit`] has resolved.
-    pub fn finish_recovery(&self, losses: &Losses) {
+    /// Lets the engine forget losses whose [`LossRecovery::commit`] has resolved.
+    pub fn finish_recovery(&self, losses: &LossReport) {
         self.engine.forget_losses(losses);
     }
 
@@ -72,125 +72,125 @@ impl Store {
     }
 
     /// The most recent corruption that was found since the store was opened, described for an operator.
-    /// [`Counters::bad_records`](super::Counters::bad_records) has the number of all.
+    /// [`StoreCounters::corrupt_records`](super::StoreCounters::corrupt_records) has the number of all.
     #[must_use]
     pub fn last_corruption(&self) -> Option<String> {
         self.lock().last_corruption.clone()
     }
 }
 
-impl Replica {
+impl StoreState {
     /// Withdraws the claims that `losses` affect. Nothing in memory relies on a lost range afterwards, even after an error.
-    pub(super) fn recover(&mut self, losses: &Losses) -> Result<Commit, ReadError> {
+    pub(super) fn recover(&mut self, losses: &LossReport) -> Result<Commit, ReadError> {
         self.is_recovery_unfinished = true;
         self.recoveries += 1;
-        let response = self.plan_response(losses);
-        self.votes.mark_lost(losses, self.contents.layout());
-        self.withdraw_claims(&response);
+        let plan = self.plan_recovery(losses);
+        self.vote_damage.mark_lost(losses, self.forest.layout());
+        self.withdraw_claims(&plan);
         if losses.is_tail_uncertain {
-            let trees: Vec<_> = self.filled.iter().map(|(tree, _)| (tree, None)).collect();
-            self.set_filled(&trees);
+            let groups: Vec<_> = self.synced_epochs.iter().map(|(group, _)| (group, None)).collect();
+            self.set_synced_epoch(&groups);
         }
-        if response.rebuilds_index {
+        if plan.rebuilds_index {
             self.restart_index();
         }
-        if response.resets_watches {
-            self.journals.record_gap();
+        if plan.resets_watches {
+            self.change_logs.record_gap();
         }
 
-        let mut batch = Batch::default();
-        self.remove_rows(&mut batch, Table::Clocks, &response.incomplete)?;
-        self.remove_rows(&mut batch, Table::Sums, &response.rebuilt)?;
-        self.remove_rows(&mut batch, Table::Marks, &response.rebuilt)?;
-        buckets_of_keys(&*self.engine)?.into_iter().for_each(|bucket| self.contents.add_bucket(bucket));
-        if response.recounts_hints {
+        let mut batch = WriteBatch::default();
+        self.remove_rows(&mut batch, ColumnFamily::Clocks, &plan.incomplete)?;
+        self.remove_rows(&mut batch, ColumnFamily::LeafDigests, &plan.rebuilt)?;
+        self.remove_rows(&mut batch, ColumnFamily::DirtyLeaves, &plan.rebuilt)?;
+        buckets_of_keys(&*self.engine)?.into_iter().for_each(|bucket| self.forest.add_bucket(bucket));
+        if plan.recounts_hints {
             self.recover_hints()?;
         }
         self.is_recovery_unfinished = false;
-        self.counters.bad_records += losses.corruptions.len() as u64;
+        self.counters.corrupt_records += losses.corruptions.len() as u64;
         self.last_corruption = losses.corruptions.last().cloned().or_else(|| self.last_corruption.take());
         Ok(self.engine.commit(batch.synced()))
     }
 
-    fn plan_response(&self, losses: &Losses) -> Response {
-        let mut response = Response::default();
+    fn plan_recovery(&self, losses: &LossReport) -> RecoveryPlan {
+        let mut plan = RecoveryPlan::default();
         for lost in &losses.ranges {
             let by_prefix = || {
                 let is_affected =
-                    |tree: &TreeId| lost.keys.overlaps(&KeyRange::prefixed(&RegisterKey::prefix(*tree)));
-                self.contents.layout().trees().filter(is_affected)
+                    |group: &TreeId| lost.keys.overlaps(&KeyRange::prefixed(&RegisterKey::prefix(*group)));
+                self.forest.layout().groups().filter(is_affected)
             };
-            match lost.table {
-                Table::Keys => {
-                    response.incomplete.extend(self.trees_of_keys(&lost.keys));
-                    response.rebuilds_index = true;
-                    response.resets_watches = true;
+            match lost.family {
+                ColumnFamily::Keys => {
+                    plan.incomplete.extend(self.groups_of_keys(&lost.keys));
+                    plan.rebuilds_index = true;
+                    plan.resets_watches = true;
                 }
-                Table::Clocks => response.incomplete.extend(by_prefix()),
-                Table::Sums | Table::Marks => response.rebuilt.extend(by_prefix()),
-                Table::Hints => response.recounts_hints = true,
-                Table::Registers => {
-                    response.rebuilds_index = true;
-                    response.resets_watches = true;
+                ColumnFamily::Clocks => plan.incomplete.extend(by_prefix()),
+                ColumnFamily::LeafDigests | ColumnFamily::DirtyLeaves => plan.rebuilt.extend(by_prefix()),
+                ColumnFamily::Hints => plan.recounts_hints = true,
+                ColumnFamily::Registers => {
+                    plan.rebuilds_index = true;
+                    plan.resets_watches = true;
                 }
-                Table::Index | Table::Absences => response.rebuilds_index = true,
-                Table::Journal => response.resets_watches = true,
-                Table::Meta => {}
+                ColumnFamily::Index | ColumnFamily::RegisterTombstones => plan.rebuilds_index = true,
+                ColumnFamily::ChangeLog => plan.resets_watches = true,
+                ColumnFamily::Meta => {}
             }
         }
-        response.rebuilt.extend(response.incomplete.iter().copied());
-        response
+        plan.rebuilt.extend(plan.incomplete.iter().copied());
+        plan
     }
 
-    /// The replica groups that may have had a key in `keys`, a range of [`Table::Keys`].
-    fn trees_of_keys(&self, keys: &KeyRange) -> Vec<TreeId> {
-        let layout = self.contents.layout();
+    /// The replica groups that may have had a key in `keys`, a range of [`ColumnFamily::Keys`].
+    fn groups_of_keys(&self, keys: &KeyRange) -> Vec<TreeId> {
+        let layout = self.forest.layout();
         // A range that spans buckets may have held all keys of a bucket, which leaves no trace of that bucket here.
         let bucket =
             keys.from.first_chunk().filter(|id| keys.to.as_ref().is_some_and(|to| to.starts_with(*id)));
         let Some(bucket) = bucket.map(|id| BucketId(u32::from_be_bytes(*id))) else {
-            return layout.trees().collect();
+            return layout.groups().collect();
         };
-        let is_affected = |tree: &TreeId| {
-            layout.interval_of(*tree).is_some_and(|interval| {
+        let is_affected = |group: &TreeId| {
+            layout.interval_of(*group).is_some_and(|interval| {
                 let from = format::position_bound(bucket, interval.first());
                 keys.overlaps(&KeyRange { from, to: format::after_position(bucket, interval.last()) })
             })
         };
-        layout.trees().filter(|tree| tree.n == layout.n_of(bucket)).filter(is_affected).collect()
+        layout.groups().filter(|group| group.n == layout.n_of(bucket)).filter(is_affected).collect()
     }
 
-    fn withdraw_claims(&mut self, response: &Response) {
-        self.set_filled(&response.incomplete.iter().map(|&tree| (tree, None)).collect::<Vec<_>>());
-        for &tree in &response.incomplete {
-            self.forget_clock(tree);
-            self.unsaved.remove(tree);
+    fn withdraw_claims(&mut self, plan: &RecoveryPlan) {
+        self.set_synced_epoch(&plan.incomplete.iter().map(|&group| (group, None)).collect::<Vec<_>>());
+        for &group in &plan.incomplete {
+            self.reset_clock(group);
+            self.unsaved.remove(group);
         }
-        if !response.incomplete.is_empty() {
-            self.hot.forget(u64::MAX);
-            self.renew_actor(&Causal::EMPTY);
+        if !plan.incomplete.is_empty() {
+            self.cache.evict(u64::MAX);
+            self.renew_actor(&DotSet::EMPTY);
         }
-        for &tree in &response.rebuilt {
-            *self.losses.entry(tree).or_default() += 1;
-            if let Some(interval) = self.contents.layout().interval_of(tree) {
-                self.contents.add_tree(tree, Tree::restore(interval, [], []));
+        for &group in &plan.rebuilt {
+            *self.loss_counts.entry(group).or_default() += 1;
+            if let Some(interval) = self.forest.layout().interval_of(group) {
+                self.forest.add_tree(group, Tree::restore(interval, [], []));
             }
         }
-        self.contents.now().inspect(|&now| self.contents.settle(now));
+        self.forest.now_ms().inspect(|&now_ms| self.forest.advance_time(now_ms));
     }
 
-    /// Adds the removal of all rows of `trees` in `table`, whose keys begin with their replica group, to `batch`.
+    /// Adds the removal of all rows of `groups` in `family`, whose keys begin with their replica group, to `batch`.
     fn remove_rows(
         &self,
-        batch: &mut Batch,
-        table: Table,
-        trees: &BTreeSet<TreeId>,
+        batch: &mut WriteBatch,
+        family: ColumnFamily,
+        groups: &BTreeSet<TreeId>,
     ) -> Result<(), ReadError> {
-        for &tree in trees {
-            let KeyRange { from, to } = KeyRange::prefixed(&RegisterKey::prefix(tree));
-            let mut records = Records::new(table, from, to);
+        for &group in groups {
+            let KeyRange { from, to } = KeyRange::prefixed(&RegisterKey::prefix(group));
+            let mut records = RecordCursor::new(family, from, to);
             while let Some((key, _)) = records.next(&*self.engine)? {
-                batch.remove(table, key);
+                batch.remove(family, key);
             }
         }
         Ok(())

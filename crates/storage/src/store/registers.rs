@@ -1,9 +1,9 @@
 //! Owns where votes on registers rest: apart from key states, as a promise cannot be merged, and in no hash tree. Refuses to know
 //! what a vote says, and to take a damaged one for none.
 
-use super::vote_damage::{Integrity, VoteDamage};
-use super::{Journals, Store, WriteError, admit_from_reserve, index};
-use crate::engine::{Batch, Commit, Engine, Page, ReadError, Table};
+use super::vote_damage::{VoteDamage, VoteIntegrity};
+use super::{ChangeLogs, Store, WriteError, admit_from_reserve, index};
+use crate::engine::{ColumnFamily, Commit, Engine, ReadError, RecordPage, WriteBatch};
 use crate::format;
 use crate::key::RegisterKey;
 use bytes::Bytes;
@@ -22,12 +22,12 @@ const SCAN_RECORDS: usize = 16;
 /// by what it has read sees to it that nobody comes between.
 ///
 /// # Errors
-/// Of all methods: see [`ReadError`] and [`WriteError`]. A record that is not what was written is `Damaged`, and
+/// Of all methods: see [`ReadError`] and [`WriteError`]. A record that is not what was written is `Corrupt`, and
 /// reading it marks its replica group as [damaged](Self::is_damaged).
 #[derive(Debug)]
-pub struct RegisterTables {
+pub struct RegisterStore {
     engine: Arc<dyn Engine>,
-    journals: Arc<Journals>,
+    change_logs: Arc<ChangeLogs>,
     damage: Arc<VoteDamage>,
 }
 
@@ -45,7 +45,7 @@ pub struct RegisterPage<T> {
 /// Changes of registers that take effect together.
 #[derive(Debug, Default)]
 pub struct RegisterBatch {
-    batch: Batch,
+    batch: WriteBatch,
     /// For the journals.
     changed: Vec<RegisterKey>,
 }
@@ -53,12 +53,12 @@ pub struct RegisterBatch {
 impl Store {
     /// Its registers.
     #[must_use]
-    pub fn registers(&self) -> RegisterTables {
-        let replica = self.lock();
-        RegisterTables {
+    pub fn registers(&self) -> RegisterStore {
+        let inner = self.lock();
+        RegisterStore {
             engine: self.engine.clone(),
-            journals: replica.journals.clone(),
-            damage: replica.votes.clone(),
+            change_logs: inner.change_logs.clone(),
+            damage: inner.vote_damage.clone(),
         }
     }
 }
@@ -66,16 +66,16 @@ impl Store {
 impl RegisterBatch {
     /// Writes a register's record, or removes it.
     pub fn set(&mut self, key: &RegisterKey, record: Option<&impl Serialize>) {
-        format::set(&mut self.batch, Table::Registers, key.0.clone(), record);
+        format::set(&mut self.batch, ColumnFamily::Registers, key.0.clone(), record);
     }
 
     /// Notes since when a register holds no value, in milliseconds since 1970, or that this is no longer so.
-    pub fn set_absence(&mut self, key: &RegisterKey, since: Option<u64>) {
-        format::set(&mut self.batch, Table::Absences, key.0.clone(), since.as_ref());
+    pub fn set_tombstone(&mut self, key: &RegisterKey, since_ms: Option<u64>) {
+        format::set(&mut self.batch, ColumnFamily::RegisterTombstones, key.0.clone(), since_ms.as_ref());
     }
 
     /// Notes for listings and watches that a register holds something else than before.
-    pub fn note_change(&mut self, key: &RegisterKey, had_value: bool, has_value: bool) {
+    pub fn record_change(&mut self, key: &RegisterKey, had_value: bool, has_value: bool) {
         if !(had_value && has_value) {
             index::set_register(&mut self.batch, key, has_value);
         }
@@ -83,25 +83,25 @@ impl RegisterBatch {
     }
 
     /// Writes a tree's floor, or removes it.
-    pub fn set_floor(&mut self, tree: TreeId, floor: Option<&impl Serialize>) {
+    pub fn set_gc_watermark(&mut self, group: TreeId, gc_watermark: Option<&impl Serialize>) {
         format::set(
             &mut self.batch,
-            Table::Registers,
-            Bytes::copy_from_slice(&RegisterKey::prefix(tree)),
-            floor,
+            ColumnFamily::Registers,
+            Bytes::copy_from_slice(&RegisterKey::prefix(group)),
+            gc_watermark,
         );
     }
 }
 
-impl RegisterTables {
+impl RegisterStore {
     /// A register's record.
     pub fn get<T: DeserializeOwned>(&self, key: &RegisterKey) -> Result<Option<T>, ReadError> {
-        self.read(key.tree(), &key.0)
+        self.read(key.group(), &key.0)
     }
 
     /// A tree's floor.
-    pub fn floor<T: DeserializeOwned>(&self, tree: TreeId) -> Result<Option<T>, ReadError> {
-        self.read(tree, &RegisterKey::prefix(tree))
+    pub fn gc_watermark<T: DeserializeOwned>(&self, group: TreeId) -> Result<Option<T>, ReadError> {
+        self.read(group, &RegisterKey::prefix(group))
     }
 
     /// Submits a batch. The commit resolves once it survives a loss of power, whatever durability the engine has.
@@ -112,45 +112,45 @@ impl RegisterTables {
             self.engine.admit()?;
         }
         let _changing = self.damage.lock_records();
-        Ok(self.journals.commit(batch.synced(), changed.iter().map(|it| (it.bucket(), it.key()))))
+        Ok(self.change_logs.commit(batch.synced(), changed.iter().map(|key| (key.bucket(), key.key()))))
     }
 
     /// Resolves once all commits so far have.
     pub fn barrier(&self) -> Commit {
-        self.engine.commit(Batch::default())
+        self.engine.commit(WriteBatch::default())
     }
 
     /// The records of a tree beyond `after`, or its first.
     pub fn records<T: DeserializeOwned>(
         &self,
-        tree: TreeId,
+        group: TreeId,
         after: Option<Bytes>,
     ) -> Result<RegisterPage<T>, ReadError> {
-        self.page(Table::Registers, tree, after)
+        self.page(ColumnFamily::Registers, group, after)
     }
 
     /// Like [`records`](Self::records), but the page ends where the integrity of the votes changes. The group's floor is
     /// part of the first page's range.
     pub fn votes<T: DeserializeOwned>(
         &self,
-        tree: TreeId,
+        group: TreeId,
         after: Option<Bytes>,
-    ) -> Result<(RegisterPage<T>, Integrity), ReadError> {
-        let mut page = self.records(tree, after.clone())?;
-        let (integrity, last) = self.damage.extent(tree, after.as_ref());
+    ) -> Result<(RegisterPage<T>, VoteIntegrity), ReadError> {
+        let mut page = self.records(group, after.clone())?;
+        let (integrity, last) = self.damage.extent(group, after.as_ref());
         if let Some(last) = last.filter(|last| page.next.as_ref().is_none_or(|next| last < next)) {
             page.records.retain(|(key, _)| key.0 <= last);
             page.next = Some(last);
         }
-        page.is_damaged = integrity != Integrity::Intact;
+        page.is_damaged = integrity != VoteIntegrity::Intact;
         Ok((page, integrity))
     }
 
     /// True if votes of this replica group may be lost. The node must not vote there until it has copied the group from
     /// other acceptors and has called [`mark_repaired`](Self::mark_repaired). The mark survives restarts.
     #[must_use]
-    pub fn is_damaged(&self, tree: TreeId) -> bool {
-        self.damage.is_damaged(tree)
+    pub fn is_damaged(&self, group: TreeId) -> bool {
+        self.damage.is_damaged(group)
     }
 
     /// How often damage to votes was found since the store was opened. A copy is complete only if the count has not
@@ -166,42 +166,43 @@ impl RegisterTables {
     }
 
     /// Likewise the registers that hold no value, and since when.
-    pub fn absences(&self, tree: TreeId, after: Option<Bytes>) -> Result<RegisterPage<u64>, ReadError> {
-        self.page(Table::Absences, tree, after)
+    pub fn tombstones(&self, group: TreeId, after: Option<Bytes>) -> Result<RegisterPage<u64>, ReadError> {
+        self.page(ColumnFamily::RegisterTombstones, group, after)
     }
 
     /// The trees of which anything is here, found by leaping from one to the next.
-    pub fn trees(&self) -> Result<Vec<TreeId>, ReadError> {
-        let (mut trees, mut from) = (Vec::new(), [0; 3]);
-        while let Some((place, _)) = self.engine.scan(Table::Registers, &from, None, 1)?.first()
-            && let [high, low, n, ..] = place[..]
+    pub fn groups(&self) -> Result<Vec<TreeId>, ReadError> {
+        let (mut groups, mut from) = (Vec::new(), [0; 3]);
+        while let Some((raw_key, _)) = self.engine.scan(ColumnFamily::Registers, &from, None, 1)?.first()
+            && let [high, low, n, ..] = raw_key[..]
             && n < u8::MAX
         {
-            trees.push(TreeId { partition: u16::from_be_bytes([high, low]), n });
+            groups.push(TreeId { partition: u16::from_be_bytes([high, low]), n });
             from = [high, low, n + 1];
         }
-        Ok(trees)
+        Ok(groups)
     }
 
     /// Removes a page of a tree's registers beyond `after` and up to `until`, or only the damaged ones among them. Returns where to
     /// go on.
     pub fn drop_page(
         &self,
-        tree: TreeId,
+        group: TreeId,
         after: Option<Bytes>,
         until: Option<&Bytes>,
-        only_damaged: bool,
+        only_corrupt: bool,
     ) -> Result<(Option<Bytes>, Commit), ReadError> {
         let _changing = self.damage.lock_records();
-        let ((page, next), mut batch) = (self.scan(Table::Registers, tree, after)?, Batch::default());
-        let is_within = |place: &Bytes| until.is_none_or(|it| place <= it);
-        for (place, record) in page.into_iter().filter(|(place, _)| is_within(place)) {
-            if !only_damaged || !format::is_sound(Table::Registers, &place, &record) {
-                if let Ok(key) = place.clone().try_into() {
+        let ((page, next), mut batch) =
+            (self.scan(ColumnFamily::Registers, group, after)?, WriteBatch::default());
+        let is_within = |raw_key: &Bytes| until.is_none_or(|until| raw_key <= until);
+        for (raw_key, record) in page.into_iter().filter(|(raw_key, _)| is_within(raw_key)) {
+            if !only_corrupt || !format::is_intact(ColumnFamily::Registers, &raw_key, &record) {
+                if let Ok(key) = raw_key.clone().try_into() {
                     index::set_register(&mut batch, &key, false);
                 }
-                batch.remove(Table::Absences, place.clone());
-                batch.remove(Table::Registers, place);
+                batch.remove(ColumnFamily::RegisterTombstones, raw_key.clone());
+                batch.remove(ColumnFamily::Registers, raw_key);
             }
         }
         Ok((next.filter(is_within), self.engine.commit(batch)))
@@ -213,26 +214,28 @@ impl RegisterTables {
         self.engine.reclaim(removed)
     }
 
-    fn read<T: DeserializeOwned>(&self, tree: TreeId, place: &[u8]) -> Result<Option<T>, ReadError> {
-        let table = Table::Registers;
-        let body = self.engine.get(table, place)?.map(|record| format::open(table, place, &record));
-        body.transpose().map_err(|bad| {
-            self.damage.mark_corrupt(tree, place);
-            ReadError::Damaged { table, reason: bad.to_string() }
+    fn read<T: DeserializeOwned>(&self, group: TreeId, raw_key: &[u8]) -> Result<Option<T>, ReadError> {
+        let family = ColumnFamily::Registers;
+        let body =
+            self.engine.get(family, raw_key)?.map(|record| format::decode_record(family, raw_key, &record));
+        body.transpose().map_err(|error| {
+            self.damage.mark_corrupt(group, raw_key);
+            ReadError::Corrupt { family, reason: error.to_string() }
         })
     }
 
     fn page<T: DeserializeOwned>(
         &self,
-        table: Table,
-        tree: TreeId,
+        family: ColumnFamily,
+        group: TreeId,
         after: Option<Bytes>,
     ) -> Result<RegisterPage<T>, ReadError> {
-        let (page, next) = self.scan(table, tree, after)?;
-        let open = |(place, record): &(Bytes, Bytes)| {
-            let opened = place.clone().try_into().ok().zip(format::open(table, place, record).ok());
-            if opened.is_none() && table == Table::Registers {
-                self.damage.mark_corrupt(tree, place);
+        let (page, next) = self.scan(family, group, after)?;
+        let open = |(raw_key, record): &(Bytes, Bytes)| {
+            let opened =
+                raw_key.clone().try_into().ok().zip(format::decode_record(family, raw_key, record).ok());
+            if opened.is_none() && family == ColumnFamily::Registers {
+                self.damage.mark_corrupt(group, raw_key);
             }
             opened
         };
@@ -242,20 +245,20 @@ impl RegisterTables {
 
     fn scan(
         &self,
-        table: Table,
-        tree: TreeId,
+        family: ColumnFamily,
+        group: TreeId,
         after: Option<Bytes>,
-    ) -> Result<(Page, Option<Bytes>), ReadError> {
-        let [floor, end] =
-            [tree.n, tree.n.saturating_add(1)].map(|n| RegisterKey::prefix(TreeId { n, ..tree }));
-        let (mut page, mut bytes) = (Page::new(), 0);
-        let mut after = after.unwrap_or_default().max(Bytes::copy_from_slice(&floor));
+    ) -> Result<(RecordPage, Option<Bytes>), ReadError> {
+        let [gc_watermark, end] =
+            [group.n, group.n.saturating_add(1)].map(|n| RegisterKey::prefix(TreeId { n, ..group }));
+        let (mut page, mut bytes) = (RecordPage::new(), 0);
+        let mut after = after.unwrap_or_default().max(Bytes::copy_from_slice(&gc_watermark));
         loop {
-            let records = self.engine.scan(table, &format::successor(&after), Some(&end), SCAN_RECORDS)?;
+            let records = self.engine.scan(family, &format::successor(&after), Some(&end), SCAN_RECORDS)?;
             let is_last = records.len() < SCAN_RECORDS;
-            for (place, record) in records {
-                (bytes, after) = (bytes + place.len() + record.len(), place.clone());
-                page.push((place, record));
+            for (raw_key, record) in records {
+                (bytes, after) = (bytes + raw_key.len() + record.len(), raw_key.clone());
+                page.push((raw_key, record));
                 if page.len() == PAGE_RECORDS || bytes > PAGE_BYTES {
                     return Ok((page, Some(after)));
                 }
@@ -272,15 +275,15 @@ mod tests {
     use super::*;
     use crate::{BucketId, MemoryEngine, StoreKey};
 
-    const TREES: [TreeId; 3] =
+    const GROUPS: [TreeId; 3] =
         [TreeId { partition: 1, n: 3 }, TreeId { partition: 1, n: 4 }, TreeId { partition: u16::MAX, n: 3 }];
 
-    fn key(tree: TreeId, number: u64) -> RegisterKey {
-        RegisterKey::new(tree, &StoreKey::new(BucketId(2), 0, number.to_be_bytes().to_vec()))
+    fn key(group: TreeId, number: u64) -> RegisterKey {
+        RegisterKey::new(group, &StoreKey::new(BucketId(2), 0, number.to_be_bytes().to_vec()))
     }
 
-    fn filled() -> RegisterTables {
-        let (tables, mut batch) = (
+    fn populated_registers() -> RegisterStore {
+        let (registers, mut batch) = (
             Store::open(
                 Arc::new(MemoryEngine::new()),
                 &crate::StoreOptions::new(crate::TreeKey::new([0; 16]), 1, 1),
@@ -289,40 +292,43 @@ mod tests {
             .registers(),
             RegisterBatch::default(),
         );
-        for tree in TREES {
-            batch.set_floor(tree, Some(&"floor"));
-            (0..300).for_each(|it| batch.set(&key(tree, it), Some(&it)));
-            batch.set_absence(&key(tree, 7), Some(1));
+        for group in GROUPS {
+            batch.set_gc_watermark(group, Some(&"floor"));
+            (0..300).for_each(|number| batch.set(&key(group, number), Some(&number)));
+            batch.set_tombstone(&key(group, 7), Some(1));
         }
-        tables.commit(batch).unwrap().wait().unwrap();
-        tables
+        registers.commit(batch).unwrap().wait().unwrap();
+        registers
     }
 
     #[test]
-    fn pages_have_one_tree_whole_and_dropping_some_leaves_the_others() {
-        let (tables, tree) = (filled(), TREES[0]);
-        assert_eq!(key(tree, 9).as_ref(), [0, 1, 3, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9]);
-        let first = tables.records::<u64>(tree, None).unwrap();
-        let second = tables.records(tree, first.next).unwrap();
+    fn pages_cover_one_group_and_drop_page_spares_other_records() {
+        let (registers, group) = (populated_registers(), GROUPS[0]);
+        assert_eq!(key(group, 9).as_ref(), [0, 1, 3, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9]);
+        let first = registers.records::<u64>(group, None).unwrap();
+        let second = registers.records(group, first.next).unwrap();
         assert!(second.next.is_none() && !first.is_damaged);
         assert!(
-            [first.records, second.records].concat().into_iter().eq((0..300).map(|it| (key(tree, it), it)))
+            [first.records, second.records]
+                .concat()
+                .into_iter()
+                .eq((0..300).map(|number| (key(group, number), number)))
         );
-        assert_eq!(tables.drop_page(tree, None, Some(&key(tree, 99).0), false).unwrap().0, None);
-        assert_eq!(tables.records::<u64>(tree, None).unwrap().records[0].1, 100);
-        assert_eq!(tables.trees().unwrap(), TREES);
-        assert_eq!(TREES.map(|it| tables.absences(it, None).unwrap().records.len()), [0, 1, 1]);
+        assert_eq!(registers.drop_page(group, None, Some(&key(group, 99).0), false).unwrap().0, None);
+        assert_eq!(registers.records::<u64>(group, None).unwrap().records[0].1, 100);
+        assert_eq!(registers.groups().unwrap(), GROUPS);
+        assert_eq!(GROUPS.map(|group| registers.tombstones(group, None).unwrap().records.len()), [0, 1, 1]);
     }
 
     #[test]
-    fn a_damaged_vote_is_not_taken_for_none() {
-        let (tables, key, mut batch) = (filled(), key(TREES[0], 5), Batch::default());
-        batch.put(Table::Registers, key.0.clone(), "rot");
-        tables.engine.commit(batch).wait().unwrap();
-        assert!(matches!(tables.get::<u64>(&key), Err(ReadError::Damaged { .. })));
-        assert!(tables.records::<u64>(TREES[0], None).unwrap().is_damaged);
-        drop(tables.drop_page(TREES[0], None, None, true).unwrap());
-        let left = tables.records::<u64>(TREES[0], None).unwrap();
+    fn corrupt_vote_is_not_treated_as_absent() {
+        let (registers, key, mut batch) = (populated_registers(), key(GROUPS[0], 5), WriteBatch::default());
+        batch.put(ColumnFamily::Registers, key.0.clone(), "rot");
+        registers.engine.commit(batch).wait().unwrap();
+        assert!(matches!(registers.get::<u64>(&key), Err(ReadError::Corrupt { .. })));
+        assert!(registers.records::<u64>(GROUPS[0], None).unwrap().is_damaged);
+        drop(registers.drop_page(GROUPS[0], None, None, true).unwrap());
+        let left = registers.records::<u64>(GROUPS[0], None).unwrap();
         assert_eq!((left.is_damaged, left.records[5].1), (false, 6));
     }
 }

@@ -8,30 +8,30 @@
 //! - a state that arrives adds the dots of its *siblings*, those included that are dropped at once: they were seen
 //!   overwritten. Its context adds nothing. Coordinators round contexts up over dots of other keys, and clients bring
 //!   contexts from anywhere: neither says that this replica saw anything;
-//! - another replica's clock is added after an exchange that left no difference ([`Swap`](super::Swap)).
+//! - another replica's clock is added after an exchange that left no difference ([`StateExchange`](super::StateExchange)).
 //!
 //! A dot that the clock covers and the key's state lacks was therefore overwritten or deleted, and is **not taken back**,
 //! whoever brings it and however late: a coordinator, a read repair, a hint, an exchange, a restored copy. So the record
 //! of a deleted key can be removed ([`Store::purge`](super::Store::purge)) and the key stays deleted.
 
-use super::by_tree::ByTree;
-use super::cache::HotStates;
-use super::contents::Contents;
+use super::cache::KeyCache;
+use super::change_log::ChangeLogs;
+use super::checkpoint::ScrubCursor;
 use super::expiry::ExpirySchedule;
-use super::graves::Graves;
-use super::hints::Backlogs;
+use super::group_map::GroupMap;
+use super::hints::HintBacklogs;
 use super::index::IndexRebuild;
-use super::journal::Journals;
-use super::rule::Rule;
-use super::saved::Walk;
-use super::scan::element_of;
+use super::merkle_forest::MerkleForest;
+use super::recent_dots::RecentDots;
+use super::rule::SafetyRule;
+use super::scan::entry_hash_of;
+use super::tombstone_gc::TombstoneIndex;
 use super::vote_damage::VoteDamage;
-use super::young::Young;
-use super::{Change, Counters, Identity, Merged, WriteError, Written};
-use crate::engine::{Batch, Commit, Engine, ReadError, Table};
+use super::{KeyStateChange, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult, WriteError};
+use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::StoreKey;
-use crate::version::{Actor, Causal, Dot, Draft, KeyState, Sibling, StampClock};
+use crate::version::{Actor, Dot, DotSet, HlcSource, KeyState, NewVersion, StoredSibling};
 use bytes::Bytes;
 use chinwag_merkle::{Cut, Element, TreeId};
 use rand::Rng;
@@ -40,280 +40,309 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-static NO_STATE: KeyState = KeyState::vacant(Causal::EMPTY);
+static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
 
 #[derive(Debug)]
-pub(super) struct Replica {
+pub(super) struct StoreState {
     pub(super) engine: Arc<dyn Engine>,
-    pub(super) journals: Arc<Journals>,
-    pub(super) identity: Identity,
+    pub(super) change_logs: Arc<ChangeLogs>,
+    pub(super) identity: StoreIdentity,
     /// What was seen of each tree; one without a clock has seen nothing.
-    pub(super) clocks: ByTree<Causal>,
+    pub(super) clocks: GroupMap<DotSet>,
     /// The actors of whom the disk may say more or less than a tree's clock: what was forgotten, or lost, since it was
     /// stored.
-    pub(super) forgotten: BTreeMap<TreeId, BTreeSet<Actor>>,
+    pub(super) stale_clock_actors: BTreeMap<TreeId, BTreeSet<Actor>>,
     /// The dots of which the disk may say less than a tree's clock: of each actor all from some number on.
-    pub(super) unsaved: ByTree<Causal>,
+    pub(super) unsaved: GroupMap<DotSet>,
     /// How often records of a tree were found bad, since the store was opened. An exchange that is under way then ends
-    /// ([`Swap`](super::Swap)).
-    pub(super) losses: BTreeMap<TreeId, u64>,
+    /// ([`StateExchange`](super::StateExchange)).
+    pub(super) loss_counts: BTreeMap<TreeId, u64>,
     /// The copies that are complete, and for which epoch.
-    pub(super) filled: ByTree<u64>,
-    pub(super) contents: Contents,
+    pub(super) synced_epochs: GroupMap<u64>,
+    pub(super) forest: MerkleForest,
     /// Dots the clocks learned lately, and from when on they count in comparisons: when what they stand for does.
-    pub(super) young: ByTree<Young>,
-    pub(super) walk: Walk,
-    pub(super) graves: Graves,
+    pub(super) recent_dots: GroupMap<RecentDots>,
+    pub(super) scrub_cursor: ScrubCursor,
+    pub(super) tombstones: TombstoneIndex,
     pub(super) expiries: ExpirySchedule,
-    pub(super) backlogs: Backlogs,
+    pub(super) backlogs: HintBacklogs,
     /// Records known to be bad, so that each is counted and reported once.
-    pub(super) bad: BTreeSet<(Table, Bytes)>,
-    pub(super) counters: Counters,
+    pub(super) known_corrupt: BTreeSet<(ColumnFamily, Bytes)>,
+    pub(super) counters: StoreCounters,
     /// See [`Store::last_corruption`](super::Store::last_corruption).
     pub(super) last_corruption: Option<String>,
     /// How often the store has begun to respond to losses since it was opened.
     pub(super) recoveries: u64,
     /// True if an error has interrupted the response to losses.
     pub(super) is_recovery_unfinished: bool,
-    pub(super) votes: Arc<VoteDamage>,
+    pub(super) vote_damage: Arc<VoteDamage>,
     /// The progress of the index rebuild. `None` while the index is complete.
     pub(super) index_rebuild: Option<IndexRebuild>,
     /// See [`StoreOptions::register_has_value`](super::StoreOptions::register_has_value).
     pub(super) register_has_value: fn(&[u8]) -> bool,
-    pub(super) hot: HotStates,
+    pub(super) cache: KeyCache,
     pub(super) rng: StdRng,
-    pub(super) stamps: Option<Arc<dyn StampClock>>,
+    pub(super) hlc: Option<Arc<dyn HlcSource>>,
     /// The rule that a test takes away, to see that it is needed.
     #[cfg(test)]
-    pub(super) without: Option<Rule>,
+    pub(super) disabled_rule: Option<SafetyRule>,
 }
 
 /// What was read of a key before it is changed.
 #[derive(Debug, Default)]
-pub(super) struct Loaded {
+pub(super) struct LoadedState {
     pub(super) state: Option<KeyState>,
     /// The element the key's tree accounts for.
-    pub(super) element: Option<Element>,
+    pub(super) entry_hash: Option<Element>,
 }
 
-impl Replica {
+impl StoreState {
     pub(super) fn put<E>(
         &mut self,
         key: &StoreKey,
-        seen: &Causal,
-        draft: Draft,
-        now: u64,
-        may: impl FnOnce(&KeyState) -> Result<(), E>,
-    ) -> Result<Result<Written, E>, WriteError> {
+        seen: &DotSet,
+        version: NewVersion,
+        now_ms: u64,
+        check: impl FnOnce(&KeyState) -> Result<(), E>,
+    ) -> Result<Result<StorePutResult, E>, WriteError> {
         let old = self.load(key)?;
-        if let Some(Err(why_not)) = old.state.as_ref().map(may) {
-            return Ok(Err(why_not));
+        if let Some(Err(error)) = old.state.as_ref().map(check) {
+            return Ok(Err(error));
         }
-        self.renew_actor_if_forgetful(self.tree_of(key), seen);
-        let mut state = old.state.as_ref().unwrap_or(&NO_STATE).retaining(|it| !seen.covers(it.dot));
+        self.renew_actor_if_behind(self.group_of(key), seen);
+        let mut state =
+            old.state.as_ref().unwrap_or(&NO_STATE).filtered(|sibling| !seen.contains(sibling.dot));
         let dot = self.next_dot(key);
-        state.put(seen, dot, draft, now);
+        state.put(seen, dot, version, now_ms);
         let mut context = seen.clone();
         context.insert(dot);
-        Ok(Ok(self.coordinated(key, &old, dot, context, state)))
+        Ok(Ok(self.store_coordinated(key, &old, dot, context, state)))
     }
 
-    pub(super) fn put_latest(&mut self, key: &StoreKey, draft: Draft) -> Result<Written, WriteError> {
+    pub(super) fn put_lww(
+        &mut self,
+        key: &StoreKey,
+        version: NewVersion,
+    ) -> Result<StorePutResult, WriteError> {
         let old = self.load(key)?;
         let mut state = old.state.clone().unwrap_or_default();
-        let stamp = self.next_stamp(state.stamp());
+        let timestamp = self.next_timestamp(state.timestamp());
         let dot = self.next_dot(key);
-        state.put_latest(dot, stamp, draft);
-        Ok(self.coordinated(key, &old, dot, [dot].into_iter().collect(), state))
+        state.put_lww(dot, timestamp, version);
+        Ok(self.store_coordinated(key, &old, dot, [dot].into_iter().collect(), state))
     }
 
     /// The name of the next version that this replica coordinates of a key.
     pub(super) fn next_dot(&self, key: &StoreKey) -> Dot {
         let actor = self.identity.actor;
-        Dot::new(actor, self.clock(self.tree_of(key)).next_seq(actor))
+        Dot::new(actor, self.clock(self.group_of(key)).next_seq(actor))
     }
 
     /// Stores a version that was named here, with the clock that names the next one.
-    fn coordinated(
+    fn store_coordinated(
         &mut self,
         key: &StoreKey,
-        old: &Loaded,
+        old: &LoadedState,
         dot: Dot,
-        context: Causal,
+        context: DotSet,
         state: KeyState,
-    ) -> Written {
-        let (mut batch, tree, state) = (Batch::default(), self.tree_of(key), Arc::new(state));
-        self.clocks.or_default(tree).insert(dot);
-        self.put_clock(&mut batch, tree, [dot.actor]);
-        let (commit, element) = self.write(key, old, Some(&state), batch);
-        let counts_from = self.contents.counts_from(key, element);
-        self.note_young(tree, counts_from, [(dot, dot.seq)]);
-        Written { dot, context, state, commit }
+    ) -> StorePutResult {
+        let (mut batch, group, state) = (WriteBatch::default(), self.group_of(key), Arc::new(state));
+        self.clocks.or_default(group).insert(dot);
+        self.put_clock(&mut batch, group, [dot.actor]);
+        let (commit, entry_hash) = self.write(key, old, Some(&state), batch);
+        let counts_from = self.forest.counts_from(key, entry_hash);
+        self.record_recent_dots(group, counts_from, [(dot, dot.seq)]);
+        StorePutResult { dot, context, state, commit }
     }
 
-    /// Takes in what another replica knows of a key. `theirs` is the clock it had when the exchange began in which it
+    /// Takes in what another replica knows of a key. `peer_clock` is the clock it had when the exchange began in which it
     /// said so, and empty outside of exchanges: a sibling of ours that it covers and that `incoming` lacks was overwritten
     /// there, so it goes here too.
     pub(super) fn merge(
         &mut self,
         key: &StoreKey,
         incoming: &KeyState,
-        theirs: &Causal,
-    ) -> Result<Merged, WriteError> {
-        let (old, tree) = (self.load(key)?, self.tree_of(key));
-        let last = incoming.stamp().and_then(|_| self.last_stamp());
-        let seen = self.clocks.get(tree);
-        let is_new = incoming.siblings().iter().any(|it| seen.is_none_or(|seen| !seen.covers(it.dot)));
-        let is_ahead = incoming.stamp().is_some_and(|stamp| stamp.is_ahead_of(last));
-        if is_new && is_ahead && self.stamps.as_ref().is_some_and(|stamps| !stamps.is_confirmed()) {
-            return Err(WriteError::TimeInDoubt);
+        peer_clock: &DotSet,
+    ) -> Result<StoreMergeResult, WriteError> {
+        let (old, group) = (self.load(key)?, self.group_of(key));
+        let max_plausible = incoming.timestamp().and_then(|_| self.max_plausible_timestamp());
+        let seen = self.clocks.get(group);
+        let is_new =
+            incoming.siblings().iter().any(|sibling| seen.is_none_or(|seen| !seen.contains(sibling.dot)));
+        let is_ahead = incoming.timestamp().is_some_and(|timestamp| timestamp.is_ahead_of(max_plausible));
+        if is_new && is_ahead && self.hlc.as_ref().is_some_and(|hlc| !hlc.is_confirmed()) {
+            return Err(WriteError::TimeUnconfirmed);
         }
-        let mut batch = Batch::default();
-        self.renew_actor_if_forgetful(tree, incoming.context());
-        let held = old.state.as_ref().unwrap_or(&NO_STATE);
-        let mut state = held.retaining(|ours| {
-            !incoming.overwrites(ours) && (incoming.has(ours.dot) || !theirs.covers(ours.dot))
+        let mut batch = WriteBatch::default();
+        self.renew_actor_if_behind(group, incoming.context());
+        let current = old.state.as_ref().unwrap_or(&NO_STATE);
+        let mut state = current.filtered(|ours| {
+            !incoming.supersedes(ours) && (incoming.has(ours.dot) || !peer_clock.contains(ours.dot))
         });
-        let mut changed = state.siblings().len() != held.siblings().len();
-        let refused = self.refusing(tree, old.state.as_ref(), incoming);
-        let admitted = refused.as_ref().unwrap_or(incoming);
-        let wronged = old.state.as_ref().and_then(|ours| ours.wronged(admitted, last));
+        let mut changed = state.siblings().len() != current.siblings().len();
+        let filtered = self.without_superseded(group, old.state.as_ref(), incoming);
+        let admitted = filtered.as_ref().unwrap_or(incoming);
+        let displaced = old.state.as_ref().and_then(|ours| ours.find_displaced(admitted, max_plausible));
         let report = state.merge(admitted);
         changed |= report.changed;
-        if !report.skewed.is_empty() {
-            self.counters.skewed_dots += report.skewed.len() as u64;
-            tracing::error!(dots = ?report.skewed, "a dot names two values: was a data directory used twice?");
+        if !report.reused_dots.is_empty() {
+            self.counters.reused_dots += report.reused_dots.len() as u64;
+            tracing::error!(dots = ?report.reused_dots, "a dot names two values: was a data directory used twice?");
         }
-        let mut seen: Causal = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
-        if !self.obeys(Rule::SiblingsOnly) {
+        let mut seen: DotSet = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
+        if !self.obeys(SafetyRule::ClockFromSiblingsOnly) {
             seen = incoming.context().clone();
         }
-        let news = self.clocks.or_default(tree).learn(&seen);
-        let is_news = !news.is_empty();
-        let ahead = incoming.stamp().filter(|&stamp| is_news && stamp.is_ahead_of(last));
+        let new_runs = self.clocks.or_default(group).union_new_runs(&seen);
+        let has_new_dots = !new_runs.is_empty();
+        let future_timestamp =
+            incoming.timestamp().filter(|&timestamp| has_new_dots && timestamp.is_ahead_of(max_plausible));
         // What is written again is later than what arrives, whatever that says of its time.
-        let arrived =
-            if wronged.is_some() || is_ahead { 0 } else { self.contents.stamp(incoming.written_at()) };
-        if let Some(wronged) = wronged {
-            seen.insert(self.write_again(key, &mut state, wronged, &mut batch));
+        let incoming_time_ms = if displaced.is_some() || is_ahead {
+            0
+        } else {
+            self.forest.effective_time_ms(incoming.written_at_ms())
+        };
+        if let Some(displaced) = displaced {
+            seen.insert(self.rewrite_displaced(key, &mut state, displaced, &mut batch));
             changed = true;
         }
-        if self.forgotten.contains_key(&tree) {
-            self.put_clock(&mut batch, tree, news.iter().map(|dot| dot.actor));
-        } else if is_news {
-            let unsaved = self.unsaved.or_default(tree);
-            for dot in news {
+        if self.stale_clock_actors.contains_key(&group) {
+            self.put_clock(&mut batch, group, new_runs.iter().map(|dot| dot.actor));
+        } else if has_new_dots {
+            let unsaved = self.unsaved.or_default(group);
+            for dot in new_runs {
                 unsaved.insert_run(dot.actor, dot.seq, u64::MAX);
             }
-            self.put_clock_of_gone(&mut batch, tree, incoming, &state);
+            self.put_clock_for_removed(&mut batch, group, incoming, &state);
         }
         // A state without siblings says nothing that the clock does not say: it is no record.
         let kept = Some(&state).filter(|state| !state.siblings().is_empty());
         changed &= kept.is_some() || old.state.is_some();
-        let change = if changed { self.change(old.state.as_ref(), &state) } else { Change::None };
+        let change =
+            if changed { self.classify_change(old.state.as_ref(), &state) } else { KeyStateChange::None };
         // What was here before may itself not be durable yet. An empty batch waits for it.
-        let (commit, element) = if changed {
+        let (commit, entry_hash) = if changed {
             self.write(key, &old, kept, batch)
         } else {
-            (self.engine.commit(batch), old.element)
+            (self.engine.commit(batch), old.entry_hash)
         };
-        if is_news {
+        if has_new_dots {
             // What was overwritten before it arrived counts, like what overwrote it, from then on.
-            let counts_from = self.contents.counts_from(key, element);
-            self.note_young(tree, counts_from.max(arrived), seen.runs());
+            let counts_from = self.forest.counts_from(key, entry_hash);
+            self.record_recent_dots(group, counts_from.max(incoming_time_ms), seen.runs());
         }
-        if incoming.written_at() < state.written_at() {
-            self.note_late(key, element, incoming, &state);
+        if incoming.written_at_ms() < state.written_at_ms() {
+            self.record_late_state(key, entry_hash, incoming, &state);
         }
-        Ok(Merged { change, state, skewed: report.skewed, ahead, commit })
+        Ok(StoreMergeResult { change, state, reused_dots: report.reused_dots, future_timestamp, commit })
     }
 
     /// What became of a state that is not what it was.
-    fn change(&self, old: Option<&KeyState>, state: &KeyState) -> Change {
+    fn classify_change(&self, old: Option<&KeyState>, state: &KeyState) -> KeyStateChange {
         let old = old.map_or(&[][..], KeyState::siblings);
         if old == state.siblings() {
-            return Change::Past;
+            return KeyStateChange::ContextOnly;
         }
-        let now = self.contents.now().unwrap_or(0);
-        let is_shown = |it: &Sibling| it.content.value_at(now).is_some();
-        let has_new = state.siblings().iter().any(|it| !old.contains(it));
-        if has_new || old.iter().any(|it| is_shown(it) && !state.has(it.dot)) {
-            Change::Versions
+        let now_ms = self.forest.now_ms().unwrap_or(0);
+        let is_visible = |sibling: &StoredSibling| sibling.content.value_at(now_ms).is_some();
+        let has_new = state.siblings().iter().any(|sibling| !old.contains(sibling));
+        if has_new || old.iter().any(|sibling| is_visible(sibling) && !state.has(sibling.dot)) {
+            KeyStateChange::Versions
         } else {
-            Change::Tidied
+            KeyStateChange::TombstonesRemoved
         }
     }
 
     /// Accounts for a state that arrived after a younger version of its key: others had it for a while, so it is part of
     /// comparisons at cuts between the two. It is all that they see of the key, so that until the younger version counts
     /// the clock does not count what else is known of it: whoever is equal at such a cut may lack that.
-    fn note_late(&mut self, key: &StoreKey, held: Option<Element>, late: &KeyState, state: &KeyState) {
-        if late.siblings().is_empty() || self.contents.is_settled(late.written_at()) {
+    fn record_late_state(
+        &mut self,
+        key: &StoreKey,
+        current_hash: Option<Element>,
+        late: &KeyState,
+        state: &KeyState,
+    ) {
+        if late.siblings().is_empty() || self.forest.is_before_window(late.written_at_ms()) {
             return;
         }
-        let place = format::state_key(key);
-        let record = format::seal(Table::Keys, &place, late);
-        let alone = element_of(self.contents.tree_key(), &place, &record);
-        self.contents.superseded(key, held, alone, late.written_at());
+        let raw_key = format::state_key(key);
+        let record = format::encode_record(ColumnFamily::Keys, &raw_key, late);
+        let late_hash = entry_hash_of(self.forest.tree_key(), &raw_key, &record);
+        self.forest.record_late_version(key, current_hash, late_hash, late.written_at_ms());
         let mut hidden = state.context().clone();
         hidden.subtract(late.context());
-        let counts_from = self.contents.counts_from(key, held);
-        self.note_young(self.tree_of(key), counts_from, hidden.runs());
+        let counts_from = self.forest.counts_from(key, current_hash);
+        self.record_recent_dots(self.group_of(key), counts_from, hidden.runs());
     }
 
     /// What of an incoming state may be taken in, if that is not all of it: what the clock covers and our own state
     /// lacks is over.
-    fn refusing(&self, tree: TreeId, ours: Option<&KeyState>, incoming: &KeyState) -> Option<KeyState> {
-        let clock = self.clock(tree);
-        let is_over = |dot| {
-            clock.covers(dot) && !ours.is_some_and(|ours| ours.has(dot)) && self.obeys(Rule::NotTakenBack)
+    fn without_superseded(
+        &self,
+        group: TreeId,
+        ours: Option<&KeyState>,
+        incoming: &KeyState,
+    ) -> Option<KeyState> {
+        let clock = self.clock(group);
+        let is_superseded = |dot| {
+            clock.contains(dot)
+                && !ours.is_some_and(|ours| ours.has(dot))
+                && self.obeys(SafetyRule::RejectSuperseded)
         };
-        if !incoming.siblings().iter().any(|theirs| is_over(theirs.dot)) {
+        if !incoming.siblings().iter().any(|theirs| is_superseded(theirs.dot)) {
             return None;
         }
         let mut admitted = incoming.clone();
-        admitted.retain(|theirs| !is_over(theirs.dot));
+        admitted.retain(|theirs| !is_superseded(theirs.dot));
         Some(admitted)
     }
 
     /// Adds another replica's clock. Sound after a whole exchange, and then only.
-    pub(super) fn merge_clock(&mut self, tree: TreeId, clock: &Causal) -> Commit {
-        let mut batch = Batch::default();
-        self.renew_actor_if_forgetful(tree, clock);
-        let ours = self.clocks.or_default(tree);
-        let mut lacked = clock.clone();
-        lacked.subtract(ours);
-        let news = ours.learn(clock);
-        self.put_clock(&mut batch, tree, news.iter().map(|dot| dot.actor));
+    pub(super) fn merge_clock(&mut self, group: TreeId, clock: &DotSet) -> Commit {
+        let mut batch = WriteBatch::default();
+        self.renew_actor_if_behind(group, clock);
+        let ours = self.clocks.or_default(group);
+        let mut missing = clock.clone();
+        missing.subtract(ours);
+        let new_runs = ours.union_new_runs(clock);
+        self.put_clock(&mut batch, group, new_runs.iter().map(|dot| dot.actor));
         // Nothing says when they were written; it was not after the other side vouched for them.
-        let now = self.contents.now().unwrap_or(0);
+        let now_ms = self.forest.now_ms().unwrap_or(0);
         // Nor do they count before what overwrote them does.
-        let youngest = self.young.get(tree).map_or(0, Young::latest);
-        self.note_young(tree, youngest.max(now), lacked.runs());
+        let newest_ms = self.recent_dots.get(group).map_or(0, RecentDots::newest_ms);
+        self.record_recent_dots(group, newest_ms.max(now_ms), missing.runs());
         self.engine.commit(batch)
     }
 
-    /// Notes what the clock has learned, for comparisons at cuts before `written_at`.
-    fn note_young(&mut self, tree: TreeId, written_at: u64, runs: impl IntoIterator<Item = (Dot, u64)>) {
-        if !self.contents.is_settled(written_at) {
-            runs.into_iter().for_each(|run| self.young.or_default(tree).note(written_at, run));
+    /// Notes what the clock has learned, for comparisons at cuts before `written_at_ms`.
+    fn record_recent_dots(
+        &mut self,
+        group: TreeId,
+        written_at_ms: u64,
+        runs: impl IntoIterator<Item = (Dot, u64)>,
+    ) {
+        if !self.forest.is_before_window(written_at_ms) {
+            runs.into_iter().for_each(|run| self.recent_dots.or_default(group).record(written_at_ms, run));
         }
     }
 
     /// Tells the time: what was written long ago is no longer told apart.
-    pub(super) fn settle(&mut self, now: u64) {
-        self.contents.settle(now);
-        for (_, young) in self.young.iter_mut() {
-            young.forget(|written_at| self.contents.is_settled(written_at));
+    pub(super) fn advance_time(&mut self, now_ms: u64) {
+        self.forest.advance_time(now_ms);
+        for (_, recent_dots) in self.recent_dots.iter_mut() {
+            recent_dots.prune(|written_at_ms| self.forest.is_before_window(written_at_ms));
         }
     }
 
     /// The dots of a tree's clock that do not count at a cut.
-    pub(super) fn young_at(&self, tree: TreeId, cut: Cut) -> Causal {
-        self.young
-            .get(tree)
-            .filter(|_| self.obeys(Rule::ClocksAtTheCut))
-            .map(|it| it.at(cut))
+    pub(super) fn recent_dots_at(&self, group: TreeId, cutoff: Cut) -> DotSet {
+        self.recent_dots
+            .get(group)
+            .filter(|_| self.obeys(SafetyRule::MergeClocksAtCutoff))
+            .map(|it| it.at(cutoff))
             .unwrap_or_default()
     }
 
@@ -321,53 +350,59 @@ impl Replica {
     /// were. If the clock has forgotten any since it was stored, it is stored anew.
     pub(super) fn put_clock(
         &mut self,
-        batch: &mut Batch,
-        tree: TreeId,
-        news: impl IntoIterator<Item = Actor>,
+        batch: &mut WriteBatch,
+        group: TreeId,
+        changed_actors: impl IntoIterator<Item = Actor>,
     ) {
-        let mut actors: SmallVec<[Actor; 4]> = news.into_iter().collect();
-        if let Some(forgotten) = self.forgotten.remove(&tree) {
-            actors.extend(forgotten);
-            actors.extend(self.clock(tree).actors());
+        let mut actors: SmallVec<[Actor; 4]> = changed_actors.into_iter().collect();
+        if let Some(stale_actors) = self.stale_clock_actors.remove(&group) {
+            actors.extend(stale_actors);
+            actors.extend(self.clock(group).actors());
         }
         actors.sort_unstable();
         actors.dedup();
         for actor in actors {
-            if let Some(unsaved) = self.unsaved.get_mut(tree) {
+            if let Some(unsaved) = self.unsaved.get_mut(group) {
                 unsaved.remove_run(actor, 1, u64::MAX);
             }
-            let (place, dots) = (format::clock_key(tree, actor), self.clock(tree).of(actor));
-            format::set(batch, Table::Clocks, place, Some(&dots).filter(|it| !it.is_empty()));
+            let (raw_key, dots) = (format::clock_key(group, actor), self.clock(group).of_actor(actor));
+            format::set(batch, ColumnFamily::Clocks, raw_key, Some(&dots).filter(|dots| !dots.is_empty()));
         }
     }
 
     /// Queues what is not stored yet of the clocks of those whose versions `before` had and `after` has not.
     ///
     /// The stored clock may lag behind what is held, which the next start learns from the records
-    /// ([`saved`](super::saved)), and not behind what is gone. So a disk that is filled with versions of many writers
+    /// ([`checkpoint`](super::checkpoint)), and not behind what is gone. So a disk that is filled with versions of many writers
     /// does not write all their clocks, full of gaps until the last, with each of them.
-    fn put_clock_of_gone(&mut self, batch: &mut Batch, tree: TreeId, before: &KeyState, after: &KeyState) {
-        let Some(unsaved) = self.unsaved.get(tree) else { return };
-        let gone = before.siblings().iter().map(|it| it.dot).filter(|&dot| !after.has(dot));
-        let gone: SmallVec<[Actor; 4]> =
-            gone.filter(|&dot| unsaved.covers(dot)).map(|dot| dot.actor).collect();
-        if self.obeys(Rule::StoredBeforeGone) {
-            self.put_clock(batch, tree, gone);
+    fn put_clock_for_removed(
+        &mut self,
+        batch: &mut WriteBatch,
+        group: TreeId,
+        before: &KeyState,
+        after: &KeyState,
+    ) {
+        let Some(unsaved) = self.unsaved.get(group) else { return };
+        let removed = before.siblings().iter().map(|it| it.dot).filter(|&dot| !after.has(dot));
+        let removed: SmallVec<[Actor; 4]> =
+            removed.filter(|&dot| unsaved.contains(dot)).map(|dot| dot.actor).collect();
+        if self.obeys(SafetyRule::StoreClockOnRemoval) {
+            self.put_clock(batch, group, removed);
         }
     }
 
     /// What is stored of a key, from memory if it is hot.
-    pub(super) fn load(&mut self, key: &StoreKey) -> Result<Loaded, ReadError> {
-        if let Some(hot) = self.hot.get(key) {
-            return Ok(Loaded { state: Some(hot.state()), element: Some(hot.element) });
+    pub(super) fn load(&mut self, key: &StoreKey) -> Result<LoadedState, ReadError> {
+        if let Some(cached) = self.cache.get(key) {
+            return Ok(LoadedState { state: Some(cached.state()), entry_hash: Some(cached.entry_hash) });
         }
-        let place = format::state_key(key);
-        match self.read(Table::Keys, &place)? {
-            Found::Nothing | Found::Bad => Ok(Loaded::default()),
-            Found::Record { body, record } => {
-                let element = element_of(self.contents.tree_key(), &place, &record);
-                self.hot.insert(key, &body, format::body(&record), element);
-                Ok(Loaded { state: Some(body), element: Some(element) })
+        let raw_key = format::state_key(key);
+        match self.read(ColumnFamily::Keys, &raw_key)? {
+            RecordLookup::Missing | RecordLookup::Corrupt => Ok(LoadedState::default()),
+            RecordLookup::Record { body, record } => {
+                let entry_hash = entry_hash_of(self.forest.tree_key(), &raw_key, &record);
+                self.cache.insert(key, &body, format::body(&record), entry_hash);
+                Ok(LoadedState { state: Some(body), entry_hash: Some(entry_hash) })
             }
         }
     }
@@ -375,63 +410,63 @@ impl Replica {
     /// A record and what it carries; a bad one is counted and reported.
     pub(super) fn read<T: serde::de::DeserializeOwned>(
         &mut self,
-        table: Table,
-        place: &Bytes,
-    ) -> Result<Found<T>, ReadError> {
-        let Some(record) = self.engine.get(table, place)? else { return Ok(Found::Nothing) };
-        match format::open(table, place, &record) {
-            Ok(body) => Ok(Found::Record { body, record }),
-            Err(bad) => {
-                self.report_bad(table, place, &bad);
-                Ok(Found::Bad)
+        family: ColumnFamily,
+        raw_key: &Bytes,
+    ) -> Result<RecordLookup<T>, ReadError> {
+        let Some(record) = self.engine.get(family, raw_key)? else { return Ok(RecordLookup::Missing) };
+        match format::decode_record(family, raw_key, &record) {
+            Ok(body) => Ok(RecordLookup::Record { body, record }),
+            Err(error) => {
+                self.report_corrupt(family, raw_key, &error);
+                Ok(RecordLookup::Corrupt)
             }
         }
     }
 
-    pub(super) fn note(&mut self, name: &str) -> Result<Option<Bytes>, ReadError> {
-        match self.read(Table::Meta, &format::note_key(name))? {
-            Found::Record { body, .. } => Ok(Some(body)),
-            Found::Nothing | Found::Bad => Ok(None),
+    pub(super) fn metadata(&mut self, name: &str) -> Result<Option<Bytes>, ReadError> {
+        match self.read(ColumnFamily::Meta, &format::metadata_key(name))? {
+            RecordLookup::Record { body, .. } => Ok(Some(body)),
+            RecordLookup::Missing | RecordLookup::Corrupt => Ok(None),
         }
     }
 
     /// Begins the clock of a tree anew. What is stored of it goes with the next write of it.
-    pub(super) fn forget_clock(&mut self, tree: TreeId) {
+    pub(super) fn reset_clock(&mut self, group: TreeId) {
         // Otherwise it would equal another at an earlier cut, and be taught a clock for what it no longer holds.
-        if self.obeys(Rule::PastGoesToo) {
-            self.contents.forget_past(tree);
+        if self.obeys(SafetyRule::ResetClearsHistory) {
+            self.forest.clear_history(group);
         }
-        if let Some(clock) = self.clocks.remove(tree) {
-            self.forgotten.entry(tree).or_default().extend(clock.actors());
+        if let Some(clock) = self.clocks.remove(group) {
+            self.stale_clock_actors.entry(group).or_default().extend(clock.actors());
         }
     }
 
     /// Draws a new actor if anyone knows more of the present one than this replica does: then versions were forgotten
     /// in this very life, and their dots must not be given again. From then on the old actor's are a stranger's.
-    pub(super) fn renew_actor_if_forgetful(&mut self, tree: TreeId, incoming: &Causal) {
+    pub(super) fn renew_actor_if_behind(&mut self, group: TreeId, incoming: &DotSet) {
         let actor = self.identity.actor;
-        if incoming.highest(actor) > self.clock(tree).highest(actor) {
+        if incoming.highest(actor) > self.clock(group).highest(actor) {
             self.renew_actor(incoming);
         }
     }
 
     /// Takes an actor that neither this store nor `incoming` has heard of.
-    pub(super) fn renew_actor(&mut self, incoming: &Causal) {
+    pub(super) fn renew_actor(&mut self, incoming: &DotSet) {
         let actor = self.identity.actor;
         while self.identity.actor == actor || incoming.highest(self.identity.actor) > 0 {
-            self.identity.actor = self.draw_actor();
+            self.identity.actor = self.generate_actor();
         }
-        self.counters.actors_drawn += 1;
-        let drawn = self.identity.actor;
-        tracing::info!(%actor, %drawn, "this store has forgotten writes of its own; it takes a new actor");
+        self.counters.actor_renewals += 1;
+        let new_actor = self.identity.actor;
+        tracing::info!(%actor, drawn = %new_actor, "this store has forgotten writes of its own; it takes a new actor");
     }
 
     /// Draws an actor that this store has not heard of.
-    pub(super) fn draw_actor(&mut self) -> Actor {
+    pub(super) fn generate_actor(&mut self) -> Actor {
         loop {
-            let drawn = Actor(self.rng.next_u64());
-            if self.clocks.iter().all(|(_, clock)| clock.highest(drawn) == 0) {
-                return drawn;
+            let new_actor = Actor(self.rng.next_u64());
+            if self.clocks.iter().all(|(_, clock)| clock.highest(new_actor) == 0) {
+                return new_actor;
             }
         }
     }
@@ -441,72 +476,74 @@ impl Replica {
     pub(super) fn write(
         &mut self,
         key: &StoreKey,
-        old: &Loaded,
+        old: &LoadedState,
         state: Option<&KeyState>,
-        mut batch: Batch,
+        mut batch: WriteBatch,
     ) -> (Commit, Option<Element>) {
         if let Some(before) = &old.state {
             let after = state.unwrap_or(&NO_STATE);
-            self.put_clock_of_gone(&mut batch, self.tree_of(key), before, after);
+            self.put_clock_for_removed(&mut batch, self.group_of(key), before, after);
         }
-        let place = format::state_place(key);
-        let record = state.map(|state| format::seal(Table::Keys, &place, state));
-        let element = record.as_ref().map(|record| element_of(self.contents.tree_key(), &place, record));
-        if let (Some(state), Some(record), Some(element)) = (state, record, element) {
-            self.hot.insert(key, state, format::body(&record), element);
-            batch.put(Table::Keys, &place, record);
+        let raw_key = format::state_key_inline(key);
+        let record = state.map(|state| format::encode_record(ColumnFamily::Keys, &raw_key, state));
+        let entry_hash =
+            record.as_ref().map(|record| entry_hash_of(self.forest.tree_key(), &raw_key, record));
+        if let (Some(state), Some(record), Some(entry_hash)) = (state, record, entry_hash) {
+            self.cache.insert(key, state, format::body(&record), entry_hash);
+            batch.put(ColumnFamily::Keys, &raw_key, record);
         } else {
-            self.hot.remove(key);
-            batch.remove(Table::Keys, &place);
+            self.cache.remove(key);
+            batch.remove(ColumnFamily::Keys, &raw_key);
         }
-        if let Some(leaf) = self.contents.mark(key) {
-            let mark = format::mark_key(self.tree_of(key), leaf);
-            let record = format::seal(Table::Marks, &mark, &());
-            batch.put(Table::Marks, mark, record);
+        if let Some(leaf) = self.forest.mark_dirty(key) {
+            let mark = format::dirty_leaf_key(self.group_of(key), leaf);
+            let record = format::encode_record(ColumnFamily::DirtyLeaves, &mark, &());
+            batch.put(ColumnFamily::DirtyLeaves, mark, record);
         }
         let commit = self.commit_indexed(batch, key, old.state.as_ref(), state);
 
-        if !self.bad.is_empty() {
-            self.bad.remove(&(Table::Keys, format::state_key(key)));
+        if !self.known_corrupt.is_empty() {
+            self.known_corrupt.remove(&(ColumnFamily::Keys, format::state_key(key)));
         }
-        self.graves.note(self.tree_of(key), key, old.state.as_ref(), state);
-        if self.journals.head(key.bucket).is_some() {
+        self.tombstones.update(self.group_of(key), key, old.state.as_ref(), state);
+        if self.change_logs.head(key.bucket).is_some() {
             self.expiries.update(key, old.state.as_ref(), state);
         }
         // Nobody waits for the time of a stamp that is from too far ahead.
-        let is_ahead =
-            state.and_then(KeyState::stamp).is_some_and(|stamp| stamp.is_ahead_of(self.last_stamp()));
-        let written_at = state.filter(|_| !is_ahead).map_or(0, KeyState::written_at);
-        if let Some(crowded) = self.contents.apply(key, old.element, element, written_at) {
-            self.recount(self.tree_of(key), crowded);
+        let is_ahead = state
+            .and_then(KeyState::timestamp)
+            .is_some_and(|timestamp| timestamp.is_ahead_of(self.max_plausible_timestamp()));
+        let written_at_ms = state.filter(|_| !is_ahead).map_or(0, KeyState::written_at_ms);
+        if let Some(oversized_leaf) = self.forest.apply(key, old.entry_hash, entry_hash, written_at_ms) {
+            self.rebuild_leaf_or_warn(self.group_of(key), oversized_leaf);
         }
-        (commit, element)
+        (commit, entry_hash)
     }
 
     /// Makes a leaf of the tree say what the records say.
-    pub(super) fn recount(&mut self, tree: TreeId, leaf: chinwag_merkle::Interval) {
-        if let Err(error) = self.rescan(tree, leaf) {
+    pub(super) fn rebuild_leaf_or_warn(&mut self, group: TreeId, leaf: chinwag_merkle::Interval) {
+        if let Err(error) = self.rebuild_leaf(group, leaf) {
             tracing::warn!(%error, "a leaf could not be read; it is asked for again at its next write");
         }
     }
 
-    pub(super) fn tree_of(&self, key: &StoreKey) -> TreeId {
-        self.contents.layout().tree_of(key)
+    pub(super) fn group_of(&self, key: &StoreKey) -> TreeId {
+        self.forest.layout().group_of(key)
     }
 
-    pub(super) fn clock(&self, tree: TreeId) -> &Causal {
-        static NOTHING: Causal = Causal::EMPTY;
-        self.clocks.get(tree).unwrap_or(&NOTHING)
+    pub(super) fn clock(&self, group: TreeId) -> &DotSet {
+        static EMPTY_CLOCK: DotSet = DotSet::EMPTY;
+        self.clocks.get(group).unwrap_or(&EMPTY_CLOCK)
     }
 
-    pub(super) fn losses(&self, tree: TreeId) -> u64 {
-        self.losses.get(&tree).copied().unwrap_or(0)
+    pub(super) fn loss_count(&self, group: TreeId) -> u64 {
+        self.loss_counts.get(&group).copied().unwrap_or(0)
     }
 }
 
 /// What there is at a place.
-pub(super) enum Found<T> {
-    Nothing,
-    Bad,
+pub(super) enum RecordLookup<T> {
+    Missing,
+    Corrupt,
     Record { body: T, record: Bytes },
 }

@@ -1,47 +1,47 @@
 //! Owns the names of a replica's safety rules. Outside tests all of them hold, and asking costs nothing.
 
-use super::replica::Replica;
+use super::replica::StoreState;
 
 /// The rules that keep a deleted key deleted and everything else alive. Tests take one away and see what happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rule {
+pub(super) enum SafetyRule {
     /// What the clock covers and the state lacks is refused.
-    NotTakenBack,
+    RejectSuperseded,
     /// Only siblings that arrive teach the clock, and no context does.
-    SiblingsOnly,
+    ClockFromSiblingsOnly,
     /// A tombstone is removed once all owners are known to have seen all of its context.
-    PurgedOnProof,
+    PurgeOnlyWhenSeenByAll,
     /// Clocks are merged after whole exchanges only.
-    ClocksWhenClean,
+    MergeClocksOnlyWhenComplete,
     /// Of a clock that was compared at a cut, what is younger is not merged.
-    ClocksAtTheCut,
+    MergeClocksAtCutoff,
     /// Who still holds what the other side of an exchange has seen the end of drops it.
-    HolderLearns,
+    DropSupersededByPeer,
     /// The clock of a partition that lost a record is made anew.
-    RebuiltWhenLost,
+    RebuildClockAfterLoss,
     /// What the stored clock lacks is held: whose versions go, their clock is stored with that.
-    StoredBeforeGone,
+    StoreClockOnRemoval,
     /// Every life of a directory has an actor of its own.
     #[cfg(test)]
-    ActorPerLife,
+    ActorPerGeneration,
     /// A tree that is dropped loses its clock before its records.
-    ClockFirst,
+    DropClockFirst,
     /// Exchanges over it end.
-    DropAlone,
+    DropAbortsExchanges,
     /// Its next dots are a new actor's.
-    NewActor,
+    DropRenewsActor,
     /// It no longer shows at earlier cuts what it held then.
-    PastGoesToo,
+    ResetClearsHistory,
 }
 
-impl Replica {
+impl StoreState {
     #[cfg(not(test))]
-    pub(super) const fn obeys(&self, _: Rule) -> bool {
+    pub(super) const fn obeys(&self, _: SafetyRule) -> bool {
         true
     }
 
     #[cfg(test)]
-    pub(super) fn obeys(&self, rule: Rule) -> bool {
-        self.without != Some(rule)
+    pub(super) fn obeys(&self, rule: SafetyRule) -> bool {
+        self.disabled_rule != Some(rule)
     }
 }

@@ -1,9 +1,9 @@
 //! Owns reading many records in order: page by page, bad records apart. Refuses to hold more than a page.
 
 use super::Store;
-use super::replica::Replica;
-use crate::engine::{Engine, Page, ReadError, Table};
-use crate::format::{self, BadRecord};
+use super::replica::StoreState;
+use crate::engine::{ColumnFamily, Engine, ReadError, RecordPage};
+use crate::format::{self, RecordError};
 use crate::key::{BucketId, StoreKey};
 use crate::version::KeyState;
 use bytes::Bytes;
@@ -44,8 +44,8 @@ impl Store {
     /// See [`ReadError`].
     pub fn scan(&self, after: Option<&StoreKey>, limit: usize) -> Result<StatePage, ReadError> {
         let from = after.map_or_else(Bytes::new, |key| format::successor(&format::state_key(key)));
-        let mut page = PageInMaking::new(limit);
-        page.fill(&mut self.lock(), Table::Keys, from, None, read_state)?;
+        let mut page = StatePageBuilder::new(limit);
+        page.fill(&mut self.lock(), ColumnFamily::Keys, from, None, read_state)?;
         Ok(page.finish())
     }
 
@@ -56,14 +56,14 @@ impl Store {
     /// See [`ReadError`].
     pub fn states_at(
         &self,
-        tree: TreeId,
+        group: TreeId,
         positions: &[u128],
         after: Option<&StoreKey>,
         limit: usize,
     ) -> Result<StatePage, ReadError> {
-        let mut replica = self.lock();
-        let buckets: Vec<_> = replica.contents.buckets_of(tree).collect();
-        let mut page = PageInMaking::new(limit);
+        let mut inner = self.lock();
+        let buckets: Vec<_> = inner.forest.buckets_of(group).collect();
+        let mut page = StatePageBuilder::new(limit);
         for &position in positions {
             for &bucket in &buckets {
                 let from = match after
@@ -74,7 +74,7 @@ impl Store {
                     Some((Ordering::Greater, _)) | None => format::position_bound(bucket, position),
                 };
                 let to = format::after_position(bucket, position);
-                page.fill(&mut replica, Table::Keys, from, to, read_state)?;
+                page.fill(&mut inner, ColumnFamily::Keys, from, to, read_state)?;
             }
         }
         Ok(page.finish())
@@ -83,17 +83,21 @@ impl Store {
     /// How many keys share a position of a tree, if they are more than one of its leaves takes: the tree knows of them no
     /// more than their sum. 0 where it tells keys apart.
     #[must_use]
-    pub fn crowd(&self, tree: TreeId, position: u128) -> u64 {
-        let leaf = self.lock().contents.tree(tree, |tree| tree.directory().leaf_at(position)).flatten();
-        let is_crowded = |leaf: &Leaf| leaf.interval.is_point() && leaf.sum.count > LEAF_KEYS_MAX;
-        leaf.filter(is_crowded).map_or(0, |leaf| leaf.sum.count)
+    pub fn collision_count(&self, group: TreeId, position: u128) -> u64 {
+        let leaf = self.lock().forest.with_tree(group, |tree| tree.directory().leaf_at(position)).flatten();
+        let is_oversized = |leaf: &Leaf| leaf.interval.is_point() && leaf.sum.count > LEAF_KEYS_MAX;
+        leaf.filter(is_oversized).map_or(0, |leaf| leaf.sum.count)
     }
 
     /// What a tree makes of a key's state.
     #[must_use]
-    pub fn element(&self, key: &StoreKey, state: &KeyState) -> Element {
-        let place = format::state_key(key);
-        element_of(self.lock().contents.tree_key(), &place, &format::seal(Table::Keys, &place, state))
+    pub fn entry_hash(&self, key: &StoreKey, state: &KeyState) -> Element {
+        let raw_key = format::state_key(key);
+        entry_hash_of(
+            self.lock().forest.tree_key(),
+            &raw_key,
+            &format::encode_record(ColumnFamily::Keys, &raw_key, state),
+        )
     }
 
     /// What is held of the next of `keys`: of as many as `limit`, or as fit 4 MiB, one at least.
@@ -105,8 +109,8 @@ impl Store {
         keys: &mut impl Iterator<Item = StoreKey>,
         limit: usize,
     ) -> Result<StatePage, ReadError> {
-        let mut page = PageInMaking::new(limit);
-        while !page.has_no_room()
+        let mut page = StatePageBuilder::new(limit);
+        while !page.is_at_limit()
             && let Some(key) = keys.next()
         {
             if let Some(state) = self.get(&key)? {
@@ -122,22 +126,22 @@ impl Store {
     /// See [`ReadError`].
     pub fn states_of(
         &self,
-        tree: TreeId,
+        group: TreeId,
         after: Option<&StoreKey>,
         limit: usize,
     ) -> Result<StatePage, ReadError> {
-        let mut replica = self.lock();
-        let mut page = PageInMaking::new(limit);
-        let Some(interval) = replica.contents.layout().interval_of(tree) else { return Ok(page.finish()) };
-        let buckets: Vec<_> = replica.contents.buckets_of(tree).collect();
-        for bucket in buckets.into_iter().filter(|&it| after.is_none_or(|after| it >= after.bucket)) {
+        let mut inner = self.lock();
+        let mut page = StatePageBuilder::new(limit);
+        let Some(interval) = inner.forest.layout().interval_of(group) else { return Ok(page.finish()) };
+        let buckets: Vec<_> = inner.forest.buckets_of(group).collect();
+        for bucket in buckets.into_iter().filter(|&bucket| after.is_none_or(|after| bucket >= after.bucket)) {
             let from = match after.filter(|after| after.bucket == bucket) {
                 Some(after) => format::successor(&format::state_key(after)),
                 None => format::position_bound(bucket, interval.first()),
             };
             page.fill(
-                &mut replica,
-                Table::Keys,
+                &mut inner,
+                ColumnFamily::Keys,
                 from,
                 format::after_position(bucket, interval.last()),
                 read_state,
@@ -151,15 +155,16 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn entries(&self, tree: TreeId, interval: Interval, cut: Cut) -> Result<Vec<Entry>, ReadError> {
-        let mut replica = self.lock();
-        let Replica { engine, contents, .. } = &*replica;
-        let mut bad = Vec::new();
-        let (tree_key, buckets) = (contents.tree_key(), contents.buckets_of(tree));
-        let found = entries(&**engine, tree_key, buckets, interval, |place, why| bad.push((place, why)))?;
-        let found = contents.tree(tree, |tree| tree.entries_at(cut, interval, found));
-        for (place, why) in bad {
-            replica.report_bad(Table::Keys, &place, &why);
+    pub fn entries(&self, group: TreeId, interval: Interval, cutoff: Cut) -> Result<Vec<Entry>, ReadError> {
+        let mut inner = self.lock();
+        let StoreState { engine, forest, .. } = &*inner;
+        let mut corrupt = Vec::new();
+        let (tree_key, buckets) = (forest.tree_key(), forest.buckets_of(group));
+        let found =
+            entries(&**engine, tree_key, buckets, interval, |raw_key, error| corrupt.push((raw_key, error)))?;
+        let found = forest.with_tree(group, |tree| tree.entries_at(cutoff, interval, found));
+        for (raw_key, error) in corrupt {
+            inner.report_corrupt(ColumnFamily::Keys, &raw_key, &error);
         }
         Ok(found.unwrap_or_default())
     }
@@ -169,40 +174,42 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn wrong_trees(&self) -> Result<Vec<TreeId>, ReadError> {
-        let mut wrong = Vec::new();
-        let trees = self.lock().contents.layout().trees();
-        for tree in trees {
+    pub fn mismatched_groups(&self) -> Result<Vec<TreeId>, ReadError> {
+        let mut mismatched = Vec::new();
+        let groups = self.lock().forest.layout().groups();
+        for group in groups {
             // Held for the whole tree, so that no write comes between it and its records.
-            let replica = self.lock();
-            let Replica { engine, contents, .. } = &*replica;
-            if !contents.is_sure(tree) {
+            let inner = self.lock();
+            let StoreState { engine, forest, .. } = &*inner;
+            if !forest.is_clean(group) {
                 continue;
             }
-            let Some(directory) = contents.tree(tree, |tree| tree.directory().clone()) else { continue };
-            let (tree_key, buckets) = (contents.tree_key(), contents.buckets_of(tree));
-            let records = entries(&**engine, tree_key, buckets, directory.interval(), |_bad, _why| ())?;
-            if !agrees(&directory, &records) {
-                wrong.push(tree);
+            let Some(leaf_index) = forest.with_tree(group, |tree| tree.directory().clone()) else { continue };
+            let (tree_key, buckets) = (forest.tree_key(), forest.buckets_of(group));
+            let records =
+                entries(&**engine, tree_key, buckets, leaf_index.interval(), |_raw_key, _error| ())?;
+            if !digests_match(&leaf_index, &records) {
+                mismatched.push(group);
             }
         }
-        Ok(wrong)
+        Ok(mismatched)
     }
 }
 
 /// Whether every leaf of a tree, and its total, is the sum of its records, which are in order of position.
-fn agrees(tree: &Directory, records: &[Entry]) -> bool {
-    let sum = |entries: &[Entry]| entries.iter().map(|entry| entry.element).collect::<Sum>();
+fn digests_match(leaf_index: &Directory, records: &[Entry]) -> bool {
+    let digest_of = |entries: &[Entry]| entries.iter().map(|entry| entry.element).collect::<Sum>();
     let within = |leaf: Interval| {
         let from = records.partition_point(|entry| entry.position < leaf.first());
         let to = records.partition_point(|entry| entry.position <= leaf.last());
         &records[from..to]
     };
-    tree.total() == sum(records) && tree.leaves().all(|leaf| leaf.sum == sum(within(leaf.interval)))
+    leaf_index.total() == digest_of(records)
+        && leaf_index.leaves().all(|leaf| leaf.sum == digest_of(within(leaf.interval)))
 }
 
 /// A page that is being filled.
-pub(super) struct PageInMaking {
+pub(super) struct StatePageBuilder {
     states: Vec<(StoreKey, Arc<KeyState>)>,
     limit: usize,
     bytes: usize,
@@ -210,7 +217,7 @@ pub(super) struct PageInMaking {
     full: bool,
 }
 
-impl PageInMaking {
+impl StatePageBuilder {
     pub(super) fn new(limit: usize) -> Self {
         Self { states: Vec::new(), limit: limit.max(1), bytes: 0, full: false }
     }
@@ -219,26 +226,26 @@ impl PageInMaking {
     /// reported and left out.
     pub(super) fn fill(
         &mut self,
-        replica: &mut Replica,
-        table: Table,
+        inner: &mut StoreState,
+        family: ColumnFamily,
         from: Bytes,
         to: Option<Bytes>,
-        read: impl Fn(&Bytes, &Bytes) -> Result<(StoreKey, KeyState), BadRecord>,
+        read: impl Fn(&Bytes, &Bytes) -> Result<(StoreKey, KeyState), RecordError>,
     ) -> Result<(), ReadError> {
-        let mut records = Records::new(table, from, to);
+        let mut records = RecordCursor::new(family, from, to);
         while !self.full
-            && let Some((place, record)) = records.next(&*replica.engine)?
+            && let Some((raw_key, record)) = records.next(&*inner.engine)?
         {
-            match read(&place, &record) {
-                Ok(_) if self.has_no_room() => self.full = true,
+            match read(&raw_key, &record) {
+                Ok(_) if self.is_at_limit() => self.full = true,
                 Ok((key, state)) => self.push(key, Arc::new(state)),
-                Err(bad) => replica.report_bad(table, &place, &bad),
+                Err(error) => inner.report_corrupt(family, &raw_key, &error),
             }
         }
         Ok(())
     }
 
-    fn has_no_room(&self) -> bool {
+    fn is_at_limit(&self) -> bool {
         self.states.len() >= self.limit || self.bytes >= PAGE_BYTES_MAX
     }
 
@@ -260,19 +267,20 @@ pub(super) fn entries(
     tree_key: &TreeKey,
     buckets: impl IntoIterator<Item = BucketId>,
     interval: Interval,
-    mut on_bad: impl FnMut(Bytes, BadRecord),
+    mut on_corrupt: impl FnMut(Bytes, RecordError),
 ) -> Result<Vec<Entry>, ReadError> {
     let mut entries = Vec::new();
     for bucket in buckets {
         let from = format::position_bound(bucket, interval.first());
-        let mut records = Records::new(Table::Keys, from, format::after_position(bucket, interval.last()));
+        let mut records =
+            RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, interval.last()));
         while let Some((key, record)) = records.next(engine)? {
             match read_state(&key, &record) {
                 Ok((store_key, _)) => {
-                    let element = element_of(tree_key, &key, &record);
-                    entries.push(Entry { position: store_key.position, element });
+                    let hash = entry_hash_of(tree_key, &key, &record);
+                    entries.push(Entry { position: store_key.position, element: hash });
                 }
-                Err(bad) => on_bad(key, bad),
+                Err(error) => on_corrupt(key, error),
             }
         }
     }
@@ -281,36 +289,36 @@ pub(super) fn entries(
 }
 
 /// The element of a key's record.
-pub(super) fn element_of(tree_key: &TreeKey, key: &[u8], record: &[u8]) -> Element {
+pub(super) fn entry_hash_of(tree_key: &TreeKey, key: &[u8], record: &[u8]) -> Element {
     element(tree_key, key, format::body(record))
 }
 
-/// The key and state of a record in `Table::Keys`.
-pub(super) fn read_state(key: &Bytes, record: &Bytes) -> Result<(StoreKey, KeyState), BadRecord> {
-    let state = format::open(Table::Keys, key, record)?;
-    let key = format::parse_state_key(key).ok_or(BadRecord::Truncated)?;
+/// The key and state of a record in `ColumnFamily::Keys`.
+pub(super) fn read_state(key: &Bytes, record: &Bytes) -> Result<(StoreKey, KeyState), RecordError> {
+    let state = format::decode_record(ColumnFamily::Keys, key, record)?;
+    let key = format::parse_state_key(key).ok_or(RecordError::Truncated)?;
     Ok((key, state))
 }
 
 /// Records of a table in order, read a page at a time.
-pub(super) struct Records {
-    table: Table,
+pub(super) struct RecordCursor {
+    family: ColumnFamily,
     page: std::vec::IntoIter<(Bytes, Bytes)>,
     /// Where the next page starts; `None` if there is none.
     from: Option<Bytes>,
     to: Option<Bytes>,
 }
 
-impl Records {
-    pub(super) fn new(table: Table, from: Bytes, to: Option<Bytes>) -> Self {
-        Self { table, page: Page::new().into_iter(), from: Some(from), to }
+impl RecordCursor {
+    pub(super) fn new(family: ColumnFamily, from: Bytes, to: Option<Bytes>) -> Self {
+        Self { family, page: RecordPage::new().into_iter(), from: Some(from), to }
     }
 
     pub(super) fn next(&mut self, engine: &dyn Engine) -> Result<Option<(Bytes, Bytes)>, ReadError> {
         if self.page.len() == 0
             && let Some(from) = self.from.take()
         {
-            let page = engine.scan(self.table, &from, self.to.as_deref(), PAGE_RECORDS)?;
+            let page = engine.scan(self.family, &from, self.to.as_deref(), PAGE_RECORDS)?;
             if page.len() == PAGE_RECORDS {
                 self.from = page.last().map(|(key, _)| format::successor(key));
             }

@@ -3,10 +3,10 @@
 //! The record is kept by key range, so the intact votes of a replica group can still be copied by other acceptors. A
 //! group therefore recovers even if every acceptor has damage, as long as the damaged ranges differ.
 
-use super::identity::put_note;
-use crate::engine::{Batch, Engine, KeyRange, Losses, Table};
+use super::identity::put_metadata;
+use crate::engine::{ColumnFamily, Engine, KeyRange, LossReport, WriteBatch};
 use crate::format;
-use crate::key::{Layout, RegisterKey};
+use crate::key::{GroupLayout, RegisterKey};
 use bytes::Bytes;
 use chinwag_merkle::TreeId;
 use parking_lot::{Mutex, MutexGuard};
@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The name of the metadata record.
-pub(super) const NOTE: &str = "own/lost-votes";
+pub(super) const METADATA_NAME: &str = "own/lost-votes";
 
 /// How far a node's votes in a range of registers can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Integrity {
+pub enum VoteIntegrity {
     /// The node has every vote that it has acknowledged.
     Intact,
     /// The end of the write-ahead log was incomplete. Votes are missing only if that was corruption and not a power loss.
@@ -31,7 +31,7 @@ pub enum Integrity {
 /// The damage to the votes of one replica group.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct GroupDamage {
-    /// Ranges of [`Table::Registers`] within the group.
+    /// Ranges of [`ColumnFamily::Registers`] within the group.
     lost: Vec<KeyRange>,
     is_uncertain: bool,
 }
@@ -58,10 +58,10 @@ impl VoteDamage {
     }
 
     /// Loads the stored record. `None` means that it is corrupt, and then all votes count as lost.
-    pub(super) fn load(&self, note: Option<&[u8]>, layout: &Layout) {
-        let all_lost = |tree| (tree, GroupDamage { lost: vec![keys_of(tree)], is_uncertain: false });
-        let stored = note.and_then(|bytes| postcard::from_bytes(bytes).ok());
-        self.state.lock().groups = stored.unwrap_or_else(|| layout.trees().map(all_lost).collect());
+    pub(super) fn load(&self, metadata: Option<&[u8]>, layout: &GroupLayout) {
+        let all_lost = |group| (group, GroupDamage { lost: vec![keys_of(group)], is_uncertain: false });
+        let stored = metadata.and_then(|bytes| postcard::from_bytes(bytes).ok());
+        self.state.lock().groups = stored.unwrap_or_else(|| layout.groups().map(all_lost).collect());
     }
 
     pub(super) fn lock_records(&self) -> MutexGuard<'_, ()> {
@@ -69,29 +69,31 @@ impl VoteDamage {
     }
 
     /// Adds the damage that the engine has reported.
-    pub(super) fn mark_lost(&self, losses: &Losses, layout: &Layout) {
-        if !losses.is_tail_uncertain && !losses.affects(Table::Registers) {
+    pub(super) fn mark_lost(&self, losses: &LossReport, layout: &GroupLayout) {
+        if !losses.is_tail_uncertain && !losses.affects(ColumnFamily::Registers) {
             return;
         }
         let mut state = self.state.lock();
-        for tree in layout.trees() {
-            let keys = keys_of(tree);
-            for range in losses.ranges_of(Table::Registers).filter_map(|range| range.intersection(&keys)) {
-                state.add(tree, range);
+        for group in layout.groups() {
+            let keys = keys_of(group);
+            for range in
+                losses.ranges_of(ColumnFamily::Registers).filter_map(|range| range.intersection(&keys))
+            {
+                state.add(group, range);
             }
             if losses.is_tail_uncertain {
-                state.groups.entry(tree).or_default().is_uncertain = true;
+                state.groups.entry(group).or_default().is_uncertain = true;
             }
         }
         state.additions += 1;
         self.store(&state);
     }
 
-    /// Adds one record of `tree` that does not match its checksum.
-    pub(super) fn mark_corrupt(&self, tree: TreeId, key: &[u8]) {
+    /// Adds one record of `group` that does not match its checksum.
+    pub(super) fn mark_corrupt(&self, group: TreeId, key: &[u8]) {
         let mut state = self.state.lock();
-        if state.add(tree, KeyRange::single(key)) {
-            tracing::error!(tree.partition, "found a corrupt vote on a register");
+        if state.add(group, KeyRange::single(key)) {
+            tracing::error!(group.partition, "found a corrupt vote on a register");
             state.additions += 1;
             self.store(&state);
         }
@@ -101,33 +103,36 @@ impl VoteDamage {
     pub(super) fn clear(&self, is_repaired: impl Fn(TreeId) -> bool) {
         let mut state = self.state.lock();
         let before = state.groups.len();
-        state.groups.retain(|&tree, _| !is_repaired(tree));
+        state.groups.retain(|&group, _| !is_repaired(group));
         if state.groups.len() < before {
             self.store(&state);
         }
     }
 
-    pub(super) fn is_damaged(&self, tree: TreeId) -> bool {
-        self.state.lock().groups.contains_key(&tree)
+    pub(super) fn is_damaged(&self, group: TreeId) -> bool {
+        self.state.lock().groups.contains_key(&group)
     }
 
     pub(super) fn additions(&self) -> u64 {
         self.state.lock().additions
     }
 
-    /// The integrity of the first keys of `tree` beyond `after`, and the last key that has the same integrity. The key is
+    /// The integrity of the first keys of `group` beyond `after`, and the last key that has the same integrity. The key is
     /// `None` if the rest of the group has it.
-    pub(super) fn extent(&self, tree: TreeId, after: Option<&Bytes>) -> (Integrity, Option<Bytes>) {
+    pub(super) fn extent(&self, group: TreeId, after: Option<&Bytes>) -> (VoteIntegrity, Option<Bytes>) {
         let state = self.state.lock();
-        let Some(damage) = state.groups.get(&tree) else { return (Integrity::Intact, None) };
-        let keys = keys_of(tree);
+        let Some(damage) = state.groups.get(&group) else { return (VoteIntegrity::Intact, None) };
+        let keys = keys_of(group);
         let start = after.map_or_else(|| keys.from.clone(), |after| format::next_possible_key(after));
         let (integrity, end) = match damage.lost.iter().find(|range| range.contains(&start)) {
-            Some(range) => (Integrity::Lost, range.to.as_ref()),
+            Some(range) => (VoteIntegrity::Lost, range.to.as_ref()),
             None => {
                 let next_loss =
                     damage.lost.iter().map(|range| &range.from).filter(|from| **from > start).min();
-                (if damage.is_uncertain { Integrity::Uncertain } else { Integrity::Intact }, next_loss)
+                (
+                    if damage.is_uncertain { VoteIntegrity::Uncertain } else { VoteIntegrity::Intact },
+                    next_loss,
+                )
             }
         };
         let last = end.filter(|end| keys.contains(end)).map(|end| format::predecessor(end).max(start));
@@ -136,22 +141,22 @@ impl VoteDamage {
 
     /// Batches become durable in order, so the record is on disk before anything that depends on it.
     fn store(&self, state: &DamageState) {
-        let mut batch = Batch::default();
-        put_note(&mut batch, NOTE, &format::encode_between(0, &state.groups, 0));
+        let mut batch = WriteBatch::default();
+        put_metadata(&mut batch, METADATA_NAME, &format::encode_padded(0, &state.groups, 0));
         drop(self.engine.commit(batch.synced()));
     }
 }
 
 impl DamageState {
     /// Returns false if the range was already marked.
-    fn add(&mut self, tree: TreeId, range: KeyRange) -> bool {
-        let lost = &mut self.groups.entry(tree).or_default().lost;
+    fn add(&mut self, group: TreeId, range: KeyRange) -> bool {
+        let lost = &mut self.groups.entry(group).or_default().lost;
         let is_new = !lost.contains(&range);
         lost.extend(is_new.then_some(range));
         is_new
     }
 }
 
-fn keys_of(tree: TreeId) -> KeyRange {
-    KeyRange::prefixed(&RegisterKey::prefix(tree))
+fn keys_of(group: TreeId) -> KeyRange {
+    KeyRange::prefixed(&RegisterKey::prefix(group))
 }

@@ -1,8 +1,8 @@
 //! Owns the short form of a key state, for a replica that holds all of its siblings but one. Refuses to mean anything of its own: the
 //! receiver puts the very same state together, or asks for all of it.
 
-use super::{Causal, Dot, KeyState, Sibling};
-use crate::format::encode_between;
+use super::{Dot, DotSet, KeyState, StoredSibling};
+use crate::format::encode_padded;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -13,10 +13,10 @@ const SIBLING_BYTES: usize = 20;
 
 /// A key state with one sibling spelled out, and the others named.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Delta {
-    new: Sibling,
-    others: Causal,
-    context: Causal,
+pub struct StateDelta {
+    new: StoredSibling,
+    others: DotSet,
+    context: DotSet,
     /// Of the whole state.
     digest: u128,
 }
@@ -24,13 +24,14 @@ pub struct Delta {
 impl KeyState {
     /// This state for who lacks the version `new` alone; `None` if that is hardly shorter, or there is no such version.
     #[must_use]
-    pub fn delta(&self, new: Dot) -> Option<Delta> {
+    pub fn delta(&self, new: Dot) -> Option<StateDelta> {
         let others = self.siblings.iter().filter(|it| it.dot != new);
-        if others.clone().map(|it| SIBLING_BYTES + it.content.value_bytes()).sum::<usize>() < SAVED_BYTES_MIN
+        if others.clone().map(|sibling| SIBLING_BYTES + sibling.content.value_bytes()).sum::<usize>()
+            < SAVED_BYTES_MIN
         {
             return None;
         }
-        Some(Delta {
+        Some(StateDelta {
             new: self.siblings.iter().find(|it| it.dot == new)?.clone(),
             others: others.map(|it| it.dot).collect(),
             context: self.context.clone(),
@@ -39,19 +40,19 @@ impl KeyState {
     }
 }
 
-impl Delta {
-    /// The state that it was made of; `None` unless `held` has all the other siblings.
+impl StateDelta {
+    /// The state that it was made of; `None` unless `local` has all the other siblings.
     #[must_use]
-    pub fn complete(self, held: &KeyState) -> Option<KeyState> {
-        let others = held.siblings.iter().filter(|it| self.others.covers(it.dot));
+    pub fn reconstruct(self, local: &KeyState) -> Option<KeyState> {
+        let others = local.siblings.iter().filter(|it| self.others.contains(it.dot));
         let mut siblings: Vec<_> = others.cloned().collect();
         siblings.insert(siblings.partition_point(|it| *it < self.new), self.new);
-        KeyState::checked(siblings, self.context).filter(|it| digest(it) == self.digest)
+        KeyState::checked(siblings, self.context).filter(|state| digest(state) == self.digest)
     }
 }
 
 fn digest(state: &KeyState) -> u128 {
-    xxh3_128(&encode_between(0, state, 0))
+    xxh3_128(&encode_padded(0, state, 0))
 }
 
 #[cfg(test)]
@@ -67,7 +68,7 @@ mod tests {
         let mut state = KeyState::default();
         for (actor, byte) in (0..).zip(bytes).filter_map(|(actor, byte)| Some((Actor(actor), byte?))) {
             state.put(
-                &Causal::EMPTY,
+                &DotSet::EMPTY,
                 Dot::new(actor, 1),
                 Content::Value(vec![byte; SAVED_BYTES_MIN].into()),
                 0,
@@ -78,18 +79,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_delta_is_the_whole_state_to_who_holds_the_rest_and_nothing_to_others(
+        fn delta_reconstructs_the_state_only_with_all_other_siblings(
             held in prop::array::uniform5(prop::option::weighted(0.8, 0..2_u8)),
         ) {
             let sent = state([Some(0), None, Some(0), Some(1), None]);
             let delta = sent.delta(NEW).unwrap();
-            prop_assert!(encode_between(0, &delta, 0).len() < SAVED_BYTES_MIN + 64);
-            prop_assert_eq!(delta.complete(&state(held)), matches!(held, [Some(0), _, _, Some(1), _]).then_some(sent));
+            prop_assert!(encode_padded(0, &delta, 0).len() < SAVED_BYTES_MIN + 64);
+            prop_assert_eq!(delta.reconstruct(&state(held)), matches!(held, [Some(0), _, _, Some(1), _]).then_some(sent));
         }
     }
 
     #[test]
-    fn a_version_without_siblings_travels_whole() {
+    fn single_version_has_no_delta() {
         assert!(state([None, None, Some(0), None, None]).delta(NEW).is_none());
     }
 }

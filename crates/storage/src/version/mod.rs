@@ -1,24 +1,24 @@
 //! Owns what a version is: actors, dots, causal sets, key states, and the tokens clients carry. Refuses storage and
 //! the network: everything here is a value with pure operations.
 
-mod causal;
 mod delta;
-mod floors;
-mod latest;
+mod dependencies;
+mod dot_set;
+mod hlc;
+mod lww;
 mod session;
-mod stamp;
 mod state;
 mod token;
 mod wire;
 
-pub use causal::Causal;
-pub use delta::Delta;
-pub use floors::{Floors, TreeClocks};
-pub(crate) use latest::Wronged;
-pub use session::SessionPast;
-pub use stamp::{Stamp, StampClock};
-pub use state::{Content, Draft, KeyState, MergeReport, Sibling, WrittenAt};
-pub use token::{ContextError, ContextKey};
+pub use delta::StateDelta;
+pub use dependencies::{Dependencies, ReplicaClocks};
+pub use dot_set::DotSet;
+pub use hlc::{HlcSource, HlcTimestamp};
+pub(crate) use lww::DisplacedWrite;
+pub use session::SessionState;
+pub use state::{Content, KeyState, MergeReport, NewVersion, StoredSibling, WrittenAt};
+pub use token::{ContextKey, ContextTokenError};
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Owns what a replica knows of one key: its siblings and their causal past, and the two ways it grows, put and merge.
 //! Refuses to give dots or to keep clocks; that is the store's.
 
-use super::{Causal, Dot, Stamp, wire};
+use super::{Dot, DotSet, HlcTimestamp, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
@@ -20,17 +20,17 @@ pub enum Content {
         /// The value.
         value: Bytes,
         /// Wall time in milliseconds since 1970, given by the coordinator.
-        expires_at: u64,
+        expires_at_ms: u64,
     },
 }
 
 impl Content {
     /// The value a reader is shown at a wall time, in milliseconds since 1970.
     #[must_use]
-    pub fn value_at(&self, now: u64) -> Option<&Bytes> {
+    pub fn value_at(&self, now_ms: u64) -> Option<&Bytes> {
         match self {
             Self::Value(value) => Some(value),
-            Self::Expiring { value, expires_at } if now < *expires_at => Some(value),
+            Self::Expiring { value, expires_at_ms } if now_ms < *expires_at_ms => Some(value),
             Self::Expiring { .. } | Self::Tombstone => None,
         }
     }
@@ -45,25 +45,25 @@ impl Content {
     }
 
     /// From when on it has no value: 0 for a tombstone; `None` if it never ends by itself.
-    const fn over_at(&self) -> Option<u64> {
+    const fn dead_since_ms(&self) -> Option<u64> {
         match self {
             Self::Value(_) => None,
             Self::Tombstone => Some(0),
-            Self::Expiring { expires_at, .. } => Some(*expires_at),
+            Self::Expiring { expires_at_ms, .. } => Some(*expires_at_ms),
         }
     }
 }
 
 /// A version that has yet to be given its dot.
 #[derive(Debug, Clone)]
-pub struct Draft {
+pub struct NewVersion {
     /// What it says.
     pub content: Content,
-    /// See [`Sibling::dependencies`].
+    /// See [`StoredSibling::dependencies`].
     pub dependencies: Bytes,
 }
 
-impl From<Content> for Draft {
+impl From<Content> for NewVersion {
     fn from(content: Content) -> Self {
         Self { content, dependencies: Bytes::new() }
     }
@@ -71,19 +71,19 @@ impl From<Content> for Draft {
 
 /// One of a key's concurrent versions.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Sibling {
+pub struct StoredSibling {
     /// The version's name.
     pub dot: Dot,
     /// When it was written.
     pub written: WrittenAt,
     /// What it says.
     pub content: Content,
-    /// The [`Floors`](super::Floors) that its writer's session passed on, encoded: only sessions look into them. Empty if it passed on nothing.
+    /// The [`Dependencies`](super::Dependencies) that its writer's session passed on, encoded: only sessions look into them. Empty if it passed on nothing.
     pub dependencies: Bytes,
 }
 
 /// Mostly there is one.
-pub(super) type Siblings = SmallVec<[Sibling; 1]>;
+pub(super) type Siblings = SmallVec<[StoredSibling; 1]>;
 
 /// When a version was written, by its coordinator's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -92,7 +92,7 @@ pub enum WrittenAt {
     Wall(u64),
     /// In a bucket that keeps the latest version. Of versions that have a stamp the latest is kept, and never becomes a
     /// sibling of another.
-    Stamp(Stamp),
+    Hlc(HlcTimestamp),
 }
 
 impl WrittenAt {
@@ -101,24 +101,26 @@ impl WrittenAt {
     pub const fn millis(self) -> u64 {
         match self {
             Self::Wall(millis) => millis,
-            Self::Stamp(stamp) => stamp.millis(),
+            Self::Hlc(timestamp) => timestamp.millis(),
         }
     }
 }
 
-impl Sibling {
+impl StoredSibling {
     /// Its stamp, in a bucket that keeps the latest version.
     #[must_use]
-    pub const fn stamp(&self) -> Option<Stamp> {
+    pub const fn timestamp(&self) -> Option<HlcTimestamp> {
         match self.written {
             WrittenAt::Wall(_) => None,
-            WrittenAt::Stamp(stamp) => Some(stamp),
+            WrittenAt::Hlc(timestamp) => Some(timestamp),
         }
     }
 
     /// Whether this version takes the place of `other` by its stamp.
     fn is_later_than(&self, other: &Self) -> bool {
-        self.stamp().is_some() && other.stamp().is_some() && (self.stamp(), self) > (other.stamp(), other)
+        self.timestamp().is_some()
+            && other.timestamp().is_some()
+            && (self.timestamp(), self) > (other.timestamp(), other)
     }
 }
 
@@ -134,9 +136,9 @@ impl Sibling {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "wire::UncheckedState")]
 pub struct KeyState {
-    #[serde(serialize_with = "<[Sibling]>::serialize")]
+    #[serde(serialize_with = "<[StoredSibling]>::serialize")]
     pub(super) siblings: Siblings,
-    pub(super) context: Causal,
+    pub(super) context: DotSet,
 }
 
 /// What a merge did.
@@ -146,18 +148,18 @@ pub struct MergeReport {
     pub changed: bool,
     /// Dots under which this merge met two different contents. A dot names one value for ever, so each of these is
     /// evidence of a directory used twice or restored behind the store's back. All contents are kept as siblings.
-    pub skewed: Vec<Dot>,
+    pub reused_dots: Vec<Dot>,
 }
 
 impl KeyState {
     /// The state of a key of which nothing is left: every version in `context` is over.
-    pub(crate) const fn vacant(context: Causal) -> Self {
+    pub(crate) const fn context_only(context: DotSet) -> Self {
         Self { siblings: SmallVec::new_const(), context }
     }
 
     /// Applies a write that this replica coordinates: drops the siblings the writer had seen, adds the new version.
     ///
-    /// `seen` is the past the writer supplied, `dot` the new version's name, given by this replica, `now` its wall time in
+    /// `seen` is the past the writer supplied, `dot` the new version's name, given by this replica, `now_ms` its wall time in
     /// milliseconds since 1970.
     ///
     /// The context is *advanced* to the new dot, that is it then covers every earlier dot of this replica's actor in
@@ -169,34 +171,36 @@ impl KeyState {
     ///
     /// # Panics
     /// If `dot` was seen before: the caller would be giving one name to two values.
-    pub fn put(&mut self, seen: &Causal, dot: Dot, draft: impl Into<Draft>, now: u64) {
-        let Draft { content, dependencies } = draft.into();
-        assert!(!self.context.covers(dot) && !seen.covers(dot), "dot {dot:?} already names a version");
-        self.siblings.retain(|sibling| !seen.covers(sibling.dot));
-        self.context.unite(seen);
+    pub fn put(&mut self, seen: &DotSet, dot: Dot, version: impl Into<NewVersion>, now_ms: u64) {
+        let NewVersion { content, dependencies } = version.into();
+        assert!(!self.context.contains(dot) && !seen.contains(dot), "dot {dot:?} already names a version");
+        self.siblings.retain(|sibling| !seen.contains(sibling.dot));
+        self.context.union_with(seen);
         self.context.advance(dot);
-        let place = self.siblings.partition_point(|sibling| sibling.dot < dot);
-        self.siblings.insert(place, Sibling { dot, written: WrittenAt::Wall(now), content, dependencies });
+        let index = self.siblings.partition_point(|sibling| sibling.dot < dot);
+        self.siblings
+            .insert(index, StoredSibling { dot, written: WrittenAt::Wall(now_ms), content, dependencies });
     }
 
     /// Applies a write that this replica coordinates in a bucket that keeps the latest version: it takes the place of all
     /// that this replica knows of the key.
     ///
     /// # Panics
-    /// If `dot` was seen before, or `stamp` is not above that of the version held.
-    pub fn put_latest(&mut self, dot: Dot, stamp: Stamp, draft: impl Into<Draft>) {
-        let Draft { content, dependencies } = draft.into();
-        assert!(!self.context.covers(dot), "dot {dot:?} already names a version");
-        let is_later = self.stamp().is_none_or(|held| held < stamp) || stamp.is_last();
-        assert!(is_later, "a later version is held than {stamp:?}");
-        self.siblings = smallvec![Sibling { dot, written: WrittenAt::Stamp(stamp), content, dependencies }];
+    /// If `dot` was seen before, or `timestamp` is not above that of the version held.
+    pub fn put_lww(&mut self, dot: Dot, timestamp: HlcTimestamp, version: impl Into<NewVersion>) {
+        let NewVersion { content, dependencies } = version.into();
+        assert!(!self.context.contains(dot), "dot {dot:?} already names a version");
+        let is_later = self.timestamp().is_none_or(|current| current < timestamp) || timestamp.is_max();
+        assert!(is_later, "a later version is held than {timestamp:?}");
+        self.siblings =
+            smallvec![StoredSibling { dot, written: WrittenAt::Hlc(timestamp), content, dependencies }];
         self.context.advance(dot);
     }
 
     /// The stamp of the version held, in a bucket that keeps the latest.
     #[must_use]
-    pub fn stamp(&self) -> Option<Stamp> {
-        self.siblings.iter().find_map(Sibling::stamp)
+    pub fn timestamp(&self) -> Option<HlcTimestamp> {
+        self.siblings.iter().find_map(StoredSibling::timestamp)
     }
 
     /// Takes in what another replica knows of the key. A sibling stays if the other side has its dot too, or has not
@@ -206,51 +210,51 @@ impl KeyState {
         let gained: Siblings = other
             .siblings
             .iter()
-            .filter(|theirs| match theirs.stamp() {
-                Some(_) if self.stamp().is_some() => {
+            .filter(|theirs| match theirs.timestamp() {
+                Some(_) if self.timestamp().is_some() => {
                     !self.siblings.iter().any(|ours| ours.is_later_than(theirs))
                 }
-                Some(_) => !self.context.covers(theirs.dot),
-                None => self.has(theirs.dot) || !self.context.covers(theirs.dot),
+                Some(_) => !self.context.contains(theirs.dot),
+                None => self.has(theirs.dot) || !self.context.contains(theirs.dot),
             })
             .filter(|theirs| self.siblings.binary_search(theirs).is_err())
             .cloned()
             .collect();
-        let skewed = gained.iter().map(|theirs| theirs.dot).filter(|&dot| self.has(dot)).collect();
-        self.siblings.retain(|ours| match ours.stamp() {
-            Some(_) if other.stamp().is_some() => {
+        let reused_dots = gained.iter().map(|theirs| theirs.dot).filter(|&dot| self.has(dot)).collect();
+        self.siblings.retain(|ours| match ours.timestamp() {
+            Some(_) if other.timestamp().is_some() => {
                 !other.siblings.iter().any(|theirs| theirs.is_later_than(ours))
             }
-            Some(_) => !other.context.covers(ours.dot),
-            None => !other.overwrites(ours),
+            Some(_) => !other.context.contains(ours.dot),
+            None => !other.supersedes(ours),
         });
         let mut changed = self.siblings.len() != count || !gained.is_empty();
         if !gained.is_empty() {
             self.siblings.extend(gained);
             self.siblings.sort_unstable();
         }
-        changed |= self.context.unite(&other.context);
-        MergeReport { changed, skewed }
+        changed |= self.context.union_with(&other.context);
+        MergeReport { changed, reused_dots }
     }
 
     /// Whether this state has seen the end of a version that has no stamp.
-    pub(crate) fn overwrites(&self, version: &Sibling) -> bool {
-        version.stamp().is_none() && !self.has(version.dot) && self.context.covers(version.dot)
+    pub(crate) fn supersedes(&self, version: &StoredSibling) -> bool {
+        version.timestamp().is_none() && !self.has(version.dot) && self.context.contains(version.dot)
     }
 
     /// Drops the siblings that `keep` does not want, without any word of them in the context; true if any went.
     ///
     /// Only someone who knows that they were overwritten may say so: see `store::replica`.
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&Sibling) -> bool) -> bool {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&StoredSibling) -> bool) -> bool {
         let count = self.siblings.len();
-        self.siblings.retain(|it| keep(it));
+        self.siblings.retain(|sibling| keep(sibling));
         self.siblings.len() != count
     }
 
     /// The same as a copy. What goes is not copied first.
-    pub(crate) fn retaining(&self, keep: impl Fn(&Sibling) -> bool) -> Self {
+    pub(crate) fn filtered(&self, keep: impl Fn(&StoredSibling) -> bool) -> Self {
         Self {
-            siblings: self.siblings.iter().filter(|it| keep(it)).cloned().collect(),
+            siblings: self.siblings.iter().filter(|sibling| keep(sibling)).cloned().collect(),
             context: self.context.clone(),
         }
     }
@@ -258,51 +262,55 @@ impl KeyState {
     /// From when on the key has no value, in milliseconds of wall time since 1970, if nobody writes it: 0 if all its
     /// versions are tombstones; `None` if it keeps a value for ever, or was never written.
     #[must_use]
-    pub fn over_at(&self) -> Option<u64> {
-        let mut ends = self.siblings.iter().map(|sibling| sibling.content.over_at());
+    pub fn dead_since_ms(&self) -> Option<u64> {
+        let mut ends = self.siblings.iter().map(|sibling| sibling.content.dead_since_ms());
         ends.next()?.and_then(|first| ends.try_fold(first, |last, end| Some(last.max(end?))))
     }
 
     /// When the youngest of its versions was written, in milliseconds of wall time since 1970; 0 if there is none.
     #[must_use]
-    pub fn written_at(&self) -> u64 {
+    pub fn written_at_ms(&self) -> u64 {
         self.siblings.iter().map(|sibling| sibling.written.millis()).max().unwrap_or(0)
     }
 
     /// The key's concurrent versions, in order of dot. None at all means the key was never written.
     #[must_use]
-    pub fn siblings(&self) -> &[Sibling] {
+    pub fn siblings(&self) -> &[StoredSibling] {
         &self.siblings
     }
 
     /// Every dot this state has seen of the key: what a reader of this state has seen too.
     #[must_use]
-    pub const fn context(&self) -> &Causal {
+    pub const fn context(&self) -> &DotSet {
         &self.context
     }
 
     /// Rough size in memory in bytes: what quotas count.
     #[must_use]
     pub(crate) fn weight(&self) -> usize {
-        const SIBLING: usize = size_of::<Sibling>();
+        const SIBLING: usize = size_of::<StoredSibling>();
         const RUN: usize = 32;
-        let contents: usize =
-            self.siblings.iter().map(|it| it.content.value_bytes() + it.dependencies.len() + SIBLING).sum();
-        size_of::<Causal>() + contents + self.context.runs().len() * RUN
+        let contents: usize = self
+            .siblings
+            .iter()
+            .map(|sibling| sibling.content.value_bytes() + sibling.dependencies.len() + SIBLING)
+            .sum();
+        size_of::<DotSet>() + contents + self.context.runs().len() * RUN
     }
 
     /// True if one of the siblings has this dot.
     pub(crate) fn has(&self, dot: Dot) -> bool {
-        let place = self.siblings.partition_point(|sibling| sibling.dot < dot);
-        self.siblings.get(place).is_some_and(|sibling| sibling.dot == dot)
+        let index = self.siblings.partition_point(|sibling| sibling.dot < dot);
+        self.siblings.get(index).is_some_and(|sibling| sibling.dot == dot)
     }
 
     /// A state from parts that came from elsewhere; `None` if they break an invariant.
-    pub(super) fn checked(siblings: impl Into<Siblings>, context: Causal) -> Option<Self> {
+    pub(super) fn checked(siblings: impl Into<Siblings>, context: DotSet) -> Option<Self> {
         let siblings = siblings.into();
         let ordered = siblings.is_sorted_by(|a, b| a < b);
-        let covered = siblings.iter().all(|sibling| sibling.dot.seq > 0 && context.covers(sibling.dot));
-        let latest = siblings.iter().filter(|sibling| sibling.stamp().is_some()).count() <= 1;
-        (ordered && covered && latest).then_some(Self { siblings, context })
+        let covered = siblings.iter().all(|sibling| sibling.dot.seq > 0 && context.contains(sibling.dot));
+        let has_one_lww_at_most =
+            siblings.iter().filter(|sibling| sibling.timestamp().is_some()).count() <= 1;
+        (ordered && covered && has_one_lww_at_most).then_some(Self { siblings, context })
     }
 }

@@ -4,13 +4,13 @@
 //! ```text
 //! byte 0        1 .. n-16                     n-16 .. n
 //! +---------+-----------------------------+----------------------------+
-//! | version | postcard Causal             | tag, u128 big-endian       |
+//! | version | postcard DotSet             | tag, u128 big-endian       |
 //! +---------+-----------------------------+----------------------------+
-//! tag = SipHash-2-4-128( secret, version | bucket u32 BE | key length u64 BE | key | Causal bytes )
+//! tag = SipHash-2-4-128( secret, version | bucket u32 BE | key length u64 BE | key | DotSet bytes )
 //! ```
 
-use super::Causal;
-use crate::format::encode_between;
+use super::DotSet;
+use crate::format::encode_padded;
 use crate::key::StoreKey;
 use bytes::Bytes;
 use serde::Serialize;
@@ -33,7 +33,7 @@ pub struct ContextKey([u8; 16]);
 
 /// Why a context was refused. Nothing was done; the request that carried it should be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ContextError {
+pub enum ContextTokenError {
     /// Too short, or not a context inside. The client should send back exactly what it was given.
     #[error("this is not a context: send back exactly what a get or put returned")]
     Malformed,
@@ -57,21 +57,21 @@ impl ContextKey {
 
     /// The token by which a client carries `context` until it next writes `key`.
     #[must_use]
-    pub fn seal(&self, context: &Causal, key: &StoreKey) -> Bytes {
-        self.seal_for(context, &[&head_of(key), &key.key])
+    pub fn seal(&self, context: &DotSet, key: &StoreKey) -> Bytes {
+        self.seal_for(context, &[&key_header(key), &key.key])
     }
 
     /// The context inside a token.
     ///
     /// # Errors
-    /// See [`ContextError`]; the token may hold any bytes.
-    pub fn open(&self, token: &[u8], key: &StoreKey) -> Result<Causal, ContextError> {
-        self.open_for(token, &[&head_of(key), &key.key])
+    /// See [`ContextTokenError`]; the token may hold any bytes.
+    pub fn open(&self, token: &[u8], key: &StoreKey) -> Result<DotSet, ContextTokenError> {
+        self.open_for(token, &[&key_header(key), &key.key])
     }
 
     /// A token that can be opened for the same `subject` alone.
     pub(super) fn seal_for(&self, body: &impl Serialize, subject: &[&[u8]]) -> Bytes {
-        let mut token = encode_between(1, body, TAG_BYTES);
+        let mut token = encode_padded(1, body, TAG_BYTES);
         token[0] = VERSION;
         let end = token.len() - TAG_BYTES;
         let tag = self.tag(&token[1..end], subject);
@@ -83,21 +83,21 @@ impl ContextKey {
         &self,
         token: &[u8],
         subject: &[&[u8]],
-    ) -> Result<T, ContextError> {
-        let (&version, rest) = token.split_first().ok_or(ContextError::Malformed)?;
-        let (body, tag) = rest.split_last_chunk::<TAG_BYTES>().ok_or(ContextError::Malformed)?;
+    ) -> Result<T, ContextTokenError> {
+        let (&version, rest) = token.split_first().ok_or(ContextTokenError::Malformed)?;
+        let (body, tag) = rest.split_last_chunk::<TAG_BYTES>().ok_or(ContextTokenError::Malformed)?;
         match version {
             VERSION => {}
-            2..=VERSION_MAX => return Err(ContextError::Version { found: version }),
-            _ => return Err(ContextError::Malformed),
+            2..=VERSION_MAX => return Err(ContextTokenError::Version { found: version }),
+            _ => return Err(ContextTokenError::Malformed),
         }
         // One 128-bit comparison: it takes the same time wherever the first difference is.
         if u128::from_be_bytes(*tag) != self.tag(body, subject) {
-            return Err(ContextError::Foreign);
+            return Err(ContextTokenError::Foreign);
         }
         match postcard::take_from_bytes(body) {
             Ok((body, [])) => Ok(body),
-            Ok(_) | Err(_) => Err(ContextError::Malformed),
+            Ok(_) | Err(_) => Err(ContextTokenError::Malformed),
         }
     }
 
@@ -111,7 +111,7 @@ impl ContextKey {
 }
 
 /// A key's bucket and length.
-fn head_of(key: &StoreKey) -> [u8; 12] {
+fn key_header(key: &StoreKey) -> [u8; 12] {
     let mut head = [0; 12];
     head[..4].copy_from_slice(&key.bucket.0.to_be_bytes());
     head[4..].copy_from_slice(&(key.key.len() as u64).to_be_bytes());

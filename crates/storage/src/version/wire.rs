@@ -4,28 +4,28 @@
 //! Under postcard (varints, no padding):
 //!
 //! ```text
-//! Causal    runs: n, then n x ( actor: u64 | first seq: u64 | last - first: u64 ), in order, none touching
-//! Sibling   actor: u64 | seq: u64 | written | content
+//! DotSet    runs: n, then n x ( actor: u64 | first seq: u64 | last - first: u64 ), in order, none touching
+//! StoredSibling   actor: u64 | seq: u64 | written | content
 //! written   0, u64 (milliseconds)  or  1, u64 (a stamp)  or  2 or 3, the same, then n, n bytes (its dependencies)
 //! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value, and when it expires)
-//! KeyState  siblings: n, then n x Sibling, in strict order | context: Causal
+//! KeyState  siblings: n, then n x StoredSibling, in strict order | context: DotSet
 //! ```
 
 use super::state::Siblings;
-use super::{Actor, Causal, Dot, KeyState, Sibling, Stamp, WrittenAt};
+use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, StoredSibling, WrittenAt};
 use bytes::Bytes;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::{Array, SmallVec};
 use std::fmt;
 
-impl Serialize for Causal {
+impl Serialize for DotSet {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.runs().map(|(first, last)| (first.actor, first.seq, last - first.seq)))
     }
 }
 
-impl<'de> Deserialize<'de> for Causal {
+impl<'de> Deserialize<'de> for DotSet {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let runs: SmallVec<[(Actor, u64, u64); 4]> = few(deserializer)?;
         let mut set = Self::default();
@@ -43,9 +43,9 @@ impl<'de> Deserialize<'de> for Causal {
 fn few<'de, D: Deserializer<'de>, A: Array<Item: Deserialize<'de>>>(
     deserializer: D,
 ) -> Result<SmallVec<A>, D::Error> {
-    struct Items<A: Array>(SmallVec<A>);
+    struct ShortSeqVisitor<A: Array>(SmallVec<A>);
 
-    impl<'de, A: Array<Item: Deserialize<'de>>> Visitor<'de> for Items<A> {
+    impl<'de, A: Array<Item: Deserialize<'de>>> Visitor<'de> for ShortSeqVisitor<A> {
         type Value = SmallVec<A>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -60,41 +60,48 @@ fn few<'de, D: Deserializer<'de>, A: Array<Item: Deserialize<'de>>>(
         }
     }
 
-    deserializer.deserialize_seq(Items(SmallVec::new()))
+    deserializer.deserialize_seq(ShortSeqVisitor(SmallVec::new()))
 }
 
 /// When a version was written and after what. One that depends on nothing pays no byte to say so.
 #[derive(Serialize, Deserialize)]
-enum Written {
+enum EncodedWriteTime {
     Wall(u64),
-    Stamp(Stamp),
-    WallAfter(u64, Bytes),
-    StampAfter(Stamp, Bytes),
+    Hlc(HlcTimestamp),
+    WallWithDependencies(u64, Bytes),
+    HlcWithDependencies(HlcTimestamp, Bytes),
 }
 
-impl Serialize for Sibling {
+impl Serialize for StoredSibling {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let written = match (self.written, self.dependencies.is_empty()) {
-            (WrittenAt::Wall(at), true) => Written::Wall(at),
-            (WrittenAt::Stamp(at), true) => Written::Stamp(at),
-            (WrittenAt::Wall(at), false) => Written::WallAfter(at, self.dependencies.clone()),
-            (WrittenAt::Stamp(at), false) => Written::StampAfter(at, self.dependencies.clone()),
+            (WrittenAt::Wall(at), true) => EncodedWriteTime::Wall(at),
+            (WrittenAt::Hlc(at), true) => EncodedWriteTime::Hlc(at),
+            (WrittenAt::Wall(at), false) => {
+                EncodedWriteTime::WallWithDependencies(at, self.dependencies.clone())
+            }
+            (WrittenAt::Hlc(at), false) => {
+                EncodedWriteTime::HlcWithDependencies(at, self.dependencies.clone())
+            }
         };
         (self.dot, written, &self.content).serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Sibling {
+impl<'de> Deserialize<'de> for StoredSibling {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (dot, written, content) = Deserialize::deserialize(deserializer)?;
         let (written, dependencies) = match written {
-            Written::Wall(at) => (WrittenAt::Wall(at), Bytes::new()),
-            Written::Stamp(at) => (WrittenAt::Stamp(at), Bytes::new()),
-            Written::WallAfter(_, after) | Written::StampAfter(_, after) if after.is_empty() => {
+            EncodedWriteTime::Wall(at) => (WrittenAt::Wall(at), Bytes::new()),
+            EncodedWriteTime::Hlc(at) => (WrittenAt::Hlc(at), Bytes::new()),
+            EncodedWriteTime::WallWithDependencies(_, after)
+            | EncodedWriteTime::HlcWithDependencies(_, after)
+                if after.is_empty() =>
+            {
                 return Err(D::Error::custom("a version's dependencies are empty"));
             }
-            Written::WallAfter(at, after) => (WrittenAt::Wall(at), after),
-            Written::StampAfter(at, after) => (WrittenAt::Stamp(at), after),
+            EncodedWriteTime::WallWithDependencies(at, after) => (WrittenAt::Wall(at), after),
+            EncodedWriteTime::HlcWithDependencies(at, after) => (WrittenAt::Hlc(at), after),
         };
         Ok(Self { dot, written, content, dependencies })
     }
@@ -105,7 +112,7 @@ impl<'de> Deserialize<'de> for Sibling {
 pub(super) struct UncheckedState {
     #[serde(deserialize_with = "few")]
     siblings: Siblings,
-    context: Causal,
+    context: DotSet,
 }
 
 impl TryFrom<UncheckedState> for KeyState {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use chinwag_membership::chain::{Change, Fence, Reports, Rule, Seat, Seats, Slot};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::Refusal;
-use chinwag_storage::{Recovery, RegisterTables, Store, WriteError};
+use chinwag_storage::{LossRecovery, RegisterStore, Store, WriteError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -21,7 +21,7 @@ use crate::metadata;
 #[derive(Debug)]
 pub(super) struct AcceptorTracker {
     /// Knows which replica groups have damaged votes.
-    registers: RegisterTables,
+    registers: RegisterStore,
     /// There may be some, or others than before.
     pub(super) due: Notify,
     /// Those that a proposer has asked for.
@@ -59,7 +59,7 @@ pub(crate) struct PendingAcceptor {
     pub(crate) epoch_tag: Fence,
     /// The seat in the ledger, which disregards disk damage.
     pub(crate) status: Seat,
-    /// See [`RegisterTables::damage_count`].
+    /// See [`RegisterStore::damage_count`].
     corruption_count: u64,
     /// Whether [`Cluster::renew_epoch`] must come first.
     pub(crate) needs_epoch: bool,
@@ -221,7 +221,7 @@ impl Cluster {
         let groups: Vec<Slot> = groups.map(|pending| to_replica_group(pending.group)).collect();
         groups.iter().for_each(|&group| statuses.take(&voter_state.configuration, group));
         if !groups.is_empty()
-            && self.store.put_note(metadata::ACCEPTOR_STATUSES, &metadata::encode(&statuses)).is_ok()
+            && self.store.put_metadata(metadata::ACCEPTOR_STATUSES, &metadata::encode(&statuses)).is_ok()
         {
             voter_state.acceptor_statuses = statuses;
             registers.mark_repaired(|group| groups.contains(&to_replica_group(group)));
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Has the store respond to newly found disk damage, while no vote is given or copied. See [`Store::recover`].
-    pub(crate) fn recover_store(&self) -> Result<Option<Recovery>, WriteError> {
+    pub(crate) fn recover_store(&self) -> Result<Option<LossRecovery>, WriteError> {
         let _no_votes_meanwhile = self.topology.voter_state.lock();
         let recovery = self.store.recover();
         if !matches!(recovery, Ok(None)) {

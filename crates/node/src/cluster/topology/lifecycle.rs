@@ -138,7 +138,7 @@ fn finish_decommission(cluster: &Cluster) -> bool {
         return true;
     }
     let report = cluster.own_report();
-    let has_no_registers = cluster.store.registers().trees().is_ok_and(|groups| groups.is_empty());
+    let has_no_registers = cluster.store.registers().groups().is_ok_and(|groups| groups.is_empty());
     if report.to_hand_over == 0 && report.hints == 0 && has_no_registers {
         cluster.decommissioned.cancel();
     }

@@ -118,7 +118,9 @@ impl Cluster {
         if is_strict && !self.is_confirmed() && !Rule::Confirm.is_off() {
             return Err("it has not reached a majority of the voters since its start".to_owned());
         }
-        Ok(self.store.filled(group).is_some() || !view.is_primary(group, self.me) || Rule::Filled.is_off())
+        Ok(self.store.synced_epoch(group).is_some()
+            || !view.is_primary(group, self.me)
+            || Rule::Filled.is_off())
     }
 
     /// What this member owns and has yet to compare with all other owners, each with whether its copy was complete before.
@@ -128,7 +130,7 @@ impl Cluster {
             view.configuration.placements().filter(|(group, _)| view.must_keep(to_tree_id(*group), self.me))
         {
             let stays = placement.replicas().contains(&self.me) && !Rule::FillAnew.is_off();
-            let synced_epoch = self.store.filled(to_tree_id(group));
+            let synced_epoch = self.store.synced_epoch(to_tree_id(group));
             if synced_epoch.is_none_or(|epoch| stays && epoch < placement.named()) {
                 incoming.insert(group, synced_epoch.is_some());
             }
@@ -138,7 +140,7 @@ impl Cluster {
 
     /// What this member keeps anything of and does not own.
     pub(crate) fn outgoing_groups(&self, view: &ClusterView) -> Vec<TreeId> {
-        self.store.trees_kept().into_iter().filter(|&group| !view.must_keep(group, self.me)).collect()
+        self.store.stored_groups().into_iter().filter(|&group| !view.must_keep(group, self.me)).collect()
     }
 
     /// How this member stands. Not all of it may be durable yet.
@@ -164,7 +166,7 @@ impl Cluster {
     /// See [`Report::trouble`].
     fn trouble(&self) -> Option<String> {
         let corruption = self.store.last_corruption().map(|last| {
-            let count = self.store.counters().bad_records;
+            let count = self.store.counters().corrupt_records;
             format!(
                 "found corrupt data on its disk ({count} so far; most recently: {last}). Any lost records are \
                  copied from other replicas automatically. Check the disk"

@@ -30,16 +30,18 @@ pub(crate) fn persist_configuration(
     // Its claims were about another cluster, or another directory has acknowledged writes in its name.
     let is_reset = !is_continuation || lists_this_directory(before) && !is_mine;
     if is_reset {
-        store.set_filled(&store.trees_kept().into_iter().map(|group| (group, None)).collect::<Vec<_>>())?;
+        store.set_synced_epoch(
+            &store.stored_groups().into_iter().map(|group| (group, None)).collect::<Vec<_>>(),
+        )?;
     }
     if !after.members().is_empty() {
-        store.set_own_n(buckets_of(after).replication_overrides())?;
+        store.set_bucket_n(buckets_of(after).replication_overrides())?;
     }
     // A replica group that had no registers had no votes to lose.
     store.registers().mark_repaired(|group| !before.has_registers(to_replica_group(group)));
     // Before the ledger: under an earlier configuration these seats allow no more than the earlier ones did.
-    drop(store.put_note(metadata::ACCEPTOR_STATUSES, &metadata::encode(&voter_state.acceptor_statuses))?);
-    drop(store.put_note(metadata::VOTER_STATE, &metadata::encode(voter_state))?);
+    drop(store.put_metadata(metadata::ACCEPTOR_STATUSES, &metadata::encode(&voter_state.acceptor_statuses))?);
+    drop(store.put_metadata(metadata::VOTER_STATE, &metadata::encode(voter_state))?);
     // A slot's first owners have nothing to copy, unless they have lost a disk since.
     let is_new = |group| is_reset || before.placement(group).replicas().is_empty();
     let was_member =
@@ -47,7 +49,7 @@ pub(crate) fn persist_configuration(
     let first = after.placements().filter(|&(group, placement)| {
         is_mine && was_member && is_new(group) && placement.named() == 0 && placement.has(me)
     });
-    store.set_filled(&first.map(|(group, _)| (to_tree_id(group), Some(0))).collect::<Vec<_>>())
+    store.set_synced_epoch(&first.map(|(group, _)| (to_tree_id(group), Some(0))).collect::<Vec<_>>())
 }
 
 /// Refuses a cluster in which a bucket has another kind or N than this member was told, or than its keys were written for.
@@ -65,11 +67,11 @@ pub(crate) fn check_buckets(
     let is_continuation = after.version() == before.version() || after.version().follows(before.version());
     if !is_continuation
         && before.version().epoch() > 0
-        && !store.registers().trees().map_err(|error| error.to_string())?.is_empty()
+        && !store.registers().groups().map_err(|error| error.to_string())?.is_empty()
     {
         return Err("the data directory has registers of another cluster, which cannot be merged: use another directory".to_owned());
     }
-    let with_keys = store.bound().map_err(|error| error.to_string())?.to_buckets;
+    let with_keys = store.stored_layout().map_err(|error| error.to_string())?.buckets_in_use;
     for stored in
         with_keys.iter().filter_map(|&it| written.by_id(it)).filter(|_| !before.members().is_empty())
     {

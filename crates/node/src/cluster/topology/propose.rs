@@ -40,9 +40,10 @@ impl Cluster {
             match voter_state.vote(self.me, after, request) {
                 None => return PeerResponse::EpochMismatch,
                 Some(Reply::AtOnce(response)) => return PeerResponse::Voted(response),
-                Some(Reply::Synced(response)) => {
-                    (response, self.store.put_note(metadata::VOTER_STATE, &metadata::encode(&*voter_state)))
-                }
+                Some(Reply::Synced(response)) => (
+                    response,
+                    self.store.put_metadata(metadata::VOTER_STATE, &metadata::encode(&*voter_state)),
+                ),
             }
         };
         let durable = match commit {

@@ -43,7 +43,7 @@ impl RollbackDetector {
     pub(super) fn new(store: &Store) -> Self {
         // Without the note it is taken for rolled back, which is the safe side.
         let watermarks = store
-            .note(metadata::VOTE_WATERMARKS)
+            .metadata(metadata::VOTE_WATERMARKS)
             .ok()
             .flatten()
             .and_then(|it| postcard::from_bytes(&it).ok());
@@ -159,7 +159,7 @@ impl Cluster {
     ) -> Result<(), WriteError> {
         let mut watermarks = self.topology.rollback.watermarks.lock();
         watermarks.insert(node, (storage_id, watermark));
-        self.store.put_note(metadata::VOTE_WATERMARKS, &metadata::encode(&*watermarks)).map(drop)
+        self.store.put_metadata(metadata::VOTE_WATERMARKS, &metadata::encode(&*watermarks)).map(drop)
     }
 
     fn rule_out_rollback(&self) {
@@ -178,9 +178,9 @@ impl Cluster {
             (self.context.with_rng(|rng| rng.random()), Seats::default());
         self.topology.acceptors.renewed.lock().clear();
         self.topology.wake();
-        self.store.set_filled(
-            &self.store.trees_kept().into_iter().map(|group| (group, None)).collect::<Vec<_>>(),
+        self.store.set_synced_epoch(
+            &self.store.stored_groups().into_iter().map(|group| (group, None)).collect::<Vec<_>>(),
         )?;
-        self.store.put_note(metadata::STORAGE_ID, &metadata::encode(&voter_state.storage_id)).map(drop)
+        self.store.put_metadata(metadata::STORAGE_ID, &metadata::encode(&voter_state.storage_id)).map(drop)
     }
 }

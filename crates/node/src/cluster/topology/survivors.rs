@@ -37,7 +37,7 @@ pub(crate) type Survivors = BTreeMap<NodeId, Survivor>;
 
 /// The survivors that were known when the node last ran. If the record is unreadable, they are found again when they respond.
 pub(crate) fn load(store: &Store) -> Survivors {
-    let record = store.note(metadata::SURVIVORS).ok().flatten();
+    let record = store.metadata(metadata::SURVIVORS).ok().flatten();
     record.and_then(|bytes| postcard::from_bytes(&bytes).ok()).unwrap_or_default()
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn remaining(mut survivors: Survivors, configuration: &Configuration)
 fn save(cluster: &Cluster) {
     let known = cluster.view().survivors.clone();
     if *known != load(&cluster.store)
-        && let Err(error) = cluster.store.put_note(metadata::SURVIVORS, &metadata::encode(&*known))
+        && let Err(error) = cluster.store.put_metadata(metadata::SURVIVORS, &metadata::encode(&*known))
     {
         tracing::debug!(%error, "the list of survivors was not written");
     }

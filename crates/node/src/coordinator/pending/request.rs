@@ -97,7 +97,7 @@ impl<A> PendingRequest<A> {
                     Ok(ReplicaResponse::StateWithClock(state, clock)) => state
                         .or_else(|| read_quorum.first())
                         .inspect(|_| {
-                            read_quorum.clock.unite(&clock);
+                            read_quorum.clock.union_with(&clock);
                         })
                         .ok_or_else(unexpected),
                     Ok(ReplicaResponse::Stored) => Err(unexpected()),

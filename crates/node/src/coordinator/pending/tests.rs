@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chinwag_protocol::wire::{Consistency, MemberState, RefusalCode};
-use chinwag_storage::{Actor, Causal, Content, Dot};
+use chinwag_storage::{Actor, Content, Dot, DotSet};
 use proptest::prelude::*;
 
 use super::*;
@@ -139,7 +139,7 @@ impl Fixture {
 /// A key with one version.
 fn state(seq: u64) -> Arc<KeyState> {
     let mut state = KeyState::default();
-    state.put(&Causal::default(), Dot { actor: Actor(7), seq }, Content::Value("a".into()), 0);
+    state.put(&DotSet::default(), Dot { actor: Actor(7), seq }, Content::Value("a".into()), 0);
     Arc::new(state)
 }
 

@@ -1,4 +1,4 @@
-use chinwag_storage::{Actor, Content, Dot, Draft};
+use chinwag_storage::{Actor, Content, Dot, NewVersion};
 
 use super::*;
 
@@ -10,7 +10,7 @@ const fn group(partition: u16) -> TreeId {
 }
 
 fn session_read(guarantees: Guarantees) -> SessionRead {
-    let session = ActiveSession { guarantees, state: SessionPast::default() };
+    let session = ActiveSession { guarantees, state: SessionState::default() };
     SessionRead {
         session,
         is_local: false,
@@ -24,12 +24,12 @@ fn session_read(guarantees: Guarantees) -> SessionRead {
 
 /// A key whose one version depends on `DOT` of a tree.
 fn state(content: Content, depends_on: TreeId) -> KeyState {
-    let (mut state, mut dependencies) = (KeyState::default(), Floors::default());
+    let (mut state, mut dependencies) = (KeyState::default(), Dependencies::default());
     dependencies.insert(depends_on, DOT);
     state.put(
-        &Causal::EMPTY,
+        &DotSet::EMPTY,
         Dot::new(Actor(1), 1),
-        Draft { content, dependencies: dependencies.encode() },
+        NewVersion { content, dependencies: dependencies.encode() },
         0,
     );
     state
@@ -41,10 +41,10 @@ fn each_guarantee_tracks_exactly_the_dependencies_it_needs() {
     let tracked = |guarantees| {
         let (mut attempt, state) = (session_read(guarantees), state(Content::Tombstone, inherited));
         attempt.session.record_write(written, &state.siblings()[0], None);
-        assert_eq!(attempt.check_dependencies(read, &state, &Causal::EMPTY, 1, None), Ok(None));
+        assert_eq!(attempt.check_dependencies(read, &state, &DotSet::EMPTY, 1, None), Ok(None));
         attempt.session.record_read(read, &state, 0, None);
-        let passed_on = Floors::decode(&attempt.session.dependencies()).unwrap();
-        [attempt.session.state.before_reads, passed_on]
+        let passed_on = Dependencies::decode(&attempt.session.dependencies()).unwrap();
+        [attempt.session.state.read_dependencies, passed_on]
             .map(|dependencies| dependencies.actors().map(|(group, _)| group).collect::<Vec<_>>())
     };
     assert_eq!(tracked(Guarantees::READ_YOUR_WRITES), [vec![written], vec![]]);
@@ -57,16 +57,16 @@ fn each_guarantee_tracks_exactly_the_dependencies_it_needs() {
 #[test]
 fn version_is_not_returned_without_a_dependency_that_may_be_its_sibling() {
     let (mut attempt, state) = (session_read(Guarantees::CAUSAL), state(Content::Tombstone, group(0)));
-    let missing = attempt.check_dependencies(group(0), &state, &Causal::EMPTY, 1, None).unwrap().unwrap();
+    let missing = attempt.check_dependencies(group(0), &state, &DotSet::EMPTY, 1, None).unwrap().unwrap();
     assert_eq!(missing.describe(), "version 0000000000000007:5");
-    assert_eq!(attempt.session.state, SessionPast::default(), "what was not shown leaves no trace");
+    assert_eq!(attempt.session.state, SessionState::default(), "what was not shown leaves no trace");
     assert_eq!(attempt.check_dependencies(group(0), &state, &[DOT].into_iter().collect(), 1, None), Ok(None));
 }
 
 #[test]
 fn expired_value_stays_expired_on_a_node_with_a_slow_clock() {
     let mut session = session_read(Guarantees::MONOTONIC_READS).session;
-    let state = state(Content::Expiring { value: Bytes::new(), expires_at: 100 }, group(1));
+    let state = state(Content::Expiring { value: Bytes::new(), expires_at_ms: 100 }, group(1));
     assert_eq!(
         [90, 80, 500, 80].map(|now_ms| session.record_read(group(0), &state, now_ms, None)),
         [90, 80, 500, 100]

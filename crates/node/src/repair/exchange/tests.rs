@@ -80,7 +80,7 @@ fn write(replica: &ExchangeContext, (_, key, has_seen, value): Write) {
     // All keys share a few positions, so that some are compared one by one.
     let key = StoreKey::new(BucketId::of("default"), u128::from(key % 3), vec![key]);
     let current = replica.store.get(&key).unwrap().unwrap_or_default();
-    let seen = if has_seen { current.context().clone() } else { Causal::default() };
+    let seen = if has_seen { current.context().clone() } else { DotSet::default() };
     let content = value.map_or(Content::Tombstone, |value| Content::Value(vec![value].into()));
     drop(replica.store.put(&key, &seen, content, 1).unwrap());
 }
@@ -101,8 +101,8 @@ async fn large_response_to_a_small_offer_is_paged() {
     let (a, b) = (new_replica(1), new_replica(2));
     for number in 0..10 {
         let key = StoreKey::new(BucketId::DEFAULT, number, "key");
-        drop(a.store.put(&key, &Causal::EMPTY, Content::Tombstone, 1).unwrap());
-        drop(b.store.put(&key, &Causal::EMPTY, Content::Value(vec![0; 2 << 20].into()), 1).unwrap());
+        drop(a.store.put(&key, &DotSet::EMPTY, Content::Tombstone, 1).unwrap());
+        drop(b.store.put(&key, &DotSet::EMPTY, Content::Value(vec![0; 2 << 20].into()), 1).unwrap());
     }
     assert_eq!(run_exchange(&a, &b).await.unwrap().received, 10);
 }

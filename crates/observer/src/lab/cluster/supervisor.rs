@@ -39,7 +39,7 @@ impl Supervisor {
         let may_exit = match fault {
             DiskFault::Io { problem: IoProblem::WriteErrors | IoProblem::SyncErrors, .. } => true,
             DiskFault::Io { problem: IoProblem::Stall, lasting } => {
-                lasting >= DiskOptions::default().stall_bound
+                lasting >= DiskOptions::default().stall_timeout
             }
             DiskFault::Io { problem: IoProblem::Full | IoProblem::ReadErrors, .. }
             | DiskFault::PowerLoss

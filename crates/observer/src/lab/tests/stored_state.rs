@@ -15,7 +15,7 @@ use chinwag_client::{Client, Keys, Watch};
 use chinwag_fuzz_net::{
     DiskFault, DiskFile, DiskSettings, FaultTable, FileDamage, Host as _, IoProblem, RingChange,
 };
-use chinwag_node::storage::{BackupPage, BackupWriter, Table, restore_backup};
+use chinwag_node::storage::{BackupPage, BackupWriter, ColumnFamily, restore_backup};
 use chinwag_protocol::codec;
 use tokio::time::{Instant, sleep};
 
@@ -60,14 +60,16 @@ enum State {
     ChangeLog,
 }
 
-const fn state_of(table: Table) -> State {
+const fn state_of(table: ColumnFamily) -> State {
     match table {
-        Table::Keys | Table::Clocks | Table::Sums | Table::Marks => State::Keys,
-        Table::Hints => State::Hints,
-        Table::Registers | Table::Absences => State::Registers,
-        Table::Meta => State::Configuration,
-        Table::Index => State::Index,
-        Table::Journal => State::ChangeLog,
+        ColumnFamily::Keys | ColumnFamily::Clocks | ColumnFamily::LeafDigests | ColumnFamily::DirtyLeaves => {
+            State::Keys
+        }
+        ColumnFamily::Hints => State::Hints,
+        ColumnFamily::Registers | ColumnFamily::RegisterTombstones => State::Registers,
+        ColumnFamily::Meta => State::Configuration,
+        ColumnFamily::Index => State::Index,
+        ColumnFamily::ChangeLog => State::ChangeLog,
     }
 }
 
@@ -370,7 +372,7 @@ fn keeps_all_state(operation: Operation) {
         let mut fixture = Fixture::new().await;
         fixture.fill().await;
         fixture.apply(operation).await;
-        for state in Table::ALL.into_iter().map(state_of).collect::<BTreeSet<_>>() {
+        for state in ColumnFamily::ALL.into_iter().map(state_of).collect::<BTreeSet<_>>() {
             fixture.check(state, operation).await;
         }
         assert_eq!(fixture.cluster.failures(), [""; 0]);

@@ -1,11 +1,11 @@
 //! Damage to the files of a simulated disk, and the records that such damage destroys.
 
 use super::{PAGE_BYTES, SimulatedDisk};
-use crate::engine::Table;
+use crate::engine::ColumnFamily;
 use crate::engine::files::if_present;
-use crate::engine::log::{LogDirectories, frames};
 use crate::engine::losses::KeyRange;
-use crate::engine::tables::{CATALOG, DATABASE, intact_blocks, split_by_table};
+use crate::engine::sstables::{CATALOG, DATABASE, intact_blocks, split_by_family};
+use crate::engine::wal::{WalDirectories, frames};
 use crate::format;
 use bytes::Bytes;
 use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
@@ -27,7 +27,7 @@ const TAIL_BYTES: usize = 256;
 
 /// A way to damage one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Damage {
+pub enum FileDamage {
     /// One bit is inverted.
     FlipBit,
     /// One aligned page of 4 KiB is overwritten with zeros.
@@ -72,22 +72,22 @@ impl DamagedRecords {
             || self.registers.iter().any(|own| other.registers.iter().any(|theirs| own.overlaps(theirs)))
     }
 
-    fn add(&mut self, table: Table, key: &[u8]) {
-        match table {
-            Table::Keys => drop(self.keys.insert(Bytes::copy_from_slice(key))),
-            Table::Hints => {
+    fn add(&mut self, family: ColumnFamily, key: &[u8]) {
+        match family {
+            ColumnFamily::Keys => drop(self.keys.insert(Bytes::copy_from_slice(key))),
+            ColumnFamily::Hints => {
                 let hint = format::parse_hint_key(&Bytes::copy_from_slice(key));
                 self.keys.extend(hint.map(|(_, key)| format::state_key(&key)));
             }
-            Table::Registers => self.registers.push(KeyRange::single(key)),
+            ColumnFamily::Registers => self.registers.push(KeyRange::single(key)),
             // No other replica has the same record.
-            Table::Clocks
-            | Table::Meta
-            | Table::Sums
-            | Table::Marks
-            | Table::Absences
-            | Table::Index
-            | Table::Journal => {}
+            ColumnFamily::Clocks
+            | ColumnFamily::Meta
+            | ColumnFamily::LeafDigests
+            | ColumnFamily::DirtyLeaves
+            | ColumnFamily::RegisterTombstones
+            | ColumnFamily::Index
+            | ColumnFamily::ChangeLog => {}
         }
     }
 
@@ -97,7 +97,7 @@ impl DamagedRecords {
         let mut start = 0;
         for frame in frames(file) {
             if std::mem::replace(&mut start, frame.end) < span.end && span.start < frame.end {
-                frame.changes().for_each(|(table, key, _)| records.add(table, key));
+                frame.changes().for_each(|(family, key, _)| records.add(family, key));
             }
         }
         records
@@ -111,14 +111,14 @@ impl DamagedRecords {
             if block.span.start >= span.end || span.start >= block.span.end {
                 continue;
             }
-            for (table, key) in block.entries.iter().filter_map(|entry| entry.key.user_key.split_first()) {
-                Table::ALL.get(usize::from(*table)).inspect(|&&table| records.add(table, key));
+            for (family, key) in block.entries.iter().filter_map(|entry| entry.key.user_key.split_first()) {
+                ColumnFamily::ALL.get(usize::from(*family)).inspect(|&&family| records.add(family, key));
             }
             let before = index.checked_sub(1).and_then(|index| blocks[index].entries.last());
             let after = blocks.get(index + 1).and_then(|block| block.entries.first());
             let from = before.or_else(|| block.entries.first()).map(|entry| &entry.key.user_key[..]);
             let between = KeyRange::new(from.unwrap_or_default(), after.map(|entry| &entry.key.user_key[..]));
-            let registers = split_by_table(&between).filter(|range| range.table == Table::Registers);
+            let registers = split_by_family(&between).filter(|range| range.family == ColumnFamily::Registers);
             records.registers.extend(registers.map(|range| range.keys));
         }
         records
@@ -133,7 +133,7 @@ impl SimulatedDisk {
     /// The operating system's error for the temporary files.
     pub fn damage(
         &self,
-        damage: Damage,
+        damage: FileDamage,
         kind: FileKind,
         spare: &DamagedRecords,
     ) -> io::Result<Option<DamagedRecords>> {
@@ -146,7 +146,7 @@ impl SimulatedDisk {
             let Some(span) = damage.draw_span(bytes.len(), rng) else { continue };
             let records = match kind {
                 // A WAL that ends between two batches after the last sync on record is an undetectable rollback.
-                FileKind::Wal if damage == Damage::Truncate && is_between_frames(&bytes, span.start) => {
+                FileKind::Wal if damage == FileDamage::Truncate && is_between_frames(&bytes, span.start) => {
                     continue;
                 }
                 FileKind::Wal => DamagedRecords::of_wal(&bytes, &span),
@@ -158,10 +158,10 @@ impl SimulatedDisk {
             }
             tracing::debug!(?damage, path = %path.display(), ?span, "damaging a file");
             match damage {
-                Damage::FlipBit => bytes[span.start] ^= 1 << rng.random_range(0..u8::BITS),
-                Damage::ZeroPage => bytes[span].fill(0),
-                Damage::Truncate => bytes.truncate(span.start),
-                Damage::Delete => return fs::remove_file(path).map(|()| Some(records)),
+                FileDamage::FlipBit => bytes[span.start] ^= 1 << rng.random_range(0..u8::BITS),
+                FileDamage::ZeroPage => bytes[span].fill(0),
+                FileDamage::Truncate => bytes.truncate(span.start),
+                FileDamage::Delete => return fs::remove_file(path).map(|()| Some(records)),
             }
             return fs::write(path, bytes).map(|()| Some(records));
         }
@@ -171,7 +171,7 @@ impl SimulatedDisk {
     /// The files of one kind, in order of their names.
     fn files_of(&self, kind: FileKind) -> io::Result<Vec<PathBuf>> {
         let data = self.data();
-        let LogDirectories { wal, sync_log } = LogDirectories::within(&data);
+        let WalDirectories { wal, sync_log } = WalDirectories::within(&data);
         let directory = match kind {
             FileKind::Wal => wal,
             FileKind::SyncLog => sync_log,
@@ -184,7 +184,7 @@ impl SimulatedDisk {
                 return Ok(manifest
                     .into_iter()
                     .chain([pointer, data.join(CATALOG)])
-                    .filter(|it| it.exists())
+                    .filter(|path| path.exists())
                     .collect());
             }
         };
@@ -195,7 +195,7 @@ impl SimulatedDisk {
     }
 }
 
-impl Damage {
+impl FileDamage {
     /// The bytes that the damage destroys in a file of this length. `None` if the file has no bytes to destroy.
     fn draw_span(self, length: usize, rng: &mut StdRng) -> Option<Range<usize>> {
         if self == Self::Delete {

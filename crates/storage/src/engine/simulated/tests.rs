@@ -1,20 +1,21 @@
 //! The engine and the store on a simulated disk: every record is either right or reported as possibly lost.
 
 use super::*;
-use crate::engine::tables::intact_blocks;
+use crate::engine::sstables::intact_blocks;
 use crate::engine::{Durability, KeyRange};
 use crate::{
-    BucketId, Causal, Content, Integrity, RegisterBatch, RegisterKey, Store, StoreKey, StoreOptions, TreeId,
-    TreeKey, inspect,
+    BucketId, Content, DotSet, RegisterBatch, RegisterKey, Store, StoreKey, StoreOptions, TreeId, TreeKey,
+    VoteIntegrity, inspect,
 };
 use std::num::NonZeroUsize;
 use tempfile::TempDir;
 
-const DAMAGE: [Damage; 4] = [Damage::FlipBit, Damage::ZeroPage, Damage::Truncate, Damage::Delete];
+const DAMAGE: [FileDamage; 4] =
+    [FileDamage::FlipBit, FileDamage::ZeroPage, FileDamage::Truncate, FileDamage::Delete];
 const FILES: [FileKind; 4] = [FileKind::Wal, FileKind::SyncLog, FileKind::SsTable, FileKind::Manifest];
 
 /// The acknowledged record of each key, or `None` after an acknowledged removal.
-type Model = BTreeMap<(Table, Bytes), Option<Bytes>>;
+type Model = BTreeMap<(ColumnFamily, Bytes), Option<Bytes>>;
 
 fn options() -> DiskOptions {
     DiskOptions {
@@ -33,33 +34,33 @@ fn start(disk: &SimulatedDisk) -> Arc<dyn Engine> {
 /// Overwrites and removes random keys of all tables, through several flushes and a compaction.
 async fn fill(engine: &dyn Engine, rng: &mut StdRng, model: &mut Model, batches: usize) {
     for _ in 0..batches {
-        let table = Table::ALL[rng.random_range(0..Table::ALL.len())];
+        let family = ColumnFamily::ALL[rng.random_range(0..ColumnFamily::ALL.len())];
         let key = Bytes::from(format!("note/own/{:02}", rng.random_range(0..40)));
         let record = rng.random_bool(0.9).then(|| Bytes::from_iter((0..300).map(|_| rng.random::<u8>())));
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         match &record {
-            Some(record) => batch.put(table, &key, record.clone()),
-            None => batch.remove(table, &key),
+            Some(record) => batch.put(family, &key, record.clone()),
+            None => batch.remove(family, &key),
         }
         engine.commit(batch).await.unwrap();
-        model.insert((table, key), record);
+        model.insert((family, key), record);
     }
 }
 
 /// Reads all of `model`, salvaging as needed. Panics if a record is wrong and not reported. Returns the report.
-fn verify(engine: &dyn Engine, model: &Model, about: &str) -> Losses {
+fn verify(engine: &dyn Engine, model: &Model, label: &str) -> LossReport {
     let mut losses = engine.take_losses();
-    for ((table, key), expected) in model {
-        let found = engine.get(*table, key).or_else(|_corrupt| {
+    for ((family, key), expected) in model {
+        let found = engine.get(*family, key).or_else(|_corrupt| {
             engine.salvage()?;
             losses = engine.take_losses();
-            engine.get(*table, key)
+            engine.get(*family, key)
         });
-        let found = found.unwrap_or_else(|error| panic!("{about}: {error}"));
-        let is_reported = losses.ranges_of(*table).any(|range| range.contains(key));
+        let found = found.unwrap_or_else(|error| panic!("{label}: {error}"));
+        let is_reported = losses.ranges_of(*family).any(|range| range.contains(key));
         assert!(
             found == *expected || is_reported,
-            "{about}: {table:?} {key:?} is silently wrong; {losses:?}"
+            "{label}: {family:?} {key:?} is silently wrong; {losses:?}"
         );
     }
     losses
@@ -71,7 +72,7 @@ async fn any_single_fault_is_repaired_or_reported_and_never_costs_metadata() {
     for (seed, (damage, file)) in
         (0..64).zip(DAMAGE.iter().flat_map(|damage| FILES.map(|file| (*damage, file))).cycle())
     {
-        let about = format!("seed {seed}, {damage:?} in {file:?}");
+        let label = format!("seed {seed}, {damage:?} in {file:?}");
         let directory = TempDir::new().unwrap();
         let disk = SimulatedDisk::new(directory.path(), seed);
         let mut model = Model::new();
@@ -83,12 +84,12 @@ async fn any_single_fault_is_repaired_or_reported_and_never_costs_metadata() {
         }
         disk.damage(damage, file, &DamagedRecords::default()).unwrap().expect("there is such a file");
 
-        let losses = verify(&*start(&disk), &model, &about);
-        assert!(!losses.affects(Table::Meta), "{about}");
-        assert!(!losses.ranges_of(Table::Registers).any(|range| *range == KeyRange::ALL), "{about}");
-        assert!(!(is_clean_shutdown && losses.is_tail_uncertain), "{about}");
+        let losses = verify(&*start(&disk), &model, &label);
+        assert!(!losses.affects(ColumnFamily::Meta), "{label}");
+        assert!(!losses.ranges_of(ColumnFamily::Registers).any(|range| *range == KeyRange::ALL), "{label}");
+        assert!(!(is_clean_shutdown && losses.is_tail_uncertain), "{label}");
         if matches!(file, FileKind::SyncLog | FileKind::Manifest) {
-            assert_eq!(losses.ranges, [], "{about}: the other copy is intact");
+            assert_eq!(losses.ranges, [], "{label}: the other copy is intact");
         }
         faults_with_loss += usize::from(!losses.ranges.is_empty());
     }
@@ -108,15 +109,15 @@ async fn a_power_loss_or_a_failed_write_loses_no_acknowledged_batch_and_is_not_c
             let losses = verify(&*engine, &model, &format!("seed {seed}"));
             assert_eq!(losses.corruptions, [""; 0], "seed {seed}");
             uncertain_tails += usize::from(losses.is_tail_uncertain);
-            for ((table, key), expected) in &model {
-                assert_eq!(engine.get(*table, key).unwrap(), *expected, "seed {seed}");
+            for ((family, key), expected) in &model {
+                assert_eq!(engine.get(*family, key).unwrap(), *expected, "seed {seed}");
             }
             engine.forget_losses(&losses);
             fill(&*engine, rng, &mut model, 30).await;
             fault.inspect(|&fault| disk.inject(fault, 2 * STEP_LATENCY));
             for index in 0..20_u8 {
-                let mut batch = Batch::default();
-                batch.put(Table::Keys, [index], vec![index; 1000]);
+                let mut batch = WriteBatch::default();
+                batch.put(ColumnFamily::Keys, [index], vec![index; 1000]);
                 drop(engine.commit(batch));
             }
             sleep(STEP_LATENCY * rng.random_range(1..4)).await;
@@ -143,18 +144,18 @@ fn register(index: u32) -> RegisterKey {
 }
 
 /// A stopped disk whose one SSTable of data has keys, hints and 60 registers of one replica group.
-fn store_with_all_tables(directory: &TempDir) -> SimulatedDisk {
+fn store_with_all_families(directory: &TempDir) -> SimulatedDisk {
     let disk = SimulatedDisk::new(directory.path(), 1);
     let (engine, _workers) = disk.open(&DiskOptions::default()).unwrap();
     let store = Store::open(engine, &store_options()).unwrap();
-    store.journals().end(BucketId::DEFAULT).unwrap();
+    store.change_logs().end(BucketId::DEFAULT).unwrap();
     let mut votes = RegisterBatch::default();
     for index in 0..60 {
         let key = StoreKey::new(BucketId::DEFAULT, index.into(), format!("key {index}"));
-        let written = store.put(&key, &Causal::default(), Content::Value(vec![7; 200].into()), 0).unwrap();
-        drop(store.park(5, &key, &written.state, 0).unwrap());
+        let written = store.put(&key, &DotSet::default(), Content::Value(vec![7; 200].into()), 0).unwrap();
+        drop(store.store_hint(5, &key, &written.state, 0).unwrap());
         votes.set(&register(index), Some(&vec![7_u8; 300]));
-        votes.note_change(&register(index), false, true);
+        votes.record_change(&register(index), false, true);
     }
     drop(store.registers().commit(votes).unwrap());
     store.close().unwrap();
@@ -167,7 +168,7 @@ fn store_with_all_tables(directory: &TempDir) -> SimulatedDisk {
 #[tokio::test(start_paused = true)]
 async fn each_block_of_an_sstable_can_be_lost_and_costs_only_its_own_records() {
     let directory = TempDir::new().unwrap();
-    let disk = store_with_all_tables(&directory);
+    let disk = store_with_all_families(&directory);
     disk.snapshot().unwrap();
     let files = fs::read_dir(disk.data().join("db/tables")).unwrap().map(|entry| entry.unwrap().path());
     let file = files.max_by_key(|file| file.metadata().unwrap().len()).unwrap();
@@ -179,8 +180,11 @@ async fn each_block_of_an_sstable_can_be_lost_and_costs_only_its_own_records() {
         let mut bytes = intact.clone();
         bytes[block.span.end - 1] ^= 1;
         fs::write(&file, bytes).unwrap();
-        let is_in_block = |table: Table, key: &[u8]| {
-            block.entries.iter().any(|entry| entry.key.user_key.split_first() == Some((&table.number(), key)))
+        let is_in_block = |family: ColumnFamily, key: &[u8]| {
+            block
+                .entries
+                .iter()
+                .any(|entry| entry.key.user_key.split_first() == Some((&family.number(), key)))
         };
 
         let scratch = TempDir::new().unwrap();
@@ -197,7 +201,7 @@ async fn each_block_of_an_sstable_can_be_lost_and_costs_only_its_own_records() {
         while store.rebuild_index().unwrap() {}
         assert_eq!(store.identity().directory, checked.identity.unwrap().0, "block {number}");
         let lost: Vec<_> =
-            (0..60).map(register).filter(|key| is_in_block(Table::Registers, key.as_ref())).collect();
+            (0..60).map(register).filter(|key| is_in_block(ColumnFamily::Registers, key.as_ref())).collect();
         let kept: Vec<_> = (0..60).map(register).filter(|key| !lost.contains(key)).collect();
         assert_eq!(intact_votes(&store), kept, "block {number}");
         assert_eq!(
@@ -207,7 +211,7 @@ async fn each_block_of_an_sstable_can_be_lost_and_costs_only_its_own_records() {
         );
         let keys = store.scan(None, 99).unwrap().states.len();
         let lost_keys =
-            block.entries.iter().filter(|entry| entry.key.user_key[0] == Table::Keys.number()).count();
+            block.entries.iter().filter(|entry| entry.key.user_key[0] == ColumnFamily::Keys.number()).count();
         assert_eq!(keys, 60 - lost_keys, "block {number}");
         assert_eq!(
             store.list(BucketId::DEFAULT, b"", b"", 99, 0).unwrap().keys.len(),
@@ -223,7 +227,7 @@ fn intact_votes(store: &Store) -> Vec<RegisterKey> {
     let mut after: Option<Bytes> = None;
     loop {
         let (page, integrity) = store.registers().votes::<Vec<u8>>(GROUP, after.clone()).unwrap();
-        if integrity == Integrity::Intact {
+        if integrity == VoteIntegrity::Intact {
             let is_in_page = |key: &RegisterKey| {
                 after.as_ref().is_none_or(|after| key.0 > after)
                     && page.next.as_ref().is_none_or(|last| key.0 <= last)
@@ -246,11 +250,11 @@ async fn metadata_is_queued_while_the_disk_stalls() {
     let disk = SimulatedDisk::new(directory.path(), 1);
     let store = Store::open(start(&disk), &store_options()).unwrap();
     disk.inject(IoFault::Stall, Duration::from_secs(5));
-    drop(store.put_note("first", b"1").unwrap());
+    drop(store.put_metadata("first", b"1").unwrap());
     while store.admit().is_ok() {
         sleep(POLL).await;
     }
-    assert!(matches!(store.admit(), Err(Refusal::Hangs { .. })));
-    store.set_filled(&[(GROUP, Some(1))]).unwrap();
-    store.put_note("second", b"2").unwrap().await.unwrap();
+    assert!(matches!(store.admit(), Err(AdmissionError::Stalled { .. })));
+    store.set_synced_epoch(&[(GROUP, Some(1))]).unwrap();
+    store.put_metadata("second", b"2").unwrap().await.unwrap();
 }

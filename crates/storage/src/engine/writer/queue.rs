@@ -1,113 +1,118 @@
 //! Owns what was submitted and is not finished, and what was written lately. Refuses to write.
 
-use super::{Frozen, Start, Watch};
-use crate::engine::commit::Progress;
-use crate::engine::log::Batches;
-use crate::engine::recent::{Growing, Recent};
-use crate::engine::{Batch, Metadata, Refusal, Table};
+use super::{FrozenMemtable, StallDetector, WriterStart};
+use crate::engine::commit::CommitTracker;
+use crate::engine::memtable::{ActiveMemtable, Memtable};
+use crate::engine::wal::WalBuffer;
+use crate::engine::{AdmissionError, ColumnFamily, Metadata, WriteBatch};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
 /// What submitters and the writing thread share.
 #[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) state: Mutex<State>,
-    pub(super) progress: Arc<Progress>,
+pub(super) struct WriteQueue {
+    pub(super) state: Mutex<QueueState>,
+    pub(super) progress: Arc<CommitTracker>,
     /// Signalled when the thread ends.
     pub(super) end: Condvar,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct QueueState {
     /// Batches that nobody writes yet.
-    batches: Batches,
+    batches: WalBuffer,
     /// Bytes of those that are being written.
-    writing: usize,
+    in_flight_bytes: usize,
     /// True if one of them is to survive a loss of power.
-    pub(super) sync_asked: bool,
+    pub(super) sync_requested: bool,
     /// The number of the last batch that changes anything.
-    last: u64,
+    last_batch: u64,
     /// What was written since the tables were last handed anything.
-    pub(super) recent: Growing,
+    pub(super) memtable: ActiveMemtable,
     /// All metadata, for its second copy in the sync log.
     pub(super) metadata: Metadata,
     /// What they were handed and do not have yet.
-    pub(super) handed_over: Option<Arc<Recent>>,
+    pub(super) flushing: Option<Arc<Memtable>>,
     /// Numbers of the last batches that were submitted and that are durable, empty ones included.
     pub(super) submitted: u64,
     pub(super) finished: u64,
-    pub(super) watch: Watch,
+    pub(super) stall_detector: StallDetector,
     pub(super) closing: bool,
     pub(super) ended: bool,
     pub(super) poisoned: Option<Arc<str>>,
     /// What nothing more is admitted with while the disk is full.
-    pub(super) no_space: Option<Refusal>,
+    pub(super) no_space: Option<AdmissionError>,
     /// The tables are to be handed what there is, however little.
-    pub(super) flush_asked: bool,
+    pub(super) flush_requested: bool,
 }
 
 /// Batches that are written together.
 #[derive(Debug)]
-pub(super) struct Group {
-    pub(super) batches: Batches,
+pub(super) struct CommitGroup {
+    pub(super) batches: WalBuffer,
     pub(super) sync: bool,
     /// The number of the last.
     pub(super) submitted: u64,
     /// The memtable to flush to the SSTables afterwards, if one is due.
-    pub(super) for_tables: Option<Frozen>,
+    pub(super) to_flush: Option<FrozenMemtable>,
 }
 
-impl Shared {
-    pub(super) fn new(Start { recent, metadata, last }: Start) -> Self {
-        let state = State { recent: Growing::new(recent), metadata, last, ..State::default() };
+impl WriteQueue {
+    pub(super) fn new(WriterStart { memtable, metadata, last_batch }: WriterStart) -> Self {
+        let state = QueueState {
+            memtable: ActiveMemtable::new(memtable),
+            metadata,
+            last_batch,
+            ..QueueState::default()
+        };
         Self { state: Mutex::new(state), progress: Arc::default(), end: Condvar::new() }
     }
 
-    /// Ends all service: whatever waits is refused, and so is whatever comes. Those up to `tried` are told the reason.
-    pub(super) fn poison(&self, tried: u64, reason: Arc<str>) {
+    /// Ends all service: whatever waits is refused, and so is whatever comes. Those up to `last_attempted` are told the reason.
+    pub(super) fn poison(&self, last_attempted: u64, reason: Arc<str>) {
         let mut state = self.state.lock();
         state.poisoned.get_or_insert_with(|| Arc::clone(&reason));
         state.finished = state.submitted;
         drop(state);
-        self.progress.fail(tried, reason);
+        self.progress.fail(last_attempted, reason);
     }
 }
 
-impl State {
-    pub(super) fn refuse_if_over(&self) -> Result<(), Refusal> {
+impl QueueState {
+    pub(super) fn check_open(&self) -> Result<(), AdmissionError> {
         if self.poisoned.is_some() {
-            return Err(Refusal::Poisoned);
+            return Err(AdmissionError::Poisoned);
         }
-        if self.closing { Err(Refusal::Closed) } else { Ok(()) }
+        if self.closing { Err(AdmissionError::Closed) } else { Ok(()) }
     }
 
     /// Whether anything is not finished.
-    pub(super) const fn waits(&self) -> bool {
+    pub(super) const fn has_pending(&self) -> bool {
         self.submitted > self.finished
     }
 
     pub(super) const fn waiting_bytes(&self) -> usize {
-        self.batches.len() + self.writing
+        self.batches.len() + self.in_flight_bytes
     }
 
     /// Takes a batch; reads see it from now on. Returns its number.
-    pub(super) fn submit(&mut self, batch: Batch) -> u64 {
+    pub(super) fn submit(&mut self, batch: WriteBatch) -> u64 {
         self.submitted += 1;
-        self.sync_asked |= batch.sync;
+        self.sync_requested |= batch.sync;
         if !batch.is_empty() {
-            self.last += 1;
-            self.batches.append(self.last, &batch);
+            self.last_batch += 1;
+            self.batches.append(self.last_batch, &batch);
             self.apply_to_metadata(&batch);
-            self.recent.apply(batch);
+            self.memtable.apply(batch);
         }
         self.submitted
     }
 
-    fn apply_to_metadata(&mut self, batch: &Batch) {
-        for (_, key, record) in batch.changes().filter(|(table, ..)| *table == Table::Meta) {
+    fn apply_to_metadata(&mut self, batch: &WriteBatch) {
+        for (_, key, record) in batch.changes().filter(|(family, ..)| *family == ColumnFamily::Meta) {
             // Recovery relies on this: a metadata change that was acknowledged is in the sync log.
-            self.sync_asked = true;
+            self.sync_requested = true;
             match record {
                 Some(record) => self.metadata.insert(Bytes::copy_from_slice(key), record.clone()),
                 None => self.metadata.remove(key),
@@ -116,26 +121,36 @@ impl State {
     }
 
     /// Takes all that waits, leaving `spare` to gather more in. If the tables are due, what was written so far is theirs.
-    pub(super) fn take_group(&mut self, spare: Batches, is_due: impl FnOnce(usize) -> bool) -> Group {
+    pub(super) fn take_group(
+        &mut self,
+        spare: WalBuffer,
+        is_flush_due: impl FnOnce(usize) -> bool,
+    ) -> CommitGroup {
         let batches = std::mem::replace(&mut self.batches, spare);
-        self.writing = batches.len();
-        let is_due = self.handed_over.is_none() && (self.flush_asked || is_due(self.recent.bytes()));
-        let for_tables = is_due.then(|| {
-            self.flush_asked = false;
-            let recent = Arc::new(std::mem::take(self.recent.entered()));
-            self.handed_over = Some(Arc::clone(&recent));
-            Frozen { recent, metadata: self.metadata.clone(), last: self.last }
+        self.in_flight_bytes = batches.len();
+        let is_flush_due =
+            self.flushing.is_none() && (self.flush_requested || is_flush_due(self.memtable.bytes()));
+        let to_flush = is_flush_due.then(|| {
+            self.flush_requested = false;
+            let memtable = Arc::new(std::mem::take(self.memtable.up_to_date()));
+            self.flushing = Some(Arc::clone(&memtable));
+            FrozenMemtable { memtable, metadata: self.metadata.clone(), last_batch: self.last_batch }
         });
-        Group { batches, sync: std::mem::take(&mut self.sync_asked), submitted: self.submitted, for_tables }
+        CommitGroup {
+            batches,
+            sync: std::mem::take(&mut self.sync_requested),
+            submitted: self.submitted,
+            to_flush,
+        }
     }
 
     pub(super) const fn finish(&mut self, submitted: u64) {
-        self.writing = 0;
+        self.in_flight_bytes = 0;
         self.finished = submitted;
     }
 
     #[cfg(test)]
     pub(super) const fn is_flushing(&self) -> bool {
-        self.flush_asked || self.handed_over.is_some()
+        self.flush_requested || self.flushing.is_some()
     }
 }

@@ -1,10 +1,10 @@
 //! Owns the loop of the writing thread: gather, write, sync and look at the disk when due, settle. Refuses to decide what is admitted.
 
-use super::queue::{Group, Shared, State};
-use super::space::Space;
-use super::{Sink, SyncPolicy};
-use crate::engine::commit::{Progress, SteppedWriter};
-use crate::engine::log::Batches;
+use super::queue::{CommitGroup, QueueState, WriteQueue};
+use super::space::FreeSpaceMonitor;
+use super::{SyncPolicy, WalSink};
+use crate::engine::commit::{CommitTracker, SteppedWriter};
+use crate::engine::wal::WalBuffer;
 use parking_lot::Mutex;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,37 +19,37 @@ const APPEND_BYTES_MAX: usize = 128 << 10;
 const PANICKED: &str = "the disk engine panicked";
 
 /// Whoever holds it writes.
-pub(super) struct Writing {
-    shared: Arc<Shared>,
+pub(super) struct WriterCore {
+    shared: Arc<WriteQueue>,
     /// Gone once the thread ends.
-    sink: Option<Box<dyn Sink>>,
+    sink: Option<Box<dyn WalSink>>,
     policy: SyncPolicy,
     /// When the oldest write that is not yet synced was made. This thread belongs to no runtime, so tokio's clock is
     /// the machine's here.
     unsynced_since: Option<Instant>,
-    space: Space,
+    space: FreeSpaceMonitor,
     /// What the next batches are gathered in.
-    spare: Batches,
+    spare: WalBuffer,
     /// A group that is written but not yet synced or acknowledged.
-    written: Option<Group>,
+    written: Option<CommitGroup>,
 }
 
 /// What the thread does next.
-enum Turn {
-    Write(Group),
+enum WriterAction {
+    Write(CommitGroup),
     /// Sync a written group if it needs that, and acknowledge it.
-    Complete(Group),
+    Complete(CommitGroup),
     Sync,
     /// Ask how much of the disk is free.
-    Look,
+    CheckFreeSpace,
     /// Sleep until it is roused, or for so long.
-    Rest(Option<Duration>),
+    Sleep(Option<Duration>),
     End,
 }
 
 /// The result of one step of the writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::engine) enum Step {
+pub(in crate::engine) enum WriterStep {
     /// The writer has used the disk, and may have more to do.
     Worked,
     /// The writer has nothing to do until it is woken, or until this much time has passed.
@@ -59,17 +59,17 @@ pub(in crate::engine) enum Step {
 }
 
 /// Runs the writer, on its own thread or step by step. Dropping it ends the writer without writing anything more.
-pub(in crate::engine) struct Stepper(pub(super) Arc<Mutex<Writing>>);
+pub(in crate::engine) struct WriterDriver(pub(super) Arc<Mutex<WriterCore>>);
 
-impl Stepper {
+impl WriterDriver {
     /// Takes one step. A write and its sync are separate steps, so that a simulated crash can come between them.
-    pub(in crate::engine) fn step(&self) -> Step {
+    pub(in crate::engine) fn step(&self) -> WriterStep {
         self.0.lock().step()
     }
 
     /// Resolves when the writer may have more to do.
     pub(in crate::engine) fn woken(&self) -> impl Future<Output = ()> + use<> {
-        let progress: Arc<Progress> = Arc::clone(&self.0.lock().shared.progress);
+        let progress: Arc<CommitTracker> = Arc::clone(&self.0.lock().shared.progress);
         async move { progress.appender.notified().await }
     }
 
@@ -81,53 +81,58 @@ impl Stepper {
     pub(super) fn run(self) {
         loop {
             match self.step() {
-                Step::Worked => {}
+                WriterStep::Worked => {}
                 // Whoever rouses this thread before it sleeps has it not sleep.
-                Step::Idle(time) => time.map_or_else(std::thread::park, std::thread::park_timeout),
-                Step::Ended => break,
+                WriterStep::Idle(time) => time.map_or_else(std::thread::park, std::thread::park_timeout),
+                WriterStep::Ended => break,
             }
         }
     }
 }
 
-impl fmt::Debug for Stepper {
+impl fmt::Debug for WriterDriver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Stepper").finish_non_exhaustive()
     }
 }
 
-impl SteppedWriter for Mutex<Writing> {
+impl SteppedWriter for Mutex<WriterCore> {
     fn run_until_idle(&self) {
-        while self.lock().step() == Step::Worked {}
+        while self.lock().step() == WriterStep::Worked {}
     }
 }
 
-impl Writing {
-    pub(super) fn new(shared: Arc<Shared>, sink: Box<dyn Sink>, policy: SyncPolicy, space: Space) -> Self {
-        let spare = Batches::default();
+impl WriterCore {
+    pub(super) fn new(
+        shared: Arc<WriteQueue>,
+        sink: Box<dyn WalSink>,
+        policy: SyncPolicy,
+        space: FreeSpaceMonitor,
+    ) -> Self {
+        let spare = WalBuffer::default();
         Self { shared, sink: Some(sink), policy, unsynced_since: None, space, spare, written: None }
     }
 
-    fn step(&mut self) -> Step {
-        match self.next_turn() {
-            Turn::Write(group) => self.written = self.write(group),
-            Turn::Complete(group) => {
+    fn step(&mut self) -> WriterStep {
+        match self.next_action() {
+            WriterAction::Write(group) => self.written = self.write(group),
+            WriterAction::Complete(group) => {
                 if let Some(number) = self.complete(group) {
                     self.shared.progress.finish(number);
                 }
             }
-            Turn::Sync => self.poison_on_error(Self::sync),
-            Turn::Look => self.look(),
-            Turn::Rest(time) => return Step::Idle(time),
-            Turn::End => {
+            WriterAction::Sync => self.poison_on_error(Self::sync),
+            WriterAction::CheckFreeSpace => self.check_free_space(),
+            WriterAction::Sleep(time) => return WriterStep::Idle(time),
+            WriterAction::End => {
                 if self.sink.is_some() && self.shared.state.lock().poisoned.is_none() {
-                    self.poison_on_error(|writing| writing.sink().close());
+                    self.poison_on_error(|core| core.sink().close());
                 }
                 self.end();
-                return Step::Ended;
+                return WriterStep::Ended;
             }
         }
-        Step::Worked
+        WriterStep::Worked
     }
 
     fn poison_on_error(&mut self, operation: impl FnOnce(&mut Self) -> Result<(), Arc<str>>) {
@@ -145,7 +150,7 @@ impl Writing {
     }
 
     /// Writes what waits if that takes one short append and nothing else; returns the number of its last batch.
-    pub(super) fn append(&mut self) -> Option<u64> {
+    pub(super) fn try_append_inline(&mut self) -> Option<u64> {
         let mut state = self.shared.state.lock();
         let needs_sync = match self.policy {
             SyncPolicy::OnRequest => false,
@@ -155,11 +160,11 @@ impl Writing {
         };
         let needs_more = needs_sync
             || self.written.is_some()
-            || state.sync_asked
-            || self.are_tables_due(&state)
-            || state.flush_asked
+            || state.sync_requested
+            || self.is_flush_due(&state)
+            || state.flush_requested
             || self.space.due_in().is_zero();
-        if needs_more || state.waiting_bytes() > APPEND_BYTES_MAX || state.refuse_if_over().is_err() {
+        if needs_more || state.waiting_bytes() > APPEND_BYTES_MAX || state.check_open().is_err() {
             return None;
         }
         let group = state.take_group(std::mem::take(&mut self.spare), |_| false);
@@ -171,50 +176,54 @@ impl Writing {
     }
 
     /// Finds out whether the disk has room for more. Not under the lock: a system may take its time to answer.
-    pub(super) fn look(&mut self) {
-        let free = self.sink.as_mut().and_then(|sink| sink.free());
-        let refusal = self.space.saw(free);
-        self.shared.state.lock().no_space = refusal;
+    pub(super) fn check_free_space(&mut self) {
+        let free = self.sink.as_mut().and_then(|sink| sink.free_bytes());
+        let error = self.space.record_check(free);
+        self.shared.state.lock().no_space = error;
     }
 
-    fn are_tables_due(&self, state: &State) -> bool {
-        state.handed_over.is_none() && self.sink.as_ref().is_some_and(|it| it.is_due(state.recent.bytes()))
+    fn is_flush_due(&self, state: &QueueState) -> bool {
+        state.flushing.is_none()
+            && self.sink.as_ref().is_some_and(|it| it.is_flush_due(state.memtable.bytes()))
     }
 
-    fn next_turn(&mut self) -> Turn {
+    fn next_action(&mut self) -> WriterAction {
         let mut state = self.shared.state.lock();
         if state.poisoned.is_some() || state.ended {
-            return Turn::End;
+            return WriterAction::End;
         }
         if let Some(group) = self.written.take() {
-            return Turn::Complete(group);
+            return WriterAction::Complete(group);
         }
         let due_in = self.sync_due_in();
         if due_in == Some(Duration::ZERO) {
-            return Turn::Sync;
+            return WriterAction::Sync;
         }
         // What was written may fill the memory, and then no further batch comes to have the tables fed.
-        let has_work =
-            state.waits() || state.handed_over.is_none() && state.flush_asked || self.are_tables_due(&state);
+        let has_work = state.has_pending()
+            || state.flushing.is_none() && state.flush_requested
+            || self.is_flush_due(&state);
         // A disk is looked at before it is written to, and for as long as it is full, to see when it no longer is.
-        let look_in = (has_work || state.no_space.is_some()).then(|| self.space.due_in());
-        if look_in == Some(Duration::ZERO) {
-            return Turn::Look;
+        let check_in = (has_work || state.no_space.is_some()).then(|| self.space.due_in());
+        if check_in == Some(Duration::ZERO) {
+            return WriterAction::CheckFreeSpace;
         }
         if has_work && let Some(sink) = &self.sink {
             let spare = std::mem::take(&mut self.spare);
-            return Turn::Write(state.take_group(spare, |recent_bytes| sink.is_due(recent_bytes)));
+            return WriterAction::Write(
+                state.take_group(spare, |memtable_bytes| sink.is_flush_due(memtable_bytes)),
+            );
         }
         if state.closing {
-            return if self.unsynced_since.is_some() { Turn::Sync } else { Turn::End };
+            return if self.unsynced_since.is_some() { WriterAction::Sync } else { WriterAction::End };
         }
-        Turn::Rest(due_in.into_iter().chain(look_in).min())
+        WriterAction::Sleep(due_in.into_iter().chain(check_in).min())
     }
 
     /// Appends a group to the WAL. Returns the group, unless that failed.
-    fn write(&mut self, group: Group) -> Option<Group> {
+    fn write(&mut self, group: CommitGroup) -> Option<CommitGroup> {
         if group.batches.len() > 0 {
-            self.space.wrote(group.batches.len());
+            self.space.record_write(group.batches.len());
             self.unsynced_since.get_or_insert_with(Instant::now);
             let written = self.sink().write(&group.batches);
             written.map_err(|reason| self.shared.poison(group.submitted, reason)).ok()?;
@@ -223,30 +232,30 @@ impl Writing {
     }
 
     /// Returns the number of the last batch, unless it failed. Its commits are the caller's to resolve.
-    fn complete(&mut self, mut group: Group) -> Option<u64> {
+    fn complete(&mut self, mut group: CommitGroup) -> Option<u64> {
         self.make_durable(&mut group).map_err(|reason| self.shared.poison(group.submitted, reason)).ok()?;
         self.shared.state.lock().finish(group.submitted);
-        self.spare = group.batches.emptied(SPARE_BYTES_MAX);
+        self.spare = group.batches.cleared(SPARE_BYTES_MAX);
         Some(group.submitted)
     }
 
-    fn make_durable(&mut self, group: &mut Group) -> Result<(), Arc<str>> {
-        let for_tables = group.for_tables.take();
+    fn make_durable(&mut self, group: &mut CommitGroup) -> Result<(), Arc<str>> {
+        let to_flush = group.to_flush.take();
         // What was written before is in a file that nobody syncs later.
-        let is_last_chance = for_tables.is_some() && !matches!(self.policy, SyncPolicy::OnRequest);
+        let is_last_chance = to_flush.is_some() && !matches!(self.policy, SyncPolicy::OnRequest);
         if group.sync || is_last_chance || matches!(self.policy, SyncPolicy::Always) {
             self.sync()?;
         }
-        let Some(frozen) = for_tables else { return Ok(()) };
+        let Some(frozen) = to_flush else { return Ok(()) };
         let shared = Arc::clone(&self.shared);
-        let done = move || {
-            shared.state.lock().handed_over = None;
-            shared.progress.rouse_thread();
+        let on_flushed = move || {
+            shared.state.lock().flushing = None;
+            shared.progress.wake_writer_thread();
         };
-        self.sink().hand_over(frozen, Box::new(done))
+        self.sink().start_flush(frozen, Box::new(on_flushed))
     }
 
-    fn sink(&mut self) -> &mut dyn Sink {
+    fn sink(&mut self) -> &mut dyn WalSink {
         self.sink.as_deref_mut().expect("it is there until the thread ends")
     }
 
@@ -267,7 +276,7 @@ impl Writing {
     }
 }
 
-impl Drop for Writing {
+impl Drop for WriterCore {
     /// Runs when the thread ends, also when what it writes to panicked under it: nobody may wait for a thread that is gone.
     fn drop(&mut self) {
         if std::thread::panicking() {

@@ -9,7 +9,7 @@
 //! The rules are the store's own. Each is also taken away, and some seed then breaks.
 
 use super::*;
-use crate::Table;
+use crate::ColumnFamily;
 use crate::format;
 use chinwag_merkle::Entry;
 use rand::rngs::StdRng;
@@ -20,146 +20,155 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 const SEEDS: u64 = 1000;
 /// In each of two halves, between which the cluster heals.
 const STEPS: usize = 100;
-const MEMBERS: usize = 4;
+const NODES: usize = 4;
 const CLIENTS: usize = 3;
-const TREE: TreeId = TreeId { partition: 0, n: 3 };
+const GROUP: TreeId = TreeId { partition: 0, n: 3 };
 /// More rounds than it takes everyone to hear of everything.
 const ROUNDS_MAX: usize = 24;
 const PAGE: usize = 2;
 /// By how much members' clocks are off, in milliseconds.
-const SKEWS: [i64; MEMBERS] = [0, 26_000, -25_000, 40];
+const SKEWS_MS: [i64; NODES] = [0, 26_000, -25_000, 40];
 
 /// Versions as a set of bits.
-type Set = u128;
+type VersionSet = u128;
 
-struct Version {
+struct OracleVersion {
     key: usize,
     is_tombstone: bool,
     /// What its writer knew, and what their writers knew.
-    past: Set,
+    history: VersionSet,
     /// Members that said they have it, and whose disks are as they were.
     copies: BTreeSet<usize>,
 }
 
-struct Member {
+struct SimNode {
     engine: MemoryEngine,
     store: Store,
     up: bool,
     /// Counts what this process is not any more.
-    life: u64,
+    generation: u64,
     /// An old copy of its disk.
     copy: Option<MemoryEngine>,
     /// True since a record was damaged beneath it, until it has seen that.
-    rotten: bool,
+    is_corrupt: bool,
 }
 
 /// An exchange under way: from the first member to the second.
-struct Session {
-    members: [usize; 2],
-    lives: [u64; 2],
-    cut: Cut,
-    stage: Stage,
+struct Exchange {
+    nodes: [usize; 2],
+    generations: [u64; 2],
+    cutoff: Cut,
+    stage: ExchangeStage,
 }
 
-enum Stage {
-    Opened(Outset),
+enum ExchangeStage {
+    Opened(ExchangeSnapshot),
     /// Each side knows where it holds what the other does not hold alike.
     Compared {
-        sides: [Swap; 2],
+        sides: [StateExchange; 2],
         own: [Vec<u128>; 2],
-        clean: bool,
+        is_complete: bool,
     },
     Offered {
         from: usize,
-        sides: [Swap; 2],
+        sides: [StateExchange; 2],
         own: [Vec<u128>; 2],
         states: Vec<(StoreKey, Arc<KeyState>)>,
     },
     Answered {
         from: usize,
-        sides: [Swap; 2],
+        sides: [StateExchange; 2],
         own: [Vec<u128>; 2],
-        answer: Answer,
+        answer: OfferResponse,
     },
-    Over,
+    Finished,
 }
 
-struct Write {
+struct ReplicaWrite {
     to: usize,
     key: usize,
     state: Arc<KeyState>,
 }
 
-struct World {
+struct SimCluster {
     rng: StdRng,
     keys: Vec<StoreKey>,
-    members: Vec<Member>,
+    nodes: Vec<SimNode>,
     owners: [usize; 3],
-    versions: Vec<Version>,
+    versions: Vec<OracleVersion>,
     dots: BTreeMap<Dot, usize>,
     /// Tombstones that were removed when every owner had seen them and their pasts.
-    buried: Set,
-    clients: Vec<Vec<(Causal, Set)>>,
-    flying: Vec<Write>,
+    purged_tombstones: VersionSet,
+    clients: Vec<Vec<(DotSet, VersionSet)>>,
+    in_flight: Vec<ReplicaWrite>,
     /// Everything that ever flew.
-    flown: Vec<Write>,
-    sessions: Vec<Session>,
+    delivered: Vec<ReplicaWrite>,
+    exchanges: Vec<Exchange>,
     disks_lost: usize,
     ever_lost: bool,
-    without: Option<Rule>,
+    disabled_rule: Option<SafetyRule>,
     opened: u64,
     /// The true time, in milliseconds.
-    now: u64,
+    now_ms: u64,
     /// Whether every step is told.
-    tells: bool,
+    is_verbose: bool,
 }
 
 /// What a broken promise looks like.
-type Verdict = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 pub(super) fn copy_of(engine: &dyn Engine) -> MemoryEngine {
     let copy = MemoryEngine::new();
-    let mut batch = Batch::default();
-    for table in Table::ALL {
-        for (key, record) in engine.scan(table, &[], None, usize::MAX).unwrap() {
-            batch.put(table, key, record);
+    let mut batch = WriteBatch::default();
+    for family in ColumnFamily::ALL {
+        for (key, record) in engine.scan(family, &[], None, usize::MAX).unwrap() {
+            batch.put(family, key, record);
         }
     }
     copy.commit(batch).wait().unwrap();
     copy
 }
 
-impl World {
-    fn new(seed: u64, without: Option<Rule>) -> Self {
+impl SimCluster {
+    fn new(seed: u64, disabled_rule: Option<SafetyRule>) -> Self {
         // Two keys share a position.
-        let spelled = [(7, "a"), (7, "b"), (8, "c")];
-        let keys: Vec<_> =
-            spelled.map(|(at, name)| StoreKey::new(BucketId::DEFAULT, at, name)).into_iter().collect();
-        let mut world = Self {
+        let positions_and_names = [(7, "a"), (7, "b"), (8, "c")];
+        let keys: Vec<_> = positions_and_names
+            .map(|(at, name)| StoreKey::new(BucketId::DEFAULT, at, name))
+            .into_iter()
+            .collect();
+        let mut cluster = Self {
             rng: StdRng::seed_from_u64(seed),
-            clients: vec![vec![(blind(), 0); keys.len()]; CLIENTS],
+            clients: vec![vec![(no_context(), 0); keys.len()]; CLIENTS],
             keys,
-            members: Vec::new(),
+            nodes: Vec::new(),
             owners: [0, 1, 2],
             versions: Vec::new(),
             dots: BTreeMap::new(),
-            buried: 0,
-            flying: Vec::new(),
-            flown: Vec::new(),
-            sessions: Vec::new(),
+            purged_tombstones: 0,
+            in_flight: Vec::new(),
+            delivered: Vec::new(),
+            exchanges: Vec::new(),
             disks_lost: 0,
             ever_lost: false,
-            without,
+            disabled_rule,
             opened: seed * 1000,
-            now: NOW,
-            tells: false,
+            now_ms: NOW_MS,
+            is_verbose: false,
         };
-        for _ in 0..MEMBERS {
+        for _ in 0..NODES {
             let engine = MemoryEngine::new();
-            let store = world.open(&engine);
-            world.members.push(Member { engine, store, up: true, life: 0, copy: None, rotten: false });
+            let store = cluster.open(&engine);
+            cluster.nodes.push(SimNode {
+                engine,
+                store,
+                up: true,
+                generation: 0,
+                copy: None,
+                is_corrupt: false,
+            });
         }
-        world
+        cluster
     }
 
     fn open(&mut self, engine: &MemoryEngine) -> Store {
@@ -169,16 +178,16 @@ impl World {
         let options = StoreOptions { seed: self.opened, cache_bytes, partitions: 1, ..options() };
         // The handle given is closed, and the one kept is another.
         let store = Store::open(Arc::new(engine.reopen()), &options).unwrap();
-        store.lock().without = self.without;
+        store.lock().disabled_rule = self.disabled_rule;
         if self.chance(2) {
-            mend(&store);
+            rebuild_all_leaves(&store);
         }
         store
     }
 
     /// The time as a member sees it.
-    fn time_of(&self, member: usize) -> u64 {
-        self.now.saturating_add_signed(SKEWS[member])
+    fn time_of(&self, node: usize) -> u64 {
+        self.now_ms.saturating_add_signed(SKEWS_MS[node])
     }
 
     fn pick(&mut self, below: usize) -> usize {
@@ -189,16 +198,16 @@ impl World {
         self.pick(one_in) == 0
     }
 
-    fn life(&self, member: usize) -> Life {
-        Life { member: member as u64, generation: self.members[member].life }
+    fn generation_of(&self, node: usize) -> NodeGeneration {
+        NodeGeneration { node: node as u64, generation: self.nodes[node].generation }
     }
 
-    fn state(&self, member: usize, key: usize) -> Arc<KeyState> {
-        self.members[member].store.get(&self.keys[key]).unwrap().unwrap_or_default()
+    fn state(&self, node: usize, key: usize) -> Arc<KeyState> {
+        self.nodes[node].store.get(&self.keys[key]).unwrap().unwrap_or_default()
     }
 
     /// The versions among a state's siblings.
-    fn set(&self, state: &KeyState) -> Result<Set, String> {
+    fn versions_in(&self, state: &KeyState) -> Result<VersionSet, String> {
         let mut set = 0;
         for sibling in state.siblings() {
             let version =
@@ -209,64 +218,64 @@ impl World {
     }
 
     /// Everything that versions of the set overwrote.
-    fn overwritten_by(&self, set: Set) -> Set {
-        bits(set).fold(0, |all, version| all | self.versions[version].past)
+    fn overwritten_by(&self, set: VersionSet) -> VersionSet {
+        bits(set).fold(0, |all, version| all | self.versions[version].history)
     }
 
-    fn covered(&self, clock: &Causal) -> Set {
-        let covered = self.dots.iter().filter(|(dot, _)| clock.covers(**dot));
+    fn covered(&self, clock: &DotSet) -> VersionSet {
+        let covered = self.dots.iter().filter(|(dot, _)| clock.contains(**dot));
         covered.fold(0, |all, (_, version)| all | 1 << version)
     }
 
-    fn step(&mut self) -> Verdict {
-        self.now += self.rng.random_range(0..3000);
-        for member in 0..MEMBERS {
-            self.members[member].store.settle(self.time_of(member));
+    fn step(&mut self) -> CheckResult {
+        self.now_ms += self.rng.random_range(0..3000);
+        for node in 0..NODES {
+            self.nodes[node].store.advance_time(self.time_of(node));
         }
-        let (member, what) = (self.pick(MEMBERS), self.pick(100));
-        if self.tells {
-            println!("{what} at {member}, owners {:?}", self.owners);
-            for (number, it) in self.members.iter().enumerate() {
-                let covered = names(self.covered(&it.store.clock(TREE)));
-                println!("  {number} up {} rotten {} covers {covered:?}", it.up, it.rotten);
+        let (node, action) = (self.pick(NODES), self.pick(100));
+        if self.is_verbose {
+            println!("{action} at {node}, owners {:?}", self.owners);
+            for (number, sim_node) in self.nodes.iter().enumerate() {
+                let covered = names(self.covered(&sim_node.store.clock(GROUP)));
+                println!("  {number} up {} rotten {} covers {covered:?}", sim_node.up, sim_node.is_corrupt);
             }
         }
-        match what {
+        match action {
             0..=9 => self.read()?,
             10..=34 => self.write()?,
             35..=49 => self.deliver()?,
-            50..=54 => self.open_session(),
-            55..=75 => self.advance_session()?,
-            76 => drop(self.members[member].store.mend(1).unwrap()),
-            77 => self.members[member].store.checkpoint().unwrap(),
-            78..=80 => self.deliver_hints(member)?,
-            81..=84 => self.compare(member),
-            85..=90 => self.purge(member)?,
-            91..=92 => self.members[member].up = !self.members[member].up,
-            93..=94 => self.restart(member, None),
+            50..=54 => self.start_exchange(),
+            55..=75 => self.advance_random_exchange()?,
+            76 => drop(self.nodes[node].store.rebuild_dirty_leaves(1).unwrap()),
+            77 => self.nodes[node].store.checkpoint().unwrap(),
+            78..=80 => self.deliver_hints(node)?,
+            81..=84 => self.compare(node),
+            85..=90 => self.purge(node)?,
+            91..=92 => self.nodes[node].up = !self.nodes[node].up,
+            93..=94 => self.restart(node, None),
             95 => {
-                let copy = copy_of(&self.members[member].engine.reopen());
-                self.members[member].copy = Some(copy);
+                let copy = copy_of(&self.nodes[node].engine.reopen());
+                self.nodes[node].copy = Some(copy);
             }
-            96..=97 => self.lose_disk(member),
+            96..=97 => self.lose_disk(node),
             98 => self.change_ring(),
             _ => {
-                let session = self.pick(4);
-                self.sessions.truncate(session);
+                let exchange = self.pick(4);
+                self.exchanges.truncate(exchange);
             }
         }
-        (0..MEMBERS).try_for_each(|member| self.check_clock(member))
+        (0..NODES).try_for_each(|node| self.check_clock(node))
     }
 
-    fn read(&mut self) -> Verdict {
+    fn read(&mut self) -> CheckResult {
         let (client, key) = (self.pick(CLIENTS), self.pick(self.keys.len()));
         let (mut merged, mut known) = (KeyState::default(), 0);
         for owner in self.owners {
-            if self.members[owner].up && !self.chance(3) {
-                let state = self.members[owner].store.read(&self.keys[key]).unwrap();
-                known |= self.set(&state)?;
+            if self.nodes[owner].up && !self.chance(3) {
+                let state = self.nodes[owner].store.read(&self.keys[key]).unwrap();
+                known |= self.versions_in(&state)?;
                 if state.siblings().is_empty() {
-                    known |= self.covered(state.context()) & self.of(key);
+                    known |= self.covered(state.context()) & self.versions_of_key(key);
                 }
                 merged.merge(&state);
             }
@@ -276,39 +285,41 @@ impl World {
         Ok(())
     }
 
-    fn of(&self, key: usize) -> Set {
+    fn versions_of_key(&self, key: usize) -> VersionSet {
         let versions = self.versions.iter().enumerate().filter(|(_, version)| version.key == key);
         versions.fold(0, |all, (number, _)| all | 1 << number)
     }
 
-    fn write(&mut self) -> Verdict {
+    fn write(&mut self) -> CheckResult {
         let (client, key) = (self.pick(CLIENTS), self.pick(self.keys.len()));
         let coordinator = self.owners[self.pick(3)];
-        if !self.members[coordinator].up || self.versions.len() >= 128 {
+        if !self.nodes[coordinator].up || self.versions.len() >= 128 {
             return Ok(());
         }
-        let (context, past) = if self.chance(4) { (blind(), 0) } else { self.clients[client][key].clone() };
-        let is_tombstone = past != 0 && !self.chance(3);
+        let (context, history) =
+            if self.chance(4) { (no_context(), 0) } else { self.clients[client][key].clone() };
+        let is_tombstone = history != 0 && !self.chance(3);
         let version = self.versions.len();
         let content =
             if is_tombstone { Content::Tombstone } else { Content::Value(version.to_string().into()) };
-        let now = self.time_of(coordinator);
-        let written = self.members[coordinator].store.put(&self.keys[key], &context, content, now).unwrap();
+        let now_ms = self.time_of(coordinator);
+        let written = self.nodes[coordinator].store.put(&self.keys[key], &context, content, now_ms).unwrap();
         if self.dots.insert(written.dot, version).is_some() {
             return Err(format!("{:?} was given twice", written.dot));
         }
         let copies = BTreeSet::from([coordinator]);
-        self.versions.push(Version { key, is_tombstone, past, copies });
-        self.clients[client][key] = (written.context, past | 1 << version);
+        self.versions.push(OracleVersion { key, is_tombstone, history, copies });
+        self.clients[client][key] = (written.context, history | 1 << version);
         for owner in self.owners.into_iter().filter(|&owner| owner != coordinator) {
             let state = written.state.clone();
             match self.pick(6) {
-                0..=2 => self.take(Write { to: owner, key, state })?,
-                3 => self.flying.push(Write { to: owner, key, state }),
+                0..=2 => self.deliver_write(ReplicaWrite { to: owner, key, state })?,
+                3 => self.in_flight.push(ReplicaWrite { to: owner, key, state }),
                 4 => {
-                    let holder = self.pick(MEMBERS);
-                    let parked = self.members[holder].store.park(owner as u64, &self.keys[key], &state, 0);
-                    drop(parked.unwrap());
+                    let fallback = self.pick(NODES);
+                    let stored =
+                        self.nodes[fallback].store.store_hint(owner as u64, &self.keys[key], &state, 0);
+                    drop(stored.unwrap());
                 }
                 _ => {}
             }
@@ -317,41 +328,41 @@ impl World {
     }
 
     /// A replica's write arrives.
-    fn take(&mut self, write: Write) -> Verdict {
-        let Write { to, key, state } = &write;
-        if self.members[*to].up {
-            self.members[*to].store.merge(&self.keys[*key], state).unwrap();
-            for version in bits(self.set(state)?) {
+    fn deliver_write(&mut self, write: ReplicaWrite) -> CheckResult {
+        let ReplicaWrite { to, key, state } = &write;
+        if self.nodes[*to].up {
+            self.nodes[*to].store.merge(&self.keys[*key], state).unwrap();
+            for version in bits(self.versions_in(state)?) {
                 self.versions[version].copies.insert(*to);
             }
         }
-        self.flown.push(write);
+        self.delivered.push(write);
         Ok(())
     }
 
-    fn deliver(&mut self) -> Verdict {
-        if self.flying.is_empty() {
+    fn deliver(&mut self) -> CheckResult {
+        if self.in_flight.is_empty() {
             return Ok(());
         }
-        let at = self.pick(self.flying.len());
-        let write = self.flying.swap_remove(at);
+        let at = self.pick(self.in_flight.len());
+        let write = self.in_flight.swap_remove(at);
         if self.chance(4) {
-            let Write { to, key, ref state } = write;
-            self.flying.push(Write { to, key, state: state.clone() });
+            let ReplicaWrite { to, key, ref state } = write;
+            self.in_flight.push(ReplicaWrite { to, key, state: state.clone() });
         }
-        self.take(write)
+        self.deliver_write(write)
     }
 
-    fn deliver_hints(&mut self, holder: usize) -> Verdict {
-        for backlog in self.members[holder].store.backlogs() {
+    fn deliver_hints(&mut self, fallback: usize) -> CheckResult {
+        for backlog in self.nodes[fallback].store.backlogs() {
             let to = usize::try_from(backlog.target).unwrap();
-            for (key, state) in self.members[holder].store.hints(backlog.target, None, 99).unwrap().states {
-                if self.members[to].up {
+            for (key, state) in self.nodes[fallback].store.hints(backlog.target, None, 99).unwrap().states {
+                if self.nodes[to].up {
                     let at = self.keys.iter().position(|it| *it == key).unwrap();
-                    self.take(Write { to, key: at, state: state.clone() })?;
+                    self.deliver_write(ReplicaWrite { to, key: at, state: state.clone() })?;
                     // Sometimes the answer is lost, and it is delivered again.
                     if !self.chance(3) {
-                        drop(self.members[holder].store.unpark(backlog.target, &key, &state).unwrap());
+                        drop(self.nodes[fallback].store.delete_hint(backlog.target, &key, &state).unwrap());
                     }
                 }
             }
@@ -359,45 +370,45 @@ impl World {
         Ok(())
     }
 
-    fn restart(&mut self, member: usize, engine: Option<MemoryEngine>) {
-        let it = &mut self.members[member];
+    fn restart(&mut self, node: usize, engine: Option<MemoryEngine>) {
+        let sim_node = &mut self.nodes[node];
         if let Some(engine) = engine {
-            it.engine = engine;
+            sim_node.engine = engine;
         }
-        it.life += 1;
-        it.rotten = false;
-        let (engine, actor) = (it.engine.reopen(), it.store.identity().actor);
-        self.members[member].store = self.open(&engine);
-        self.members[member].engine = engine;
-        if self.without == Some(Rule::ActorPerLife) {
-            self.members[member].store.lock().identity.actor = actor;
+        sim_node.generation += 1;
+        sim_node.is_corrupt = false;
+        let (engine, actor) = (sim_node.engine.reopen(), sim_node.store.identity().actor);
+        self.nodes[node].store = self.open(&engine);
+        self.nodes[node].engine = engine;
+        if self.disabled_rule == Some(SafetyRule::ActorPerGeneration) {
+            self.nodes[node].store.lock().identity.actor = actor;
         }
     }
 
     /// Wipes a disk, puts an old copy in its place, or damages a record: one disk between two heals.
-    fn lose_disk(&mut self, member: usize) {
+    fn lose_disk(&mut self, node: usize) {
         if self.disks_lost > 0 {
             return;
         }
         self.disks_lost += 1;
         self.ever_lost = true;
         for version in &mut self.versions {
-            version.copies.remove(&member);
+            version.copies.remove(&node);
         }
-        match (self.pick(3), self.members[member].copy.take()) {
-            (0, _) => self.restart(member, Some(MemoryEngine::new())),
-            (1, Some(copy)) => self.restart(member, Some(copy)),
+        match (self.pick(3), self.nodes[node].copy.take()) {
+            (0, _) => self.restart(node, Some(MemoryEngine::new())),
+            (1, Some(copy)) => self.restart(node, Some(copy)),
             _ => {
                 let key = self.pick(self.keys.len());
-                let place = format::state_key(&self.keys[key]);
-                let engine = &self.members[member].store.engine;
-                if let Some(record) = engine.get(Table::Keys, &place).unwrap() {
+                let raw_key = format::state_key(&self.keys[key]);
+                let engine = &self.nodes[node].store.engine;
+                if let Some(record) = engine.get(ColumnFamily::Keys, &raw_key).unwrap() {
                     let mut record = record.to_vec();
                     *record.last_mut().unwrap() ^= 1;
-                    let mut batch = Batch::default();
-                    batch.put(Table::Keys, place, record);
+                    let mut batch = WriteBatch::default();
+                    batch.put(ColumnFamily::Keys, raw_key, record);
                     engine.commit(batch).wait().unwrap();
-                    self.members[member].rotten = true;
+                    self.nodes[node].is_corrupt = true;
                 }
             }
         }
@@ -405,142 +416,158 @@ impl World {
 
     /// One owner gives way to the member that was none; it keeps what it holds.
     fn change_ring(&mut self) {
-        let newcomer = (0..MEMBERS).find(|member| !self.owners.contains(member)).unwrap();
+        let joining = (0..NODES).find(|node| !self.owners.contains(node)).unwrap();
         let leaving = self.pick(3);
-        self.owners[leaving] = newcomer;
+        self.owners[leaving] = joining;
     }
 
-    fn others(&self, member: usize) -> Vec<Life> {
-        self.owners.iter().filter(|&&owner| owner != member).map(|&owner| self.life(owner)).collect()
+    fn others(&self, node: usize) -> Vec<NodeGeneration> {
+        self.owners.iter().filter(|&&owner| owner != node).map(|&owner| self.generation_of(owner)).collect()
     }
 
-    fn purge(&mut self, member: usize) -> Verdict {
-        let proves = self.without != Some(Rule::PurgedOnProof);
-        let others = if proves { self.others(member) } else { Vec::new() };
-        let before: Vec<_> = (0..self.keys.len()).map(|key| self.state(member, key)).collect();
-        let purged = self.members[member].store.purge(TREE, &others, self.now, |_| true).unwrap();
+    fn purge(&mut self, node: usize) -> CheckResult {
+        let proves = self.disabled_rule != Some(SafetyRule::PurgeOnlyWhenSeenByAll);
+        let others = if proves { self.others(node) } else { Vec::new() };
+        let before: Vec<_> = (0..self.keys.len()).map(|key| self.state(node, key)).collect();
+        let purged = self.nodes[node].store.purge(GROUP, &others, self.now_ms, |_| true).unwrap();
         if purged.keys == 0 {
             return Ok(());
         }
         for (key, before) in before.iter().enumerate() {
-            if before.over_at() == Some(0) && self.state(member, key).siblings().is_empty() {
-                let over = self.set(before)?;
-                self.buried |= over;
-                self.check_proof(over | self.overwritten_by(over))?;
+            if before.dead_since_ms() == Some(0) && self.state(node, key).siblings().is_empty() {
+                let tombstones = self.versions_in(before)?;
+                self.purged_tombstones |= tombstones;
+                self.check_proof(tombstones | self.overwritten_by(tombstones))?;
             }
         }
         Ok(())
     }
 
     /// What is purged is refused by every owner from now on, wherever it turns up.
-    fn check_proof(&self, over: Set) -> Verdict {
-        let refuses = |&&owner: &&usize| over & !self.covered(&self.members[owner].store.clock(TREE)) == 0;
+    fn check_proof(&self, superseded: VersionSet) -> CheckResult {
+        let rejects =
+            |&&owner: &&usize| superseded & !self.covered(&self.nodes[owner].store.clock(GROUP)) == 0;
         // An owner may have lost its disk since it was heard; the others then tell it.
-        let fails = self.owners.iter().find(|owner| !self.ever_lost && !refuses(owner));
-        fails.map_or(Ok(()), |owner| Err(format!("{:?} was purged too early for {owner}", names(over))))
+        let fails = self.owners.iter().find(|owner| !self.ever_lost && !rejects(owner));
+        fails.map_or(Ok(()), |owner| Err(format!("{:?} was purged too early for {owner}", names(superseded))))
     }
 
     /// Roots that agree: each knows that the other has seen what it has seen itself.
     fn compare(&mut self, one: usize) {
-        let (two, cut) = (self.pick(MEMBERS), self.cut());
-        let stores = [one, two].map(|member| &self.members[member].store);
-        let is_up = self.members[one].up && self.members[two].up;
-        if let Some((sum, clock)) = stores[0].root(TREE, cut)
+        let (two, cutoff) = (self.pick(NODES), self.cutoff());
+        let stores = [one, two].map(|node| &self.nodes[node].store);
+        let is_up = self.nodes[one].up && self.nodes[two].up;
+        if let Some((digest, clock)) = stores[0].root(GROUP, cutoff)
             && is_up
             && one != two
-            && stores[1].root(TREE, cut) == Some((sum, clock.clone()))
+            && stores[1].root(GROUP, cutoff) == Some((digest, clock.clone()))
         {
-            stores[0].hear_clock(TREE, self.life(two), &clock);
-            stores[1].hear_clock(TREE, self.life(one), &clock);
+            stores[0].record_peer_clock(GROUP, self.generation_of(two), &clock);
+            stores[1].record_peer_clock(GROUP, self.generation_of(one), &clock);
         }
     }
 
     /// Anyone may exchange with an owner.
-    fn open_session(&mut self) {
-        let members = [self.pick(MEMBERS), self.owners[self.pick(3)]];
-        if members[0] != members[1] {
-            let cut = self.cut();
-            let session = self.session(members, cut);
-            self.sessions.extend(session);
+    fn start_exchange(&mut self) {
+        let nodes = [self.pick(NODES), self.owners[self.pick(3)]];
+        if nodes[0] != nodes[1] {
+            let cutoff = self.cutoff();
+            let exchange = self.exchange(nodes, cutoff);
+            self.exchanges.extend(exchange);
         }
     }
 
     /// Any cut at all: a grace that is too short shows differences that are none, and does no harm.
-    fn cut(&mut self) -> Cut {
+    fn cutoff(&mut self) -> Cut {
         let grace = 5000 * self.pick(3) as u64;
-        if self.chance(3) { Cut::NONE } else { Cut::at(self.now, grace) }
+        if self.chance(3) { Cut::NONE } else { Cut::at(self.now_ms, grace) }
     }
 
-    fn session(&self, members: [usize; 2], cut: Cut) -> Option<Session> {
-        let outset = self.members[members[0]].store.outset(TREE, cut)?;
-        let lives = members.map(|it| self.members[it].life);
-        Some(Session { members, lives, cut, stage: Stage::Opened(outset) })
+    fn exchange(&self, nodes: [usize; 2], cutoff: Cut) -> Option<Exchange> {
+        let snapshot = self.nodes[nodes[0]].store.exchange_snapshot(GROUP, cutoff)?;
+        let generations = nodes.map(|it| self.nodes[it].generation);
+        Some(Exchange { nodes, generations, cutoff, stage: ExchangeStage::Opened(snapshot) })
     }
 
-    fn advance_session(&mut self) -> Verdict {
-        if self.sessions.is_empty() {
+    fn advance_random_exchange(&mut self) -> CheckResult {
+        if self.exchanges.is_empty() {
             return Ok(());
         }
-        let at = self.pick(self.sessions.len());
-        let session = self.sessions.swap_remove(at);
-        let lives = session.members.map(|member| self.members[member].life);
-        let is_up = session.members.iter().all(|&member| self.members[member].up);
-        if lives == session.lives && is_up {
-            let session = self.advance(session)?;
-            self.sessions.extend(session.filter(|session| !matches!(session.stage, Stage::Over)));
+        let at = self.pick(self.exchanges.len());
+        let exchange = self.exchanges.swap_remove(at);
+        let generations = exchange.nodes.map(|node| self.nodes[node].generation);
+        let is_up = exchange.nodes.iter().all(|&node| self.nodes[node].up);
+        if generations == exchange.generations && is_up {
+            let exchange = self.advance(exchange)?;
+            self.exchanges
+                .extend(exchange.filter(|exchange| !matches!(exchange.stage, ExchangeStage::Finished)));
         }
         Ok(())
     }
 
     /// One step of an exchange; `None` if it ends early.
-    fn advance(&mut self, session: Session) -> Result<Option<Session>, String> {
-        let Session { members, lives, cut, stage } = session;
-        let stores = members.map(|member| &self.members[member].store);
+    fn advance(&mut self, exchange: Exchange) -> Result<Option<Exchange>, String> {
+        let Exchange { nodes, generations, cutoff, stage } = exchange;
+        let stores = nodes.map(|node| &self.nodes[node].store);
         let stage = match stage {
-            Stage::Opened(mine) => self.compare_trees(members, &mine, cut),
-            Stage::Compared { sides, own, clean: false } => offer(stores, 0, sides, own),
-            Stage::Compared { sides, clean: true, .. } => conclude(stores, sides, true),
-            Stage::Offered { from, mut sides, own, states } => {
+            ExchangeStage::Opened(mine) => self.compare_trees(nodes, &mine, cutoff),
+            ExchangeStage::Compared { sides, own, is_complete: false } => offer(stores, 0, sides, own),
+            ExchangeStage::Compared { sides, is_complete: true, .. } => finish_exchange(stores, sides, true),
+            ExchangeStage::Offered { from, mut sides, own, states } => {
                 let to = 1 - from;
                 let mut states = states.into_iter();
                 states
-                    .try_for_each(|(key, state)| sides[to].accept(stores[to], key, &state).map(drop))
-                    .and_then(|()| answer(stores[to], &mut sides[to]))
-                    .map(|answer| Stage::Answered { from, sides, own, answer })
+                    .try_for_each(|(key, state)| sides[to].merge_state(stores[to], key, &state).map(drop))
+                    .and_then(|()| collect_response(stores[to], &mut sides[to]))
+                    .map(|answer| ExchangeStage::Answered { from, sides, own, answer })
             }
-            Stage::Answered { from, mut sides, own, answer } => {
-                let gone =
-                    answer.gone.iter().try_for_each(|key| sides[from].gone(stores[from], key).map(drop));
+            ExchangeStage::Answered { from, mut sides, own, answer } => {
+                let gone = answer
+                    .absent
+                    .iter()
+                    .try_for_each(|key| sides[from].merge_absent(stores[from], key).map(drop));
                 gone.and_then(|()| {
                     let mut states = answer.states.into_iter();
-                    states
-                        .try_for_each(|(key, state)| sides[from].accept(stores[from], key, &state).map(drop))
+                    states.try_for_each(|(key, state)| {
+                        sides[from].merge_state(stores[from], key, &state).map(drop)
+                    })
                 })
                 .and_then(|()| {
-                    if from == 0 { offer(stores, 1, sides, own) } else { conclude(stores, sides, false) }
+                    if from == 0 {
+                        offer(stores, 1, sides, own)
+                    } else {
+                        finish_exchange(stores, sides, false)
+                    }
                 })
             }
-            Stage::Over => Ok(Stage::Over),
+            ExchangeStage::Finished => Ok(ExchangeStage::Finished),
         };
         match stage {
-            Ok(stage) => Ok(Some(Session { members, lives, cut, stage })),
-            Err(SwapError::Lost) => Ok(None),
+            Ok(stage) => Ok(Some(Exchange { nodes, generations, cutoff, stage })),
+            Err(StateExchangeError::RecordLost) => Ok(None),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    fn compare_trees(&self, members: [usize; 2], mine: &Outset, cut: Cut) -> Result<Stage, SwapError> {
-        let stores = members.map(|member| &self.members[member].store);
-        let Some(theirs) = stores[1].outset(TREE, cut) else { return Ok(Stage::Over) };
-        stores[0].hear_clock(TREE, self.life(members[1]), &theirs.clock);
-        stores[1].hear_clock(TREE, self.life(members[0]), &mine.clock);
+    fn compare_trees(
+        &self,
+        nodes: [usize; 2],
+        mine: &ExchangeSnapshot,
+        cutoff: Cut,
+    ) -> Result<ExchangeStage, StateExchangeError> {
+        let stores = nodes.map(|node| &self.nodes[node].store);
+        let Some(theirs) = stores[1].exchange_snapshot(GROUP, cutoff) else {
+            return Ok(ExchangeStage::Finished);
+        };
+        stores[0].record_peer_clock(GROUP, self.generation_of(nodes[1]), &theirs.clock);
+        stores[1].record_peer_clock(GROUP, self.generation_of(nodes[0]), &mine.clock);
         let sides = [
-            Swap::new(mine, theirs.clock.clone(), theirs.young.clone()),
-            Swap::new(&theirs, mine.clock.clone(), mine.young.clone()),
+            StateExchange::new(mine, theirs.clock.clone(), theirs.recent_dots.clone()),
+            StateExchange::new(&theirs, mine.clock.clone(), mine.recent_dots.clone()),
         ];
-        let clean = mine.tree.directory.total() == theirs.tree.directory.total();
+        let is_complete = mine.tree.directory.total() == theirs.tree.directory.total();
         let mut entries: [Vec<Entry>; 2] =
-            [0, 1].map(|side| stores[side].entries(TREE, mine.tree.directory.interval(), cut).unwrap());
+            [0, 1].map(|side| stores[side].entries(GROUP, mine.tree.directory.interval(), cutoff).unwrap());
         for (side, store) in sides.iter().zip(stores) {
             side.check(store)?;
         }
@@ -550,79 +577,83 @@ impl World {
             ours.map(|entry| entry.position).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
         };
         let own = [differ(here, there), differ(there, here)];
-        Ok(Stage::Compared { sides, own, clean })
+        Ok(ExchangeStage::Compared { sides, own, is_complete })
     }
 
     /// A clock covers what is held, or was overwritten, or buried, and nothing that was never written.
-    fn check_clock(&self, member: usize) -> Verdict {
-        let Member { store, rotten, .. } = &self.members[member];
-        if *rotten && store.counters().bad_records == 0 {
+    fn check_clock(&self, node: usize) -> CheckResult {
+        let SimNode { store, is_corrupt, .. } = &self.nodes[node];
+        if *is_corrupt && store.counters().corrupt_records == 0 {
             return Ok(());
         }
-        let clock = store.clock(TREE);
+        let clock = store.clock(GROUP);
         let covered = self.covered(&clock);
         let claimed: u64 = clock.runs().map(|(first, last)| last - first.seq + 1).sum();
         if claimed != u64::from(covered.count_ones()) {
-            return Err(format!("{member} covers dots that nobody gave: {clock:?}"));
+            return Err(format!("{node} covers dots that nobody gave: {clock:?}"));
         }
-        let mut held = 0;
+        let mut stored_versions = 0;
         for key in 0..self.keys.len() {
-            held |= self.set(&self.state(member, key))?;
+            stored_versions |= self.versions_in(&self.state(node, key))?;
         }
-        if store.clock(TREE) != clock {
+        if store.clock(GROUP) != clock {
             return Ok(());
         }
-        let over = self.overwritten_by(covered | held | self.buried) | self.buried;
-        match covered & !held & !over {
+        let superseded =
+            self.overwritten_by(covered | stored_versions | self.purged_tombstones) | self.purged_tombstones;
+        match covered & !stored_versions & !superseded {
             0 => Ok(()),
-            wrong => Err(format!("{member} covers {:?} and neither holds nor outlived it", names(wrong))),
+            wrong => Err(format!("{node} covers {:?} and neither holds nor outlived it", names(wrong))),
         }
     }
 
     /// Ends all trouble, and exchanges until nothing changes.
-    fn heal(&mut self) -> Verdict {
-        self.sessions.clear();
-        for member in 0..MEMBERS {
-            self.members[member].up = true;
+    fn heal(&mut self) -> CheckResult {
+        self.exchanges.clear();
+        for node in 0..NODES {
+            self.nodes[node].up = true;
             // What rotted is found.
-            self.members[member].store.scan(None, usize::MAX).unwrap();
-            mend(&self.members[member].store);
-            self.members[member].rotten = false;
+            self.nodes[node].store.scan(None, usize::MAX).unwrap();
+            rebuild_all_leaves(&self.nodes[node].store);
+            self.nodes[node].is_corrupt = false;
         }
-        while !self.flying.is_empty() {
+        while !self.in_flight.is_empty() {
             self.deliver()?;
         }
-        let mut still = 0;
+        let mut quiet_rounds = 0;
         for round in 0..ROUNDS_MAX {
             // In the end nothing is young.
-            self.now += 60_000;
-            let cut = if round % 2 == 0 { Cut::NONE } else { Cut::at(self.now, 5000) };
-            (0..MEMBERS).for_each(|it| self.members[it].store.settle(self.time_of(it)));
-            (0..MEMBERS).try_for_each(|holder| self.deliver_hints(holder))?;
-            let before = self.everything();
-            for one in 0..MEMBERS {
+            self.now_ms += 60_000;
+            let cutoff = if round % 2 == 0 { Cut::NONE } else { Cut::at(self.now_ms, 5000) };
+            (0..NODES).for_each(|node| self.nodes[node].store.advance_time(self.time_of(node)));
+            (0..NODES).try_for_each(|fallback| self.deliver_hints(fallback))?;
+            let before = self.states_and_clocks();
+            for one in 0..NODES {
                 for two in self.owners.into_iter().filter(|&two| two != one) {
-                    let mut session = self.session([one, two], cut);
-                    while let Some(under_way) = session.filter(|it| !matches!(it.stage, Stage::Over)) {
-                        session = self.advance(under_way)?;
+                    let mut exchange = self.exchange([one, two], cutoff);
+                    while let Some(in_progress) =
+                        exchange.filter(|it| !matches!(it.stage, ExchangeStage::Finished))
+                    {
+                        exchange = self.advance(in_progress)?;
                     }
                 }
                 self.purge(one)?;
                 self.check_clock(one)?;
             }
-            let is_over = self.members.iter().all(|it| it.store.backlogs().is_empty());
-            still = if is_over && before == self.everything() { still + 1 } else { 0 };
+            let are_hints_delivered = self.nodes.iter().all(|it| it.store.backlogs().is_empty());
+            quiet_rounds =
+                if are_hints_delivered && before == self.states_and_clocks() { quiet_rounds + 1 } else { 0 };
             // With a cut and without.
-            if still == 2 {
-                return self.judge();
+            if quiet_rounds == 2 {
+                return self.check_converged();
             }
         }
         Err("it does not come to rest".to_owned())
     }
 
     /// What was brought together is on every owner's disk; what went with a disk is gone for good.
-    fn settle(&mut self) {
-        let known = self.covered(&self.members[self.owners[0]].store.clock(TREE));
+    fn end_phase(&mut self) {
+        let known = self.covered(&self.nodes[self.owners[0]].store.clock(GROUP));
         for (number, version) in self.versions.iter_mut().enumerate() {
             version.copies =
                 if known & 1 << number == 0 { BTreeSet::new() } else { BTreeSet::from(self.owners) };
@@ -630,55 +661,58 @@ impl World {
         self.disks_lost = 0;
     }
 
-    fn everything(&self) -> Vec<(Vec<Arc<KeyState>>, Causal)> {
-        let of = |member| (0..self.keys.len()).map(|key| self.state(member, key)).collect();
-        (0..MEMBERS).map(|member| (of(member), self.members[member].store.clock(TREE))).collect()
+    fn states_and_clocks(&self) -> Vec<(Vec<Arc<KeyState>>, DotSet)> {
+        let of = |node| (0..self.keys.len()).map(|key| self.state(node, key)).collect();
+        (0..NODES).map(|node| (of(node), self.nodes[node].store.clock(GROUP))).collect()
     }
 
-    fn judge(&mut self) -> Verdict {
-        let everything = self.everything();
+    fn check_converged(&mut self) -> CheckResult {
+        let everything = self.states_and_clocks();
         let owned = &everything[self.owners[0]];
         if self.owners.iter().any(|&owner| everything[owner] != *owned) {
             return Err(format!("owners differ: {everything:?}"));
         }
         let known = self.covered(&owned.1);
-        let over = self.overwritten_by(known);
-        let mut held = 0;
+        let superseded = self.overwritten_by(known);
+        let mut stored_versions = 0;
         for (states, _) in &everything {
             for state in states {
-                let here = self.set(state)?;
-                if here & over != 0 {
-                    return Err(format!("{:?} came back", names(here & over)));
+                let here = self.versions_in(state)?;
+                if here & superseded != 0 {
+                    return Err(format!("{:?} came back", names(here & superseded)));
                 }
-                held |= here;
+                stored_versions |= here;
             }
         }
-        for (version, it) in self.versions.iter().enumerate() {
-            let is_gone =
-                (held | over) & 1 << version == 0 && !(it.is_tombstone && known & 1 << version != 0);
-            if is_gone && !it.copies.is_empty() {
-                return Err(format!("{version} of key {} is lost, copies at {:?}", it.key, it.copies));
+        for (version, oracle_version) in self.versions.iter().enumerate() {
+            let is_gone = (stored_versions | superseded) & 1 << version == 0
+                && !(oracle_version.is_tombstone && known & 1 << version != 0);
+            if is_gone && !oracle_version.copies.is_empty() {
+                return Err(format!(
+                    "{version} of key {} is lost, copies at {:?}",
+                    oracle_version.key, oracle_version.copies
+                ));
             }
         }
         for (key, state) in owned.0.iter().enumerate() {
             // A version that went with the only disk that had it may leave a dot that no clock will ever cover.
-            if state.over_at() == Some(0) && owned.1.includes(state.context()) {
+            if state.dead_since_ms() == Some(0) && owned.1.includes(state.context()) {
                 return Err(format!("a tombstone of key {key} is left: {state:?} {:?}", owned.1));
             }
-            if state.over_at() == Some(0) && !self.ever_lost {
+            if state.dead_since_ms() == Some(0) && !self.ever_lost {
                 return Err(format!("no disk was lost and a tombstone of key {key} stays: {state:?}"));
             }
         }
-        let skewed = self.members.iter().any(|it| it.store.counters().skewed_dots > 0);
-        if skewed { Err("a dot named two values".to_owned()) } else { Ok(()) }
+        let has_reused_dot = self.nodes.iter().any(|it| it.store.counters().reused_dots > 0);
+        if has_reused_dot { Err("a dot named two values".to_owned()) } else { Ok(()) }
     }
 }
 
-fn bits(set: Set) -> impl Iterator<Item = usize> {
+fn bits(set: VersionSet) -> impl Iterator<Item = usize> {
     (0..128).filter(move |version| set & 1 << version != 0)
 }
 
-fn names(set: Set) -> Vec<usize> {
+fn names(set: VersionSet) -> Vec<usize> {
     bits(set).collect()
 }
 
@@ -686,50 +720,54 @@ fn names(set: Set) -> Vec<usize> {
 fn offer(
     stores: [&Store; 2],
     from: usize,
-    sides: [Swap; 2],
+    sides: [StateExchange; 2],
     own: [Vec<u128>; 2],
-) -> Result<Stage, SwapError> {
+) -> Result<ExchangeStage, StateExchangeError> {
     let (mut states, mut after) = (Vec::new(), None);
     loop {
         let page = sides[from].offer(stores[from], &own[from], after.as_ref(), PAGE)?;
         states.extend(page.states);
         after = page.next;
         if after.is_none() {
-            return Ok(Stage::Offered { from, sides, own, states });
+            return Ok(ExchangeStage::Offered { from, sides, own, states });
         }
     }
 }
 
 /// All pages of what a side answers.
-fn answer(store: &Store, side: &mut Swap) -> Result<Answer, SwapError> {
-    let mut whole = Answer::default();
-    while let Some(page) = side.answer(store, PAGE)? {
-        whole.states.extend(page.states);
-        whole.gone.extend(page.gone);
+fn collect_response(store: &Store, side: &mut StateExchange) -> Result<OfferResponse, StateExchangeError> {
+    let mut response = OfferResponse::default();
+    while let Some(page) = side.next_response(store, PAGE)? {
+        response.states.extend(page.states);
+        response.absent.extend(page.absent);
     }
-    Ok(whole)
+    Ok(response)
 }
 
-fn conclude(stores: [&Store; 2], sides: [Swap; 2], clean: bool) -> Result<Stage, SwapError> {
+fn finish_exchange(
+    stores: [&Store; 2],
+    sides: [StateExchange; 2],
+    is_complete: bool,
+) -> Result<ExchangeStage, StateExchangeError> {
     for (side, store) in sides.into_iter().zip(stores) {
-        drop(side.conclude(store, clean)?);
+        drop(side.finish(store, is_complete)?);
     }
-    Ok(Stage::Over)
+    Ok(ExchangeStage::Finished)
 }
 
 /// Two halves of trouble, each healed; then everything that was ever sent arrives once more.
-fn run(seed: u64, without: Option<Rule>, tells: bool) -> Verdict {
-    let mut world = World { tells, ..World::new(seed, without) };
+fn run(seed: u64, disabled_rule: Option<SafetyRule>, is_verbose: bool) -> CheckResult {
+    let mut cluster = SimCluster { is_verbose, ..SimCluster::new(seed, disabled_rule) };
     for _ in 0..2 {
         for _ in 0..STEPS {
-            world.step()?;
+            cluster.step()?;
         }
-        world.heal()?;
-        for write in std::mem::take(&mut world.flown) {
-            world.take(write)?;
+        cluster.heal()?;
+        for write in std::mem::take(&mut cluster.delivered) {
+            cluster.deliver_write(write)?;
         }
-        world.heal()?;
-        world.settle();
+        cluster.heal()?;
+        cluster.end_phase();
     }
     Ok(())
 }
@@ -747,15 +785,15 @@ fn deleted_keys_stay_deleted_and_nothing_else_is_lost() {
 #[test]
 fn every_rule_is_needed() {
     for rule in [
-        Rule::NotTakenBack,
-        Rule::SiblingsOnly,
-        Rule::PurgedOnProof,
-        Rule::ClocksWhenClean,
-        Rule::ClocksAtTheCut,
-        Rule::HolderLearns,
-        Rule::RebuiltWhenLost,
-        Rule::StoredBeforeGone,
-        Rule::ActorPerLife,
+        SafetyRule::RejectSuperseded,
+        SafetyRule::ClockFromSiblingsOnly,
+        SafetyRule::PurgeOnlyWhenSeenByAll,
+        SafetyRule::MergeClocksOnlyWhenComplete,
+        SafetyRule::MergeClocksAtCutoff,
+        SafetyRule::DropSupersededByPeer,
+        SafetyRule::RebuildClockAfterLoss,
+        SafetyRule::StoreClockOnRemoval,
+        SafetyRule::ActorPerGeneration,
     ] {
         let holds = |&seed: &u64| {
             let outcome = catch_unwind(AssertUnwindSafe(|| run(seed, Some(rule), false)));

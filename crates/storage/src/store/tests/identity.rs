@@ -1,38 +1,38 @@
 //! Who a directory is, and when its actor is used up.
 
 use super::*;
-use crate::engine::Table;
+use crate::engine::ColumnFamily;
 use crate::version::Dot;
 
 #[test]
-fn every_life_of_a_directory_has_an_actor_of_its_own() {
-    for home in Home::both() {
-        let first = home.store();
-        let founded = first.identity();
-        assert_eq!(founded.generation, 1000);
-        put(&first, &key("k"), &blind(), "1").commit.wait().unwrap();
+fn every_generation_has_its_own_actor() {
+    for data_dir in TestDirectory::both() {
+        let first = data_dir.store();
+        let initial = first.identity();
+        assert_eq!(initial.generation, 1000);
+        put(&first, &key("k"), &no_context(), "1").commit.wait().unwrap();
         first.close().unwrap();
         drop(first);
 
-        let second = home.store();
-        let now = second.identity();
-        assert_eq!((now.directory, now.generation), (founded.directory, 1001));
-        assert_ne!(now.actor, founded.actor, "nothing says that this is not an old copy");
-        assert_eq!(put(&second, &key("k"), &blind(), "2").dot, Dot::new(now.actor, 1));
-        assert_eq!(second.counters().actors_drawn, 0, "nothing was lost");
+        let second = data_dir.store();
+        let reopened = second.identity();
+        assert_eq!((reopened.directory, reopened.generation), (initial.directory, 1001));
+        assert_ne!(reopened.actor, initial.actor, "nothing says that this is not an old copy");
+        assert_eq!(put(&second, &key("k"), &no_context(), "2").dot, Dot::new(reopened.actor, 1));
+        assert_eq!(second.counters().actor_renewals, 0, "nothing was lost");
     }
 }
 
 /// A directory that was stopped cleanly and copied; the original goes on, is lost, and the copy is put in its place.
 #[test]
-fn a_restored_copy_gives_no_dot_that_was_given_since() {
-    let home = Home::memory();
-    let original = home.store();
-    put(&original, &key("k"), &blind(), "old").commit.wait().unwrap();
+fn restored_copy_does_not_reissue_dots() {
+    let data_dir = TestDirectory::memory();
+    let original = data_dir.store();
+    put(&original, &key("k"), &no_context(), "old").commit.wait().unwrap();
     original.close().unwrap();
-    let copy = deletes::copy_of(&*home.engine());
-    let original = home.store();
-    let since = put(&original, &key("k"), &blind(), "since");
+    let copy = deletes::copy_of(&*data_dir.engine());
+    let original = data_dir.store();
+    let since = put(&original, &key("k"), &no_context(), "since");
     let other = other_store(1);
     other.merge(&key("k"), &since.state).unwrap();
 
@@ -42,16 +42,16 @@ fn a_restored_copy_gives_no_dot_that_was_given_since() {
         original.identity().generation,
         "nothing here tells them apart"
     );
-    let first = put(&restored, &key("k"), &blind(), "restored");
+    let first = put(&restored, &key("k"), &no_context(), "restored");
     assert_ne!(first.dot.actor, since.dot.actor);
     let everything = other.merge(&key("k"), &first.state).unwrap();
-    assert_eq!(everything.skewed, []);
+    assert_eq!(everything.reused_dots, []);
     assert!(contents(&everything.state).contains(&value("since")));
     assert!(contents(&everything.state).contains(&value("restored")));
 }
 
 #[test]
-fn a_wiped_directory_is_another_one_with_a_higher_generation() {
+fn wiped_directory_gets_a_new_id_and_a_higher_generation() {
     let old = memory_store().identity();
     let later = StoreOptions { first_generation: 2000, ..options() };
     let new = Store::open(Arc::new(MemoryEngine::new()), &later).unwrap().identity();
@@ -61,80 +61,87 @@ fn a_wiped_directory_is_another_one_with_a_higher_generation() {
 }
 
 #[test]
-fn the_generation_follows_the_clock_where_the_clock_is_ahead() {
-    let home = Home::memory();
-    home.store();
+fn generation_catches_up_with_the_wall_clock() {
+    let data_dir = TestDirectory::memory();
+    data_dir.store();
     let later = StoreOptions { first_generation: 5000, ..options() };
-    assert_eq!(Store::open(home.engine(), &later).unwrap().identity().generation, 5000);
-    assert_eq!(home.store().identity().generation, 5001, "and never falls behind itself");
+    assert_eq!(Store::open(data_dir.engine(), &later).unwrap().identity().generation, 5000);
+    assert_eq!(data_dir.store().identity().generation, 5001, "and never falls behind itself");
 }
 
 #[test]
-fn a_directory_keeps_its_number_of_partitions_once_it_holds_something() {
-    let home = Home::memory();
+fn partition_count_is_fixed_once_there_are_records() {
+    let data_dir = TestDirectory::memory();
     let other = StoreOptions { partitions: 8, ..options() };
     // Its cluster may refuse what it was started with: nothing is lost by starting it otherwise.
-    Store::open(home.engine(), &other).unwrap();
-    put(&home.store(), &key("k"), &blind(), "v").commit.wait().unwrap();
-    let error = Store::open(home.engine(), &other).unwrap_err();
-    assert_eq!(error, StoreOpenError::OtherPartitions { stored: 4, asked: 8 });
+    Store::open(data_dir.engine(), &other).unwrap();
+    put(&data_dir.store(), &key("k"), &no_context(), "v").commit.wait().unwrap();
+    let error = Store::open(data_dir.engine(), &other).unwrap_err();
+    assert_eq!(error, StoreOpenError::PartitionCountMismatch { stored: 4, configured: 8 });
     let bad = StoreOptions { partitions: 12, ..options() };
-    assert_eq!(Store::open(home.engine(), &bad).unwrap_err(), StoreOpenError::BadPartitions { asked: 12 });
+    assert_eq!(
+        Store::open(data_dir.engine(), &bad).unwrap_err(),
+        StoreOpenError::InvalidPartitionCount { configured: 12 }
+    );
 }
 
 /// A directory restored from a copy: everyone else remembers what it has forgotten.
-fn store_restored_from_a_copy() -> (Store, Identity, Arc<KeyState>, Causal) {
+fn store_restored_from_a_copy() -> (Store, StoreIdentity, Arc<KeyState>, DotSet) {
     let lost = memory_store();
-    put(&lost, &key("other"), &blind(), "0");
-    let written = put(&lost, &key("k"), &blind(), "lost");
+    put(&lost, &key("other"), &no_context(), "0");
+    let written = put(&lost, &key("k"), &no_context(), "lost");
     let restored = memory_store();
     assert_eq!(lost.identity(), restored.identity());
-    (restored, lost.identity(), written.state, lost.clock(tree(0)))
+    (restored, lost.identity(), written.state, lost.clock(group(0)))
 }
 
 #[test]
-fn whoever_knows_more_of_me_than_i_do_gives_me_a_new_actor() {
-    type Tell = fn(&Store, &KeyState, &Causal);
-    let ways: [(&str, Tell); 4] = [
+fn unknown_dot_of_own_actor_triggers_a_new_actor() {
+    type Deliver = fn(&Store, &KeyState, &DotSet);
+    let ways: [(&str, Deliver); 4] = [
         ("a state to merge", |store, state, _| drop(store.merge(&key("k"), state).unwrap())),
         ("the clock an exchange begins with", |store, _, clock| {
-            store.hear_clock(tree(0), Life { member: 9, generation: 1 }, clock);
+            store.record_peer_clock(group(0), NodeGeneration { node: 9, generation: 1 }, clock);
         }),
         ("a client's context", |store, state, _| {
-            drop(store.put(&key("l"), state.context(), value("1"), NOW).unwrap())
+            drop(store.put(&key("l"), state.context(), value("1"), NOW_MS).unwrap())
         }),
-        ("a state to park", |store, state, _| drop(store.park(1, &key("k"), state, 0).unwrap())),
+        ("a state to park", |store, state, _| drop(store.store_hint(1, &key("k"), state, 0).unwrap())),
     ];
-    for (way, tell) in ways {
+    for (way, deliver) in ways {
         let (store, old, state, clock) = store_restored_from_a_copy();
-        tell(&store, &state, &clock);
+        deliver(&store, &state, &clock);
         let new = store.identity();
         assert_ne!(new.actor, old.actor, "{way}");
-        assert_eq!(store.counters().actors_drawn, 1, "{way}");
+        assert_eq!(store.counters().actor_renewals, 1, "{way}");
         // No dot is given twice, and the forgotten version lives on beside the next.
-        let next = put(&store, &key("k"), &blind(), "next");
+        let next = put(&store, &key("k"), &no_context(), "next");
         assert_eq!(next.dot.actor, new.actor, "{way}");
         let merged = store.merge(&key("k"), &state).unwrap();
         assert_eq!(merged.state.siblings().len(), 2, "{way}");
-        assert_eq!(store.counters().actors_drawn, 1, "{way}: what is known of the old actor is nothing new");
+        assert_eq!(
+            store.counters().actor_renewals,
+            1,
+            "{way}: what is known of the old actor is nothing new"
+        );
     }
 }
 
 #[test]
-fn a_clock_that_is_vouched_for_gives_me_a_new_actor_too() {
+fn merged_peer_clock_triggers_a_new_actor() {
     let (store, old, _, clock) = store_restored_from_a_copy();
-    learn_clock(&store, tree(0), &clock);
+    merge_peer_clock(&store, group(0), &clock);
     assert_ne!(store.identity().actor, old.actor);
 }
 
 #[test]
-fn others_dots_change_nothing() {
+fn foreign_and_known_dots_keep_the_actor() {
     let store = memory_store();
     let before = store.identity();
     store.merge(&key("k"), &foreign_state(1, 99, "x")).unwrap();
-    learn_clock(&store, tree(0), &[Dot::new(Actor(2), 7)].into_iter().collect());
+    merge_peer_clock(&store, group(0), &[Dot::new(Actor(2), 7)].into_iter().collect());
     // What I wrote myself, come back.
-    let mine = put(&store, &key("k"), &blind(), "mine");
+    let mine = put(&store, &key("k"), &no_context(), "mine");
     store.merge(&key("k"), &mine.state).unwrap();
     put(&store, &key("l"), &mine.context, "mine too");
     assert_eq!(store.identity(), before);
@@ -142,15 +149,15 @@ fn others_dots_change_nothing() {
 
 /// Of every life that gave dots the clocks keep a record, and no write touches those of others.
 #[test]
-fn a_write_costs_the_same_after_any_number_of_lives() {
+fn write_cost_is_independent_of_the_number_of_actors() {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let store = Store::open(Arc::clone(&engine), &options()).unwrap();
-    let lives: Causal = (2..1000).map(|life| Dot::new(Actor(life), life)).collect();
-    learn_clock(&store, tree(0), &lives);
-    let clocks = || engine.scan(Table::Clocks, b"", None, usize::MAX).unwrap();
+    let past_actors: DotSet = (2..1000).map(|actor| Dot::new(Actor(actor), actor)).collect();
+    merge_peer_clock(&store, group(0), &past_actors);
+    let clocks = || engine.scan(ColumnFamily::Clocks, b"", None, usize::MAX).unwrap();
     let before = clocks();
     assert_eq!(before.len(), 998);
-    put(&store, &key("k"), &blind(), "v").commit.wait().unwrap();
+    put(&store, &key("k"), &no_context(), "v").commit.wait().unwrap();
     let after = clocks();
     let new: Vec<_> = after.iter().filter(|record| !before.contains(record)).collect();
     assert_eq!((new.len(), after.len()), (1, before.len() + 1));
@@ -158,25 +165,28 @@ fn a_write_costs_the_same_after_any_number_of_lives() {
 
 /// A disk that is filled takes in versions in any order: clocks with a gap for each that is still to come.
 #[test]
-fn clocks_are_stored_when_a_version_goes_and_not_with_each_that_comes() {
-    let home = Home::memory();
-    let engine = home.engine();
+fn clock_is_stored_when_a_version_is_removed_not_on_each_merge() {
+    let data_dir = TestDirectory::memory();
+    let engine = data_dir.engine();
     let store = Store::open(Arc::clone(&engine), &options()).unwrap();
     let names = ["a", "b", "c", "d", "e"];
     for (name, seq) in names.into_iter().zip((1..).step_by(2)) {
         store.merge(&key(name), &foreign_state(9, seq, "v")).unwrap().commit.wait().unwrap();
     }
-    let stored = || engine.scan(Table::Clocks, b"", None, usize::MAX).unwrap().len();
+    let stored = || engine.scan(ColumnFamily::Clocks, b"", None, usize::MAX).unwrap().len();
     assert_eq!(stored(), 0);
-    let clock = store.clock(tree(0));
+    let clock = store.clock(group(0));
     assert_eq!(clock.runs().len(), names.len());
-    assert_eq!(home.store().clock(tree(0)), clock, "a start reads the records");
+    assert_eq!(data_dir.store().clock(group(0)), clock, "a start reads the records");
 
-    let store = home.store();
+    let store = data_dir.store();
     let mut newer = foreign_state(9, 1, "v");
-    newer.put(&newer.context().clone(), Dot::new(Actor(8), 1), value("w"), NOW);
+    newer.put(&newer.context().clone(), Dot::new(Actor(8), 1), value("w"), NOW_MS);
     store.merge(&key("a"), &newer).unwrap().commit.wait().unwrap();
     drop(store);
-    let unmended = Store::open(home.engine(), &options()).unwrap();
-    assert!(unmended.clock(tree(0)).covers(Dot::new(Actor(9), 1)), "nothing else says that it was here");
+    let before_rebuild = Store::open(data_dir.engine(), &options()).unwrap();
+    assert!(
+        before_rebuild.clock(group(0)).contains(Dot::new(Actor(9), 1)),
+        "nothing else says that it was here"
+    );
 }

@@ -1,8 +1,9 @@
 //! The index and the journals say what the records say, whatever happens to the store.
 
-use crate::store::journal::KEPT;
+use crate::store::change_log::RETAINED_ENTRIES;
 use crate::{
-    Batch, BucketId, Content, Engine, MemoryEngine, Store, StoreKey, StoreOptions, Table, TreeKey, format,
+    BucketId, ColumnFamily, Content, Engine, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey,
+    WriteBatch, format,
 };
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -22,9 +23,9 @@ fn put(store: &Store, bucket: BucketId, key: &[u8], content: Content) {
     drop(store.put(&key, store.get(&key).unwrap().unwrap_or_default().context(), content, 0).unwrap());
 }
 
-fn lose(engine: &MemoryEngine, table: Table, place: Bytes) {
-    let mut batch = Batch::default();
-    batch.remove(table, place);
+fn lose(engine: &MemoryEngine, family: ColumnFamily, raw_key: Bytes) {
+    let mut batch = WriteBatch::default();
+    batch.remove(family, raw_key);
     engine.commit(batch).wait().unwrap();
 }
 
@@ -34,7 +35,7 @@ fn bytes(least: usize) -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn pages_hold_the_keys_that_have_a_value_also_once_the_index_is_made_anew(
+    fn listing_returns_live_keys_before_and_after_an_index_rebuild(
         writes in vec((bytes(1), 0..4_u64), 0..40),
         prefix in bytes(0),
         limit in 1..5_usize,
@@ -45,7 +46,7 @@ proptest! {
             let content = match expires_at {
                 0 => Content::Tombstone,
                 3 => VALUE,
-                _ => Content::Expiring { value: Bytes::new(), expires_at },
+                _ => Content::Expiring { value: Bytes::new(), expires_at_ms: expires_at },
             };
             put(&store, BUCKET, &key, content);
             put(&store, BucketId::DEFAULT, &key, VALUE);
@@ -59,43 +60,48 @@ proptest! {
         };
         let expected = Vec::from_iter(has_value.into_keys());
         prop_assert_eq!(&listed(store), &expected);
-        lose(&engine, Table::Meta, format::note_key("own/indexed"));
-        expected.iter().for_each(|key| lose(&engine, Table::Index, format::index_key(BUCKET, key)));
+        lose(&engine, ColumnFamily::Meta, format::metadata_key("own/indexed"));
+        expected.iter().for_each(|key| lose(&engine, ColumnFamily::Index, format::index_key(BUCKET, key)));
         prop_assert_eq!(&listed(open(&engine)), &expected);
     }
 }
 
 #[test]
-fn a_damaged_index_is_an_error_until_the_next_start() {
-    let (engine, mut batch) = (Arc::new(MemoryEngine::new()), Batch::default());
+fn corrupt_index_fails_listing_and_is_rebuilt_at_startup() {
+    let (engine, mut batch) = (Arc::new(MemoryEngine::new()), WriteBatch::default());
     let store = open(&engine);
     put(&store, BUCKET, b"a", VALUE);
-    batch.put(Table::Index, format::index_key(BUCKET, b"b"), "rot");
+    batch.put(ColumnFamily::Index, format::index_key(BUCKET, b"b"), "rot");
     engine.commit(batch).wait().unwrap();
     store.list(BUCKET, b"", b"", 9, 0).unwrap_err();
     assert_eq!(open(&engine).list(BUCKET, b"", b"", 9, 0).unwrap().keys.len(), 1);
 }
 
 #[test]
-fn a_journal_goes_on_after_a_restart_and_never_across_a_gap() {
+fn change_log_resumes_after_restart_but_not_across_a_gap() {
     let engine = Arc::new(MemoryEngine::new());
     let store = open(&engine);
     put(&store, BUCKET, b"unwatched", VALUE);
-    assert_eq!(engine.scan(Table::Journal, b"", None, 1).unwrap(), []);
-    let [start, foreign] = [BUCKET, BucketId::DEFAULT].map(|it| store.journals().end(it).unwrap());
+    assert_eq!(engine.scan(ColumnFamily::ChangeLog, b"", None, 1).unwrap(), []);
+    let [start, foreign] = [BUCKET, BucketId::DEFAULT].map(|bucket| store.change_logs().end(bucket).unwrap());
     put(&store, BUCKET, b"a", VALUE);
     put(&store, BUCKET, b"lost", VALUE);
-    let lost = store.journals().end(BUCKET).unwrap();
-    lose(&engine, Table::Journal, format::journal_key(BUCKET, lost.0));
+    let lost = store.change_logs().end(BUCKET).unwrap();
+    lose(&engine, ColumnFamily::ChangeLog, format::change_log_key(BUCKET, lost.0));
 
     let store = open(&engine);
     let after = |offset| {
-        Some(Vec::from_iter(store.journals().after(BUCKET, offset, 2).unwrap()?.into_iter().map(|it| it.1)))
+        Some(Vec::from_iter(
+            store.change_logs().after(BUCKET, offset, 2).unwrap()?.into_iter().map(|it| it.1),
+        ))
     };
     assert_eq!(after(lost), None);
     put(&store, BUCKET, b"b", Content::Tombstone);
     assert_eq!([start, lost, foreign].map(after), [Some(vec!["a".into(), "b".into()]), None, None]);
-    (0..KEPT).for_each(|_| put(&store, BUCKET, b"c", VALUE));
+    (0..RETAINED_ENTRIES).for_each(|_| put(&store, BUCKET, b"c", VALUE));
     assert_eq!(after(start), None);
-    assert_eq!(engine.scan(Table::Journal, &[255], None, 99).unwrap().len() as u64, KEPT);
+    assert_eq!(
+        engine.scan(ColumnFamily::ChangeLog, &[255], None, 99).unwrap().len() as u64,
+        RETAINED_ENTRIES
+    );
 }

@@ -20,28 +20,28 @@ const CLIENTS: usize = 4;
 type Version = u32;
 
 /// What a replica or a client truly knows of a key.
-type Past = BTreeSet<Version>;
+type CausalHistory = BTreeSet<Version>;
 
-struct World {
+struct OracleCluster {
     stores: Vec<Store>,
     keys: Vec<StoreKey>,
     /// By replica and key: the versions that went into its state.
-    known: Vec<Vec<Past>>,
+    known: Vec<Vec<CausalHistory>>,
     /// By version: what its writer had seen.
-    pasts: BTreeMap<Version, Past>,
+    histories: BTreeMap<Version, CausalHistory>,
     /// By client and key: the context it holds and what that truly covers.
-    clients: Vec<Vec<(Causal, Past)>>,
+    clients: Vec<Vec<(DotSet, CausalHistory)>>,
 }
 
-impl World {
+impl OracleCluster {
     fn new(seed: u64) -> Self {
-        let spellings: [&'static str; KEYS] = ["a", "b", "c"];
+        let names: [&'static str; KEYS] = ["a", "b", "c"];
         Self {
             stores: (0..3).map(|replica| other_store(seed * 3 + replica)).collect(),
-            keys: spellings.map(key).to_vec(),
-            known: vec![vec![Past::new(); KEYS]; 3],
-            pasts: BTreeMap::new(),
-            clients: vec![vec![(blind(), Past::new()); KEYS]; CLIENTS],
+            keys: names.map(key).to_vec(),
+            known: vec![vec![CausalHistory::new(); KEYS]; 3],
+            histories: BTreeMap::new(),
+            clients: vec![vec![(no_context(), CausalHistory::new()); KEYS]; CLIENTS],
         }
     }
 
@@ -52,60 +52,64 @@ impl World {
             0..=1 => self.read(client, replica, key, rng.random()),
             2..=5 => self.write(client, replica, key, rng.random_range(0..4) == 0),
             6..=8 => self.replicate(replica, other, key),
-            _ => self.clients[client][key] = (blind(), Past::new()),
+            _ => self.clients[client][key] = (no_context(), CausalHistory::new()),
         }
         self.check(replica, key);
         self.check(other, key);
     }
 
     /// A client reads, and holds the context beside or in place of what it held.
-    fn read(&mut self, client: usize, replica: usize, key: usize, beside: bool) {
+    fn read(&mut self, client: usize, replica: usize, key: usize, keeps_context: bool) {
         let state = self.stores[replica].get(&self.keys[key]).unwrap().unwrap_or_default();
-        let (context, past) = &mut self.clients[client][key];
-        if !beside {
-            (*context, *past) = (blind(), Past::new());
+        let (context, history) = &mut self.clients[client][key];
+        if !keeps_context {
+            (*context, *history) = (no_context(), CausalHistory::new());
         }
-        context.unite(state.context());
-        past.extend(&self.known[replica][key]);
+        context.union_with(state.context());
+        history.extend(&self.known[replica][key]);
     }
 
     /// A client writes with the context it holds and goes on with the one the write returned.
     fn write(&mut self, client: usize, replica: usize, key: usize, delete: bool) {
-        let version = Version::try_from(self.pasts.len()).unwrap();
-        let (context, past) = &mut self.clients[client][key];
+        let version = Version::try_from(self.histories.len()).unwrap();
+        let (context, history) = &mut self.clients[client][key];
         // A tombstone has no value to tell it by; its dot does.
         let content =
             if delete { Content::Tombstone } else { Content::Value(version.to_be_bytes().to_vec().into()) };
-        let written = self.stores[replica].put(&self.keys[key], context, content, NOW).unwrap();
-        self.pasts.insert(version, past.clone());
-        past.insert(version);
+        let written = self.stores[replica].put(&self.keys[key], context, content, NOW_MS).unwrap();
+        self.histories.insert(version, history.clone());
+        history.insert(version);
         *context = written.context;
-        self.known[replica][key].extend(&*past);
+        self.known[replica][key].extend(&*history);
         DOTS.with_borrow_mut(|dots| dots.insert(written.dot, version));
     }
 
     fn replicate(&mut self, from: usize, to: usize, key: usize) {
         let Some(state) = self.stores[from].get(&self.keys[key]).unwrap() else { return };
         let merged = self.stores[to].merge(&self.keys[key], &state).unwrap();
-        assert_eq!(merged.skewed, []);
-        let past = self.known[from][key].clone();
-        let news = !past.is_subset(&self.known[to][key]);
-        assert!(merged.change != Change::None || !news, "a merge that taught something says so");
-        self.known[to][key].extend(past);
+        assert_eq!(merged.reused_dots, []);
+        let history = self.known[from][key].clone();
+        let has_new_versions = !history.is_subset(&self.known[to][key]);
+        assert!(
+            merged.change != KeyStateChange::None || !has_new_versions,
+            "a merge that taught something says so"
+        );
+        self.known[to][key].extend(history);
     }
 
     fn check(&self, replica: usize, key: usize) {
         let known = &self.known[replica][key];
-        let overwritten: Past = known.iter().flat_map(|version| &self.pasts[version]).copied().collect();
-        let current: Past = known.difference(&overwritten).copied().collect();
+        let overwritten: CausalHistory =
+            known.iter().flat_map(|version| &self.histories[version]).copied().collect();
+        let current: CausalHistory = known.difference(&overwritten).copied().collect();
         let state = self.stores[replica].get(&self.keys[key]).unwrap().unwrap_or_default();
-        let held: Past =
+        let stored_versions: CausalHistory =
             DOTS.with_borrow(|dots| state.siblings().iter().map(|sibling| dots[&sibling.dot]).collect());
-        assert_eq!(held, current, "replica {replica}, key {key}");
+        assert_eq!(stored_versions, current, "replica {replica}, key {key}");
     }
 
     /// Everyone merges with everyone; then all replicas hold the same, and nothing overwritten.
-    fn settle(&mut self) {
+    fn converge(&mut self) {
         for key in 0..KEYS {
             for (from, to) in [(0, 1), (1, 2), (2, 0), (0, 1)] {
                 self.replicate(from, to, key);
@@ -118,7 +122,7 @@ impl World {
                 assert!(runs <= 3, "{runs} runs for three actors: gaps must close once all is known");
             }
         }
-        assert!(self.stores.iter().all(|store| store.counters().actors_drawn == 0));
+        assert!(self.stores.iter().all(|store| store.counters().actor_renewals == 0));
     }
 }
 
@@ -128,15 +132,15 @@ thread_local! {
 }
 
 #[test]
-fn replicas_hold_exactly_what_nobody_has_overwritten() {
+fn replicas_store_exactly_the_unsuperseded_versions() {
     for seed in 0..RUNS {
         DOTS.take();
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut world = World::new(seed);
+        let mut cluster = OracleCluster::new(seed);
         for _ in 0..STEPS {
-            world.step(&mut rng);
+            cluster.step(&mut rng);
         }
-        world.settle();
+        cluster.converge();
     }
 }
 
@@ -147,17 +151,17 @@ fn siblings_are_bounded_by_true_concurrency() {
     for seed in 0..20 {
         DOTS.take();
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut world = World::new(seed);
+        let mut cluster = OracleCluster::new(seed);
         for _ in 0..200 {
             let (client, replica) = (rng.random_range(0..CLIENTS), rng.random_range(0..3));
-            world.read(client, replica, 0, false);
-            world.write(client, replica, 0, false);
-            world.replicate(rng.random_range(0..3), rng.random_range(0..3), 0);
+            cluster.read(client, replica, 0, false);
+            cluster.write(client, replica, 0, false);
+            cluster.replicate(rng.random_range(0..3), rng.random_range(0..3), 0);
             for replica in 0..3 {
-                let siblings = stored(&world.stores[replica], &world.keys[0]).len();
+                let siblings = stored(&cluster.stores[replica], &cluster.keys[0]).len();
                 assert!(siblings <= 3, "{siblings} siblings: one current line of writes per replica");
             }
         }
-        world.settle();
+        cluster.converge();
     }
 }

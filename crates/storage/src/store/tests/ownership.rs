@@ -3,80 +3,86 @@
 use super::*;
 
 /// `goes_wrong` does without the rule, and not with it. It is given a former owner and an owner that hold the same two keys.
-fn needs(rule: Rule, goes_wrong: impl Fn(&Store, &Store) -> bool) {
-    for without in [None, Some(rule)] {
+fn assert_rule_needed(rule: SafetyRule, goes_wrong: impl Fn(&Store, &Store) -> bool) {
+    for disabled_rule in [None, Some(rule)] {
         let (former, owner) = (other_store(1), other_store(2));
-        former.lock().without = without;
+        former.lock().disabled_rule = disabled_rule;
         for name in ["a", "b"] {
-            drop(owner.merge(&key(name), &put(&former, &key(name), &blind(), "v").state).unwrap());
+            drop(owner.merge(&key(name), &put(&former, &key(name), &no_context(), "v").state).unwrap());
         }
-        assert_eq!(goes_wrong(&former, &owner), without.is_some(), "without {without:?}");
+        assert_eq!(goes_wrong(&former, &owner), disabled_rule.is_some(), "without {disabled_rule:?}");
     }
 }
 
 /// Whether the owner loses a key by offering it to the former owner, in an exchange during which `meanwhile` happens.
 fn loses_by_offering(former: &Store, owner: &Store, meanwhile: impl Fn()) -> bool {
     let side = |here: &Store, there: &Store| {
-        Swap::new(&here.outset(tree(0), Cut::NONE).unwrap(), there.clock(tree(0)), blind())
+        StateExchange::new(
+            &here.exchange_snapshot(group(0), Cut::NONE).unwrap(),
+            there.clock(group(0)),
+            no_context(),
+        )
     };
     let (mut theirs, mut ours) = (side(former, owner), side(owner, former));
-    put(former, &key("a"), &blind(), "sibling");
-    drop(theirs.accept(former, key("a"), &owner.read(&key("a")).unwrap()).unwrap());
+    put(former, &key("a"), &no_context(), "sibling");
+    drop(theirs.merge_state(former, key("a"), &owner.read(&key("a")).unwrap()).unwrap());
     meanwhile();
 
-    if let Ok(Some(Answer { states, gone })) = theirs.answer(former, 10) {
-        gone.iter().for_each(|key| drop(ours.gone(owner, key).unwrap()));
-        states.into_iter().for_each(|(key, state)| drop(ours.accept(owner, key, &state).unwrap()));
+    if let Ok(Some(OfferResponse { states, absent: gone })) = theirs.next_response(former, 10) {
+        gone.iter().for_each(|key| drop(ours.merge_absent(owner, key).unwrap()));
+        states.into_iter().for_each(|(key, state)| drop(ours.merge_state(owner, key, &state).unwrap()));
     }
     !contents(&owner.read(&key("a")).unwrap()).contains(&value("v"))
 }
 
 fn drop_one(store: &Store) {
-    assert_eq!(store.drop_page(tree(0), None, 1).unwrap().keys, 1);
+    assert_eq!(store.drop_page(group(0), None, 1).unwrap().keys, 1);
 }
 
 #[test]
-fn what_was_dropped_is_not_told_as_deleted() {
-    needs(Rule::ClockFirst, |former, owner| {
+fn dropped_key_is_not_reported_as_deleted() {
+    assert_rule_needed(SafetyRule::DropClockFirst, |former, owner| {
         drop_one(former);
         loses_by_offering(former, owner, || {})
     });
-    needs(Rule::DropAlone, |former, owner| loses_by_offering(former, owner, || drop_one(former)));
+    assert_rule_needed(SafetyRule::DropAbortsExchanges, |former, owner| {
+        loses_by_offering(former, owner, || drop_one(former))
+    });
 }
 
 /// Found by seed 11 of `scenarios/churn.toml`: a member owned again what it had dropped a moment before, took the others' clock, and
 /// told them that a value was overwritten.
 #[test]
-fn what_was_dropped_is_not_shown_at_earlier_cuts() {
-    needs(Rule::PastGoesToo, |former, owner| {
-        let later = NOW + 60_000;
-        former.settle(later);
-        former.put(&key("a"), &blind(), value("young"), later).unwrap();
+fn dropped_key_is_not_visible_at_earlier_cutoffs() {
+    assert_rule_needed(SafetyRule::ResetClearsHistory, |former, owner| {
+        let later = NOW_MS + 60_000;
+        former.advance_time(later);
+        former.put(&key("a"), &no_context(), value("young"), later).unwrap();
         drop_one(former);
-        let sum = |store: &Store| store.root(tree(0), Cut::at(later, 5_000)).unwrap().0;
-        sum(former) == sum(owner)
+        let digest = |store: &Store| store.root(group(0), Cut::at(later, 5_000)).unwrap().0;
+        digest(former) == digest(owner)
     });
 }
 
 #[test]
-fn who_owns_a_tree_again_gives_no_dot_twice() {
-    needs(Rule::NewActor, |former, owner| {
+fn regained_group_does_not_reissue_dots() {
+    assert_rule_needed(SafetyRule::DropRenewsActor, |former, owner| {
         drop_one(former);
-        owner.clock(tree(0)).covers(put(former, &key("c"), &blind(), "new").dot)
+        owner.clock(group(0)).contains(put(former, &key("c"), &no_context(), "new").dot)
     });
 }
 
 #[test]
-fn a_restart_knows_what_is_complete_and_nothing_of_what_was_dropped() {
-    for home in Home::both() {
-        let store = home.store();
-        put(&store, &key("a"), &blind(), "value");
-        store.set_filled(&[(tree(0), Some(4)), (tree(1), Some(5))]).unwrap();
-        let dropped = store.drop_page(tree(0), None, 10).unwrap();
+fn restart_keeps_synced_epochs_but_not_dropped_groups() {
+    for data_dir in TestDirectory::both() {
+        let store = data_dir.store();
+        put(&store, &key("a"), &no_context(), "value");
+        store.set_synced_epoch(&[(group(0), Some(4)), (group(1), Some(5))]).unwrap();
+        let dropped = store.drop_page(group(0), None, 10).unwrap();
         assert_eq!((dropped.keys, dropped.bytes, dropped.next), (1, 6, None));
         store.close().unwrap();
         drop(store);
-        let store = home.store();
-        assert_eq!((store.filled(tree(1)), store.trees_kept()), (Some(5), [tree(1)].into()));
+        let store = data_dir.store();
+        assert_eq!((store.synced_epoch(group(1)), store.stored_groups()), (Some(5), [group(1)].into()));
     }
 }

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::version::Floors;
+use crate::version::Dependencies;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mistake {
+enum InjectedBug {
     /// A store breaks this rule.
-    Without(Rule),
+    Without(SafetyRule),
     /// A new version is sent without its siblings.
     VersionTravelsAlone,
     /// A put returns all that its replica has seen of the key.
@@ -24,92 +24,104 @@ enum Mistake {
 /// Writes, by their numbers.
 type Writes = BTreeSet<usize>;
 
-struct Write {
+struct OracleWrite {
     key: StoreKey,
     /// Itself and what its writer had seen of the key and meant to replace.
     replaces: Writes,
     /// Itself and all that its session had seen.
-    past: Writes,
+    history: Writes,
     /// What other stores are sent.
     state: KeyState,
 }
 
 #[derive(Default)]
-struct Session {
-    floors: Floors,
-    past: Writes,
-    contexts: BTreeMap<StoreKey, (Causal, Writes)>,
+struct TestSession {
+    dependencies: Dependencies,
+    history: Writes,
+    contexts: BTreeMap<StoreKey, (DotSet, Writes)>,
 }
 
-impl Session {
-    fn write(&mut self, store: &Store, key: &StoreKey, number: usize, mistake: Option<Mistake>) -> Write {
+impl TestSession {
+    fn write(
+        &mut self,
+        store: &Store,
+        key: &StoreKey,
+        number: usize,
+        bug: Option<InjectedBug>,
+    ) -> OracleWrite {
         let (mut context, mut replaces) = self.contexts.remove(key).unwrap_or_default();
-        if mistake == Some(Mistake::ContextRoundedUp) {
+        if bug == Some(InjectedBug::ContextRoundedUp) {
             context.clone().runs().for_each(|(first, _)| context.advance(first));
         }
-        let draft =
-            Draft { content: Content::Value(number.to_string().into()), dependencies: self.floors.encode() };
-        let mut written = store.put(key, &context, draft, NOW).unwrap();
+        let version = NewVersion {
+            content: Content::Value(number.to_string().into()),
+            dependencies: self.dependencies.encode(),
+        };
+        let mut written = store.put(key, &context, version, NOW_MS).unwrap();
         let mut state = KeyState::clone(&written.state);
-        state.retain(|it| it.dot == written.dot || mistake != Some(Mistake::VersionTravelsAlone));
-        if mistake == Some(Mistake::ReplicasContextReturned) {
+        state.retain(|sibling| sibling.dot == written.dot || bug != Some(InjectedBug::VersionTravelsAlone));
+        if bug == Some(InjectedBug::ReplicasContextReturned) {
             written.context = state.context().clone();
         }
-        self.floors.insert(store.tree_of(key), written.dot);
-        self.past.insert(number);
+        self.dependencies.insert(store.group_of(key), written.dot);
+        self.history.insert(number);
         replaces.insert(number);
         self.contexts.insert(key.clone(), (written.context, replaces.clone()));
-        Write { key: key.clone(), replaces, past: self.past.clone(), state }
+        OracleWrite { key: key.clone(), replaces, history: self.history.clone(), state }
     }
 
     /// Whether it was shown all that it must see; `None` if the store does not meet its floor.
-    fn read(&mut self, store: &Store, key: &StoreKey, writes: &[Write]) -> Option<bool> {
+    fn read(&mut self, store: &Store, key: &StoreKey, writes: &[OracleWrite]) -> Option<bool> {
         let (state, _, mut seen) = store.read_with_clock(key).unwrap();
-        let (mut floors, mut shown) = (self.floors.clone(), Writes::new());
+        let (mut dependencies, mut shown) = (self.dependencies.clone(), Writes::new());
         for version in state.siblings() {
-            floors.unite(&Floors::decode(&version.dependencies).unwrap());
-            floors.insert(store.tree_of(key), version.dot);
+            dependencies.union_with(&Dependencies::decode(&version.dependencies).unwrap());
+            dependencies.insert(store.group_of(key), version.dot);
         }
-        seen.unite(state.context());
-        if !seen.includes(&floors.of(store.tree_of(key))) {
+        seen.union_with(state.context());
+        if !seen.includes(&dependencies.of_group(store.group_of(key))) {
             return None;
         }
-        self.floors = floors;
+        self.dependencies = dependencies;
         for version in state.siblings() {
             let number: usize =
-                str::from_utf8(version.content.value_at(NOW).unwrap()).unwrap().parse().unwrap();
-            self.past.extend(&writes[number].past);
+                str::from_utf8(version.content.value_at(NOW_MS).unwrap()).unwrap().parse().unwrap();
+            self.history.extend(&writes[number].history);
             shown.extend(&writes[number].replaces);
         }
         self.contexts.insert(key.clone(), (state.context().clone(), shown.clone()));
-        Some(self.past.iter().all(|it| writes[*it].key != *key || shown.contains(it)))
+        Some(self.history.iter().all(|number| writes[*number].key != *key || shown.contains(number)))
     }
 }
 
 /// What came of each read of a schedule.
-fn play(seed: u64, mistake: Option<Mistake>) -> Vec<Option<bool>> {
+fn run_schedule(seed: u64, bug: Option<InjectedBug>) -> Vec<Option<bool>> {
     let keys = [key("a"), key("b"), StoreKey::new(BucketId::DEFAULT, u128::MAX, "c")];
-    let (stores, mut sessions) = ([1, 2, 3].map(other_store), <[Session; 3]>::default());
-    if let Some(Mistake::Without(rule)) = mistake {
-        stores.iter().for_each(|it| it.lock().without = Some(rule));
+    let (stores, mut sessions) = ([1, 2, 3].map(other_store), <[TestSession; 3]>::default());
+    if let Some(InjectedBug::Without(rule)) = bug {
+        stores.iter().for_each(|it| it.lock().disabled_rule = Some(rule));
     }
     let (rng, mut writes, mut reads) = (&mut StdRng::seed_from_u64(seed), Vec::new(), Vec::new());
     for _ in 0..60 {
         let (store, key) = (stores.choose(rng).unwrap(), keys.choose(rng).unwrap());
         let session = &mut sessions[rng.random_range(0..3)];
         match rng.random_range(0..10) {
-            0..3 => writes.push(session.write(store, key, writes.len(), mistake)),
+            0..3 => writes.push(session.write(store, key, writes.len(), bug)),
             3..6 => reads.push(session.read(store, key, &writes)),
-            6..9 => drop(writes.choose(rng).map(|it| store.merge(&it.key, &it.state).unwrap())),
+            6..9 => drop(writes.choose(rng).map(|write| store.merge(&write.key, &write.state).unwrap())),
             _ => {
-                let (other, tree, until) =
-                    (stores.choose(rng).unwrap(), store.tree_of(key), rng.random_range(0..=3));
-                store.hear_clock(tree, Life { member: 0, generation: 0 }, &other.clock(tree));
+                let (other, group_id, until) =
+                    (stores.choose(rng).unwrap(), store.group_of(key), rng.random_range(0..=3));
+                store.record_peer_clock(
+                    group_id,
+                    NodeGeneration { node: 0, generation: 0 },
+                    &other.clock(group_id),
+                );
                 for key in &keys[..until] {
                     drop(other.get(key).unwrap().map(|state| store.merge(key, &state).unwrap()));
                 }
                 if until == keys.len() {
-                    learn_clock(store, tree, &other.clock(tree));
+                    merge_peer_clock(store, group_id, &other.clock(group_id));
                 }
             }
         }
@@ -118,8 +130,8 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Vec<Option<bool>> {
 }
 
 #[test]
-fn a_store_that_meets_the_floor_shows_all_that_a_session_must_see() {
-    let reads: Vec<_> = (0..1000).flat_map(|seed| play(seed, None)).collect();
+fn store_that_satisfies_the_dependencies_returns_all_required_writes() {
+    let reads: Vec<_> = (0..1000).flat_map(|seed| run_schedule(seed, None)).collect();
     let count = |outcome| reads.iter().filter(|it| **it == outcome).count();
     assert_eq!(count(Some(false)), 0);
     assert!(count(Some(true)) > 5000 && count(None) > 1000, "both happen");
@@ -127,17 +139,17 @@ fn a_store_that_meets_the_floor_shows_all_that_a_session_must_see() {
 
 #[test]
 fn each_of_the_five_rules_is_needed() {
-    use Mistake::*;
-    for mistake in [
-        Without(Rule::SiblingsOnly),
-        Without(Rule::ClocksWhenClean),
+    use InjectedBug::*;
+    for bug in [
+        Without(SafetyRule::ClockFromSiblingsOnly),
+        Without(SafetyRule::MergeClocksOnlyWhenComplete),
         VersionTravelsAlone,
         ReplicasContextReturned,
         ContextRoundedUp,
     ] {
         assert!(
-            (0..1000).any(|seed| play(seed, Some(mistake)).contains(&Some(false))),
-            "{mistake:?} does no harm"
+            (0..1000).any(|seed| run_schedule(seed, Some(bug)).contains(&Some(false))),
+            "{bug:?} does no harm"
         );
     }
 }

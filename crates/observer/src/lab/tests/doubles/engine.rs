@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_node::storage::{
-    Actor, Batch, Causal, CloseError, Commit, Content, Dot, Engine, Health, KeyState, MemoryEngine, Page,
-    ReadError, Refusal, Sibling, Store, StoreKey, StoreOptions, Table, TreeKey,
+    Actor, AdmissionError, CloseError, ColumnFamily, Commit, Content, Dot, DotSet, Engine, EngineHealth,
+    KeyState, MemoryEngine, ReadError, RecordPage, Store, StoreKey, StoreOptions, StoredSibling, TreeKey,
+    WriteBatch,
 };
 
 /// What an engine does otherwise than it should; nothing, unless it is said.
@@ -24,7 +25,7 @@ pub(super) trait Lie: Debug + Send + Sync {
     }
 
     /// Whether the table is scanned as if it were empty.
-    fn hides(&self, _table: Table) -> bool {
+    fn hides(&self, _table: ColumnFamily) -> bool {
         false
     }
 }
@@ -37,23 +38,29 @@ pub(super) struct Lying<L> {
 }
 
 impl<L: Lie> Engine for Lying<L> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+    fn get(&self, table: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.honest.get(table, key)
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Page, ReadError> {
-        if self.lie.hides(table) { Ok(Page::new()) } else { self.honest.scan(table, from, to, limit) }
+    fn scan(
+        &self,
+        table: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<RecordPage, ReadError> {
+        if self.lie.hides(table) { Ok(RecordPage::new()) } else { self.honest.scan(table, from, to, limit) }
     }
 
-    fn admit(&self) -> Result<(), Refusal> {
+    fn admit(&self) -> Result<(), AdmissionError> {
         self.honest.admit()
     }
 
-    fn commit(&self, batch: Batch) -> Commit {
-        let mut told = Batch::default();
+    fn commit(&self, batch: WriteBatch) -> Commit {
+        let mut told = WriteBatch::default();
         for (table, key, record) in batch.changes() {
             match record {
-                Some(record) if table == Table::Keys => {
+                Some(record) if table == ColumnFamily::Keys => {
                     if let Some(record) =
                         self.lie.rewrite(&*self.honest, &Bytes::copy_from_slice(key), record)
                     {
@@ -64,12 +71,12 @@ impl<L: Lie> Engine for Lying<L> {
                 None => told.remove(table, key),
             }
         }
-        let writes_keys = batch.changes().any(|(table, ..)| table == Table::Keys);
+        let writes_keys = batch.changes().any(|(table, ..)| table == ColumnFamily::Keys);
         let commit = self.honest.commit(told);
         if writes_keys { self.lie.commit(commit) } else { commit }
     }
 
-    fn health(&self) -> Health {
+    fn health(&self) -> EngineHealth {
         self.honest.health()
     }
 
@@ -96,7 +103,7 @@ impl Lie for AddsAStranger {
     fn rewrite(&self, _: &dyn Engine, place: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, mut state) = opened(place, record);
         let dot = Dot::new(Actor(1), 1 + self.0.fetch_add(1, Relaxed));
-        state.put(&Causal::default(), dot, Content::Value("nobody's".into()), 0);
+        state.put(&DotSet::default(), dot, Content::Value("nobody's".into()), 0);
         Some(sealed(&key, place, &state))
     }
 }
@@ -108,8 +115,11 @@ pub(super) struct KeepsOverwritten;
 impl Lie for KeepsOverwritten {
     fn rewrite(&self, honest: &dyn Engine, place: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, state) = opened(place, record);
-        let old =
-            honest.get(Table::Keys, place).unwrap().map(|old| opened(place, &old).1).unwrap_or_default();
+        let old = honest
+            .get(ColumnFamily::Keys, place)
+            .unwrap()
+            .map(|old| opened(place, &old).1)
+            .unwrap_or_default();
         let mut all = [old.siblings(), state.siblings()].concat();
         all.sort_unstable();
         all.dedup();
@@ -128,7 +138,7 @@ impl Lie for DropsASibling {
         if rest.is_empty() {
             return Some(record.clone());
         }
-        let mut gone = Causal::default();
+        let mut gone = DotSet::default();
         gone.insert(first.dot);
         let mut left = beside_each_other(std::slice::from_ref(first));
         for sibling in rest {
@@ -148,7 +158,7 @@ impl Lie for WritesAnotherPast {
         let [one, other] = [1, 2].map(|actor| Dot::new(Actor(actor), 1));
         // Either has overwritten the other: together they are a past without a present.
         let overwriting = |dot: Dot, seen: Dot| {
-            let mut past = Causal::default();
+            let mut past = DotSet::default();
             past.insert(seen);
             let mut state = KeyState::default();
             state.put(&past, dot, Content::Tombstone, 0);
@@ -166,8 +176,8 @@ impl Lie for WritesAnotherPast {
 pub(super) struct HidesHints;
 
 impl Lie for HidesHints {
-    fn hides(&self, table: Table) -> bool {
-        table == Table::Hints
+    fn hides(&self, table: ColumnFamily) -> bool {
+        table == ColumnFamily::Hints
     }
 }
 
@@ -199,10 +209,10 @@ impl Lie for LeaksTasks {
 }
 
 /// Versions none of which knew another, in order.
-fn beside_each_other(siblings: &[Sibling]) -> KeyState {
+fn beside_each_other(siblings: &[StoredSibling]) -> KeyState {
     let mut state = KeyState::default();
     for sibling in siblings {
-        state.put(&Causal::default(), sibling.dot, sibling.content.clone(), sibling.written.millis());
+        state.put(&DotSet::default(), sibling.dot, sibling.content.clone(), sibling.written.millis());
     }
     state
 }
@@ -210,8 +220,8 @@ fn beside_each_other(siblings: &[Sibling]) -> KeyState {
 /// What a record at a place in the table of keys says. Stores read and write records, so this asks one.
 fn opened(place: &Bytes, record: &Bytes) -> (StoreKey, KeyState) {
     let engine = MemoryEngine::new();
-    let mut batch = Batch::default();
-    batch.put(Table::Keys, place.clone(), record.clone());
+    let mut batch = WriteBatch::default();
+    batch.put(ColumnFamily::Keys, place.clone(), record.clone());
     engine.commit(batch).wait().unwrap();
     let (key, state) = store_on(Arc::new(engine)).scan(None, 1).unwrap().states.remove(0);
     (key, Arc::unwrap_or_clone(state))
@@ -221,7 +231,7 @@ fn opened(place: &Bytes, record: &Bytes) -> (StoreKey, KeyState) {
 fn sealed(key: &StoreKey, place: &Bytes, state: &KeyState) -> Bytes {
     let engine = Arc::new(MemoryEngine::new());
     store_on(engine.clone()).merge(key, state).unwrap().commit.wait().unwrap();
-    engine.get(Table::Keys, place).unwrap().unwrap()
+    engine.get(ColumnFamily::Keys, place).unwrap().unwrap()
 }
 
 fn store_on(engine: Arc<dyn Engine>) -> Store {

@@ -1,0 +1,398 @@
+//! The SSTables: one tree of the library `lsm-tree`, which leaves the write-ahead log to its user.
+//!
+//! Each key in the tree begins with the number of its table. One further key holds the number of the last batch that was
+//! flushed. A flush adds a whole memtable atomically, so the SSTables always hold the state after some batch, apart from
+//! the ranges that [`salvage`] reports as lost.
+
+mod catalog;
+mod file;
+mod salvage;
+
+pub(super) use file::intact_blocks;
+pub(super) use salvage::{CATALOG, DATABASE, LOSSES};
+
+use super::losses::{KeyRange, LossReport, LostRange};
+use super::memtable::Memtable;
+use super::{ColumnFamily, ReadError};
+use bytes::Bytes;
+use lsm_tree::compaction::Leveled;
+use lsm_tree::config::{CompressionPolicy, PinningPolicy};
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SeqNo, SequenceNumberCounter};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use salvage::{SalvagedFile, SsTableInventory};
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Bytes of each file that a compaction writes. Small files keep what it writes before it may delete, and so the reserve,
+/// small.
+const FILE_BYTES: u64 = 16 << 20;
+/// So many additions are merged at once into what is there. A merge writes all that it touches, which with keys that are hashed is a whole
+/// level: the rarer, the less a write costs, and the more files a read has to ask.
+const L0_COMPACTION_THRESHOLD: u8 = 16;
+/// The same on a disk that has less than [`LOW_SPACE_BYTES`] free: such a merge fits into the reserve.
+const L0_COMPACTION_THRESHOLD_LOW_SPACE: u8 = 4;
+/// Several times what the larger merge writes before it may delete.
+const LOW_SPACE_BYTES: u64 = 4 << 30;
+/// Nobody reads an earlier state. With the next number in its place, the files that a merge replaces stay until the next merge.
+const NO_SNAPSHOT: SeqNo = SeqNo::MAX;
+/// Where the number of the last batch stands, beyond all tables.
+const LAST_BATCH: &[u8] = &[u8::MAX];
+
+/// The SSTables of a data directory.
+pub(super) struct SsTables {
+    root: PathBuf,
+    cache_bytes: u64,
+    /// Shared by flushes and compactions, and held exclusively by salvage.
+    maintenance: RwLock<()>,
+    inventory: Mutex<SsTableInventory>,
+    current: RwLock<CurrentTree>,
+}
+
+/// The state that reads depend on.
+struct CurrentTree {
+    tree: AnyTree,
+    /// The damage that the store has not been told of. Reads in its ranges fail.
+    unreported: LossReport,
+    /// True if salvage has replaced a file since the tree was opened.
+    needs_reopening: bool,
+}
+
+impl SsTables {
+    /// Opens the SSTables in the data directory `root`, creating them if there are none. `cache_bytes` is the size of the
+    /// block cache.
+    pub(super) fn open(root: &Path, cache_bytes: u64) -> lsm_tree::Result<Self> {
+        let (inventory, tree) = SsTableInventory::open(root, cache_bytes)?;
+        Ok(Self {
+            root: root.to_owned(),
+            cache_bytes,
+            maintenance: RwLock::new(()),
+            inventory: Mutex::new(inventory),
+            current: RwLock::new(CurrentTree {
+                tree,
+                unreported: LossReport::default(),
+                needs_reopening: false,
+            }),
+        })
+    }
+
+    /// The number of the last batch that was flushed, or 0 if none was.
+    pub(super) fn last_batch(&self) -> Result<u64, ReadError> {
+        let stored = self
+            .tree()
+            .get(LAST_BATCH, SeqNo::MAX)
+            .map_err(|error| read_error(ColumnFamily::Meta, &error))?;
+        let stored = stored.and_then(|number| number.as_ref().try_into().ok()).map_or(0, u64::from_le_bytes);
+        // Either copy of the number may be behind: the tree's after salvage, the catalog's after a crash.
+        let mut inventory = self.inventory.lock();
+        inventory.advance(stored);
+        Ok(inventory.last_batch())
+    }
+
+    pub(super) fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        let current = self.current.read();
+        current.check_readable(family, |lost| lost.contains(key))?;
+        let record = current.tree.get(prefixed_key(family, key), SeqNo::MAX);
+        Ok(record.map_err(|error| read_error(family, &error))?.map(Bytes::from))
+    }
+
+    /// The records of `family` in `keys`, in key order. The caller must stop at the first error.
+    pub(super) fn range(
+        &self,
+        family: ColumnFamily,
+        keys: &KeyRange,
+    ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> + use<>, ReadError> {
+        let current = self.current.read();
+        current.check_readable(family, |lost| lost.overlaps(keys))?;
+        let KeyRange { from, to } = within_tree(family, keys);
+        let to = to.unwrap_or_default().max(from.clone());
+        Ok(current.tree.range(from..to, SeqNo::MAX, None).map(move |entry| match entry.into_inner() {
+            Ok((tree_key, record)) => Ok((Bytes::from(tree_key).slice(1..), Bytes::from(record))),
+            Err(error) => Err(read_error(family, &error)),
+        }))
+    }
+
+    /// Flushes a memtable whose last batch has the number `last_batch`, atomically and durably.
+    pub(super) fn flush(&self, memtable: &Memtable, last_batch: u64) -> lsm_tree::Result<()> {
+        self.ingest(memtable.all(), last_batch)
+    }
+
+    /// Adds records and tombstones, which must be in order of table and key.
+    fn ingest(
+        &self,
+        records: impl IntoIterator<Item = (ColumnFamily, impl AsRef<[u8]>, Option<Bytes>)>,
+        last_batch: u64,
+    ) -> lsm_tree::Result<()> {
+        self.change(|tree| {
+            let mut ingestion = tree.ingestion()?;
+            for (family, key, record) in records {
+                match record {
+                    Some(record) => ingestion.write(prefixed_key(family, key.as_ref()), record)?,
+                    None => ingestion.write_tombstone(prefixed_key(family, key.as_ref()))?,
+                }
+            }
+            ingestion.write(LAST_BATCH, last_batch.to_le_bytes())?;
+            ingestion.finish()?;
+            self.inventory.lock().advance(last_batch);
+            Ok(())
+        })
+    }
+
+    /// Runs one step of compaction, given the disk's `free` bytes. Returns false if there was nothing to compact.
+    pub(super) fn compact(&self, free: u64) -> lsm_tree::Result<bool> {
+        let l0_threshold =
+            if free < LOW_SPACE_BYTES { L0_COMPACTION_THRESHOLD_LOW_SPACE } else { L0_COMPACTION_THRESHOLD };
+        let strategy =
+            Arc::new(Leveled::default().with_table_target_size(FILE_BYTES).with_l0_threshold(l0_threshold));
+        self.change(|tree| {
+            let shape =
+                || (Vec::from_iter((0..7).map(|level| tree.level_table_count(level))), tree.disk_space());
+            let before = shape();
+            tree.compact(strategy, NO_SNAPSHOT)?;
+            Ok(before != shape())
+        })
+    }
+
+    /// Merges all files into new ones without what was removed or overwritten. Meanwhile both are on disk.
+    pub(super) fn major_compact(&self) -> lsm_tree::Result<()> {
+        self.change(|tree| tree.major_compact(FILE_BYTES, NO_SNAPSHOT))
+    }
+
+    /// Runs `change`, which may add and remove files, and then updates the catalog.
+    fn change<T>(&self, change: impl FnOnce(&AnyTree) -> lsm_tree::Result<T>) -> lsm_tree::Result<T> {
+        let _shared = self.maintenance.read();
+        let tree = self.tree();
+        let version = tree.current_version().id();
+        let result = change(&tree)?;
+        if tree.current_version().id() != version {
+            self.inventory.lock().update_catalog(&tree)?;
+        }
+        Ok(result)
+    }
+
+    /// Verifies the files that may contain keys of `suspect`, and salvages the damaged ones. `None` means all files.
+    pub(super) fn salvage(&self, suspect: Option<&LostRange>) -> lsm_tree::Result<()> {
+        let keys = suspect.map_or(KeyRange::ALL, |suspect| within_tree(suspect.family, &suspect.keys));
+        let files = self.inventory.lock().files_within(&keys);
+        files.iter().try_for_each(|file| self.verify_file(file.id).map(drop))?;
+        self.reopen_if_needed(&self.maintenance.write())
+    }
+
+    /// Verifies the first file whose id is `from` or higher, and salvages it if it is damaged. Returns the file's id and
+    /// its length in bytes, or `None` if there is no such file.
+    pub(super) fn verify_file(&self, from: u64) -> lsm_tree::Result<Option<(u64, u64)>> {
+        let next_file = || self.inventory.lock().file_from(from);
+        let Some(file) = next_file() else { return Ok(None) };
+        // Reading an intact file does not hold up flushes.
+        let path = salvage::path_of(&self.root, &file);
+        if !file.matches(&path).inspect_err(|error| self.report_unreadable(&path, error))? {
+            let exclusive = self.maintenance.write();
+            // A compaction may have removed the file in the meantime.
+            self.inventory.lock().update_catalog(&self.tree())?;
+            if let Some(file) = next_file()
+                && let Some(replacement) = SalvagedFile::prepare(&self.root, &file)?
+            {
+                let mut inventory = self.inventory.lock();
+                self.current.write().expect_replacement(&replacement.losses);
+                inventory.replace(replacement)?;
+            }
+            self.reopen_if_needed(&exclusive)?;
+        }
+        Ok(Some((file.id, std::fs::metadata(path).map_or(0, |metadata| metadata.len()))))
+    }
+
+    /// Reports a file that the system cannot read. The file is kept, because the error may be temporary.
+    fn report_unreadable(&self, path: &Path, error: &io::Error) {
+        let mut losses = LossReport::default();
+        losses.report(format!("cannot read SSTable {}: {error}", path.display()));
+        let mut inventory = self.inventory.lock();
+        self.current.write().unreported.append(losses.clone());
+        // The report claims no loss, so it need not reach a disk that is failing.
+        inventory.add_losses(losses).ok();
+    }
+
+    fn reopen_if_needed(&self, _exclusive: &RwLockWriteGuard<'_, ()>) -> lsm_tree::Result<()> {
+        if self.current.read().needs_reopening {
+            let tree = open_tree(&self.root, self.cache_bytes)?;
+            self.inventory.lock().update_catalog(&tree)?;
+            let mut current = self.current.write();
+            current.tree = tree;
+            current.needs_reopening = false;
+        }
+        Ok(())
+    }
+
+    /// Adds damage that was found outside the SSTables to the report, durably.
+    pub(super) fn add_losses(&self, losses: LossReport) -> io::Result<()> {
+        self.inventory.lock().add_losses(losses)
+    }
+
+    /// True if salvage has found damage since the last call of [`take_losses`](Self::take_losses).
+    pub(super) fn has_unreported_losses(&self) -> bool {
+        !self.current.read().unreported.is_empty()
+    }
+
+    /// See [`Engine::take_losses`](super::Engine::take_losses).
+    pub(super) fn take_losses(&self) -> LossReport {
+        let inventory = self.inventory.lock();
+        self.current.write().unreported = LossReport::default();
+        inventory.losses().clone()
+    }
+
+    /// See [`Engine::forget_losses`](super::Engine::forget_losses).
+    pub(super) fn forget_losses(&self, handled: &LossReport) -> io::Result<()> {
+        self.inventory.lock().forget_losses(handled)
+    }
+
+    /// How long the files are together.
+    pub(super) fn bytes(&self) -> u64 {
+        self.tree().disk_space()
+    }
+
+    /// About how many records there are, overwritten and removed ones included.
+    pub(super) fn approximate_len(&self) -> usize {
+        self.tree().approximate_len()
+    }
+
+    fn tree(&self) -> AnyTree {
+        self.current.read().tree.clone()
+    }
+}
+
+impl CurrentTree {
+    /// Fails if `is_read` is true for a range of `family` whose loss the store has not been told of.
+    fn check_readable(
+        &self,
+        family: ColumnFamily,
+        is_read: impl Fn(&KeyRange) -> bool,
+    ) -> Result<(), ReadError> {
+        if self.unreported.ranges_of(family).any(is_read) {
+            return Err(ReadError::Salvaging { family, reason: "a corrupt block was dropped".to_owned() });
+        }
+        Ok(())
+    }
+
+    fn expect_replacement(&mut self, losses: &LossReport) {
+        self.unreported.append(losses.clone());
+        self.needs_reopening = true;
+    }
+}
+
+impl fmt::Debug for SsTables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tables").field("root", &self.root).finish_non_exhaustive()
+    }
+}
+
+fn open_tree(root: &Path, cache_bytes: u64) -> lsm_tree::Result<AnyTree> {
+    let seqno = SequenceNumberCounter::default();
+    let visible = SequenceNumberCounter::default();
+    let tree = Config::new(root.join(DATABASE), seqno.clone(), visible.clone())
+        .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
+        .data_block_compression_policy(CompressionPolicy::all(file::COMPRESSION))
+        // Otherwise a get that misses the cache reads a file's whole filter and index.
+        .filter_block_partitioning_policy(PinningPolicy::all(true))
+        .index_block_partitioning_policy(PinningPolicy::all(true))
+        .open()?;
+    let next = tree.get_highest_seqno().map_or(1, |highest| highest + 1);
+    seqno.fetch_max(next);
+    visible.fetch_max(next);
+    Ok(tree)
+}
+
+/// Where a key of a table is in the tree.
+fn prefixed_key(family: ColumnFamily, key: &[u8]) -> Vec<u8> {
+    [&[family.number()], key].concat()
+}
+
+/// The tree's keys for a range of one table's keys.
+fn within_tree(family: ColumnFamily, keys: &KeyRange) -> KeyRange {
+    let to = keys.to.as_ref().map_or_else(|| vec![family.number() + 1], |to| prefixed_key(family, to));
+    KeyRange { from: prefixed_key(family, &keys.from).into(), to: Some(to.into()) }
+}
+
+/// Splits a range of the tree's keys into one range for each table that it overlaps.
+pub(super) fn split_by_family(range: &KeyRange) -> impl Iterator<Item = LostRange> {
+    ColumnFamily::ALL.into_iter().filter_map(|family| {
+        let KeyRange { from, to } = range.intersection(&KeyRange::prefixed(&[family.number()]))?;
+        let to = to.filter(|to| to[0] == family.number()).map(|to| to.slice(1..));
+        Some(LostRange { family, keys: KeyRange { from: from.slice(1..), to } })
+    })
+}
+
+fn read_error(family: ColumnFamily, error: &lsm_tree::Error) -> ReadError {
+    let reason = describe_error(error);
+    if is_corruption(error) {
+        ReadError::Salvaging { family, reason }
+    } else {
+        ReadError::Io { family, reason }
+    }
+}
+
+/// True if the error means that a file is corrupt, truncated or missing.
+pub(super) fn is_corruption(error: &lsm_tree::Error) -> bool {
+    !matches!(error, lsm_tree::Error::Io(error) if !is_io_corruption(error))
+}
+
+/// What the library means, for a person: its own texts are what a debugger would print.
+pub(super) fn describe_error(error: &lsm_tree::Error) -> String {
+    use lsm_tree::Error;
+    match error {
+        Error::Io(error) => return error.to_string(),
+        Error::ChecksumMismatch { .. } => "a block's checksum is wrong",
+        Error::Decompress(_) => "a block cannot be unpacked",
+        Error::InvalidVersion(_) => "it has an unknown format",
+        Error::Unrecoverable => "files of it are missing or damaged",
+        other => {
+            tracing::debug!(?other, "the tables failed");
+            "what is in its files makes no sense"
+        }
+    }
+    .to_owned()
+}
+
+/// Whether an I/O error says that a file is missing or cut short, rather than out of reach.
+fn is_io_corruption(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn library_errors_have_readable_messages() {
+        let failing = lsm_tree::Error::Io(io::Error::from(ErrorKind::PermissionDenied));
+        assert_eq!(
+            read_error(ColumnFamily::Keys, &failing).to_string(),
+            "cannot read table keys: permission denied"
+        );
+        for error in [lsm_tree::Error::Unrecoverable, lsm_tree::Error::InvalidTrailer] {
+            let message = describe_error(&error);
+            assert!(!message.contains(&format!("{error:?}")), "{message}");
+        }
+    }
+
+    #[test]
+    fn major_compaction_drops_deleted_records() {
+        let directory = tempfile::tempdir().unwrap();
+        let sstables = SsTables::open(directory.path(), 1 << 20).unwrap();
+        for record in [Some(Bytes::from("record")), None] {
+            sstables
+                .ingest(
+                    (0..1000_u32).map(|index| (ColumnFamily::Registers, index.to_be_bytes(), record.clone())),
+                    1,
+                )
+                .unwrap();
+        }
+        sstables.major_compact().unwrap();
+        assert_eq!(
+            (
+                sstables.approximate_len(),
+                std::fs::read_dir(directory.path().join("db/tables")).unwrap().count()
+            ),
+            (1, 1)
+        );
+    }
+}

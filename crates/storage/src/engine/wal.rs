@@ -1,0 +1,411 @@
+//! The write-ahead log (WAL): the batches that were written since the last memtable flush.
+//!
+//! The WAL is a sequence of batches, divided into segment files: `7.log` is followed by `8.log`. Each batch is one frame
+//! (integers are little-endian):
+//!
+//! ```text
+//! | length u32 | checksum u64 | number u64 | change | change | ... |     length of what follows the checksum
+//!                                                                       checksum = XXH3-64 of the same
+//! change   | table u8 | key length u32 | record length u32 | key | record |
+//!          | table u8 + 128 | key length u32 | key |                      removes a record
+//! ```
+//!
+//! Batches are numbered without gaps, across all segments and restarts, so a missing batch is noticed. The [`sync_log`]
+//! tells [`recovery`] whether that batch had been synced. A segment is removed once the SSTables have all its batches.
+
+mod recovery;
+mod sync_log;
+
+pub(super) use recovery::{FlushedState, RecoveredWal, recover};
+
+use super::device::Device;
+use super::files::{if_present, sync_directory};
+use super::{ColumnFamily, Metadata, WriteBatch};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use sync_log::{SyncLogEntry, TrackedChange};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
+
+const EXTENSION: &str = "log";
+/// Bytes before the number.
+const HEADER_BYTES: usize = size_of::<u32>() + size_of::<u64>();
+/// Set in the byte that names the table of a change that removes a record.
+const DELETION_FLAG: u8 = 1 << 7;
+/// A longer record is not copied, and written by itself.
+const COPIED_BYTES_MAX: usize = 64 << 10;
+
+/// The directories of the WAL and of its sync log.
+#[derive(Debug, Clone)]
+pub(super) struct WalDirectories {
+    pub(super) wal: PathBuf,
+    pub(super) sync_log: PathBuf,
+}
+
+impl WalDirectories {
+    /// The directories within the data directory `root`.
+    pub(super) fn within(root: &Path) -> Self {
+        Self { wal: root.join("log"), sync_log: root.join("sync") }
+    }
+
+    /// Removes the segments up to `segment`, whose batches are all in the SSTables.
+    pub(super) fn remove_through(&self, segment: u64) -> io::Result<()> {
+        // A sync log file without its segment would mean that the segment was lost.
+        for directory in [&self.sync_log, &self.wal] {
+            for (_, path) in files_of(directory)?.range(..=segment) {
+                fs::remove_file(path)?;
+            }
+            sync_directory(directory)?;
+        }
+        Ok(())
+    }
+
+    /// Links the segments up to `segment` into the directory `target`, where an operator can inspect them.
+    pub(super) fn preserve_through(&self, segment: u64, target: &Path) -> io::Result<()> {
+        fs::create_dir_all(target)?;
+        files_of(&self.wal)?
+            .range(..=segment)
+            .try_for_each(|(&segment, path)| fs::hard_link(path, path_of(target, segment)))
+    }
+}
+
+/// The WAL, open for appending.
+#[derive(Debug)]
+pub(super) struct Wal {
+    device: Arc<dyn Device>,
+    directories: WalDirectories,
+    segment: Segment,
+    /// The number of the last batch that was written.
+    written: u64,
+    /// The number of the last batch that was synced.
+    synced: u64,
+    /// The tracked changes of the batches in between, each with its batch's number.
+    unsynced_changes: Vec<(u64, TrackedChange)>,
+    /// True if the segments before the current one are known to be synced.
+    are_earlier_synced: bool,
+}
+
+/// The two files of the newest segment.
+#[derive(Debug)]
+struct Segment {
+    number: u64,
+    wal: AppendFile,
+    sync_log: AppendFile,
+    /// The length of the WAL file.
+    bytes: u64,
+}
+
+#[derive(Debug)]
+struct AppendFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl AppendFile {
+    fn create(directory: &Path, segment: u64) -> io::Result<Self> {
+        let path = path_of(directory, segment);
+        let file = OpenOptions::new().append(true).create_new(true).open(&path)?;
+        sync_directory(directory)?;
+        Ok(Self { file, path })
+    }
+}
+
+impl Segment {
+    fn create(directories: &WalDirectories, number: u64) -> io::Result<Self> {
+        let wal = AppendFile::create(&directories.wal, number)?;
+        let sync_log = AppendFile::create(&directories.sync_log, number)?;
+        Ok(Self { number, wal, sync_log, bytes: 0 })
+    }
+}
+
+impl Wal {
+    /// Starts the segment `segment`. The SSTables have all batches up to `last`, and `metadata` is the result of those.
+    pub(super) fn begin(
+        device: Arc<dyn Device>,
+        directories: WalDirectories,
+        segment: u64,
+        last: u64,
+        metadata: Metadata,
+    ) -> io::Result<Self> {
+        fs::create_dir_all(&directories.wal)?;
+        fs::create_dir_all(&directories.sync_log)?;
+        directories.wal.parent().map_or(Ok(()), sync_directory)?;
+        let wal = Self {
+            device,
+            segment: Segment::create(&directories, segment)?,
+            directories,
+            written: last,
+            synced: last,
+            unsynced_changes: Vec::new(),
+            are_earlier_synced: true,
+        };
+        wal.record(&SyncLogEntry::Start(metadata))?;
+        Ok(wal)
+    }
+
+    /// Continues in the next segment. `metadata` is the result of all batches written so far.
+    pub(super) fn rotate(&mut self, metadata: Metadata) -> io::Result<()> {
+        self.segment = Segment::create(&self.directories, self.segment.number + 1)?;
+        self.are_earlier_synced = self.synced == self.written;
+        self.record(&SyncLogEntry::Start(metadata))
+    }
+
+    /// Appends batches. They survive the process, but not yet a power loss.
+    pub(super) fn append(&mut self, batches: &WalBuffer) -> io::Result<()> {
+        let AppendFile { file, path } = &self.segment.wal;
+        if is_deleted(file)? {
+            return Err(io::Error::new(
+                ErrorKind::NotFound,
+                "the data directory was deleted under the member",
+            ));
+        }
+        self.segment.bytes += batches.len() as u64;
+        self.written = batches.last_batch;
+        self.unsynced_changes.extend_from_slice(&batches.tracked);
+        batches.pieces().try_for_each(|piece| self.device.append(file, path, piece))
+    }
+
+    /// Makes all batches survive a power loss, including those in earlier segments, and records that in the sync log.
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        if !self.are_earlier_synced {
+            for (_, path) in files_of(&self.directories.wal)?.range(..self.segment.number) {
+                // A segment that is gone was flushed in the meantime.
+                if let Some(file) = if_present(File::open(path))? {
+                    self.device.sync(&file, path)?;
+                }
+            }
+            self.are_earlier_synced = true;
+        }
+        self.device.sync(&self.segment.wal.file, &self.segment.wal.path)?;
+        let after = std::mem::replace(&mut self.synced, self.written);
+        let changes = std::mem::take(&mut self.unsynced_changes);
+        self.record(&SyncLogEntry::Synced { after, changes })
+    }
+
+    /// Records a clean shutdown. All batches must have been synced.
+    pub(super) fn close(&self) -> io::Result<()> {
+        self.record(&SyncLogEntry::Closed)
+    }
+
+    /// Appends an entry to the sync log.
+    fn record(&self, entry: &SyncLogEntry) -> io::Result<()> {
+        let AppendFile { file, path } = &self.segment.sync_log;
+        let mut frame = [&[0; HEADER_BYTES][..], &self.written.to_le_bytes()].concat();
+        frame = postcard::to_extend(entry, frame).map_err(io::Error::other)?;
+        let (header, body) = frame.split_at_mut(HEADER_BYTES);
+        write_header(header, body.len(), xxh3_64(body));
+        self.device.append(file, path, &frame)?;
+        if entry.needs_sync() { self.device.sync(file, path) } else { Ok(()) }
+    }
+
+    /// The length of the current segment in bytes.
+    pub(super) const fn bytes(&self) -> u64 {
+        self.segment.bytes
+    }
+
+    /// The number of the current segment.
+    pub(super) const fn segment(&self) -> u64 {
+        self.segment.number
+    }
+}
+
+fn is_deleted(file: &File) -> io::Result<bool> {
+    // Once Linux has been asked for a file's times, it takes the trouble to update them at the next write.
+    #[cfg(target_os = "linux")]
+    if let Ok(status) =
+        rustix::fs::statx(file, c"", rustix::fs::AtFlags::EMPTY_PATH, rustix::fs::StatxFlags::NLINK)
+    {
+        return Ok(status.stx_nlink == 0);
+    }
+    Ok(file.metadata()?.nlink() == 0)
+}
+
+fn path_of(directory: &Path, segment: u64) -> PathBuf {
+    directory.join(segment.to_string()).with_extension(EXTENSION)
+}
+
+/// The files of a log directory by their segment numbers. A missing directory has none.
+fn files_of(directory: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
+    let mut files = BTreeMap::new();
+    for entry in if_present(fs::read_dir(directory))?.into_iter().flatten() {
+        let path = entry?.path();
+        let number = path.file_stem().and_then(OsStr::to_str).and_then(|stem| stem.parse().ok());
+        if let Some(number) = number.filter(|_| path.extension() == Some(OsStr::new(EXTENSION))) {
+            files.insert(number, path);
+        }
+    }
+    Ok(files)
+}
+
+/// Batches that are to be written, as the log has them.
+#[derive(Debug, Default)]
+pub(super) struct WalBuffer {
+    /// All but the long records.
+    bytes: Vec<u8>,
+    /// Those, each with the place in `bytes` where it belongs.
+    long_records: Vec<(usize, Bytes)>,
+    long_bytes: usize,
+    /// The number of the last batch.
+    last_batch: u64,
+    /// The changes that the sync log records, each with its batch's number.
+    tracked: Vec<(u64, TrackedChange)>,
+}
+
+impl WalBuffer {
+    pub(super) fn append(&mut self, number: u64, batch: &WriteBatch) {
+        let (start, first_long, before) = (self.bytes.len(), self.long_records.len(), self.len());
+        self.bytes.extend([0; HEADER_BYTES]);
+        self.bytes.extend(number.to_le_bytes());
+        self.last_batch = number;
+        for change in &batch.changes {
+            self.tracked.extend(TrackedChange::of(change).map(|tracked| (number, tracked)));
+            let deletion_flag = if change.record.is_none() { DELETION_FLAG } else { 0 };
+            self.bytes.push(change.family.number() | deletion_flag);
+            self.bytes.extend(length(change.key.len()));
+            self.bytes
+                .extend(change.record.as_ref().map(|record| length(record.len())).into_iter().flatten());
+            self.bytes.extend_from_slice(&change.key);
+            match &change.record {
+                Some(record) if record.len() > COPIED_BYTES_MAX => {
+                    self.long_records.push((self.bytes.len(), record.clone()));
+                    self.long_bytes += record.len();
+                }
+                record => self.bytes.extend_from_slice(record.as_deref().unwrap_or_default()),
+            }
+        }
+        let body = start + HEADER_BYTES;
+        let checksum = if self.long_records.len() == first_long {
+            xxh3_64(&self.bytes[body..])
+        } else {
+            let mut hasher = Xxh3Default::new();
+            self.pieces_from(body, first_long).for_each(|piece| hasher.update(piece));
+            hasher.digest()
+        };
+        let body_bytes = self.len() - before - HEADER_BYTES;
+        write_header(&mut self.bytes[start..body], body_bytes, checksum);
+    }
+
+    /// What is to be written, one after the other. Without long records that is one piece at most.
+    pub(super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        self.pieces_from(0, 0)
+    }
+
+    fn pieces_from(&self, mut start: usize, first_long: usize) -> impl Iterator<Item = &[u8]> {
+        let long = self.long_records[first_long..].iter().map(|(offset, record)| (*offset, &record[..]));
+        long.chain([(self.bytes.len(), &[][..])])
+            .flat_map(move |(offset, record)| {
+                [&self.bytes[std::mem::replace(&mut start, offset)..offset], record]
+            })
+            .filter(|piece| !piece.is_empty())
+    }
+
+    /// How many bytes they are.
+    pub(super) const fn len(&self) -> usize {
+        self.bytes.len() + self.long_bytes
+    }
+
+    /// Drops them. Their memory is kept for the next, unless it is more than so many bytes.
+    pub(super) fn cleared(mut self, kept_bytes_max: usize) -> Self {
+        if self.bytes.capacity() > kept_bytes_max {
+            return Self::default();
+        }
+        self.bytes.clear();
+        Self { bytes: self.bytes, ..Self::default() }
+    }
+}
+
+fn write_header(header: &mut [u8], body_bytes: usize, checksum: u64) {
+    let (length_field, checksum_field) = header.split_at_mut(size_of::<u32>());
+    length_field.copy_from_slice(&length(body_bytes));
+    checksum_field.copy_from_slice(&checksum.to_le_bytes());
+}
+
+fn length(bytes: usize) -> [u8; 4] {
+    u32::try_from(bytes).expect("a batch is shorter than 4 GiB").to_le_bytes()
+}
+
+/// An intact frame.
+pub(super) struct WalFrame<'a> {
+    number: u64,
+    /// The bytes after the number.
+    payload: &'a [u8],
+    /// The offset of the first byte after the frame.
+    pub(super) end: usize,
+}
+
+impl<'a> WalFrame<'a> {
+    /// The changes of the batch in this frame.
+    pub(super) fn changes(&self) -> impl Iterator<Item = WalChange<'a>> + use<'a> {
+        let mut rest = self.payload;
+        std::iter::from_fn(move || read_change(&mut rest))
+    }
+}
+
+/// The frame that begins at offset `offset`, if an intact one does.
+fn frame_at(bytes: &[u8], offset: usize) -> Option<WalFrame<'_>> {
+    let mut rest = bytes.get(offset..)?;
+    let length = usize::try_from(u32::from_le_bytes(read_array(&mut rest)?)).ok()?;
+    let checksum = u64::from_le_bytes(read_array(&mut rest)?);
+    let body = rest.get(..length)?;
+    let mut payload = body;
+    let number = u64::from_le_bytes(read_array(&mut payload)?);
+    let end = offset + HEADER_BYTES + length;
+    (xxh3_64(body) == checksum).then_some(WalFrame { number, payload, end })
+}
+
+/// The first intact frame at or after offset `from` whose offset and number `is_plausible` accepts.
+fn next_frame(bytes: &[u8], from: usize, is_plausible: impl Fn(usize, u64) -> bool) -> Option<WalFrame<'_>> {
+    (from..bytes.len()).find_map(|offset| {
+        // The number is tested first: a checksum at every offset of a damaged record would take quadratic time.
+        let number = u64::from_le_bytes(read_array(&mut bytes.get(offset + HEADER_BYTES..)?)?);
+        is_plausible(offset, number).then(|| frame_at(bytes, offset))?
+    })
+}
+
+/// The frames of a file, up to the first damaged one.
+pub(super) fn frames(file: &[u8]) -> impl Iterator<Item = WalFrame<'_>> {
+    std::iter::successors(frame_at(file, 0), |frame| frame_at(file, frame.end))
+}
+
+/// Where a change goes, and the record it puts there; `None` if it removes one.
+pub(super) type WalChange<'a> = (ColumnFamily, &'a [u8], Option<&'a [u8]>);
+
+fn read_change<'a>(changes: &mut &'a [u8]) -> Option<WalChange<'a>> {
+    let [family] = read_array(changes)?;
+    let key = u32::from_le_bytes(read_array(changes)?);
+    let record =
+        if family & DELETION_FLAG == 0 { Some(u32::from_le_bytes(read_array(changes)?)) } else { None };
+    let family = ColumnFamily::ALL.into_iter().find(|it| it.number() == family & !DELETION_FLAG)?;
+    let key = read_slice(changes, key)?;
+    let record = match record {
+        Some(length) => Some(read_slice(changes, length)?),
+        None => None,
+    };
+    Some((family, key, record))
+}
+
+fn read_array<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+    let (head, tail) = rest.split_first_chunk()?;
+    *rest = tail;
+    Some(*head)
+}
+
+fn read_slice<'a>(rest: &mut &'a [u8], length: u32) -> Option<&'a [u8]> {
+    let (head, tail) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+    *rest = tail;
+    Some(head)
+}
+
+/// Where the batches of a file end.
+#[cfg(test)]
+pub(crate) fn batch_end_offsets(file: &[u8]) -> Vec<usize> {
+    frames(file).map(|frame| frame.end).collect()
+}
+
+#[cfg(test)]
+mod tests;

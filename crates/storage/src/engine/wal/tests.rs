@@ -1,0 +1,274 @@
+//! What is written to a log is read from it, whatever became of it since.
+
+use super::*;
+use crate::engine::device::SystemDevice;
+use crate::engine::losses::KeyRange;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use tempfile::TempDir;
+
+fn batch(number: u64) -> WriteBatch {
+    let mut batch = WriteBatch::default();
+    batch.put(ColumnFamily::Keys, format!("key {number}"), vec![b'v'; 100]);
+    batch.put(ColumnFamily::Keys, "last", number.to_string());
+    batch.remove(ColumnFamily::Hints, format!("key {}", number - 1));
+    batch
+}
+
+/// The bytes of these batches.
+fn encode_batches(numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
+    let mut batches = WalBuffer::default();
+    numbers.into_iter().for_each(|number| batches.append(number, &batch(number)));
+    concat_pieces(&batches)
+}
+
+fn concat_pieces(batches: &WalBuffer) -> Vec<u8> {
+    Vec::from_iter(batches.pieces()).concat()
+}
+
+/// Recovers segments with these bytes, numbered from 1, beside SSTables that have the first `flushed` batches. There is no
+/// sync log, as in a directory of version 0.1.1.
+fn recover_segments(files: &[&[u8]], flushed: u64) -> RecoveredWal {
+    let directory = TempDir::new().unwrap();
+    let directories = WalDirectories::within(directory.path());
+    fs::create_dir(&directories.wal).unwrap();
+    for (segment, bytes) in (1..).zip(files) {
+        fs::write(path_of(&directories.wal, segment), bytes).unwrap();
+    }
+    recover(&SystemDevice, &directories, FlushedState { last_batch: flushed, ..FlushedState::default() })
+        .unwrap()
+}
+
+impl RecoveredWal {
+    /// How often batches are missing between others.
+    fn gaps(&self) -> usize {
+        self.losses.corruptions.iter().filter(|corruption| corruption.contains("has lost batch")).count()
+    }
+}
+
+fn last(recovery: &RecoveredWal) -> Option<Option<Bytes>> {
+    recovery.memtable.get(ColumnFamily::Keys, b"last")
+}
+
+#[test]
+fn batches_are_replayed_in_order() {
+    let recovery = recover_segments(&[&encode_batches(1..=3), &encode_batches(4..=5), b""], 0);
+    assert_eq!((recovery.last_batch, recovery.segment, recovery.gaps()), (5, 3, 0));
+    assert_eq!(last(&recovery), Some(Some("5".into())));
+    assert_eq!(recovery.memtable.get(ColumnFamily::Keys, b"key 2"), Some(Some(vec![b'v'; 100].into())));
+    assert_eq!(recovery.memtable.get(ColumnFamily::Hints, b"key 4"), Some(None), "a removal");
+    assert_eq!(recovery.memtable.get(ColumnFamily::Hints, b"key 5"), None);
+}
+
+#[test]
+fn flushed_batches_are_skipped_even_if_corrupt() {
+    let mut bytes = encode_batches(1..=6);
+    bytes[20] ^= 1;
+    let recovery = recover_segments(&[&bytes], 4);
+    assert_eq!(
+        (recovery.last_batch, recovery.gaps(), recovery.memtable.get(ColumnFamily::Keys, b"key 4")),
+        (6, 0, None)
+    );
+    let recovery = recover_segments(&[&encode_batches(1..=2), &encode_batches(3..=4)], 4);
+    assert_eq!((recovery.last_batch, recovery.gaps(), recovery.memtable.len()), (4, 0, 0));
+}
+
+#[test]
+fn torn_tail_is_discarded() {
+    let (whole, bytes) = (encode_batches(1..=2).len(), encode_batches(1..=3));
+    for end in whole..bytes.len() {
+        for zeros in [0, 50] {
+            let torn = [&bytes[..end], &vec![0; zeros]].concat();
+            let recovery = recover_segments(&[&torn], 0);
+            assert_eq!((recovery.last_batch, recovery.gaps()), (2, 0), "{end} bytes and {zeros} zeros");
+            assert_eq!(last(&recovery), Some(Some("2".into())));
+            assert_eq!(recovery.losses.is_tail_uncertain, torn.len() > whole);
+        }
+    }
+}
+
+#[test]
+fn gap_between_batches_is_reported() {
+    for (files, last) in [
+        (&[encode_batches([1, 2, 4, 5])][..], 5),
+        (&[encode_batches(1..=2), encode_batches(4..=5)], 5),
+        (&[encode_batches(3..=4)], 4),
+        (&[[encode_batches(1..=2), vec![7; 200], encode_batches(4..=5)].concat()], 5),
+    ] {
+        let files: Vec<&[u8]> = files.iter().map(|file| &file[..]).collect();
+        let recovery = recover_segments(&files, 0);
+        assert_eq!((recovery.last_batch, recovery.gaps()), (last, 1));
+    }
+}
+
+/// Nobody writes to the store by storing a value that looks like a part of a log.
+#[test]
+fn frames_inside_a_corrupt_value_are_not_replayed() {
+    let mut forged = WriteBatch::default();
+    forged.put(ColumnFamily::Keys, "last", "forged");
+    let mut value = WalBuffer::default();
+    [2, 3, 900].into_iter().for_each(|number| value.append(number, &forged));
+    let (mut batch, mut fifth) = (WriteBatch::default(), WalBuffer::default());
+    batch.put(ColumnFamily::Keys, "a log", concat_pieces(&value));
+    fifth.append(5, &batch);
+    let mut bytes = [encode_batches(1..=4), concat_pieces(&fifth)].concat();
+    let (corrupt_offset, end) = (bytes.len() - 10, bytes.len());
+    bytes.extend(encode_batches([6]));
+    bytes[corrupt_offset] ^= 1;
+    let recovery = recover_segments(&[&bytes], 0);
+    assert_eq!((recovery.last_batch, recovery.gaps(), last(&recovery)), (6, 1, Some(Some("6".into()))));
+    let recovery = recover_segments(&[&bytes[..end]], 0);
+    assert_eq!((recovery.last_batch, recovery.gaps()), (4, 0));
+}
+
+/// A WAL with a sync log, in which each batch is one vote or one metadata change.
+struct VoteWal {
+    directory: TempDir,
+    wal: Wal,
+}
+
+impl VoteWal {
+    fn new() -> Self {
+        let directory = TempDir::new().unwrap();
+        let directories = WalDirectories::within(directory.path());
+        let wal = Wal::begin(Arc::new(SystemDevice), directories, 1, 0, Metadata::new()).unwrap();
+        Self { directory, wal }
+    }
+
+    fn write(&mut self, family: ColumnFamily, key: &str, record: &'static str) -> &mut Self {
+        let mut batch = WriteBatch::default();
+        batch.put(family, key, record);
+        let mut batches = WalBuffer::default();
+        batches.append(self.wal.written + 1, &batch);
+        self.wal.append(&batches).unwrap();
+        self
+    }
+
+    fn sync(&mut self) -> &mut Self {
+        self.wal.sync().unwrap();
+        self
+    }
+
+    /// Flips a bit of the last occurrence of `text` in the WAL.
+    fn flip(&mut self, text: &str) -> &mut Self {
+        let path = &self.wal.segment.wal.path;
+        let mut bytes = fs::read(path).unwrap();
+        let at = bytes.windows(text.len()).rposition(|window| window == text.as_bytes()).unwrap();
+        bytes[at] ^= 1;
+        fs::write(path, bytes).unwrap();
+        self
+    }
+
+    fn recover(&self) -> RecoveredWal {
+        recover(&SystemDevice, &WalDirectories::within(self.directory.path()), FlushedState::default())
+            .unwrap()
+    }
+}
+
+fn lost_votes(recovery: &RecoveredWal) -> Vec<KeyRange> {
+    recovery.losses.ranges_of(ColumnFamily::Registers).cloned().collect()
+}
+
+#[test]
+fn a_corrupt_last_batch_is_noticed_after_a_clean_shutdown() {
+    let mut votes = VoteWal::new();
+    votes.write(ColumnFamily::Registers, "x", "old").write(ColumnFamily::Registers, "y", "other").sync();
+    votes.write(ColumnFamily::Registers, "x", "fresh").sync().wal.close().unwrap();
+    assert!(votes.recover().losses.is_empty());
+    let recovery = votes.flip("fresh").recover();
+    assert_eq!(lost_votes(&recovery), [KeyRange::single(b"x")]);
+    assert_eq!((recovery.gaps(), recovery.losses.is_tail_uncertain, recovery.last_batch), (1, false, 3));
+}
+
+#[test]
+fn corrupt_batch_after_last_recorded_sync_makes_the_tail_uncertain() {
+    let mut votes = VoteWal::new();
+    votes.write(ColumnFamily::Registers, "x", "old").sync();
+    let recovery = votes.write(ColumnFamily::Registers, "x", "fresh").flip("fresh").recover();
+    assert!(recovery.losses.is_tail_uncertain);
+    assert_eq!((recovery.losses.corruptions.len(), recovery.losses.ranges.len()), (0, 0));
+}
+
+#[test]
+fn a_hole_in_unsynced_data_costs_neither_metadata_nor_votes() {
+    let mut votes = VoteWal::new();
+    votes
+        .write(ColumnFamily::Meta, "note/own/identity", "acknowledged")
+        .write(ColumnFamily::Registers, "x", "vote")
+        .sync();
+    votes.write(ColumnFamily::Keys, "a", "torn").write(ColumnFamily::Keys, "b", "kept");
+    let recovery =
+        votes.write(ColumnFamily::Meta, "note/own/identity", "never acknowledged").flip("torn").recover();
+    assert_eq!((recovery.losses.corruptions.len(), lost_votes(&recovery)), (0, Vec::new()));
+    assert!(recovery.losses.is_tail_uncertain && recovery.losses.affects(ColumnFamily::Clocks));
+    assert_eq!(recovery.metadata.get(&b"note/own/identity"[..]), Some(&"acknowledged".into()));
+    assert_eq!(recovery.memtable.get(ColumnFamily::Keys, b"b"), Some(Some("kept".into())));
+}
+
+#[test]
+fn the_sync_log_restores_metadata_and_a_later_vote_replaces_a_corrupt_one() {
+    let mut votes = VoteWal::new();
+    votes
+        .write(ColumnFamily::Meta, "note/own/seats", "claim")
+        .write(ColumnFamily::Registers, "x", "first")
+        .sync();
+    votes.write(ColumnFamily::Registers, "x", "second").sync();
+    let recovery = votes.flip("claim").flip("first").recover();
+    assert_eq!(recovery.metadata.get(&b"note/own/seats"[..]), Some(&"claim".into()));
+    assert_eq!(
+        (recovery.gaps(), lost_votes(&recovery), recovery.losses.is_tail_uncertain),
+        (1, Vec::new(), false)
+    );
+}
+
+#[test]
+fn a_corrupt_batch_that_the_sync_log_does_not_describe_loses_all_votes_and_the_identity() {
+    let mut votes = VoteWal::new();
+    votes
+        .write(ColumnFamily::Meta, "note/own/identity", "me")
+        .write(ColumnFamily::Meta, "note/members", "them")
+        .sync();
+    votes
+        .write(ColumnFamily::Keys, "a", "rotten")
+        .write(ColumnFamily::Keys, "b", "sound")
+        .sync()
+        .flip("rotten");
+    fs::remove_file(&votes.wal.segment.sync_log.path).unwrap();
+    let recovery = votes.recover();
+    assert_eq!(lost_votes(&recovery), [KeyRange::ALL]);
+    assert!(recovery.metadata.keys().eq([&b"note/members"[..]]));
+}
+
+proptest! {
+    #[test]
+    fn long_records_are_not_copied_and_are_read_like_short_ones(
+        lengths in vec(vec(prop_oneof![0..9_usize, COPIED_BYTES_MAX..COPIED_BYTES_MAX + 3], 1..4), 1..5),
+    ) {
+        let (mut batches, mut records) = (WalBuffer::default(), Vec::new());
+        for (number, lengths) in (1..).zip(&lengths) {
+            let mut batch = WriteBatch::default();
+            for (key, &length) in (records.len().to_le_bytes()[0]..).zip(lengths) {
+                let record = Bytes::from(vec![key; length]);
+                batch.put(ColumnFamily::Keys, [key], record.clone());
+                records.push((key, record));
+            }
+            batches.append(number, &batch);
+        }
+        let bytes = concat_pieces(&batches);
+        let recovery = recover_segments(&[&bytes], 0);
+        prop_assert_eq!((recovery.last_batch, recovery.gaps(), batches.len()), (lengths.len() as u64, 0, bytes.len()));
+        for (key, record) in records {
+            let is_shared = batches.pieces().any(|piece| std::ptr::eq(piece, &*record));
+            prop_assert_eq!(is_shared, record.len() > COPIED_BYTES_MAX);
+            prop_assert!(recovery.memtable.get(ColumnFamily::Keys, &[key]) == Some(Some(record)));
+        }
+    }
+
+    #[test]
+    fn recovery_survives_arbitrary_bytes(bytes in vec(any::<u8>(), 0..400), from: prop::sample::Index) {
+        let mut whole = encode_batches(1..=3);
+        let at = from.index(whole.len());
+        whole.splice(at..whole.len().min(at + bytes.len()), bytes);
+        recover_segments(&[&whole], 0);
+    }
+}

@@ -1,0 +1,92 @@
+//! A map from trees to anything, in which the partition is an index: a write looks its tree up a dozen times.
+
+use chinwag_merkle::TreeId;
+use smallvec::SmallVec;
+
+/// For each partition its trees, by rising N. Mostly there is one.
+#[derive(Debug)]
+pub(super) struct GroupMap<V>(Vec<SmallVec<[(TreeId, V); 1]>>);
+
+impl<V> GroupMap<V> {
+    pub(super) const fn new() -> Self {
+        Self(Vec::new())
+    }
+
+    pub(super) fn get(&self, group: TreeId) -> Option<&V> {
+        self.0.get(usize::from(group.partition))?.iter().find(|it| it.0 == group).map(|it| &it.1)
+    }
+
+    pub(super) fn get_mut(&mut self, group: TreeId) -> Option<&mut V> {
+        self.0.get_mut(usize::from(group.partition))?.iter_mut().find(|it| it.0 == group).map(|it| &mut it.1)
+    }
+
+    pub(super) fn or_insert_with(&mut self, group: TreeId, make: impl FnOnce() -> V) -> &mut V {
+        let partition = usize::from(group.partition);
+        if self.0.len() <= partition {
+            self.0.resize_with(partition + 1, SmallVec::new);
+        }
+        let groups = &mut self.0[partition];
+        let index = groups.binary_search_by_key(&group, |it| it.0).unwrap_or_else(|index| {
+            groups.insert(index, (group, make()));
+            index
+        });
+        &mut groups[index].1
+    }
+
+    pub(super) fn or_default(&mut self, group: TreeId) -> &mut V
+    where
+        V: Default,
+    {
+        self.or_insert_with(group, V::default)
+    }
+
+    /// Returns what was there.
+    pub(super) fn insert(&mut self, group: TreeId, value: V) -> Option<V> {
+        let before = self.remove(group);
+        self.or_insert_with(group, || value);
+        before
+    }
+
+    pub(super) fn remove(&mut self, group: TreeId) -> Option<V> {
+        let groups = self.0.get_mut(usize::from(group.partition))?;
+        Some(groups.remove(groups.iter().position(|it| it.0 == group)?).1)
+    }
+
+    /// In the order of trees.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (TreeId, &V)> {
+        self.iter_from(TreeId { partition: 0, n: 0 })
+    }
+
+    pub(super) fn iter_from(&self, first: TreeId) -> impl Iterator<Item = (TreeId, &V)> {
+        let groups = self.0.iter().skip(first.partition.into()).flatten();
+        groups.filter(move |it| it.0 >= first).map(|(group, value)| (*group, value))
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (TreeId, &mut V)> {
+        self.0.iter_mut().flatten().map(|(group, value)| (*group, value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn group_map_behaves_like_an_ordered_map(steps in prop::collection::vec((0..6_u16, 1..4_u8, any::<Option<u8>>()), 0..40)) {
+            let (mut ours, mut model) = (GroupMap::new(), BTreeMap::new());
+            for (partition, n, value) in steps {
+                let group = TreeId { partition, n };
+                match value {
+                    Some(value) => prop_assert_eq!(ours.insert(group, value), model.insert(group, value)),
+                    None => prop_assert_eq!(ours.remove(group), model.remove(&group)),
+                }
+                prop_assert_eq!(ours.get(group), model.get(&group));
+                prop_assert!(ours.iter_from(group).eq(model.range(group..).map(|(group, it)| (*group, it))));
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Owns which dots a tree's clock has learned lately, and from which cut on each counts. Refuses to know the time.
+
+use crate::version::{Dot, DotSet};
+use chinwag_merkle::{Cut, down_to_cut};
+
+/// The dots of each stretch between two cuts, with the time at which it begins. They are a few runs, however much is written.
+#[derive(Debug, Default)]
+pub(super) struct RecentDots {
+    /// That which nearly all writes are of.
+    newest: (u64, DotSet),
+    earlier: Vec<(u64, DotSet)>,
+}
+
+impl RecentDots {
+    pub(super) fn record(&mut self, written_at_ms: u64, (first, last): (Dot, u64)) {
+        self.period_mut(down_to_cut(written_at_ms)).insert_run(first.actor, first.seq, last);
+    }
+
+    /// The dots that do not count at a cut.
+    pub(super) fn at(&self, cutoff: Cut) -> DotSet {
+        let mut excluded = DotSet::EMPTY;
+        for (_, dots) in self.earlier.iter().chain([&self.newest]).filter(|period| !cutoff.counts(period.0)) {
+            excluded.union_with(dots);
+        }
+        excluded
+    }
+
+    /// A time that counts at the same cuts as the youngest dot; 0 if there is none.
+    pub(super) const fn newest_ms(&self) -> u64 {
+        self.newest.0
+    }
+
+    pub(super) fn prune(&mut self, is_before_window: impl Fn(u64) -> bool) {
+        self.earlier.retain(|period| !is_before_window(period.0));
+        if is_before_window(self.newest.0) {
+            self.newest = Default::default();
+        }
+    }
+
+    fn period_mut(&mut self, start_ms: u64) -> &mut DotSet {
+        if start_ms > self.newest.0 {
+            self.earlier.push(std::mem::replace(&mut self.newest, (start_ms, DotSet::EMPTY)));
+        }
+        if start_ms == self.newest.0 {
+            return &mut self.newest.1;
+        }
+        let index = self.earlier.iter().rposition(|it| it.0 == start_ms).unwrap_or_else(|| {
+            self.earlier.push((start_ms, DotSet::EMPTY));
+            self.earlier.len() - 1
+        });
+        &mut self.earlier[index].1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::version::Actor;
+    use chinwag_merkle::CUT_MILLIS;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn cutoff_excludes_the_dots_recorded_at_or_after_it(times in prop::collection::vec(0..6 * CUT_MILLIS, 0..30), settled in 0..8_u64) {
+            let (mut recent_dots, floor) = (RecentDots::default(), settled * CUT_MILLIS);
+            let dots = (1..).map(|seq| Dot::new(Actor(7), seq)).zip(times);
+            dots.clone().for_each(|(dot, at)| recent_dots.record(at, (dot, dot.seq)));
+            recent_dots.prune(|at| at < floor);
+            for from in (0..8).map(|it| it * CUT_MILLIS) {
+                let hidden = dots.clone().filter(|(_, at)| *at >= from.max(floor)).map(|(dot, _)| dot);
+                prop_assert_eq!(recent_dots.at(Cut::at(from, 0)), hidden.collect::<DotSet>());
+            }
+            let latest = dots.map(|(_, at)| at - at % CUT_MILLIS).filter(|at| *at >= floor).max();
+            prop_assert_eq!(recent_dots.newest_ms(), latest.unwrap_or(0));
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Bits that flip on a real disk, below the records: the store opens, serves what is sound, has the rest given back by
+//! other replicas, and needs no restart for that.
+
+use super::*;
+use std::path::PathBuf;
+
+const KEYS: u32 = 3000;
+
+fn spread_key(index: u32) -> StoreKey {
+    StoreKey::new(BucketId::DEFAULT, u128::from(index) << 115, format!("key-{index}"))
+}
+
+fn open(directory: &TempDir) -> Store {
+    let engine = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
+    let store = Store::open(Arc::new(engine), &StoreOptions { cache_bytes: 0, ..options() }).unwrap();
+    rebuild_all_leaves(&store);
+    store
+}
+
+/// The files of the tables.
+fn sstable_files(directory: &TempDir) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(directory.path().join("db/tables")).unwrap();
+    let mut files: Vec<_> = files.map(|it| it.unwrap().path()).collect();
+    files.sort();
+    files
+}
+
+/// A directory whose tables have all there is, and another replica that holds the same.
+fn flushed() -> (TempDir, Store) {
+    let directory = TempDir::new().unwrap();
+    let engine = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
+    let store = Store::open(engine.clone(), &options()).unwrap();
+    let other = other_store(1);
+    for index in 0..KEYS {
+        let written = put(
+            &store,
+            &spread_key(index),
+            &no_context(),
+            "a value of some length, so that there are blocks",
+        );
+        other.merge(&spread_key(index), &written.state).unwrap();
+        if index % 10 == 0 {
+            drop(store.store_hint(5, &spread_key(index), &written.state, 10).unwrap());
+        }
+    }
+    store.close().unwrap();
+    drop((store, engine));
+    let engine = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
+    engine.flush();
+    drop(engine);
+    (directory, other)
+}
+
+fn readable(store: &Store) -> usize {
+    store.scan(None, 9999).unwrap().states.len()
+}
+
+#[test]
+fn bit_flip_in_any_sstable_is_survived_and_repaired() {
+    let (pristine, other) = flushed();
+    let files = sstable_files(&pristine);
+    let mut lost_keys = 0;
+    for file in &files {
+        let relative_path = file.strip_prefix(pristine.path()).unwrap();
+        let size = std::fs::metadata(file).unwrap().len();
+        // In the data, which is most of a file and comes first.
+        for part in 1..10 {
+            let at = size * part / 12;
+            let directory = copy_of(&pristine);
+            let path = directory.path().join(relative_path);
+            let mut bytes = std::fs::read(&path).unwrap();
+            bytes[usize::try_from(at).unwrap()] ^= 0x10;
+            std::fs::write(&path, bytes).unwrap();
+            lost_keys += check_recovery(&directory, &other, &format!("{} at {at}", relative_path.display()));
+        }
+    }
+    assert!(lost_keys > 0, "some bits were those of key states");
+}
+
+fn check_recovery(directory: &TempDir, other: &Store, label: &str) -> usize {
+    let options = StoreOptions { cache_bytes: 0, ..options() };
+    let engine = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
+    let store = Store::open(engine.clone(), &options).unwrap_or_else(|error| panic!("{label}: {error}"));
+    if store.scan(None, 9999).is_err() {
+        engine.salvage().unwrap();
+        let recovery = store.recover().unwrap().expect("the salvage has found something");
+        recovery.commit.wait().unwrap();
+        store.finish_recovery(&recovery.losses);
+    }
+    rebuild_all_leaves(&store);
+    let lost = KEYS as usize - readable(&store);
+    for index in 0..KEYS {
+        let served = store.get(&spread_key(index)).unwrap();
+        let expected = other.get(&spread_key(index)).unwrap();
+        assert!(served.is_none() || served == expected, "{label}: what is served is what was written");
+    }
+    assert_eq!(lost > 0, totals(&store) != totals(other), "{label}");
+    assert!(lost < 100, "{label}: {lost} keys are more than one block");
+
+    // The lost versions are taken back.
+    for index in 0..KEYS {
+        store.merge(&spread_key(index), &other.get(&spread_key(index)).unwrap().unwrap()).unwrap();
+    }
+    store.close().unwrap();
+    drop((store, engine));
+    let store = open(directory);
+    assert_eq!(readable(&store), KEYS as usize, "{label}");
+    assert_eq!(totals(&store), totals(other), "{label}");
+    lost
+}
+
+fn totals(store: &Store) -> Vec<Option<chinwag_merkle::Sum>> {
+    (0..4).map(|partition| store.with_leaf_index(group(partition), Directory::total)).collect()
+}
+
+fn copy_of(directory: &TempDir) -> TempDir {
+    fn copy(from: PathBuf, to: PathBuf) {
+        if from.is_dir() {
+            std::fs::create_dir_all(&to).unwrap();
+            for entry in std::fs::read_dir(from).unwrap() {
+                let entry = entry.unwrap();
+                copy(entry.path(), to.join(entry.file_name()));
+            }
+        } else {
+            std::fs::copy(from, to).unwrap();
+        }
+    }
+    let copied = TempDir::new().unwrap();
+    copy(directory.path().to_owned(), copied.path().to_owned());
+    copied
+}

@@ -1,0 +1,263 @@
+//! Owns floors: what a replica must have seen before a session may read from it. Refuses to know which guarantee asks for them.
+//!
+//! ```text
+//! epoch | expired | stamp | actors: n x 8 bytes | trees: n x ( partition | N | how many runs )
+//!       | runs: n x ( index of the actor | first seq | last - first ), in order of tree and actor
+//! ```
+
+use std::collections::BTreeMap;
+
+use super::{Actor, Content, Dot, DotSet, HlcTimestamp, StoredSibling};
+use bytes::Bytes;
+use chinwag_merkle::TreeId;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// What has been seen of each of several trees.
+pub type ReplicaClocks = BTreeMap<TreeId, DotSet>;
+
+/// Versions that something depends on, in any number of trees.
+///
+/// Of each actor in a tree one run is kept, from the first dot that was added to the last. It takes in the dots between
+/// them: that can make a read wait and never makes it stale, and it bounds the size by trees times actors.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Dependencies {
+    /// A configuration whose owners had all that was dropped from here. Those of an earlier one may not.
+    pub epoch: u64,
+    /// Up to this wall time, in milliseconds since 1970, values were seen to have expired.
+    pub(super) expired_ms: u64,
+    /// The latest stamp among the versions.
+    pub(super) timestamp: Option<HlcTimestamp>,
+    /// In strict order of [`DependencyRun::sort_key`].
+    runs: Vec<DependencyRun>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct DependencyRun {
+    group: TreeId,
+    actor: Actor,
+    first: u64,
+    last: u64,
+}
+
+impl DependencyRun {
+    const fn sort_key(&self) -> (TreeId, Actor) {
+        (self.group, self.actor)
+    }
+
+    fn widen(&mut self, other: &Self) {
+        (self.first, self.last) = (self.first.min(other.first), self.last.max(other.last));
+    }
+}
+
+impl Dependencies {
+    /// Adds one dot.
+    pub fn insert(&mut self, group: TreeId, Dot { actor, seq }: Dot) {
+        let run = DependencyRun { group, actor, first: seq, last: seq };
+        match self.runs.binary_search_by_key(&run.sort_key(), DependencyRun::sort_key) {
+            Ok(at) => self.runs[at].widen(&run),
+            Err(at) => self.runs.insert(at, run),
+        }
+    }
+
+    /// Adds a version as it was seen at the wall time `now_ms`. A stamp beyond `max_plausible` is of a wrong clock and is left out.
+    pub fn add(
+        &mut self,
+        group: TreeId,
+        version: &StoredSibling,
+        now_ms: u64,
+        max_plausible: Option<HlcTimestamp>,
+    ) {
+        self.insert(group, version.dot);
+        self.timestamp = self.timestamp.max(
+            version
+                .timestamp()
+                .filter(|candidate| !candidate.is_ahead_of(max_plausible))
+                .map(HlcTimestamp::without_epoch),
+        );
+        if let Content::Expiring { expires_at_ms: expires_at, .. } = version.content
+            && expires_at <= now_ms
+        {
+            self.expired_ms = self.expired_ms.max(expires_at);
+        }
+    }
+
+    /// Adds all of `other`.
+    pub fn union_with(&mut self, other: &Self) {
+        self.epoch = self.epoch.max(other.epoch);
+        self.expired_ms = self.expired_ms.max(other.expired_ms);
+        self.timestamp = self.timestamp.max(other.timestamp);
+        if other.runs.is_empty() {
+            return;
+        }
+        let mut merged = Vec::with_capacity(self.runs.len() + other.runs.len());
+        let mut theirs = other.runs.iter().peekable();
+        for mut run in self.runs.drain(..) {
+            merged.extend(std::iter::from_fn(|| theirs.next_if(|it| it.sort_key() < run.sort_key())));
+            if let Some(same) = theirs.next_if(|it| it.sort_key() == run.sort_key()) {
+                run.widen(same);
+            }
+            merged.push(run);
+        }
+        merged.extend(theirs);
+        self.runs = merged;
+    }
+
+    /// Drops from the beginning of each run what `stable` covers.
+    pub fn prune(&mut self, stable: &ReplicaClocks) {
+        self.runs.retain_mut(|run| {
+            let covered =
+                stable.get(&run.group).and_then(|it| it.run_at_or_before(Dot::new(run.actor, run.first)));
+            let Some((_, until)) = covered else { return true };
+            run.first = run.first.max(until.saturating_add(1));
+            until < run.last
+        });
+    }
+
+    /// The floor of one tree.
+    #[must_use]
+    pub fn of_group(&self, group: TreeId) -> DotSet {
+        let mut dots = DotSet::default();
+        let from = self.runs.partition_point(|it| it.group < group);
+        for run in self.runs[from..].iter().take_while(|it| it.group == group) {
+            dots.insert_run(run.actor, run.first, run.last);
+        }
+        dots
+    }
+
+    /// Adds the versions that `other` has in `group`.
+    pub fn union_in_group(&mut self, group: TreeId, other: &Self) {
+        let runs = other.runs.iter().filter(|run| run.group == group).copied().collect();
+        self.union_with(&Self { runs, ..Self::default() });
+    }
+
+    /// Each tree that has a floor, with each actor in it, in order.
+    pub fn actors(&self) -> impl ExactSizeIterator<Item = (TreeId, Actor)> {
+        self.runs.iter().map(DependencyRun::sort_key)
+    }
+
+    /// As a version keeps them: see [`StoredSibling::dependencies`].
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        postcard::to_stdvec(self).expect("numbers always serialize").into()
+    }
+
+    /// The floors in `bytes`, of which none stand for no floors; `None` if they are something else.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() { Some(Self::default()) } else { postcard::from_bytes(bytes).ok() }
+    }
+}
+
+/// Floors as they travel. The same few actors are in most trees, so each is spelled once.
+#[derive(Serialize, Deserialize)]
+struct PackedDependencies {
+    epoch: u64,
+    expired_ms: u64,
+    timestamp: Option<HlcTimestamp>,
+    actors: Vec<[u8; 8]>,
+    /// Each with the number of its runs.
+    groups: Vec<(TreeId, usize)>,
+    runs: Vec<(usize, u64, u64)>,
+}
+
+impl Serialize for Dependencies {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut actors = Vec::new();
+        let mut index = |actor: [u8; 8]| {
+            actors.iter().position(|it| *it == actor).unwrap_or_else(|| {
+                actors.push(actor);
+                actors.len() - 1
+            })
+        };
+        let runs = self
+            .runs
+            .iter()
+            .map(|run| (index(run.actor.0.to_be_bytes()), run.first, run.last - run.first))
+            .collect();
+        let groups =
+            self.runs.chunk_by(|a, b| a.group == b.group).map(|runs| (runs[0].group, runs.len())).collect();
+        let Self { epoch, expired_ms, timestamp, .. } = *self;
+        PackedDependencies { epoch, expired_ms, timestamp, actors, groups, runs }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Dependencies {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let PackedDependencies { epoch, expired_ms, timestamp, actors, groups, runs } =
+            PackedDependencies::deserialize(deserializer)?;
+        let mut groups = groups.into_iter().flat_map(|(group, runs)| std::iter::repeat_n(group, runs));
+        let run = |(actor, first, extra): (usize, u64, u64)| {
+            let actor = Actor(u64::from_be_bytes(*actors.get(actor)?));
+            Some(DependencyRun { group: groups.next()?, actor, first, last: first.checked_add(extra)? })
+        };
+        let runs: Option<Vec<DependencyRun>> = runs.into_iter().map(run).collect();
+        let runs = runs.filter(|runs| runs.is_sorted_by(|a, b| a.sort_key() < b.sort_key()));
+        Ok(Self {
+            epoch,
+            expired_ms,
+            timestamp,
+            runs: runs.ok_or_else(|| D::Error::custom("floors are out of order"))?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn dots() -> impl Strategy<Value = Vec<(TreeId, Dot)>> {
+        let dot = (0..3u16, 0..3u64, 1..8u64);
+        prop::collection::vec(
+            dot.prop_map(|(partition, actor, seq)| (TreeId { partition, n: 3 }, Dot::new(Actor(actor), seq))),
+            0..40,
+        )
+    }
+
+    fn dependencies(dots: &[(TreeId, Dot)]) -> Dependencies {
+        let mut dependencies = Dependencies::default();
+        dots.iter().for_each(|&(group, dot)| dependencies.insert(group, dot));
+        dependencies
+    }
+
+    proptest! {
+        #[test]
+        fn a_union_has_the_dots_of_both(one in dots(), other in dots()) {
+            let mut united = dependencies(&one);
+            united.union_with(&dependencies(&other));
+            prop_assert_eq!(united, dependencies(&[other, one].concat()));
+        }
+
+        #[test]
+        fn prune_removes_only_stable_dots(added in dots(), everywhere in dots()) {
+            let (mut dependencies, mut stable) = (dependencies(&added), ReplicaClocks::new());
+            for &(group, dot) in &everywhere {
+                stable.entry(group).or_default().insert(dot);
+            }
+            dependencies.prune(&stable);
+            prop_assert!(added.iter().all(|it| dependencies.of_group(it.0).contains(it.1) || everywhere.contains(it)));
+            dependencies.prune(&dependencies.actors().map(|(group, _)| (group, dependencies.of_group(group))).collect());
+            prop_assert_eq!(dependencies, Dependencies::default());
+        }
+
+        #[test]
+        fn encoding_round_trips_and_corruption_does_not_panic(dots in dots(), at: prop::sample::Index, byte: u8) {
+            let dependencies = Dependencies { epoch: 3, expired_ms: 5, timestamp: Some(HlcTimestamp::at(7)), ..dependencies(&dots) };
+            let mut bytes = dependencies.encode().to_vec();
+            prop_assert_eq!(Dependencies::decode(&bytes), Some(dependencies));
+            *at.get_mut(&mut bytes) = byte;
+            if let Some(other) = Dependencies::decode(&bytes) {
+                prop_assert_eq!(Dependencies::decode(&other.encode()), Some(other));
+            }
+        }
+    }
+
+    #[test]
+    fn encoding_is_stable() {
+        let group = TreeId { partition: 9, n: 3 };
+        let dependencies =
+            Dependencies { epoch: 2, ..dependencies(&[5, 7].map(|seq| (group, Dot::new(Actor(4), seq)))) };
+        assert_eq!(dependencies.encode()[..], [2, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 4, 1, 9, 3, 1, 1, 0, 5, 2]);
+    }
+}
