@@ -4,7 +4,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use chinwag_client::wire::PairStatus;
+use chinwag_client::wire::AntiEntropyStatus;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
@@ -110,7 +110,7 @@ impl Moved {
             let pairs = client.anti_entropy(None).await;
             client.close().await;
             for pair in pairs?.iter().filter(|it| member == LOSER || it.member == LOSER) {
-                let PairStatus { exchanges, bytes, keys_sent, keys_received, .. } = pair;
+                let AntiEntropyStatus { exchanges, bytes, keys_sent, keys_received, .. } = pair;
                 moved.exchanges += exchanges;
                 moved.bytes += bytes;
                 moved.keys += if member == LOSER { keys_received } else { keys_sent };

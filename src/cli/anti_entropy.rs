@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chinwag_client::wire::PairStatus;
+use chinwag_client::wire::AntiEntropyStatus;
 use serde_json::{Value as Json, json};
 
 use super::connection::{Connection, Output};
@@ -66,7 +66,7 @@ const COSTS: [(&str, Align); 5] = [
     ("keys received", Align::Right),
 ];
 
-fn each(pairs: &[PairStatus]) -> String {
+fn each(pairs: &[AntiEntropyStatus]) -> String {
     let headings = [
         ("partition", Align::Right),
         ("n", Align::Right),
@@ -91,8 +91,8 @@ fn each(pairs: &[PairStatus]) -> String {
     table(&[&headings[..], &COSTS].concat(), &rows)
 }
 
-fn summary(pairs: &[PairStatus]) -> String {
-    let mut members: BTreeMap<&str, (usize, PairStatus)> = BTreeMap::new();
+fn summary(pairs: &[AntiEntropyStatus]) -> String {
+    let mut members: BTreeMap<&str, (usize, AntiEntropyStatus)> = BTreeMap::new();
     for pair in pairs {
         match members.get_mut(pair.member.as_str()) {
             None => drop(members.insert(&pair.member, (1, pair.clone()))),
@@ -121,7 +121,7 @@ fn summary(pairs: &[PairStatus]) -> String {
     table(&[&headings[..], &COSTS].concat(), &rows)
 }
 
-fn costs(pair: &PairStatus) -> [String; 5] {
+fn costs(pair: &AntiEntropyStatus) -> [String; 5] {
     [pair.exchanges, pair.round_trips, pair.bytes, pair.keys_sent, pair.keys_received]
         .map(|it| it.to_string())
 }
@@ -131,7 +131,7 @@ fn ago(millis: Option<u64>) -> String {
     millis.map_or_else(|| "never".to_owned(), |it| format!("{:?}", rounded(it)))
 }
 
-fn json(pair: &PairStatus) -> Json {
+fn json(pair: &AntiEntropyStatus) -> Json {
     json!({
         "partition": pair.partition,
         "n": pair.n,
@@ -150,8 +150,8 @@ fn json(pair: &PairStatus) -> Json {
 mod tests {
     use super::*;
 
-    fn pair(partition: u16, clean_ago_ms: Option<u64>) -> PairStatus {
-        PairStatus {
+    fn pair(partition: u16, clean_ago_ms: Option<u64>) -> AntiEntropyStatus {
+        AntiEntropyStatus {
             partition,
             n: 3,
             member: "b".to_owned(),

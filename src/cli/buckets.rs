@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use chinwag_node::buckets::DEFAULT;
-use chinwag_node::membership::{Copies, CopiesError};
-use chinwag_node::{Bucket, Buckets, BucketsError, Kind};
+use chinwag_node::membership::{ReplicationFactor, ReplicationFactorError};
+use chinwag_node::{Bucket, Buckets, BucketsError, ConflictPolicy};
 use serde::Deserialize;
 
 /// What one table can say.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 struct BucketSettings {
-    kind: Kind,
+    kind: ConflictPolicy,
     n: Option<u8>,
     ttl: Option<String>,
     value_bytes_max: Option<usize>,
@@ -24,7 +24,7 @@ pub(crate) enum BucketSettingsError {
     #[error("[buckets.{name}]: {reason}")]
     Table { name: String, reason: String },
     #[error("[buckets.{name}]: {source}")]
-    Copies { name: String, source: CopiesError },
+    Copies { name: String, source: ReplicationFactorError },
     #[error("[buckets.{name}]: ttl {text}: {source}; give a number and a unit, e.g. 1h")]
     Ttl { name: String, text: String, source: humantime::DurationError },
     #[error(
@@ -63,7 +63,8 @@ pub(crate) fn buckets(
 impl BucketSettings {
     fn bucket(&self, name: &str) -> Result<Bucket, BucketSettingsError> {
         let copies = |n| {
-            Copies::new(n).map_err(|source| BucketSettingsError::Copies { name: name.to_owned(), source })
+            ReplicationFactor::new(n)
+                .map_err(|source| BucketSettingsError::Copies { name: name.to_owned(), source })
         };
         let ttl = |text: &String| {
             humantime::parse_duration(text).map_err(|source| BucketSettingsError::Ttl {
@@ -113,13 +114,13 @@ mod tests {
     fn a_table_is_a_bucket() {
         let toml = "[buckets.carts]\nn = 5\nttl = \"1h\"\nvalue-bytes-max = 100\nsiblings-max = 3\n[buckets.seen]\nkind = \"lww\"";
         let carts = Bucket {
-            n: Some(Copies::new(5).unwrap()),
+            n: Some(ReplicationFactor::new(5).unwrap()),
             ttl: Some(Duration::from_secs(3600)),
             value_bytes_max: Some(100),
             siblings_max: Some(3),
             ..Bucket::new("carts")
         };
-        let seen = Bucket { kind: Kind::Lww, ..Bucket::new("seen") };
+        let seen = Bucket { kind: ConflictPolicy::Lww, ..Bucket::new("seen") };
         assert_eq!(read(toml).unwrap(), Buckets::new([carts, seen]).unwrap());
     }
 

@@ -2,7 +2,7 @@
 
 use bytesize::ByteSize;
 use chinwag_client::Client;
-use chinwag_client::admin::{Move, Plan, RingChange, Status};
+use chinwag_client::admin::{ClusterStatus, MemberMove, RebalancePlan, RingChange};
 use chinwag_client::wire::MemberState;
 use serde_json::json;
 
@@ -123,7 +123,7 @@ impl RemoveCommand {
 impl ReplaceCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
         let (client, data_is_lost) = (self.how.connection.client()?, self.consent.data_is_lost);
-        let Status { members, .. } = client.status().await.map_err(read_failed)?;
+        let ClusterStatus { members, .. } = client.status().await.map_err(read_failed)?;
         let runs = members.iter().any(|it| it.name == self.old && it.holds.is_some());
         let mut change = RingChange { join: vec![self.new], data_is_lost, ..RingChange::default() };
         if runs { &mut change.leave } else { &mut change.remove }.push(self.old);
@@ -161,9 +161,9 @@ impl How {
     }
 }
 
-fn render(plan: &Plan) -> String {
+fn render(plan: &RebalancePlan) -> String {
     use Align::{Left, Right};
-    let row = |Move { member, gains, loses, keys, bytes }: &Move| {
+    let row = |MemberMove { member, gains, loses, keys, bytes }: &MemberMove| {
         vec![
             member.clone(),
             loses.to_string(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use chinwag_fuzz_net::{LoadError, Scenario, ScenarioError};
-use chinwag_node::{Kind, WallClock};
+use chinwag_node::{ConflictPolicy, WallClock};
 use chinwag_observer::beliefs::Beliefs;
 use chinwag_observer::history::History;
 use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape, Shrunk, StoreError, World};
@@ -100,12 +100,13 @@ impl Load {
         let scenario = scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
         scenario.check_nodes(names.iter().map(|name| name.as_str()))?;
         let kind = match (self.kind, self.settings.asks_registers()) {
-            (BucketKind::Siblings, false) => Kind::Siblings,
-            (BucketKind::Lww, false) => Kind::Lww,
+            (BucketKind::Siblings, false) => ConflictPolicy::Siblings,
+            (BucketKind::Lww, false) => ConflictPolicy::Lww,
             (BucketKind::Lww, true) => return Err(LoadSettingsError::NotForRegisters("--kind lww").into()),
-            (BucketKind::Register, _) | (BucketKind::Siblings, true) => Kind::Register,
+            (BucketKind::Register, _) | (BucketKind::Siblings, true) => ConflictPolicy::Register,
         };
-        let settings = if kind == Kind::Register { &self.settings.for_registers()? } else { &self.settings };
+        let settings =
+            if kind == ConflictPolicy::Register { &self.settings.for_registers()? } else { &self.settings };
         let keys = settings.records(shape);
         let workload = settings.workload(shape, seed)?;
         let mut configuration = json!({
@@ -122,7 +123,7 @@ impl Load {
             configuration[name] = value;
         }
         let mut cluster = self.repairs.cluster(shape);
-        if kind != Kind::Siblings {
+        if kind != ConflictPolicy::Siblings {
             (configuration["kind"], cluster.kind) = (json!(kind), kind);
         }
         Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })

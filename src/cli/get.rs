@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use chinwag_client::wire::{Evidence, WireDot};
+use chinwag_client::wire::{CausalMetadata, WireDot};
 use chinwag_client::{Sibling, Value};
 use serde_json::{Map, Value as Json, json};
 
@@ -137,7 +137,7 @@ fn dots(dots: &[WireDot]) -> String {
 }
 
 /// The versions a context covers: a run from 1 per actor, then single ones.
-fn covers(evidence: &Evidence) -> String {
+fn covers(evidence: &CausalMetadata) -> String {
     let run = |&(actor, seq): &WireDot| match seq {
         1 => text::dot((actor, 1)),
         _ => format!("{}-{seq}", text::dot((actor, 1))),
@@ -165,7 +165,7 @@ fn json_of_sibling(sibling: &Sibling) -> Json {
     Json::Object(object)
 }
 
-fn json_of_evidence(evidence: &Evidence) -> Json {
+fn json_of_evidence(evidence: &CausalMetadata) -> Json {
     let texts = |dots: &[WireDot]| dots.iter().map(|&dot| text::dot(dot)).collect::<Vec<_>>();
     json!({
         "vv": texts(&evidence.vv),
@@ -193,8 +193,8 @@ mod tests {
         }
     }
 
-    fn evidence() -> Evidence {
-        Evidence {
+    fn evidence() -> CausalMetadata {
+        CausalMetadata {
             vv: vec![(0xab, 3), (0xcd, 1)],
             dots: vec![(0xcd, 9)],
             tombstones: vec![],

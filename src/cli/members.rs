@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_client::wire::{MemberChange, MemberInfo, News, WatchCursor, Watched};
+use chinwag_client::wire::{MemberChange, MemberInfo, WatchCursor, WatchResponse, WatchUpdate};
 use chinwag_client::{Client, DialError, RequestError};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
@@ -70,7 +70,7 @@ async fn watch(client: &Client, as_json: bool) -> Result<(), Failure> {
     let mut lost = false;
     loop {
         match client.watch_members(cursor, PATIENCE).await {
-            Ok(Watched { cursor: next, news }) => {
+            Ok(WatchResponse { cursor: next, update: news }) => {
                 output::print_part(&told(&news, as_json))?;
                 cursor = Some(next);
                 lost = false;
@@ -79,7 +79,7 @@ async fn watch(client: &Client, as_json: bool) -> Result<(), Failure> {
             Err(
                 error @ (RequestError::Invalid(_)
                 | RequestError::Protocol(_)
-                | RequestError::Connect { reason: DialError::Refused(..), .. }),
+                | RequestError::Connect { reason: DialError::Rejected(..), .. }),
             ) => return Err(read_failed(error)),
             Err(error) => {
                 if !lost {
@@ -93,11 +93,11 @@ async fn watch(client: &Client, as_json: bool) -> Result<(), Failure> {
 }
 
 /// News as they are printed.
-fn told(news: &News, as_json: bool) -> String {
+fn told(news: &WatchUpdate, as_json: bool) -> String {
     match news {
-        News::Table(members) if as_json => format!("{}\n", json(members)),
-        News::Table(members) => render(members),
-        News::Changes(changes) => changes
+        WatchUpdate::Snapshot(members) if as_json => format!("{}\n", json(members)),
+        WatchUpdate::Snapshot(members) => render(members),
+        WatchUpdate::Changes(changes) => changes
             .iter()
             .map(|it| if as_json { format!("{}\n", change_json(it)) } else { change_line(it) })
             .collect(),
@@ -174,7 +174,7 @@ fn json(members: &[MemberInfo]) -> Json {
 
 #[cfg(test)]
 mod tests {
-    use chinwag_client::wire::{ChangeKind, MemberState};
+    use chinwag_client::wire::{MemberChangeKind, MemberState};
 
     use super::*;
 
@@ -204,14 +204,14 @@ mod tests {
     fn a_change_is_a_line_with_its_time() {
         let change = MemberChange {
             at_ms: 1_795_172_108_250,
-            kind: ChangeKind::Suspect,
+            kind: MemberChangeKind::Suspect,
             name: "b".to_owned(),
             address: ([127, 0, 0, 1], 7002).into(),
             incarnation: 3,
             generation: 9,
             by: Some("c".to_owned()),
         };
-        let news = News::Changes(vec![change.clone(), MemberChange { by: None, ..change }]);
+        let news = WatchUpdate::Changes(vec![change.clone(), MemberChange { by: None, ..change }]);
         assert_eq!(
             told(&news, false),
             "2026-11-20T10:55:08.250Z  b  suspect, says c  (127.0.0.1:7002, incarnation 3, generation 9)\n\
@@ -220,7 +220,7 @@ mod tests {
         let lines = told(&news, true);
         let first: Json = serde_json::from_str(lines.lines().next().unwrap()).unwrap();
         assert_eq!((&first["change"], &first["by"]), (&json!("suspect"), &json!("c")));
-        assert_eq!(told(&News::Changes(Vec::new()), true), "", "nothing happened");
+        assert_eq!(told(&WatchUpdate::Changes(Vec::new()), true), "", "nothing happened");
     }
 
     #[test]

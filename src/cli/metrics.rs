@@ -38,13 +38,13 @@ impl MetricsCommand {
 /// An object per metric.
 fn json(metrics: &[Metric]) -> Json {
     let object = |metric: &Metric| {
-        let sample = |sample: &chinwag_client::metrics::Sample| {
+        let sample = |sample: &chinwag_client::metrics::MetricSample| {
             let labels: Map<String, Json> =
                 sample.labels.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
-            json!({ "labels": labels, "value": metric.shown_value(sample).parse::<Json>().ok() })
+            json!({ "labels": labels, "value": metric.display_value(sample).parse::<Json>().ok() })
         };
         json!({
-            "name": metric.shown_name(),
+            "name": metric.display_name(),
             "help": metric.help,
             "kind": metric.kind.name(),
             "samples": metric.samples.iter().map(sample).collect::<Vec<_>>(),
@@ -55,7 +55,7 @@ fn json(metrics: &[Metric]) -> Json {
 
 #[cfg(test)]
 mod tests {
-    use chinwag_client::metrics::Sample;
+    use chinwag_client::metrics::MetricSample;
 
     use chinwag_client::metrics::MetricKind;
 
@@ -66,7 +66,7 @@ mod tests {
         for (name, kind, value) in
             [("a_milliseconds", MetricKind::Gauge, 1500), ("a_seconds", MetricKind::Histogram, 1_500_000)]
         {
-            let samples = vec![Sample { labels: Vec::new(), value }];
+            let samples = vec![MetricSample { labels: Vec::new(), value }];
             let shown =
                 &json(&[Metric { name: name.to_owned(), help: String::new(), kind, samples }])["metrics"][0];
             assert_eq!((&shown["name"], &shown["samples"][0]["value"]), (&json!("a_seconds"), &json!(1.5)));
@@ -80,7 +80,7 @@ mod tests {
             name: "chinwag_membership_members".to_owned(),
             help: "Members.".to_owned(),
             kind: MetricKind::Gauge,
-            samples: vec![Sample { labels, value: 3 }],
+            samples: vec![MetricSample { labels, value: 3 }],
         };
         assert_eq!(
             json(&[metric])["metrics"][0],

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_node::Kind;
+use chinwag_node::ConflictPolicy;
 use chinwag_observer::beliefs::Beliefs;
 use chinwag_observer::invariants::Violation;
 use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape};
@@ -113,7 +113,7 @@ impl ObserveCommand {
         }
         let mut experiment = self.load.experiment(self.shape(&scenario), scenario, seed)?;
         if let Some(store) = &self.store {
-            if experiment.cluster.kind == Kind::Register {
+            if experiment.cluster.kind == ConflictPolicy::Register {
                 return Err(LabError::StoreRegisters.into());
             }
             describe_store(store, &mut experiment.configuration);

@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use chinwag_client::{Expect, OperationId, RegisterError, RequestError, Version, Versioned};
+use chinwag_client::{
+    Expectation, OperationId, RegisterError, RegisterVersion, RequestError, VersionedValue,
+};
 use clap::ArgGroup;
 use serde_json::{Value as Json, json};
 
@@ -61,7 +63,7 @@ pub(crate) struct CasCommand {
 
     /// Expect the write with this version
     #[arg(long, value_name = "VERSION", group = "expect")]
-    if_version: Option<Version>,
+    if_version: Option<RegisterVersion>,
 
     /// Delete the register in place of writing a value
     #[arg(long, conflicts_with = "value")]
@@ -132,7 +134,7 @@ impl Explained for Unresolved {
     }
 }
 
-impl Explained for chinwag_client::IdError {}
+impl Explained for chinwag_client::OperationIdError {}
 
 impl Explained for RegisterError {
     fn exit(&self) -> Exit {
@@ -188,8 +190,9 @@ impl WriteCommand {
 
 impl CasCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let by_value = self.if_value.map(|it| Expect::Value(it.into_encoded_bytes().into()));
-        let expect = by_value.unwrap_or_else(|| self.if_version.map_or(Expect::Absent, Expect::Version));
+        let by_value = self.if_value.map(|it| Expectation::Value(it.into_encoded_bytes().into()));
+        let expect =
+            by_value.unwrap_or_else(|| self.if_version.map_or(Expectation::Absent, Expectation::Version));
         self.changing.change(Some(expect), self.value).await
     }
 }
@@ -209,7 +212,7 @@ impl ResolveCommand {
 }
 
 impl Changing {
-    async fn change(self, expect: Option<Expect>, value: Option<OsString>) -> Result<Exit, Failure> {
+    async fn change(self, expect: Option<Expectation>, value: Option<OsString>) -> Result<Exit, Failure> {
         let (key, value) = (self.register.key(), value.map(value_of).transpose()?);
         let (mut asker, file) = self.session.open(self.register.client()?)?;
         let mut change = asker.change(key.clone(), value);
@@ -231,7 +234,7 @@ impl Changing {
 /// Says what came of a change.
 pub(crate) fn show_change(
     key: &[u8],
-    changed: Result<Version, RegisterError>,
+    changed: Result<RegisterVersion, RegisterError>,
     format: &Output,
 ) -> Result<Exit, Failure> {
     let mut document = json(key, None);
@@ -258,24 +261,24 @@ pub(crate) fn show_change(
 }
 
 /// What a register holds, within a line.
-pub(crate) fn in_words(held: Option<&Versioned>) -> String {
+pub(crate) fn in_words(held: Option<&VersionedValue>) -> String {
     held.map_or_else(
         || "no value".to_owned(),
         |it| format!("{} (version {})", text::readable(&it.value), it.version),
     )
 }
 
-fn show(key: &[u8], held: Option<&Versioned>) -> Result<(), Failure> {
-    let Some(Versioned { value, version }) = held else {
+fn show(key: &[u8], held: Option<&VersionedValue>) -> Result<(), Failure> {
+    let Some(VersionedValue { value, version }) = held else {
         output::note(&format!("{} has no value", text::readable(key)));
         return Ok(());
     };
     output::print(&fields(&[("value", text::readable(value).into_owned()), ("version", version.to_string())]))
 }
 
-fn json(key: &[u8], held: Option<&Versioned>) -> Json {
+fn json(key: &[u8], held: Option<&VersionedValue>) -> Json {
     let mut object = text::object_about(key);
-    if let Some(Versioned { value, version }) = held {
+    if let Some(VersionedValue { value, version }) = held {
         text::insert_bytes(&mut object, "value", value);
         object.insert("version".to_owned(), json!(version));
     }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use chinwag_client::wire::{NotCompared, RepairReport, RepairScope};
+use chinwag_client::wire::{RepairFailure, RepairReport, RepairScope};
 use chinwag_client::{Client, RequestError};
 use futures_util::future::try_join_all;
 use serde_json::{Value as Json, json};
@@ -157,7 +157,7 @@ fn render(report: &RepairReport) -> String {
     ];
     let exchanges = report.exchanges.to_string();
     let mut out = table(&[(&exchanges, Align::Right), ("exchanges", Align::Left)], &rows);
-    for NotCompared { member, partitions, reason } in &report.failed {
+    for RepairFailure { member, partitions, reason } in &report.failed {
         let partitions =
             text::counted(usize::try_from(*partitions).unwrap_or(usize::MAX), "partition", "partitions");
         out.push_str(&format!("{partitions} not compared with {member}: {reason}\n"));
@@ -166,8 +166,8 @@ fn render(report: &RepairReport) -> String {
 }
 
 fn json(report: &RepairReport) -> Json {
-    let failed = |it: &NotCompared| {
-        let NotCompared { member, partitions, reason } = it;
+    let failed = |it: &RepairFailure| {
+        let RepairFailure { member, partitions, reason } = it;
         json!({ "member": member, "partitions": partitions, "reason": reason })
     };
     json!({
@@ -183,8 +183,8 @@ fn json(report: &RepairReport) -> Json {
 mod tests {
     use super::*;
 
-    fn not_compared(partitions: u64) -> NotCompared {
-        NotCompared { member: "c".to_owned(), partitions, reason: "it is down".to_owned() }
+    fn not_compared(partitions: u64) -> RepairFailure {
+        RepairFailure { member: "c".to_owned(), partitions, reason: "it is down".to_owned() }
     }
 
     fn report() -> RepairReport {

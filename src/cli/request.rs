@@ -1,6 +1,6 @@
 //! Why a request to a member failed, as a person and a script are told it.
 
-use chinwag_client::{DialError, Mismatch, RequestError, SetupError};
+use chinwag_client::{DialError, HandshakeMismatch, RequestError, SetupError};
 
 use super::failure::{Exit, Explained, Failure};
 
@@ -78,10 +78,10 @@ pub(crate) fn hint(error: &RequestError) -> Option<String> {
         RequestError::Connect { reason: DialError::Failed(_), .. } => {
             "--connect HOST:PORT names a member that runs; it is reached over UDP"
         }
-        RequestError::Connect { reason: DialError::Refused(_, Mismatch::Secret), .. } => {
+        RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Secret), .. } => {
             "--secret FILE names the secret of the member's cluster"
         }
-        RequestError::Connect { reason: DialError::Refused(_, Mismatch::Protocol), .. }
+        RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Protocol), .. }
         | RequestError::Protocol(_) => "compare `chinwag --version` with the version the member runs",
         RequestError::DependencyNotMet(_) => {
             "try again, with a longer --timeout or at another member; outside the session an older value may be read"
@@ -90,7 +90,7 @@ pub(crate) fn hint(error: &RequestError) -> Option<String> {
             "begin a new session, or give these writes up for all sessions: `chinwag get KEY --session FILE --accept-loss`"
         }
         // They say themselves what can be done.
-        RequestError::Connect { reason: DialError::Refused(_, Mismatch::Clock), .. }
+        RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Clock), .. }
         | RequestError::Unavailable(_)
         | RequestError::Invalid(_)
         | RequestError::TokenTooLarge(_)

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use chinwag_client::wire::{Located, RingInfo};
+use chinwag_client::wire::{LocateResponse, RingInfo};
 use serde_json::{Value as Json, json};
 
 use super::connection::{Connection, InBucket, Output};
@@ -103,7 +103,7 @@ pub(crate) fn render(ring: &RingInfo) -> String {
 }
 
 /// Where one key lives.
-pub(crate) fn render_located(located: &Located) -> String {
+pub(crate) fn render_located(located: &LocateResponse) -> String {
     let names = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     fields(&[
         ("partition", located.partition.to_string()),
@@ -177,7 +177,7 @@ fn json_of_ranges(ranges: &[Range]) -> Vec<Json> {
     ranges.iter().map(object).collect()
 }
 
-fn json_of_located(key: &[u8], located: &Located) -> Json {
+fn json_of_located(key: &[u8], located: &LocateResponse) -> Json {
     let mut object = text::object_about(key);
     object.insert("partition".to_owned(), json!(located.partition));
     object.insert("position".to_owned(), json!(format!("{:032x}", located.position)));
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn one_key_has_owners_and_fallbacks() {
-        let located = Located {
+        let located = LocateResponse {
             position: 0x3f << 120,
             partition: 63,
             owners: vec!["a".to_owned(), "b".to_owned()],

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use chinwag_client::{ClusterSecret, SecretError};
-use chinwag_protocol::secret::Rotation;
+use chinwag_protocol::secret::RotationPhase;
 
 use super::failure::{Exit, Explained, Failure, NoRandomness};
 use super::output;
@@ -125,10 +125,10 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), Failure>
     };
     replace().map_err(|source| SecretNewError::Write { path: path.display().to_string(), source })?;
     output::print(match secret.rotation() {
-        Some(Rotation::Announced) => {
+        Some(RotationPhase::Announced) => {
             "step 1 of 3: a new secret is taken too. Once everybody has this file, rotate again\n"
         }
-        Some(Rotation::Switched) => {
+        Some(RotationPhase::Switched) => {
             "step 2 of 3: the new secret is used. Once everybody has this file, and all HTTP tokens are made anew, rotate again\n"
         }
         None => {
@@ -158,7 +158,8 @@ impl Followed {
         match read_quietly(&self.path) {
             Ok(secret) if secret == self.secret => {}
             Ok(secret) if secret.origin() == self.secret.origin() => {
-                let step = secret.rotation().map_or(3, |it| if it == Rotation::Announced { 1 } else { 2 });
+                let step =
+                    secret.rotation().map_or(3, |it| if it == RotationPhase::Announced { 1 } else { 2 });
                 tracing::info!(step, "the secret has changed");
                 self.secret = secret;
                 return Some(&self.secret);

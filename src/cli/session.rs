@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use chinwag_client::{
-    Client, Context, Get, Guarantees, Put, RegisterChange, RequestError, Session, TokenError, Versioned,
+    Client, Context, Get, Guarantees, Put, RegisterChange, RequestError, Session, TokenError, VersionedValue,
 };
 use chinwag_protocol::session::TOKEN_BYTES_MAX;
 
@@ -116,7 +116,7 @@ impl Asker {
         }
     }
 
-    pub(crate) async fn read(&mut self, key: Bytes) -> Result<Option<Versioned>, RequestError> {
+    pub(crate) async fn read(&mut self, key: Bytes) -> Result<Option<VersionedValue>, RequestError> {
         match &mut self.session {
             Some(session) => session.read(key).await,
             None => self.client.read(key).await,

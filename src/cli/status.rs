@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chinwag_client::admin::{MemberStatus, Status};
+use chinwag_client::admin::{ClusterStatus, MemberStatus};
 use chinwag_client::{Client, RequestError};
 use serde_json::json;
 use tokio::time::sleep;
@@ -69,15 +69,15 @@ impl StatusCommand {
 }
 
 /// Waits until nothing is under way as of `epoch` or later.
-pub(super) async fn settled(client: &Client, epoch: u64) -> Result<Status, RequestError> {
+pub(super) async fn settled(client: &Client, epoch: u64) -> Result<ClusterStatus, RequestError> {
     until(client, |it| (!it.under_way.is_empty() || it.epoch < epoch).then(|| under_way(it))).await
 }
 
 /// Asks until `awaited` names nothing to wait for. Shows progress, and says once what holds it up.
 async fn until(
     client: &Client,
-    awaited: impl Fn(&Status) -> Option<Vec<String>>,
-) -> Result<Status, RequestError> {
+    awaited: impl Fn(&ClusterStatus) -> Option<Vec<String>>,
+) -> Result<ClusterStatus, RequestError> {
     let (progress, mut told, mut failures) = (Progress::new(100), BTreeSet::new(), 0);
     let outcome = loop {
         match client.status().await {
@@ -99,13 +99,13 @@ async fn until(
     outcome
 }
 
-fn under_way(status: &Status) -> Vec<String> {
+fn under_way(status: &ClusterStatus) -> Vec<String> {
     let copied =
         (status.moving > 0).then(|| format!("{} of {} partitions copied", status.moved, status.moving));
     copied.into_iter().chain(status.under_way.iter().cloned()).collect()
 }
 
-pub(super) fn render(status: &Status) -> String {
+pub(super) fn render(status: &ClusterStatus) -> String {
     use Align::{Left, Right};
     let title = match &status.cluster {
         Some(cluster) => format!("cluster {cluster}, epoch {}", status.epoch),

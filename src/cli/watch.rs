@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use chinwag_client::{Changes, Consistency, Cursor, Entry, Keys, Watch};
+use chinwag_client::{Changes, Consistency, Cursor, Entry, KeySelector, Watch};
 use serde_json::{Map, Value as Json, json};
 
 use super::connection::{Connection, InBucket, Output};
@@ -48,7 +48,7 @@ impl WatchCommand {
     pub(crate) async fn run(mut self) -> Result<Exit, Failure> {
         let client = self.bucket.of(self.connection.client()?).consistency(self.consistency);
         let [key, prefix] = [self.key, self.prefix].map(|it| Some(Bytes::from(it?.into_encoded_bytes())));
-        let keys = key.map_or_else(|| Keys::Prefix(prefix.unwrap_or_default()), Keys::One);
+        let keys = key.map_or_else(|| KeySelector::Prefix(prefix.unwrap_or_default()), KeySelector::One);
         let watch = client.watch(keys).after(self.cursor.clone().unwrap_or_default());
         let ended = tokio::select! {
             biased;

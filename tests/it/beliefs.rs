@@ -28,7 +28,7 @@ fn play(scenario: &str) -> Findings {
             anti_entropy: Some(Duration::from_secs(2)),
             read_repair: true,
             hinted_handoff: true,
-            kind: chinwag_node::Kind::Siblings,
+            kind: chinwag_node::ConflictPolicy::Siblings,
         },
         scenario: Scenario::load(path).unwrap(),
         workload,

@@ -9,15 +9,15 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use chinwag_client::wire::{Request, RequestOptions, Response};
-use chinwag_client::{Consistency, Credential, Expect, Guarantees, OperationId, Role};
-use chinwag_node::membership::chain::{Configuration, Report, Slot, Version};
+use chinwag_client::{Consistency, Credential, Expectation, Guarantees, OperationId, Role};
+use chinwag_node::membership::topology::{ClusterConfiguration, ConfigurationId, NodeReport, ReplicaGroup};
 use chinwag_node::membership::{NodeId, Partitioner};
 use chinwag_node::storage::{Actor, BucketId, Content, Dot, DotSet, KeyState, RegisterKey, StoreKey, TreeId};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION, encode};
 use chinwag_protocol::frame::Caller;
-use chinwag_protocol::listing::{ChangesRequest, Coverage, Keys, ListRequest};
-use chinwag_protocol::register::{Change, Operation, RegisterRequest};
-use chinwag_protocol::session::WireToken;
+use chinwag_protocol::listing::{ChangesRequest, Coverage, KeySelector, ListRequest};
+use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
+use chinwag_protocol::session::WireSessionToken;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -106,7 +106,7 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
         staleness: true,
     };
     let (key, session) =
-        (Bytes::from("k"), |sealed| Some(WireToken { guarantees: Guarantees::CAUSAL, sealed }));
+        (Bytes::from("k"), |sealed| Some(WireSessionToken { guarantees: Guarantees::CAUSAL, sealed }));
     let put = |context, sealed| Request::Put {
         bucket: None,
         key: key.clone(),
@@ -116,11 +116,11 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
         session: session(sealed),
     };
     let answer = door.caller().await.call(&encode(&put(None, Bytes::new()))).await.unwrap();
-    let Response::Written(written) = codec::decode(&answer).unwrap() else { panic!("a put is taken") };
-    let change = Change {
-        id: OperationId { born: 9, client: 9 },
-        settled: 1,
-        expect: Some(Expect::Absent),
+    let Response::Put(written) = codec::decode(&answer).unwrap() else { panic!("a put is taken") };
+    let change = RegisterUpdate {
+        id: OperationId { created_at_us: 9, client: 9 },
+        acked_before_us: 1,
+        expect: Some(Expectation::Absent),
         value: None,
         dependencies: Bytes::new(),
     };
@@ -134,9 +134,9 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
         }),
         Request::Changes(ChangesRequest {
             coverage,
-            keys: Keys::One(key.clone()),
+            keys: KeySelector::One(key.clone()),
             after: [(1, (1, 1))].into(),
-            patience_ms: 1,
+            wait_ms: 1,
         }),
         put(Some(written.context), written.session.clone()),
         Request::Get {
@@ -144,14 +144,14 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
             key: key.clone(),
             options,
             local: false,
-            evidence: true,
+            include_metadata: true,
             session: session(written.session),
             accept_loss: false,
         },
         Request::Register(RegisterRequest {
             bucket: Some("register".into()),
             key: key.clone(),
-            operation: Operation::Change(change),
+            operation: RegisterOperation::RegisterUpdate(change),
             timeout_ms: 9,
             session: None,
         }),
@@ -166,30 +166,32 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
 /// Their type is private: each is written as the number of its variant and its fields.
 async fn of_members(door: &mut Door) -> Vec<Bytes> {
     let (caller, none) = (door.caller().await, None::<u8>);
-    let greeted = caller.call(&encode(&(7_u8, Version::default(), none))).await.unwrap();
-    let (_, member, report, configuration): (u8, NodeId, Report, Option<Configuration>) =
+    let greeted = caller.call(&encode(&(7_u8, ConfigurationId::default(), none))).await.unwrap();
+    let (_, member, report, configuration): (u8, NodeId, NodeReport, Option<ClusterConfiguration>) =
         codec::decode(&greeted).unwrap();
-    let (tree, fence) =
-        (TreeId { partition: 0, n: 1 }, configuration.unwrap().fence(Slot { partition: 0, n: 1 }));
+    let (tree, fence) = (
+        TreeId { partition: 0, n: 1 },
+        configuration.unwrap().epoch_tag(ReplicaGroup { partition: 0, n: 1 }),
+    );
     let (key, mut state) =
         (StoreKey::new(BucketId::DEFAULT, Partitioner::Md5.position(b"m").0, "m"), KeyState::default());
     state.put(&DotSet::default(), Dot { actor: Actor(1), seq: 1 }, Content::Value("v".into()), 1);
     let mut seeds = vec![
         encode(&(0_u8, &key, fence, [true; 3], none, none)),
         encode(&(1_u8, &key, fence, &state, none, none)),
-        encode(&(7_u8, &report.version, none)),
-        encode(&(8_u8, member, &report.version, [0_u8, 1, 1, 1, 1])),
-        encode(&(10_u8, member, report.version.fence(), vec![(tree, Actor(1))])),
+        encode(&(7_u8, &report.configuration_id, none)),
+        encode(&(8_u8, member, &report.configuration_id, [0_u8, 1, 1, 1, 1])),
+        encode(&(10_u8, member, report.configuration_id.epoch_tag(), vec![(tree, Actor(1))])),
         encode(&(12_u8, RegisterKey::new(tree, &key), fence, [1_u8, 1, 0, 1, 1, 1, 1, 1, 7, 1, 0, 0, 0])),
         encode(&(13_u8, member, tree, fence, Some("after"))),
-        encode(&(17_u8, member, report.version.fence(), "lww", 0_u8, "h", "h", 9_u8)),
+        encode(&(17_u8, member, report.configuration_id.epoch_tag(), "lww", 0_u8, "h", "h", 9_u8)),
         encode(&(
             17_u8,
             member,
-            report.version.fence(),
+            report.configuration_id.epoch_tag(),
             "default",
             1_u8,
-            Keys::One("m".into()),
+            KeySelector::One("m".into()),
             Some([1_u8; 2]),
             member,
         )),
@@ -206,8 +208,8 @@ async fn of_http(cluster: &Cluster) -> Vec<Bytes> {
     let mut session = cluster.client(&["a"]).session(Guarantees::CAUSAL);
     let (context, session) = (session.put("h", "v").await.unwrap().context, session.token());
     let token = cluster.run("a", &["token", "new", "--bucket", "default"]).await;
-    let cursor = cluster.client(&["a"]).watch(Keys::One("h".into())).next().await.unwrap().cursor;
-    let id = OperationId { born: 1 << 50, client: 1 };
+    let cursor = cluster.client(&["a"]).watch(KeySelector::One("h".into())).next().await.unwrap().cursor;
+    let id = OperationId { created_at_us: 1 << 50, client: 1 };
     let requests = [
         (
             "GET /v1/buckets/default/keys/h?consistency=1&timeout=9ms&staleness",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::merge::{self, Counter, Merge};
-use chinwag_client::{Consistency, Keys, RequestError, UpdateError, Watch};
+use chinwag_client::{Consistency, KeySelector, RequestError, UpdateError, Watch};
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
@@ -51,7 +51,7 @@ async fn a_list_is_right_although_an_owner_lags_and_says_when_it_cannot_be_sure(
     let mut watch = client
         .consistency(Consistency::All)
         .with_timeout(Duration::from_millis(200))
-        .watch(Keys::One("j".into()));
+        .watch(KeySelector::One("j".into()));
     assert!(watch.next().await.unwrap_err().may_pass());
 
     cluster.restart(&["c"]).await;
@@ -70,7 +70,7 @@ async fn a_list_is_right_although_an_owner_lags_and_says_when_it_cannot_be_sure(
 #[tokio::test]
 async fn a_watch_goes_on_elsewhere_after_all_members_were_killed_and_begins_anew_after_a_lost_disk() {
     const ALL: [&str; 3] = ["a", "b", "c"];
-    let (mut cluster, keys) = (Cluster::start(&ALL, &[]).await, Keys::Prefix("k/".into()));
+    let (mut cluster, keys) = (Cluster::start(&ALL, &[]).await, KeySelector::Prefix("k/".into()));
     let client = cluster.client(&["a"]).consistency(Consistency::All).with_timeout(LIMIT);
     let gone = client.put("k/gone", "v").await.unwrap().context;
     let first = client.watch(keys.clone()).next().await.unwrap();
@@ -112,7 +112,7 @@ async fn a_watch_forgets_the_keys_that_went_with_a_member() {
     let mut cluster = Cluster::start(&["a", "b", "c"], &["--n", "1"]).await;
     let (client, mut mirror) = (cluster.client(&["a"]).with_timeout(LIMIT), Mirror::default());
     client.put_many((0..30).map(|it| (it.to_string(), "v", None))).await;
-    let mut watch = client.watch(Keys::Prefix(Bytes::new()));
+    let mut watch = client.watch(KeySelector::Prefix(Bytes::new()));
     mirror.follow(&mut watch, |it| it.keys.len() == 30).await;
     let lost = cluster.dump("c").await.len();
     cluster.interrupt("c").await;

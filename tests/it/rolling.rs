@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use chinwag_client::merge::{self, Counter, Merge};
-use chinwag_client::{Client, Consistency, Keys};
+use chinwag_client::{Client, Consistency, KeySelector};
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
@@ -65,7 +65,7 @@ async fn no_operation_fails_and_no_write_is_lost() {
     }
     let client = cluster.client(&MEMBERS).with_timeout(LIMIT);
     let (registers, mut watch, mut mirror) =
-        (client.bucket("register"), client.watch(Keys::Prefix("put/".into())), Mirror::default());
+        (client.bucket("register"), client.watch(KeySelector::Prefix("put/".into())), Mirror::default());
     mirror.follow(&mut watch, |it| it.resets == 1).await;
     let watching = tokio::spawn(async move {
         mirror.follow(&mut watch, |it| it.keys.contains_key(&b"put/last"[..])).await;

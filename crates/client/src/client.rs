@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::codec;
-use chinwag_protocol::credential::{Credential, CredentialError, DialError, refused_certificate};
+use chinwag_protocol::credential::{Credential, CredentialError, DialError, certificate_rejection};
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::metrics::Metric;
 use chinwag_protocol::socket;
 use chinwag_protocol::wire::{
-    Ask, Consistency, DumpPage, Located, MemberInfo, PairStatus, Refusal, RefusalCode, RepairReport,
-    RepairScope, Request, RequestOptions, Response, RingInfo, WatchCursor, Watched,
+    AntiEntropyStatus, Consistency, DumpPage, ErrorCode, ErrorResponse, LocateResponse, MemberInfo,
+    RepairReport, RepairScope, Request, RequestHandler, RequestOptions, Response, RingInfo, WatchCursor,
+    WatchResponse,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -61,7 +62,7 @@ pub struct Client {
 #[derive(Debug, Clone)]
 enum Way {
     Quic(Arc<Connections>),
-    InProcess(Arc<dyn Ask>),
+    InProcess(Arc<dyn RequestHandler>),
 }
 
 /// A client could not be set up. Nothing was sent.
@@ -194,7 +195,7 @@ impl Client {
     }
 
     /// A client of a member that runs in this process.
-    pub fn in_process(member: Arc<dyn Ask>) -> Self {
+    pub fn in_process(member: Arc<dyn RequestHandler>) -> Self {
         Self::by(Way::InProcess(member))
     }
 
@@ -298,10 +299,10 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError`]; nothing was changed.
-    pub async fn locate(&self, key: impl Into<Bytes>) -> Result<Located, RequestError> {
+    pub async fn locate(&self, key: impl Into<Bytes>) -> Result<LocateResponse, RequestError> {
         let request = Request::Locate { bucket: self.bucket.clone(), key: key.into() };
         match self.ask(request, self.timeout).await? {
-            Response::Located(located) => Ok(located),
+            Response::Locate(located) => Ok(located),
             other => Err(unexpected(other)),
         }
     }
@@ -342,7 +343,7 @@ impl Client {
     /// [`RequestError`]; a broken-off repair has changed nothing but what it repaired.
     pub async fn repair_within(&self, scope: RepairScope) -> Result<RepairReport, RequestError> {
         match self.ask(Request::Repair(scope), REPAIR_TIMEOUT).await? {
-            Response::Repaired(report) => Ok(report),
+            Response::Repair(report) => Ok(report),
             other => Err(unexpected(other)),
         }
     }
@@ -351,7 +352,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError`]; nothing was changed.
-    pub async fn anti_entropy(&self, partition: Option<u16>) -> Result<Vec<PairStatus>, RequestError> {
+    pub async fn anti_entropy(&self, partition: Option<u16>) -> Result<Vec<AntiEntropyStatus>, RequestError> {
         match self.ask(Request::AntiEntropy { partition }, self.timeout).await? {
             Response::AntiEntropy(pairs) => Ok(pairs),
             other => Err(unexpected(other)),
@@ -380,10 +381,10 @@ impl Client {
         &self,
         after: Option<WatchCursor>,
         patience: Duration,
-    ) -> Result<Watched, RequestError> {
-        let request = Request::Watch { after, patience_ms: whole_milliseconds(patience) };
+    ) -> Result<WatchResponse, RequestError> {
+        let request = Request::Watch { after, wait_ms: whole_milliseconds(patience) };
         match self.ask(request, patience + self.timeout).await? {
-            Response::Watched(watched) => Ok(watched),
+            Response::Watch(watched) => Ok(watched),
             other => Err(unexpected(other)),
         }
     }
@@ -475,7 +476,7 @@ impl Client {
                 connections.doubt();
             }
             connections.abandon(caller);
-            if let Some(reason) = refused_certificate(connection) {
+            if let Some(reason) = certificate_rejection(connection) {
                 if attempts_left == 0 {
                     return Err(RequestError::Connect { address, reason });
                 }
@@ -516,7 +517,8 @@ fn over_udp(addresses: &[SocketAddr], credential: &Credential) -> Result<Connect
         if addresses.iter().any(SocketAddr::is_ipv6) { both().or_else(|_no_ipv6| v4())? } else { v4()? };
     let runtime = Arc::new(quinn::TokioRuntime);
     let mut config = quinn::EndpointConfig::default();
-    let socket = socket::take_jumbos(&mut config, quinn::Runtime::wrap_udp_socket(&*runtime, socket)?);
+    let socket =
+        socket::accept_jumbo_datagrams(&mut config, quinn::Runtime::wrap_udp_socket(&*runtime, socket)?);
     let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
     Connections::new(endpoint, quic_config(credential)?, addresses, true)
 }
@@ -539,37 +541,40 @@ fn transport() -> quinn::TransportConfig {
     ack.ack_eliciting_threshold(3_u8.into());
     transport.ack_frequency_config(Some(ack));
     // Its requests are never larger than the other end takes.
-    socket::try_jumbos(&mut transport);
+    socket::enable_jumbo_discovery(&mut transport);
     transport.keep_alive_interval(Some(Duration::from_secs(3)));
     transport.max_idle_timeout(Some(quinn::IdleTimeout::from(quinn::VarInt::from_u32(10_000))));
     transport
 }
 
-impl From<Refusal> for RequestError {
-    fn from(refusal: Refusal) -> Self {
+impl From<ErrorResponse> for RequestError {
+    fn from(refusal: ErrorResponse) -> Self {
         match refusal.code {
-            RefusalCode::Invalid => Self::Invalid(refusal.message),
-            RefusalCode::WrongKind => Self::WrongKind(refusal.message),
-            RefusalCode::Unavailable => Self::Unavailable(refusal.message),
-            RefusalCode::Unknown => Self::Unknown(refusal.message),
-            RefusalCode::Internal => Self::Internal(refusal.message),
-            RefusalCode::DependencyNotMet => Self::DependencyNotMet(refusal.message),
-            RefusalCode::DependencyLost => Self::DependencyLost(refusal.message),
-            RefusalCode::TokenTooLarge => Self::TokenTooLarge(refusal.message),
+            ErrorCode::Invalid => Self::Invalid(refusal.message),
+            ErrorCode::WrongKind => Self::WrongKind(refusal.message),
+            ErrorCode::Unavailable => Self::Unavailable(refusal.message),
+            ErrorCode::Unknown => Self::Unknown(refusal.message),
+            ErrorCode::Internal => Self::Internal(refusal.message),
+            ErrorCode::DependencyNotMet => Self::DependencyNotMet(refusal.message),
+            ErrorCode::DependencyLost => Self::DependencyLost(refusal.message),
+            ErrorCode::TokenTooLarge => Self::TokenTooLarge(refusal.message),
         }
     }
 }
 
 /// The member keeps to the request's timeout itself.
-async fn ask_in_process(member: &Arc<dyn Ask>, request: Request) -> Result<Response, RequestError> {
-    let answer = member.clone().ask(request).await;
+async fn ask_in_process(
+    member: &Arc<dyn RequestHandler>,
+    request: Request,
+) -> Result<Response, RequestError> {
+    let answer = member.clone().handle_request(request).await;
     unless_refused(answer.map_err(|_dropped| RequestError::Unknown("the member has stopped".to_owned()))?)
 }
 
 /// Whether a member has reached too few owners for a listing or a watch: another may reach more.
 fn is_cut_off(request: &Request, answer: &Result<Response, RequestError>) -> bool {
     match answer {
-        Ok(Response::Listed(listed)) => listed.incomplete.is_some(),
+        Ok(Response::List(listed)) => listed.incomplete.is_some(),
         Err(RequestError::Unavailable(_)) => matches!(request, Request::List(_) | Request::Changes(_)),
         Ok(_) | Err(_) => false,
     }
@@ -581,7 +586,7 @@ fn understand(answer: &[u8]) -> Result<Response, RequestError> {
 
 fn unless_refused(response: Response) -> Result<Response, RequestError> {
     match response {
-        Response::Refused(refusal) => Err(refusal.into()),
+        Response::Error(refusal) => Err(refusal.into()),
         response => Ok(response),
     }
 }

@@ -34,7 +34,7 @@ impl Ids {
     pub(crate) fn begin(&self, first: OperationId) {
         self.0.lock().get_or_insert_with(|| Counting {
             last: first,
-            clock: (first.born, Instant::now()),
+            clock: (first.created_at_us, Instant::now()),
             open: BTreeSet::new(),
         });
     }
@@ -47,8 +47,8 @@ impl Ids {
         if now < after {
             *clock = (after, Instant::now());
         }
-        last.born = now.max(after).max(last.born).saturating_add(1);
-        open.insert(last.born);
+        last.created_at_us = now.max(after).max(last.created_at_us).saturating_add(1);
+        open.insert(last.created_at_us);
         Some(Issued { ids: self, id: *last, settled: *open.first()? })
     }
 }
@@ -65,7 +65,7 @@ impl Issued<'_> {
 impl Drop for Issued<'_> {
     fn drop(&mut self) {
         if let Some(counting) = self.ids.0.lock().as_mut() {
-            counting.open.remove(&self.id.born);
+            counting.open.remove(&self.id.created_at_us);
         }
     }
 }
@@ -77,13 +77,13 @@ mod tests {
     #[test]
     fn no_change_is_called_settled_while_it_is_under_way_or_unknown() {
         let ids = Ids::default();
-        ids.begin(OperationId { born: 100, client: 7 });
+        ids.begin(OperationId { created_at_us: 100, client: 7 });
         let [first, second] = [(); 2].map(|()| ids.issue(0).unwrap());
-        assert!(second.settled == first.id.born && first.id.born < second.id.born);
+        assert!(second.settled == first.id.created_at_us && first.id.created_at_us < second.id.created_at_us);
         drop(first);
-        assert_eq!(ids.issue(0).unwrap().settled, second.id.born);
+        assert_eq!(ids.issue(0).unwrap().settled, second.id.created_at_us);
         second.leave_open();
         let next = ids.issue(1 << 60).unwrap();
-        assert!(next.id.client == 8 && next.id.born > 1 << 60);
+        assert!(next.id.client == 8 && next.id.created_at_us > 1 << 60);
     }
 }

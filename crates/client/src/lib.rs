@@ -37,11 +37,13 @@ mod machine;
 pub mod merge;
 mod route;
 
-pub use chinwag_protocol::listing::{Keys, PAGE_KEYS_MAX};
-pub use chinwag_protocol::register::{Expect, IdError, OperationId, Version, Versioned};
+pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};
+pub use chinwag_protocol::register::{
+    Expectation, OperationId, OperationIdError, RegisterVersion, VersionedValue,
+};
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, Credential, CredentialError, DialError, Guarantees, GuaranteesError,
-    Mismatch, Role, SecretError, Tls, admin, metrics, staleness, wire,
+    HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, metrics, staleness, wire,
 };
 pub use client::{
     Changes, Client, Cursor, CursorError, Entry, Get, List, MergeError, Page, Put, Receipt, RegisterChange,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::rule::Rule;
+use crate::rule::PaxosRule;
 
 /// Names one attempt of one proposer. Compared field by field, in this order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ pub struct Ballot {
     /// The proposer.
     pub member: u64,
     /// Which start of the proposer, so that it need not remember its rounds.
-    pub boot: u64,
+    pub generation: u64,
 }
 
 impl Ballot {
@@ -26,7 +26,7 @@ impl Ballot {
 
 /// What a proposer asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask<V> {
+pub enum PaxosRequest<V> {
     /// Accept nothing below this ballot, and say what you have accepted.
     Prepare(Ballot),
     /// Accept this value, unless you have promised a higher ballot.
@@ -35,51 +35,56 @@ pub enum Ask<V> {
 
 /// What an acceptor answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer<V> {
+pub enum PaxosResponse<V> {
     /// To `Prepare`, with what it accepted last.
     Promise(Option<(Ballot, V)>),
     /// To `Accept`.
     Accepted,
     /// To either: it has promised this ballot.
-    Refused(Ballot),
+    Nack(Ballot),
 }
 
 /// An answer, and when it may be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub enum Reply<V> {
+pub enum AcceptorReply<V> {
     /// Now: the vote is as it was.
-    AtOnce(Answer<V>),
+    Immediate(PaxosResponse<V>),
     /// Once the vote would survive a loss of power.
-    Synced(Answer<V>),
+    AfterSync(PaxosResponse<V>),
 }
 
 /// All that an acceptor must remember of one decision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Vote<V> {
+pub struct AcceptorState<V> {
     pub(crate) promised: Ballot,
     pub(crate) accepted: Option<(Ballot, V)>,
 }
 
-impl<V> Default for Vote<V> {
+impl<V> Default for AcceptorState<V> {
     fn default() -> Self {
         Self { promised: Ballot::default(), accepted: None }
     }
 }
 
-impl<V: Clone> Vote<V> {
+impl<V: Clone> AcceptorState<V> {
     /// Promises, accepts or refuses. No ballot is promised twice, so one that is used twice cannot carry two values.
-    pub fn answer(&mut self, ask: Ask<V>) -> Reply<V> {
-        match ask {
-            Ask::Prepare(at) if at > self.promised || at == self.promised && Rule::Strict.is_off() => {
-                self.promised = at;
-                Reply::Synced(Answer::Promise(self.accepted.clone()))
+    pub fn handle_request(&mut self, request: PaxosRequest<V>) -> AcceptorReply<V> {
+        match request {
+            PaxosRequest::Prepare(ballot)
+                if ballot > self.promised
+                    || ballot == self.promised && PaxosRule::PromiseOnce.is_disabled() =>
+            {
+                self.promised = ballot;
+                AcceptorReply::AfterSync(PaxosResponse::Promise(self.accepted.clone()))
             }
-            Ask::Accept(at, value) if at >= self.promised => {
-                *self = Self { promised: at, accepted: Some((at, value)) };
-                Reply::Synced(Answer::Accepted)
+            PaxosRequest::Accept(ballot, value) if ballot >= self.promised => {
+                *self = Self { promised: ballot, accepted: Some((ballot, value)) };
+                AcceptorReply::AfterSync(PaxosResponse::Accepted)
             }
-            Ask::Prepare(_) | Ask::Accept(..) => Reply::AtOnce(Answer::Refused(self.promised)),
+            PaxosRequest::Prepare(_) | PaxosRequest::Accept(..) => {
+                AcceptorReply::Immediate(PaxosResponse::Nack(self.promised))
+            }
         }
     }
 

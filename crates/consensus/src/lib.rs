@@ -1,6 +1,6 @@
 //! Single-decree Paxos (Lamport, "Paxos Made Simple", 2001) without tasks, clocks or disks.
 //!
-//! An acceptor keeps a [`Vote`]. A [`Proposal`] is one ballot: it gathers promises, shows its caller the value that a majority
+//! An acceptor keeps a [`AcceptorState`]. A [`Proposal`] is one ballot: it gathers promises, shows its caller the value that a majority
 //! may have accepted before, and proposes what the caller makes of it. To decide something once, propose what was found. To
 //! keep a [`register`], propose a function of it (Rystsov, "CASPaxos", 2018). Deadlines and retries are the caller's.
 //!
@@ -22,5 +22,5 @@ mod rule;
 #[cfg(test)]
 mod tests;
 
-pub use acceptor::{Answer, Ask, Ballot, Reply, Vote};
-pub use proposer::{Next, Proposal};
+pub use acceptor::{AcceptorReply, AcceptorState, Ballot, PaxosRequest, PaxosResponse};
+pub use proposer::{Proposal, ProposalEvent};

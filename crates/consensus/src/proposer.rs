@@ -2,96 +2,104 @@
 
 use std::collections::BTreeSet;
 
-use crate::acceptor::{Answer, Ask, Ballot};
+use crate::acceptor::{Ballot, PaxosRequest, PaxosResponse};
 
 /// One ballot, and at most one value. Answers may come late, twice, or from strangers; they must be to this ballot.
 #[derive(Debug)]
 pub struct Proposal<V> {
     acceptors: BTreeSet<u64>,
-    at: Ballot,
+    ballot: Ballot,
     /// Who has agreed in the present phase.
     agreed: BTreeSet<u64>,
-    phase: Phase<V>,
+    phase: ProposalPhase<V>,
 }
 
 #[derive(Debug)]
-enum Phase<V> {
+enum ProposalPhase<V> {
     /// With the highest of what those have accepted that promised.
     Preparing(Option<(Ballot, V)>),
     Prepared,
     Accepting(V),
-    Over,
+    Finished,
 }
 
 /// What follows from an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Next<V> {
+pub enum ProposalEvent<V> {
     /// Nothing yet.
     Wait,
     /// A majority has promised: call [`Proposal::propose`].
-    Choose {
+    Prepared {
         /// The value that may have been chosen before. If there is none, none was.
         found: Option<V>,
     },
     /// A majority has accepted this.
     Chosen(V),
     /// Somebody has promised this higher ballot. What was proposed may still be chosen, by whoever finds it.
-    Outbid(Ballot),
+    Preempted(Ballot),
 }
 
 impl<V: Clone> Proposal<V> {
     /// Begins a ballot; returns it with what all `acceptors` are to be asked.
-    pub fn prepare(acceptors: BTreeSet<u64>, at: Ballot) -> (Self, Ask<V>) {
-        (Self { acceptors, at, agreed: BTreeSet::new(), phase: Phase::Preparing(None) }, Ask::Prepare(at))
+    pub fn prepare(acceptors: BTreeSet<u64>, ballot: Ballot) -> (Self, PaxosRequest<V>) {
+        (
+            Self { acceptors, ballot, agreed: BTreeSet::new(), phase: ProposalPhase::Preparing(None) },
+            PaxosRequest::Prepare(ballot),
+        )
     }
 
     /// Takes up a ballot that a majority has promised before: [`propose`](Self::propose) is next.
-    pub(crate) fn resume(acceptors: BTreeSet<u64>, at: Ballot) -> Self {
-        Self { acceptors, at, agreed: BTreeSet::new(), phase: Phase::Prepared }
+    pub(crate) fn resume(acceptors: BTreeSet<u64>, ballot: Ballot) -> Self {
+        Self { acceptors, ballot, agreed: BTreeSet::new(), phase: ProposalPhase::Prepared }
     }
 
     pub(crate) const fn ballot(&self) -> Ballot {
-        self.at
+        self.ballot
     }
 
     /// Takes in an acceptor's answer.
-    pub fn handle(&mut self, from: u64, answer: Answer<V>) -> Next<V> {
+    pub fn handle(&mut self, from: u64, response: PaxosResponse<V>) -> ProposalEvent<V> {
         if !self.acceptors.contains(&from) {
-            return Next::Wait;
+            return ProposalEvent::Wait;
         }
-        match (&mut self.phase, answer) {
-            (Phase::Preparing(_) | Phase::Accepting(_), Answer::Refused(highest)) if highest > self.at => {
-                self.phase = Phase::Over;
-                return Next::Outbid(highest);
+        match (&mut self.phase, response) {
+            (ProposalPhase::Preparing(_) | ProposalPhase::Accepting(_), PaxosResponse::Nack(highest))
+                if highest > self.ballot =>
+            {
+                self.phase = ProposalPhase::Finished;
+                return ProposalEvent::Preempted(highest);
             }
-            (Phase::Preparing(highest), Answer::Promise(accepted)) => {
-                *highest = highest.take().into_iter().chain(accepted).max_by_key(|(at, _)| *at);
+            (ProposalPhase::Preparing(highest), PaxosResponse::Promise(accepted)) => {
+                *highest = highest.take().into_iter().chain(accepted).max_by_key(|(ballot, _)| *ballot);
             }
-            (Phase::Accepting(_), Answer::Accepted) => {}
-            _ => return Next::Wait,
+            (ProposalPhase::Accepting(_), PaxosResponse::Accepted) => {}
+            _ => return ProposalEvent::Wait,
         }
         self.agreed.insert(from);
         if self.agreed.len() <= self.acceptors.len() / 2 {
-            return Next::Wait;
+            return ProposalEvent::Wait;
         }
-        match std::mem::replace(&mut self.phase, Phase::Over) {
-            Phase::Preparing(highest) => {
-                self.phase = Phase::Prepared;
-                Next::Choose { found: highest.map(|(_, value)| value) }
+        match std::mem::replace(&mut self.phase, ProposalPhase::Finished) {
+            ProposalPhase::Preparing(highest) => {
+                self.phase = ProposalPhase::Prepared;
+                ProposalEvent::Prepared { found: highest.map(|(_, value)| value) }
             }
-            Phase::Accepting(value) => Next::Chosen(value),
-            Phase::Prepared | Phase::Over => Next::Wait,
+            ProposalPhase::Accepting(value) => ProposalEvent::Chosen(value),
+            ProposalPhase::Prepared | ProposalPhase::Finished => ProposalEvent::Wait,
         }
     }
 
     /// Proposes a value; returns what all acceptors are to be asked.
     ///
     /// # Panics
-    /// Unless this is the first call after [`Next::Choose`].
-    pub fn propose(&mut self, value: V) -> Ask<V> {
-        assert!(matches!(self.phase, Phase::Prepared), "a ballot carries one value, once it is prepared");
+    /// Unless this is the first call after [`ProposalEvent::Prepared`].
+    pub fn propose(&mut self, value: V) -> PaxosRequest<V> {
+        assert!(
+            matches!(self.phase, ProposalPhase::Prepared),
+            "a ballot carries one value, once it is prepared"
+        );
         self.agreed.clear();
-        self.phase = Phase::Accepting(value.clone());
-        Ask::Accept(self.at, value)
+        self.phase = ProposalPhase::Accepting(value.clone());
+        PaxosRequest::Accept(self.ballot, value)
     }
 }

@@ -2,9 +2,9 @@
 
 /// One rule. `docs/registers.md` has the shortest failure without each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rule {
+pub(crate) enum PaxosRule {
     /// No ballot is promised twice.
-    Strict,
+    PromiseOnce,
     /// A promise is durable before it is sent.
     SyncPromise,
     /// So is an acceptance.
@@ -14,42 +14,42 @@ pub(crate) enum Rule {
     /// Ballots of a later epoch outbid all of an earlier one.
     EpochBallot,
     /// A ballot is not used beyond its epoch.
-    KeptEpoch,
+    PreparedInSameEpoch,
     /// A read takes one round only if a majority shows the same ballot.
-    ReadSame,
+    ReadSameBallot,
     /// And only if that is of the present epoch: copies are no votes.
-    ReadOld,
+    ReadCurrentEpoch,
     /// A change that was in any accept may have been applied, whoever refused it.
-    Sent,
+    SentMayBeApplied,
     /// An operation that the register remembers is not carried out again.
     Dedup,
     /// Nor is one that it may have forgotten.
-    Evicted,
+    RejectEvicted,
     /// Nor one that its client has had the answer to.
-    Settled,
+    RejectAcked,
     /// A mismatch is remembered too.
-    RecordMiss,
+    RecordMismatch,
     /// A register is forgotten only once all acceptors hold its absence.
-    ForgetAll,
+    PurgeNeedsAll,
     /// The floor refuses what the forgotten registers would have.
-    Floor,
+    WatermarkRejects,
     /// It stands for their promises too.
-    FloorTop,
+    WatermarkKeepsPromises,
     /// A register that is made anew begins above the floor's version and operations.
-    FreshFloor,
+    StartAboveWatermark,
 }
 
 #[cfg(test)]
-thread_local!(pub(crate) static OFF: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) });
+thread_local!(pub(crate) static DISABLED: std::cell::Cell<Option<PaxosRule>> = const { std::cell::Cell::new(None) });
 
-impl Rule {
+impl PaxosRule {
     #[cfg(not(test))]
-    pub(crate) const fn is_off(self) -> bool {
+    pub(crate) const fn is_disabled(self) -> bool {
         false
     }
 
     #[cfg(test)]
-    pub(crate) fn is_off(self) -> bool {
-        OFF.get() == Some(self)
+    pub(crate) fn is_disabled(self) -> bool {
+        DISABLED.get() == Some(self)
     }
 }

@@ -9,41 +9,43 @@ type Value = Vec<u64>;
 
 #[derive(Clone)]
 enum Message {
-    Ask(Ask<Value>),
-    Answer(Answer<Value>),
+    Request(PaxosRequest<Value>),
+    Response(PaxosResponse<Value>),
 }
 
 /// The values that are chosen, in the order of their ballots. A last proposer has the network to itself, so there is one.
 fn chosen(schedule: Vec<(u8, Index)>, choose: fn(Option<Value>, u64) -> Value) -> Vec<Value> {
-    let mut votes = [(); 3].map(|()| Vote::default());
+    let mut acceptors = [(); 3].map(|()| AcceptorState::default());
     let (mut proposals, mut network, mut chosen) = (Vec::new(), Vec::new(), Vec::new());
-    let to_all =
-        |proposer: usize, ask: Ask<Value>| (0..3_u8).map(move |to| (proposer, to, Message::Ask(ask.clone())));
-    let calm = (0..13).map(|step| (if step == 0 { 0 } else { 9 }, None));
-    for (fate, which) in schedule.into_iter().map(|(fate, which)| (fate, Some(which))).chain(calm) {
-        if fate == 0 {
-            let at = Ballot { round: proposals.len() as u64 + 1, ..Ballot::default() };
-            let (proposal, ask) = Proposal::prepare([0, 1, 2].into(), at);
-            network.extend(to_all(proposals.len(), ask));
+    let to_all = |proposer: usize, request: PaxosRequest<Value>| {
+        (0..3_u8).map(move |to| (proposer, to, Message::Request(request.clone())))
+    };
+    let fault_free = (0..13).map(|step| (if step == 0 { 0 } else { 9 }, None));
+    for (action, which) in schedule.into_iter().map(|(action, which)| (action, Some(which))).chain(fault_free)
+    {
+        if action == 0 {
+            let ballot = Ballot { round: proposals.len() as u64 + 1, ..Ballot::default() };
+            let (proposal, request) = Proposal::prepare([0, 1, 2].into(), ballot);
+            network.extend(to_all(proposals.len(), request));
             proposals.push(proposal);
         } else if !network.is_empty() {
             let at = which.map_or(network.len() - 1, |it| it.index(network.len()));
             let (proposer, acceptor, message) =
-                if fate == 1 { network[at].clone() } else { network.remove(at) };
+                if action == 1 { network[at].clone() } else { network.remove(at) };
             match message {
-                _ if fate == 2 => {}
-                Message::Ask(ask) => {
-                    let (Reply::AtOnce(answer) | Reply::Synced(answer)) =
-                        votes[usize::from(acceptor)].answer(ask);
-                    network.push((proposer, acceptor, Message::Answer(answer)));
+                _ if action == 2 => {}
+                Message::Request(request) => {
+                    let (AcceptorReply::Immediate(response) | AcceptorReply::AfterSync(response)) =
+                        acceptors[usize::from(acceptor)].handle_request(request);
+                    network.push((proposer, acceptor, Message::Response(response)));
                 }
-                Message::Answer(answer) => match proposals[proposer].handle(acceptor.into(), answer) {
-                    Next::Choose { found } => {
-                        let ask = proposals[proposer].propose(choose(found, proposer as u64));
-                        network.extend(to_all(proposer, ask));
+                Message::Response(response) => match proposals[proposer].handle(acceptor.into(), response) {
+                    ProposalEvent::Prepared { found } => {
+                        let request = proposals[proposer].propose(choose(found, proposer as u64));
+                        network.extend(to_all(proposer, request));
                     }
-                    Next::Chosen(value) => chosen.push((proposer, value)),
-                    Next::Wait | Next::Outbid(_) => {}
+                    ProposalEvent::Chosen(value) => chosen.push((proposer, value)),
+                    ProposalEvent::Wait | ProposalEvent::Preempted(_) => {}
                 },
             }
         }
@@ -58,28 +60,31 @@ fn schedules() -> impl Strategy<Value = Vec<(u8, Index)>> {
 
 proptest! {
     #[test]
-    fn who_proposes_what_was_found_decides_one_value(schedule in schedules()) {
+    fn proposing_found_value_chooses_exactly_one_value(schedule in schedules()) {
         let mut chosen = chosen(schedule, |found, own| found.unwrap_or_else(|| vec![own]));
         chosen.dedup();
         prop_assert_eq!(chosen.len(), 1);
     }
 
     #[test]
-    fn who_appends_to_what_was_found_loses_nothing_that_was_chosen(schedule in schedules()) {
+    fn appending_to_found_value_preserves_chosen_values(schedule in schedules()) {
         let chosen = chosen(schedule, |found, own| [found.unwrap_or_default(), vec![own]].concat());
-        prop_assert!(!chosen.is_empty() && chosen.windows(2).all(|it| it[1].starts_with(&it[0])), "{chosen:?}");
+        prop_assert!(!chosen.is_empty() && chosen.windows(2).all(|pair| pair[1].starts_with(&pair[0])), "{chosen:?}");
     }
 }
 
 #[test]
-fn no_ballot_is_promised_twice_and_strangers_make_no_majority() {
-    let at = Ballot { round: 1, ..Ballot::default() };
-    let (mut proposal, ask) = Proposal::<()>::prepare([0, 1, 2].into(), at);
-    let mut vote = Vote::default();
-    assert_eq!(vote.answer(ask.clone()), Reply::Synced(Answer::Promise(None)));
-    assert_eq!(vote.answer(ask), Reply::AtOnce(Answer::Refused(at)));
+fn ballot_is_promised_once_and_unknown_acceptors_do_not_count() {
+    let ballot = Ballot { round: 1, ..Ballot::default() };
+    let (mut proposal, request) = Proposal::<()>::prepare([0, 1, 2].into(), ballot);
+    let mut acceptor = AcceptorState::default();
+    assert_eq!(
+        acceptor.handle_request(request.clone()),
+        AcceptorReply::AfterSync(PaxosResponse::Promise(None))
+    );
+    assert_eq!(acceptor.handle_request(request), AcceptorReply::Immediate(PaxosResponse::Nack(ballot)));
     for from in [0, 0, 3, 4] {
-        assert_eq!(proposal.handle(from, Answer::Promise(None)), Next::Wait);
+        assert_eq!(proposal.handle(from, PaxosResponse::Promise(None)), ProposalEvent::Wait);
     }
-    assert_eq!(proposal.handle(1, Answer::Promise(None)), Next::Choose { found: None });
+    assert_eq!(proposal.handle(1, PaxosResponse::Promise(None)), ProposalEvent::Prepared { found: None });
 }

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::wire::WireDot;
 use chinwag_client::{
-    Client, Context, Expect, OperationId, RegisterError, Session, TIMEOUT_DEFAULT, Value, Version,
+    Client, Context, Expectation, OperationId, RegisterError, RegisterVersion, Session, TIMEOUT_DEFAULT,
+    Value,
 };
 use hyper::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -62,7 +63,7 @@ struct Asking {
 }
 
 /// A register's version in quotes. A proxy that compresses a response marks its ETag as weak with `W/`, which is ignored.
-struct Tag(Version);
+struct Tag(RegisterVersion);
 
 impl FromStr for Tag {
     type Err = ();
@@ -173,8 +174,8 @@ async fn read_register(call: &Call, mut asking: Asking) -> Answer {
 pub(crate) async fn write(call: Call, deletes: bool) -> Answer {
     let expect = match (opaque(&call, &IF_MATCH)?, call.header::<String>(&IF_NONE_MATCH)?.as_deref()) {
         (None, None) => None,
-        (Some(Tag(version)), None) => Some(Expect::Version(version)),
-        (None, Some("*")) => Some(Expect::Absent),
+        (Some(Tag(version)), None) => Some(Expectation::Version(version)),
+        (None, Some("*")) => Some(Expectation::Absent),
         (Some(_), Some("*")) => {
             return Err(Problem::new(Code::Refused, "nothing meets both If-Match and If-None-Match"));
         }
@@ -216,7 +217,7 @@ struct WriteRequest {
     key: Bytes,
     /// `None` for a delete.
     value: Option<Bytes>,
-    expect: Option<Expect>,
+    expect: Option<Expectation>,
     retry: Retry,
 }
 
@@ -261,7 +262,7 @@ impl WriteRequest {
             Retry::Keyed { key, age } => {
                 let first_sent = (call.shared.settings.now)().saturating_sub(age.unwrap_or_default());
                 OperationId {
-                    born: first_sent.as_micros().try_into().unwrap_or(0),
+                    created_at_us: first_sent.as_micros().try_into().unwrap_or(0),
                     client: self.fingerprint(key),
                 }
             }
@@ -273,9 +274,9 @@ impl WriteRequest {
     fn fingerprint(&self, idempotency_key: &str) -> u64 {
         let condition = match &self.expect {
             None => Vec::new(),
-            Some(Expect::Absent) => b"absent".to_vec(),
-            Some(Expect::Version(version)) => format!("version {version}").into_bytes(),
-            Some(Expect::Value(value)) => [b"value ", &value[..]].concat(),
+            Some(Expectation::Absent) => b"absent".to_vec(),
+            Some(Expectation::Version(version)) => format!("version {version}").into_bytes(),
+            Some(Expectation::Value(value)) => [b"value ", &value[..]].concat(),
         };
         let mut hash = digest::Context::new(&digest::SHA256);
         for part in [idempotency_key.as_bytes(), &condition].into_iter().chain(self.value.as_deref()) {
@@ -402,7 +403,7 @@ fn with_context(mut response: Response, context: &Context) -> Response {
     response
 }
 
-fn with_tag(mut response: Response, version: Option<Version>) -> Response {
+fn with_tag(mut response: Response, version: Option<RegisterVersion>) -> Response {
     if let Some(version) = version {
         set(&mut response, ETAG, format_args!("\"{version}\""));
     }

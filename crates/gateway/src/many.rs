@@ -8,7 +8,7 @@ use axum_core::response::IntoResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use chinwag_client::{Client, ContextError, CursorError, Keys, PAGE_KEYS_MAX, Watch};
+use chinwag_client::{Client, ContextError, CursorError, KeySelector, PAGE_KEYS_MAX, Watch};
 use futures_util::{StreamExt, stream};
 use hyper::http::HeaderName;
 use hyper::http::header::{ACCEPT, CONTENT_TYPE};
@@ -227,8 +227,8 @@ pub(crate) async fn watch(call: Call) -> Answer {
     let wait = call.query("wait")?.map_or(WAIT_DEFAULT, |Timeout(it)| it);
     let client = client(&call).await?;
     let keys = match (call.query_bytes("key"), call.query_bytes("prefix")) {
-        (Some(key), None) => Keys::One(key),
-        (None, prefix) => Keys::Prefix(prefix.unwrap_or_default()),
+        (Some(key), None) => KeySelector::One(key),
+        (None, prefix) => KeySelector::Prefix(prefix.unwrap_or_default()),
         (Some(_), Some(_)) => return Err(Problem::new(Code::Refused, "give either key or prefix")),
     };
     // A browser comes back to the address that it began with, and says in the header how far it has come since.

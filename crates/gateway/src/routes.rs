@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum_core::extract::Request;
 use axum_core::response::IntoResponse;
-use chinwag_client::admin::Status;
+use chinwag_client::admin::ClusterStatus;
 use chinwag_client::wire::RingInfo;
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
@@ -428,7 +428,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "status",
         "/v1/status",
         Access::Cluster,
-        &[Reply(200, "How the cluster stands", &[json_of::<Status>()], &[])],
+        &[Reply(200, "How the cluster stands", &[json_of::<ClusterStatus>()], &[])],
         |call| Box::pin(cluster::status(call)),
     ),
     about(

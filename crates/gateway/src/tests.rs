@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::wire::{Ask, Got, GotSibling, Refusal, Request, Response};
+use chinwag_client::wire::{ErrorResponse, GetResponse, Request, RequestHandler, Response, WireSibling};
 use chinwag_client::{Client, ClusterSecret, OperationId};
 use h2::client::{ResponseFuture, SendRequest};
 use hyper::http;
@@ -29,8 +29,8 @@ use crate::{Grant, Settings, TokenKey};
 #[derive(Debug)]
 struct Silent;
 
-impl Ask for Silent {
-    fn ask(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
+impl RequestHandler for Silent {
+    fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
         let bucket = |name: &str, kind| BucketSettings {
             name: name.into(),
             kind: Some(kind),
@@ -41,11 +41,11 @@ impl Ask for Silent {
             Request::Buckets => {
                 Response::Buckets(vec![bucket("b", BucketKind::Siblings), bucket("r", BucketKind::Register)])
             }
-            Request::FirstId => Response::FirstId(OperationId { born: 1, client: 1 }),
-            Request::Get { key, .. } if key == "large" => Response::Got(Got {
-                siblings: vec![GotSibling { dot: (1, 1), value: vec![0; 1 << 20].into() }],
+            Request::FirstId => Response::FirstId(OperationId { created_at_us: 1, client: 1 }),
+            Request::Get { key, .. } if key == "large" => Response::Get(GetResponse {
+                siblings: vec![WireSibling { dot: (1, 1), value: vec![0; 1 << 20].into() }],
                 context: Bytes::new(),
-                evidence: None,
+                metadata: None,
                 session: Bytes::new(),
                 waited: None,
                 staleness: None,
@@ -55,9 +55,9 @@ impl Ask for Silent {
                 return answered;
             }
             Request::Register(request) if request.key == "down" => {
-                Response::Refused(Refusal::unavailable("no majority"))
+                Response::Error(ErrorResponse::unavailable("no majority"))
             }
-            _ => Response::Refused(Refusal::unknown("the member's reason")),
+            _ => Response::Error(ErrorResponse::unknown("the member's reason")),
         };
         answer.send(response).unwrap();
         answered
@@ -153,7 +153,7 @@ async fn who_may_do_what() {
 
 #[tokio::test]
 async fn errors_say_whether_anything_may_have_changed() {
-    let repeated = OperationId { born: 7, client: 7 }.to_string();
+    let repeated = OperationId { created_at_us: 7, client: 7 }.to_string();
     for (line, header, status, words) in [
         ("PUT /v1/buckets/b/keys/k", "A: a", 504, r#""outcome":"unknown"}"#),
         ("PUT /v1/buckets/r/keys/k", "A: a", 504, r#""outcome":"unknown","operation":"#),

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chinwag_client::Tls;
+use chinwag_client::TlsEnvironment;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -26,7 +26,7 @@ impl Certificate {
         let certificates = CertificateDer::pem_file_iter(chain).and_then(Iterator::collect);
         let certificates: Vec<_> = certificates.map_err(|error| BindError::Pem(chain.to_owned(), error))?;
         let key = PrivateKeyDer::from_pem_file(key).map_err(|error| BindError::Pem(key.to_owned(), error))?;
-        let config = ServerConfig::builder_with_provider(Tls::default().provider)
+        let config = ServerConfig::builder_with_provider(TlsEnvironment::default().provider)
             .with_safe_default_protocol_versions()?;
         let expires = certificates.first().and_then(|it| not_after(it));
         let mut config = config.with_no_client_auth().with_single_cert(certificates, key)?;

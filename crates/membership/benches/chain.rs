@@ -1,14 +1,18 @@
-//! What a configuration weighs, and what spreading one costs: `cargo bench -p chinwag-membership --bench chain`.
+//! What a configuration weighs, and what spreading one costs: `cargo bench -p chinwag-membership --bench topology`.
 //!
-//! Members are their [`Rumor`] alone, and take their rounds in step: who learns in one round tells in the next, where a real member
+//! Members are their [`RumorSchedule`] alone, and take their rounds in step: who learns in one round tells in the next, where a real member
 //! does so at once. One greeting in twenty is lost.
 
 use std::error::Error;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use chinwag_membership::chain::{Change, Configuration, Report, Reports, Rumor};
-use chinwag_membership::{Copies, Founding, KeySpace, Name, Partitioner, Partitions, Tokens};
+use chinwag_membership::topology::{
+    ClusterConfiguration, ConfigurationChange, NodeReport, NodeReports, RumorSchedule,
+};
+use chinwag_membership::{
+    ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -23,16 +27,16 @@ fn main() -> Result<(), Box<dyn Error>> {
         "members  partitions  rounds: median  most  goal  configuration  one decision  of one member"
     )?;
     for members in [10_usize, 100, 1_000] {
-        let (configuration, report) = joining(members)?;
-        let mut runs: Vec<_> = (0..RUNS).map(|seed| spread(members, seed)).collect();
+        let (configuration, report) = join_configuration(members)?;
+        let mut runs: Vec<_> = (0..RUNS).map(|seed| disseminate(members, seed)).collect();
         runs.sort_unstable();
-        let ((median, greetings), (most, _)) = (runs[runs.len() / 2], runs[runs.len() - 1]);
+        let ((median, messages), (most, _)) = (runs[runs.len() / 2], runs[runs.len() - 1]);
         let size = postcard::to_stdvec(&configuration)?.len();
-        let greeting = postcard::to_stdvec(&(configuration.version(), report))?.len();
-        let all = (members - 1 + configuration.voters().count()) * size + greetings * greeting;
+        let message_size = postcard::to_stdvec(&(configuration.id(), report))?.len();
+        let all = (members - 1 + configuration.voters().count()) * size + messages * message_size;
         let (partitions, goal) =
-            (configuration.founding().partitions, members.next_power_of_two().ilog2() + 4);
-        let [size, all, each] = [size, all, all / members].map(|it| it as f64 / 1e3);
+            (configuration.parameters().partitions, members.next_power_of_two().ilog2() + 4);
+        let [size, all, each] = [size, all, all / members].map(|bytes| bytes as f64 / 1e3);
         writeln!(
             out,
             "{members:7}  {partitions:10}  {median:14}  {most:4}  {goal:4}  {size:10.1} kB  {all:9.0} kB  {each:10.1} kB"
@@ -42,48 +46,52 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// The configuration that admits the last of so many members, and what a member at rest reports.
-fn joining(members: usize) -> Result<(Configuration, Report), Box<dyn Error>> {
-    let partitions = Partitions::advised(members);
-    let founding = Founding {
+fn join_configuration(members: usize) -> Result<(ClusterConfiguration, NodeReport), Box<dyn Error>> {
+    let partitions = Partitions::recommended(members);
+    let parameters = ClusterParameters {
         partitions,
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
-        n: Copies::default(),
+        n: ReplicationFactor::default(),
     };
-    let all = (0..members).map(|it| Name::new(format!("member-{it}")).map(|name| (name, Tokens::default())));
+    let all = (0..members)
+        .map(|number| Name::new(format!("member-{number}")).map(|name| (name, Tokens::default())));
     let all = all.collect::<Result<Vec<_>, _>>()?;
-    let listed = Configuration::listed(founding, Vec::new(), all[1..].to_vec());
-    let report = Report { identity: u64::MAX, version: listed.version().clone(), ..Report::default() };
-    let reports: Reports = all.iter().map(|(name, _)| (name.id(), report.clone())).collect();
-    let next = listed.after(&Change { join: all[..1].to_vec(), ..Change::default() }, &reports)?;
+    let initial = ClusterConfiguration::from_member_list(parameters, Vec::new(), all[1..].to_vec());
+    let report =
+        NodeReport { storage_id: u64::MAX, configuration_id: initial.id().clone(), ..NodeReport::default() };
+    let reports: NodeReports = all.iter().map(|(name, _)| (name.id(), report.clone())).collect();
+    let next = initial
+        .next(&ConfigurationChange { join: all[..1].to_vec(), ..ConfigurationChange::default() }, &reports)?;
     Ok((next.ok_or("nobody was admitted")?, report))
 }
 
 /// After how many rounds all know what one did, and how many greetings it took until the last fell silent.
-fn spread(members: usize, seed: u64) -> (u32, usize) {
-    let (mut rng, everybody) = (StdRng::seed_from_u64(seed), Vec::from_iter(0..members));
-    let mut rumors = vec![Rumor::default(); members];
+fn disseminate(members: usize, seed: u64) -> (u32, usize) {
+    let (mut rng, nodes) = (StdRng::seed_from_u64(seed), Vec::from_iter(0..members));
+    let mut rumors = vec![RumorSchedule::default(); members];
     let mut due: Vec<Duration> =
-        rumors.iter_mut().map(|it| it.round(&everybody, &mut rng).1.mul_f64(rng.random())).collect();
-    let (mut knows, mut learners, mut round, mut last, mut greetings) =
+        rumors.iter_mut().map(|rumor| rumor.next_round(&nodes, &mut rng).1.mul_f64(rng.random())).collect();
+    let (mut knows, mut learners, mut round, mut last, mut messages) =
         (vec![false; members], vec![0], 0, 0, 0);
     while knows.contains(&false) || round < last + 4 {
         for learner in learners.drain(..) {
-            rumors[learner].news();
+            rumors[learner].activate();
             (knows[learner], due[learner], last) = (true, Duration::ZERO, round);
         }
         round += 1;
-        for &member in &everybody {
+        for &member in &nodes {
             if due[member] > ROUND * round {
                 continue;
             }
-            let (hearers, pause) = rumors[member].round(&everybody, &mut rng);
-            due[member] = ROUND * round + pause;
-            greetings += hearers.len();
-            let differing =
-                hearers.into_iter().filter(|&it| knows[it] != knows[member] && !rng.random_bool(LOSS));
-            learners.extend(differing.map(|hearer| if knows[member] { hearer } else { member }));
+            let (targets, delay) = rumors[member].next_round(&nodes, &mut rng);
+            due[member] = ROUND * round + delay;
+            messages += targets.len();
+            let differing = targets
+                .into_iter()
+                .filter(|&target| knows[target] != knows[member] && !rng.random_bool(LOSS));
+            learners.extend(differing.map(|target| if knows[member] { target } else { member }));
         }
     }
-    (last, greetings)
+    (last, messages)
 }

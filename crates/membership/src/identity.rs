@@ -120,13 +120,13 @@ impl fmt::Debug for NodeId {
 }
 
 /// MD5 as one number, most significant byte first.
-pub(crate) fn md5_number(bytes: &[u8]) -> u128 {
+pub(crate) fn md5_u128(bytes: &[u8]) -> u128 {
     u128::from_be_bytes(Md5::digest(bytes).into())
 }
 
 /// The first 8 bytes of MD5 as one number, most significant byte first.
 pub(crate) fn md5_prefix(bytes: &[u8]) -> u64 {
-    u64::try_from(md5_number(bytes) >> 64).expect("a u128 shifted by 64 bits fits a u64")
+    u64::try_from(md5_u128(bytes) >> 64).expect("a u128 shifted by 64 bits fits a u64")
 }
 
 #[cfg(test)]
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_short_and_plain() {
+    fn name_length_and_characters_are_validated() {
         assert_eq!(Name::new("replica0").unwrap().as_str(), "replica0");
         assert!(Name::new("x".repeat(NAME_BYTES_MAX)).is_ok());
         assert_eq!(Name::new(""), Err(NameError::Length(0)));
@@ -144,13 +144,13 @@ mod tests {
     }
 
     #[test]
-    fn the_handle_is_the_start_of_the_md5() {
+    fn node_id_is_md5_prefix_of_name() {
         // MD5("a") = 0cc175b9c0f1b6a831c399e269772661 (RFC 1321, A.5)
         assert_eq!(Name::new("a").unwrap().id(), NodeId(0x0cc1_75b9_c0f1_b6a8));
     }
 
     #[test]
-    fn a_name_is_checked_when_it_is_read() {
+    fn name_is_validated_on_deserialization() {
         let bytes = postcard::to_stdvec(&"no spaces please").unwrap();
         assert!(postcard::from_bytes::<Name>(&bytes).is_err());
     }

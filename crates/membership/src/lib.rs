@@ -1,6 +1,6 @@
 //! SWIM membership and the ring: who is alive, and who owns what.
 //!
-//! Two independent halves. The [`chain`] of configurations says which members own a key, starting from their
+//! Two independent halves. The [`topology`] of configurations says which members own a key, starting from their
 //! tokens on the [`Ring`]; it never looks at liveness. The **view** ([`Membership`]) says which members are alive; it is a
 //! sans-IO machine: it is told the time, gets a seed, and answers every input with outputs to be polled. Neither
 //! opens a socket, reads a clock, or starts a task.
@@ -41,20 +41,22 @@
 //! # }
 //! ```
 
-pub mod chain;
 mod identity;
 mod ring;
 mod swim;
+pub mod topology;
 
 pub use identity::{NAME_BYTES_MAX, Name, NameError, NodeId};
 pub use ring::{
-    Copies, CopiesError, FALLBACKS_MAX, KEY_BYTES_MAX, KeyError, KeySpace, KeySpaceError, N_MAX,
-    PARTITIONS_MAX, PartitionId, Partitioner, PartitionerError, Partitions, PartitionsError, Position,
-    Preset, PresetError, Replica, ReplicasError, Ring, TOKENS_MAX, Tokens, TokensError, parse_replicas,
+    FALLBACKS_MAX, KEY_BYTES_MAX, KeyError, KeySpace, KeySpaceError, N_MAX, PARTITIONS_MAX, PartitionId,
+    Partitioner, PartitionerError, Partitions, PartitionsError, Position, Preset, PresetError, ReplicaEntry,
+    ReplicasError, ReplicationFactor, ReplicationFactorError, Ring, TOKENS_MAX, Tokens, TokensError,
+    parse_replicas,
 };
 pub use swim::{
-    CheckedConfig, Config, ConfigError, CounterError, Counters, DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX,
-    Event, ExchangeId, Founding, FoundingMismatch, Generation, INTERVAL_MAX, Incarnation, Input, Life,
-    MEMBERS_MAX, Member, MemberRecord, Membership, Meta, Output, RecordError, Refused, Remembered, SEEDS_MAX,
-    State, Time, VERSION_BYTES_MAX, WireError,
+    ClusterParameters, Config, CounterError, DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, ExchangeId, Generation,
+    INTERVAL_MAX, Incarnation, JoinRejection, LivenessState, MEMBERS_MAX, Member, MemberIncarnation,
+    MemberMetadata, MemberRecord, MemberRecordError, Membership, MembershipEvent, MonotonicTime,
+    ParameterMismatch, PersistedMember, SEEDS_MAX, SwimConfigError, SwimCounters, SwimInput, SwimOutput,
+    VERSION_BYTES_MAX, ValidatedConfig, WireError,
 };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use chinwag_membership::chain::{Bucket, Kind};
+pub use chinwag_membership::topology::{Bucket, ConflictPolicy};
 use chinwag_storage::{BucketId, Content};
 
 use crate::config::{ConfigError, VALUE_BYTES_LIMIT};
@@ -51,11 +51,11 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
         return Err(InvalidBucketReason::ValueBytes(bytes));
     }
     match (bucket.kind, bucket.siblings_max) {
-        (Kind::Siblings, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
-        (kind @ (Kind::Lww | Kind::Register), Some(_)) => {
+        (ConflictPolicy::Siblings, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
+        (kind @ (ConflictPolicy::Lww | ConflictPolicy::Register), Some(_)) => {
             Err(InvalidBucketReason::SiblingLimitUnsupported(kind))
         }
-        (Kind::Register, None) if bucket.ttl.is_some() => Err(InvalidBucketReason::RegisterWithTtl),
+        (ConflictPolicy::Register, None) if bucket.ttl.is_some() => Err(InvalidBucketReason::RegisterWithTtl),
         _ => Ok(()),
     }
 }
@@ -104,7 +104,7 @@ pub enum InvalidBucketReason {
     ZeroSiblingLimit,
     /// There are none to limit.
     #[error("keys of kind {0} have no siblings: leave siblings-max out")]
-    SiblingLimitUnsupported(Kind),
+    SiblingLimitUnsupported(ConflictPolicy),
     /// Members would not agree on when a value is gone.
     #[error("registers go by no clock, and so do not expire: leave ttl out")]
     RegisterWithTtl,
@@ -187,7 +187,7 @@ impl Buckets {
 
 #[cfg(test)]
 mod tests {
-    use chinwag_membership::Copies;
+    use chinwag_membership::ReplicationFactor;
 
     use super::*;
 
@@ -201,11 +201,11 @@ mod tests {
         for (bucket, expected) in [
             (Bucket::new("a b"), "[buckets.a b]: a bucket's name has 1 to 64 letters"),
             (Bucket::new(""), "letters, digits"),
-            (Bucket { n: Some(Copies::default()), ..Bucket::new(DEFAULT) }, "leave n out"),
+            (Bucket { n: Some(ReplicationFactor::default()), ..Bucket::new(DEFAULT) }, "leave n out"),
             (Bucket { ttl: Some(Duration::ZERO), ..bucket() }, "[buckets.carts]: a ttl is 1ms at least"),
             (Bucket { value_bytes_max: Some(VALUE_BYTES_LIMIT + 1), ..bucket() }, "1 to 2097152"),
             (Bucket { siblings_max: Some(0), ..bucket() }, "1 at least"),
-            (Bucket { siblings_max: Some(1), kind: Kind::Lww, ..bucket() }, "have no siblings"),
+            (Bucket { siblings_max: Some(1), kind: ConflictPolicy::Lww, ..bucket() }, "have no siblings"),
         ] {
             assert!(error_message(bucket.clone()).contains(expected), "{}", error_message(bucket));
         }

@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use chinwag_membership::chain::{Configuration, Identity};
+use chinwag_membership::topology::{ClusterConfiguration, StorageId};
 use chinwag_membership::{
-    Copies, Founding, KeySpace, Name, Partitioner, Partitions, Preset, PresetError, Tokens,
+    ClusterParameters, KeySpace, Name, Partitioner, Partitions, Preset, PresetError, ReplicationFactor,
+    Tokens,
 };
 
 use crate::buckets::Buckets;
@@ -40,7 +41,7 @@ pub struct Config {
     /// for alone.
     pub more_seeds: bool,
     /// What all members of a cluster share.
-    pub parameters: Founding,
+    pub parameters: ClusterParameters,
     /// The buckets of a cluster that this member founds. `default` alone unless said otherwise.
     pub buckets: Buckets,
     /// The founders, if all of them are given this list: they own the ring from the start, whether they have met or not.
@@ -150,11 +151,11 @@ impl Config {
             gossip_listen: None,
             seeds: Vec::new(),
             more_seeds: false,
-            parameters: Founding {
+            parameters: ClusterParameters {
                 partitions: Partitions::default(),
                 partitioner: Partitioner::Md5,
                 key_space: KeySpace::Bytes,
-                n: Copies::default(),
+                n: ReplicationFactor::default(),
             },
             buckets: Buckets::default(),
             initial_members: Vec::new(),
@@ -170,7 +171,7 @@ impl Config {
     /// [`PresetError`] if the name is not one of the preset's.
     pub fn with_preset(mut self, preset: Preset) -> Result<Self, PresetError> {
         self.placement.tokens = preset.tokens(&self.name)?;
-        self.parameters = Founding {
+        self.parameters = ClusterParameters {
             partitions: preset.partitions(),
             partitioner: preset.partitioner(),
             key_space: preset.key_space(),
@@ -212,9 +213,14 @@ impl Config {
     }
 
     /// The cluster that this member founds alone.
-    pub(crate) fn bootstrap_configuration(&self, storage_id: Identity) -> Configuration {
+    pub(crate) fn bootstrap_configuration(&self, storage_id: StorageId) -> ClusterConfiguration {
         let first_member = (self.name.clone(), self.placement.tokens.clone());
-        Configuration::founded(self.parameters.clone(), self.buckets.to_vec(), first_member, storage_id)
+        ClusterConfiguration::bootstrap(
+            self.parameters.clone(),
+            self.buckets.to_vec(),
+            first_member,
+            storage_id,
+        )
     }
 
     /// Where gossip is bound.

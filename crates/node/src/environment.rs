@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_protocol::Tls;
+use chinwag_protocol::TlsEnvironment;
 use chinwag_storage::Engine;
 
 use crate::tracer::RequestTracer;
@@ -52,7 +52,7 @@ impl SocketFactory for UdpSockets {
     }
 
     fn drops(&self, address: SocketAddr) -> Option<u64> {
-        chinwag_protocol::socket::drops(address)
+        chinwag_protocol::socket::dropped_datagrams(address)
     }
 
     fn may_support_jumbo_frames(&self) -> bool {
@@ -73,7 +73,7 @@ pub struct Environment {
     /// kind `lww`; never for ordering other versions.
     pub clock: Arc<dyn WallClock>,
     /// Cryptography, randomness and certificate time of its handshakes: the system's in production.
-    pub tls: Tls,
+    pub tls: TlsEnvironment,
     /// Where its records are.
     pub engine: Arc<dyn Engine>,
     /// Seed of all its randomness: from the operating system in production, from the scenario in simulation.

@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_membership::Founding;
-use chinwag_membership::chain::Slot;
+use chinwag_membership::ClusterParameters;
+use chinwag_membership::topology::ReplicaGroup;
 use chinwag_merkle::TreeId;
-use chinwag_protocol::wire::{Consistency, Refusal};
+use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::{BucketId, StoreKey};
 
-use crate::buckets::{self, Bucket, Buckets, Kind};
+use crate::buckets::{self, Bucket, Buckets, ConflictPolicy};
 
 /// A key and where it lives.
 #[derive(Debug, Clone)]
@@ -22,78 +22,85 @@ pub(crate) struct KeyLocation {
 }
 
 /// The slot of the ring whose keys a tree accounts for.
-pub(crate) const fn to_replica_group(TreeId { partition, n }: TreeId) -> Slot {
-    Slot { partition, n }
+pub(crate) const fn to_replica_group(TreeId { partition, n }: TreeId) -> ReplicaGroup {
+    ReplicaGroup { partition, n }
 }
 
 /// The other way round.
-pub(crate) const fn to_tree_id(Slot { partition, n }: Slot) -> TreeId {
+pub(crate) const fn to_tree_id(ReplicaGroup { partition, n }: ReplicaGroup) -> TreeId {
     TreeId { partition, n }
 }
 
 impl Buckets {
     /// The bucket of that name, `default` if none is given.
-    pub(crate) fn bucket(&self, name: Option<&str>) -> Result<&Arc<Bucket>, Refusal> {
+    pub(crate) fn bucket(&self, name: Option<&str>) -> Result<&Arc<Bucket>, ErrorResponse> {
         let name = name.unwrap_or(buckets::DEFAULT);
         self.by_name(name).ok_or_else(|| {
             let known: Vec<_> = self.to_vec().into_iter().map(|it| it.name).collect();
-            Refusal::invalid(format!("there is no bucket {name:?}: there are {}", known.join(", ")))
+            ErrorResponse::invalid(format!("there is no bucket {name:?}: there are {}", known.join(", ")))
         })
     }
 
     /// Where `key`, as a client writes it, lives.
     pub(crate) fn locate(
         &self,
-        parameters: &Founding,
+        parameters: &ClusterParameters,
         bucket: Option<&str>,
         key: &Bytes,
-    ) -> Result<KeyLocation, Refusal> {
+    ) -> Result<KeyLocation, ErrorResponse> {
         let bucket = self.bucket(bucket)?.clone();
-        let key =
-            match parameters.key_space.parse(key).map_err(|error| Refusal::invalid(error.to_string()))? {
-                Cow::Borrowed(_) => key.clone(),
-                Cow::Owned(stored) => stored.into(),
-            };
+        let key = match parameters
+            .key_space
+            .parse(key)
+            .map_err(|error| ErrorResponse::invalid(error.to_string()))?
+        {
+            Cow::Borrowed(_) => key.clone(),
+            Cow::Owned(stored) => stored.into(),
+        };
         let position = parameters.partitioner.position(&key);
         let partition = parameters.partitions.of(position).0;
-        let group = TreeId { partition, n: bucket.copies(parameters.n).get() };
+        let group = TreeId { partition, n: bucket.replication_factor(parameters.n).get() };
         Ok(KeyLocation { key: StoreKey::new(BucketId::of(&bucket.name), position.0, key), bucket, group })
     }
 }
 
 impl KeyLocation {
     /// Refuses a register to gets and puts.
-    pub(crate) fn reject_register(self) -> Result<Self, Refusal> {
-        if self.bucket.kind != Kind::Register {
+    pub(crate) fn reject_register(self) -> Result<Self, ErrorResponse> {
+        if self.bucket.kind != ConflictPolicy::Register {
             return Ok(self);
         }
-        Err(Refusal::wrong_kind(format!(
+        Err(ErrorResponse::wrong_kind(format!(
             "the keys of the bucket {} are registers: use read, write and cas",
             self.bucket.name
         )))
     }
 
     /// Refuses a value that is longer than its bucket allows, or else the member.
-    pub(crate) fn check_value(&self, value: Option<&Bytes>, node_limit: usize) -> Result<(), Refusal> {
+    pub(crate) fn check_value(&self, value: Option<&Bytes>, node_limit: usize) -> Result<(), ErrorResponse> {
         let limit = self.bucket.value_bytes_max.unwrap_or(node_limit);
         match value.map_or(0, Bytes::len) {
             bytes if bytes > limit => {
-                Err(Refusal::invalid(format!("the value has {bytes} bytes, the limit is {limit}")))
+                Err(ErrorResponse::invalid(format!("the value has {bytes} bytes, the limit is {limit}")))
             }
             _ => Ok(()),
         }
     }
 
     /// How many replicas `consistency` asks for.
-    pub(crate) fn required_replicas(&self, consistency: Consistency) -> Result<usize, Refusal> {
+    pub(crate) fn required_replicas(&self, consistency: Consistency) -> Result<usize, ErrorResponse> {
         required_replicas(consistency, self.group.n, &self.bucket.name)
     }
 }
 
 /// How many of a bucket's `n` replicas `consistency` asks for.
-pub(crate) fn required_replicas(consistency: Consistency, n: u8, bucket: &str) -> Result<usize, Refusal> {
+pub(crate) fn required_replicas(
+    consistency: Consistency,
+    n: u8,
+    bucket: &str,
+) -> Result<usize, ErrorResponse> {
     consistency.needed(n).map(usize::from).ok_or_else(|| {
-            Refusal::invalid(format!(
+            ErrorResponse::invalid(format!(
                 "consistency {consistency} asks for more replicas than there are: keys have N = {n} in the bucket {bucket}"
             ))
         })

@@ -28,7 +28,7 @@ mod service;
 pub mod tracer;
 mod transport;
 
-pub use buckets::{Bucket, Buckets, BucketsError, Kind, SIBLINGS_MAX};
+pub use buckets::{Bucket, Buckets, BucketsError, ConflictPolicy, SIBLINGS_MAX};
 pub use chinwag_membership as membership;
 pub use chinwag_storage as storage;
 pub use config::{Config, ConfigError, NodeLimits, PlacementConfig, RepairConfig};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chinwag_membership::chain::Configuration;
-use chinwag_membership::{Founding, KeySpace, Remembered};
+use chinwag_membership::topology::ClusterConfiguration;
+use chinwag_membership::{ClusterParameters, KeySpace, PersistedMember};
 use chinwag_storage::BucketId;
 
 /// Where the founding facts and the known members are noted in the store.
@@ -33,7 +33,7 @@ pub(crate) fn encode(record: &impl serde::Serialize) -> Vec<u8> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeMetadata {
     /// The facts its cluster was founded with.
-    pub parameters: Option<Founding>,
+    pub parameters: Option<ClusterParameters>,
     /// The names of its buckets, by their ids.
     pub buckets: BTreeMap<BucketId, String>,
     /// The names of the other members it knew, by their ids, as hints name their targets.
@@ -45,9 +45,9 @@ impl NodeMetadata {
     pub fn read(records: &BTreeMap<String, Bytes>) -> Self {
         let parameters = records.get(CLUSTER_PARAMETERS).and_then(|bytes| postcard::from_bytes(bytes).ok());
         let configuration = records.get(VOTER_STATE).and_then(|bytes| postcard::from_bytes(bytes).ok());
-        let buckets = configuration.iter().flat_map(Configuration::buckets);
+        let buckets = configuration.iter().flat_map(ClusterConfiguration::buckets);
         let buckets = buckets.map(|bucket| (BucketId::of(&bucket.name), bucket.name.clone())).collect();
-        let members: Vec<Remembered> =
+        let members: Vec<PersistedMember> =
             records.get(MEMBERS).and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default();
         let names = members
             .iter()

@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::FoundingMismatch;
+use chinwag_membership::ParameterMismatch;
 use chinwag_merkle::TreeKey;
-use chinwag_protocol::wire::{Ask, MemberInfo};
+use chinwag_protocol::wire::{MemberInfo, RequestHandler};
 use chinwag_protocol::{ClusterSecret, CredentialError, Role};
 use chinwag_storage::{
     AdmissionError, CloseError, CommitError, ContextKey, Engine, EngineHealth, ReadError, StoreOpenError,
@@ -87,7 +87,7 @@ pub enum StartError {
     Commit(#[from] CommitError),
     /// What the data directory holds belongs to a cluster with other founding facts.
     #[error("the data directory was written with {} = {}, and the member is started with {}: use the one or another directory", .0.field, .0.theirs, .0.ours)]
-    ParameterMismatch(FoundingMismatch),
+    ParameterMismatch(ParameterMismatch),
     /// A bucket has another kind or N than in the cluster, or than its keys were written for; the text says what to do.
     #[error("{0}")]
     Bucket(String),
@@ -99,10 +99,10 @@ pub enum StartError {
     Endpoint(#[from] EndpointError),
     /// The membership settings are out of range.
     #[error(transparent)]
-    Membership(#[from] chinwag_membership::ConfigError),
+    Membership(#[from] chinwag_membership::SwimConfigError),
     /// The others could not be told of this member.
     #[error(transparent)]
-    Record(#[from] chinwag_membership::RecordError),
+    Record(#[from] chinwag_membership::MemberRecordError),
     /// The store could not be closed again after another error.
     #[error(transparent)]
     Close(#[from] CloseError),
@@ -152,7 +152,7 @@ impl Node {
     }
 
     /// Where a client in this process asks it. What such a client has under way is its own to bound.
-    pub fn in_process(&self) -> Arc<dyn Ask> {
+    pub fn in_process(&self) -> Arc<dyn RequestHandler> {
         self.service.clone()
     }
 

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use chinwag_protocol::codec;
-use chinwag_protocol::frame::{FrameSender, Unsent};
-use chinwag_protocol::wire::{Refusal, Response};
+use chinwag_protocol::frame::{EnqueueError, FrameSender};
+use chinwag_protocol::wire::{ErrorResponse, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -38,11 +38,11 @@ impl ResponseStream {
         queues.response_frames.record(frames.queued() + 1);
         match frames.push(call, response) {
             Ok(bytes) => last_response_bytes.store(bytes, Ordering::Relaxed),
-            Err(Unsent::TooLong) => {
+            Err(EnqueueError::TooLong) => {
                 frames.push(call, &too_long("the answer is longer than a message may be")).ok();
             }
             // Nobody waits for the answer.
-            Err(Unsent::Closed) => {}
+            Err(EnqueueError::Closed) => {}
         }
     }
 
@@ -106,7 +106,7 @@ impl<'a> ReplyBatch<'a> {
 
     /// To be waited for before each request: of whoever does not take its answers no more are taken.
     pub(crate) async fn wait_for_capacity(&self) {
-        self.stream.frames.room().await;
+        self.stream.frames.wait_for_capacity().await;
     }
 
     /// For the call with this number, which is answered later.
@@ -146,11 +146,11 @@ impl ClientReply {
         Self { to: Recipient::InProcess { sender, _in_flight: in_flight }, began: Instant::now() }
     }
 
-    pub(crate) fn send(self, response: Result<Response, Refusal>) {
-        let response = response.unwrap_or_else(Response::Refused);
+    pub(crate) fn send(self, response: Result<Response, ErrorResponse>) {
+        let response = response.unwrap_or_else(Response::Error);
         match self.to {
             Recipient::Stream(reply) => {
-                reply.send(&response, |reason| Response::Refused(Refusal::internal(reason)))
+                reply.send(&response, |reason| Response::Error(ErrorResponse::internal(reason)))
             }
             Recipient::InProcess { sender, .. } => drop(sender.send(response)),
         }

@@ -21,7 +21,9 @@ use std::sync::mpsc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use chinwag_client::wire::{Evidence, Got, GotSibling, Request, Response, WireDot, Written};
+use chinwag_client::wire::{
+    CausalMetadata, GetResponse, PutResponse, Request, Response, WireDot, WireSibling,
+};
 use chinwag_client::{Client, ClusterSecret, Credential, Role};
 use chinwag_observer::history::Header;
 use chinwag_observer::lab::{Drive, Keep, Loaded, Recorder, Seat, drive};
@@ -210,21 +212,21 @@ fn answers() -> (Bytes, Bytes) {
     let dot: WireDot = (7, 3);
     let replicas = || vec!["node0".to_owned(), "node1".to_owned()];
     let context = Bytes::from_static(&[9; 40]);
-    let got = Got {
+    let got = GetResponse {
         session: Default::default(),
         staleness: None,
         waited: None,
-        siblings: vec![GotSibling { dot, value: vec![b'x'; 100].into() }],
+        siblings: vec![WireSibling { dot, value: vec![b'x'; 100].into() }],
         context: context.clone(),
-        evidence: Some(Evidence {
+        metadata: Some(CausalMetadata {
             vv: vec![dot],
             dots: Vec::new(),
             tombstones: Vec::new(),
             replicas: replicas(),
         }),
     };
-    let written = Written { session: Default::default(), context, dot, replicas: replicas() };
-    (codec::encode(&Response::Got(got)), codec::encode(&Response::Written(written)))
+    let written = PutResponse { session: Default::default(), context, dot, replicas: replicas() };
+    (codec::encode(&Response::Get(got)), codec::encode(&Response::Put(written)))
 }
 
 fn real(of: usize) -> f64 {

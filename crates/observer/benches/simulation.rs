@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_node::Kind as BucketKind;
+use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_observer::history::Level;
 use chinwag_observer::lab::{ClusterPlan, Experiment, Shape};
 use chinwag_observer::workload::{Keys, Workload};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chinwag_client::Guarantees;
 use chinwag_fuzz_net::{Latency, LinkFaults, Scenario};
-use chinwag_node::membership::{Copies, N_MAX};
+use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
 use crate::history::{History, Level};
@@ -152,7 +152,7 @@ impl Question {
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be made.
     pub fn run(&self, [n, r, w]: [u8; 3], seed: u64) -> Result<History, ExperimentError> {
-        let n = Copies::new(n).expect("no other n is considered");
+        let n = ReplicationFactor::new(n).expect("no other n is considered");
         let shape = Shape::Copies { members: self.members, n, named: self.named };
         let keys: Vec<String> = (0..PAIRS).map(|key| format!("key{key}")).collect();
         let level = |answers| NonZeroU8::new(answers).map_or(Level::One, Level::Count);

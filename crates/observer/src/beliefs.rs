@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chinwag_client::wire::{ChangeKind, MemberChange};
+use chinwag_client::wire::{MemberChange, MemberChangeKind};
 use chinwag_fuzz_net::Scenario;
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,7 @@ impl Life {
 fn wrongly_down(lives: &[Life], scenario: &Scenario) -> Vec<WronglyDown> {
     let mut wrong = Vec::new();
     for life in lives {
-        for (at, change) in life.changes.iter().filter(|(_, change)| change.kind == ChangeKind::Down) {
+        for (at, change) in life.changes.iter().filter(|(_, change)| change.kind == MemberChangeKind::Down) {
             let healthy =
                 |it: &&Life| it.member == change.name && it.is_at(*at) && it.generation <= change.generation;
             let apart = || scenario.apart(&life.member, &change.name, at.saturating_sub(AFTERMATH)..=*at);
@@ -152,9 +152,11 @@ fn one_view(lives: &[Life], heal: Duration) -> Option<Duration> {
 fn learn<'a>(alive: &mut BTreeMap<(&'a str, &'a str), u64>, who: &'a str, change: &'a MemberChange) {
     let pair = (who, change.name.as_str());
     match change.kind {
-        ChangeKind::Up | ChangeKind::Refuted => drop(alive.insert(pair, change.generation)),
-        ChangeKind::Suspect | ChangeKind::Down | ChangeKind::Left => drop(alive.remove(&pair)),
-        ChangeKind::MetaChanged | ChangeKind::Accused => {}
+        MemberChangeKind::Up | MemberChangeKind::Refuted => drop(alive.insert(pair, change.generation)),
+        MemberChangeKind::Suspect | MemberChangeKind::Down | MemberChangeKind::Left => {
+            drop(alive.remove(&pair))
+        }
+        MemberChangeKind::MetaChanged | MemberChangeKind::Accused => {}
     }
 }
 
@@ -165,7 +167,7 @@ fn known_after(life: &Life, lives: &[Life]) -> Option<Duration> {
     let known = |other: &Life| {
         let news = other.changes.iter().find(|(at, change)| {
             *at >= life.from
-                && change.kind == ChangeKind::Up
+                && change.kind == MemberChangeKind::Up
                 && change.name == life.member
                 && change.generation >= life.generation
         });

@@ -10,7 +10,7 @@ use crate::staleness::StaleReads;
 /// How a cluster stands, as one member finds by asking all others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Status {
+pub struct ClusterStatus {
     /// The member that was asked.
     pub member: String,
     /// The cluster's id, in hexadecimal; `None` before its first decision.
@@ -35,14 +35,14 @@ pub struct Status {
     pub staleness: Vec<StaleReads>,
 }
 
-/// One line of a [`Status`].
+/// One line of a [`ClusterStatus`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberStatus {
     /// Its name.
     pub name: String,
     /// What it is to the cluster.
-    pub standing: Standing,
+    pub standing: NodeStatus,
     /// Whether it takes part in decisions.
     pub is_voter: bool,
     /// What fails together with it.
@@ -52,13 +52,13 @@ pub struct MemberStatus {
     /// Partitions that it owns once nothing moves, with the cluster's N.
     pub partitions: u64,
     /// `None` if it did not answer.
-    pub holds: Option<Holdings>,
+    pub holds: Option<NodeUsage>,
 }
 
 /// What a member holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Holdings {
+pub struct NodeUsage {
     /// Keys with a record, deleted ones included.
     pub keys: u64,
     /// Writes that it owes to others.
@@ -69,7 +69,7 @@ pub struct Holdings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub enum Standing {
+pub enum NodeStatus {
     /// It runs and has not been admitted.
     Waiting,
     /// It is being filled, and no read asks it yet.
@@ -84,7 +84,7 @@ pub enum Standing {
     Foreign,
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for NodeStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Waiting => "waiting",
@@ -114,18 +114,18 @@ pub struct RingChange {
 
 /// What a [`RingChange`] moves, with what was moving before.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct RebalancePlan {
     /// The epoch from which it holds, or would.
     pub epoch: u64,
     /// For each member that gains or loses anything, in name order.
-    pub moves: Vec<Move>,
+    pub moves: Vec<MemberMove>,
     /// Partitions of which acknowledged writes may be lost.
     pub endangered: Vec<u16>,
 }
 
-/// One member's part in a [`Plan`].
+/// One member's part in a [`RebalancePlan`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Move {
+pub struct MemberMove {
     /// Its name.
     pub member: String,
     /// Partitions that it is given; one counts once for each N that buckets have.

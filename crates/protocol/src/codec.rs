@@ -29,30 +29,30 @@ pub enum DecodeError {
 }
 
 /// What most messages fit into.
-const MESSAGE_BYTES_USUAL: usize = 512;
+const MESSAGE_BYTES_TYPICAL: usize = 512;
 
 /// The bytes of `message`.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    encode_after(message, Vec::with_capacity(MESSAGE_BYTES_USUAL)).into()
+    encode_append(message, Vec::with_capacity(MESSAGE_BYTES_TYPICAL)).into()
 }
 
 /// The same after other bytes.
-pub fn encode_after<T: Serialize>(message: &T, mut bytes: Vec<u8>) -> Vec<u8> {
+pub fn encode_append<T: Serialize>(message: &T, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.push(PROTOCOL_VERSION);
-    postcard::serialize_with_flavor(message, Roomy(bytes))
+    postcard::serialize_with_flavor(message, ReservingBuffer(bytes))
         .expect("messages hold no type that postcard cannot write, and a Vec grows")
 }
 
 /// Keeps room behind a large value, which would otherwise be moved for the few bytes that follow it.
-struct Roomy(Vec<u8>);
+struct ReservingBuffer(Vec<u8>);
 
-impl postcard::ser_flavors::Flavor for Roomy {
+impl postcard::ser_flavors::Flavor for ReservingBuffer {
     type Output = Vec<u8>;
 
     #[inline]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        if bytes.len() > MESSAGE_BYTES_USUAL {
-            self.0.reserve(bytes.len() + MESSAGE_BYTES_USUAL);
+        if bytes.len() > MESSAGE_BYTES_TYPICAL {
+            self.0.reserve(bytes.len() + MESSAGE_BYTES_TYPICAL);
         }
         self.0.extend_from_slice(bytes);
         Ok(())
@@ -93,7 +93,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_message_or_an_error(mut bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_never_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             decode::<Request>(&bytes).ok();
             // Past the version byte, too.
             bytes.insert(0, PROTOCOL_VERSION);
@@ -102,7 +102,7 @@ mod tests {
         }
 
         #[test]
-        fn requests_round_trip_and_damage_is_noticed(bucket: Option<String>, key: Vec<u8>, value: Option<Vec<u8>>, timeout_ms: u32) {
+        fn requests_round_trip_and_wrong_length_is_rejected(bucket: Option<String>, key: Vec<u8>, value: Option<Vec<u8>>, timeout_ms: u32) {
             let options = RequestOptions { staleness: false,
 
                 timeout_ms,
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_are_told_apart_from_garbage() {
+    fn version_mismatch_and_malformed_input_give_distinct_errors() {
         assert_eq!(decode::<Request>(&[]), Err(DecodeError::Empty));
         assert_eq!(decode::<Request>(&[7, 0]), Err(DecodeError::Version(7)));
         assert!(matches!(decode::<Request>(&[PROTOCOL_VERSION, 0xff]), Err(DecodeError::Malformed(_))));

@@ -18,8 +18,8 @@ use crate::codec::PROTOCOL_VERSION;
 use crate::secret::ClusterSecret;
 
 /// What is spoken on the streams of clients and members, and in members' datagrams.
-const REQUESTS: &str = "chinwag";
-const GOSSIP: &str = "chinwag-gossip";
+const ALPN_REQUESTS: &str = "chinwag";
+const ALPN_GOSSIP: &str = "chinwag-gossip";
 
 /// How long a minted certificate is valid.
 pub const VALIDITY: Duration = Duration::from_secs(400 * 24 * 3600);
@@ -45,7 +45,7 @@ impl Role {
     }
 
     /// The role a verified certificate gives its holder: the least one unless it names a member.
-    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         let names_member = || {
             let parsed = ParsedCertificate::try_from(certificate).ok()?;
             let name = ServerName::try_from(Self::Member.server_name()).ok()?;
@@ -57,7 +57,7 @@ impl Role {
 
 /// Where handshakes take their cryptography, randomness and time from.
 #[derive(Debug, Clone)]
-pub struct Tls {
+pub struct TlsEnvironment {
     /// Cipher suites, key exchange and randomness.
     pub provider: Arc<CryptoProvider>,
     /// The wall time by which certificates are judged.
@@ -75,7 +75,7 @@ pub(crate) fn provider() -> CryptoProvider {
     CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() }
 }
 
-impl Default for Tls {
+impl Default for TlsEnvironment {
     /// The operating system's randomness and clock.
     fn default() -> Self {
         Self { provider: Arc::new(provider()), time: Arc::new(rustls::time_provider::DefaultTimeProvider) }
@@ -85,7 +85,7 @@ impl Default for Tls {
 /// A certificate with its key and the authorities it trusts: what a handshake needs on either side.
 #[derive(Debug)]
 pub struct Credential {
-    tls: Tls,
+    tls: TlsEnvironment,
     role: Role,
     protocol: &'static str,
     authorities: Vec<CertificateDer<'static>>,
@@ -131,21 +131,23 @@ impl Credential {
         if key_seed == [0; 32] {
             return Err(CredentialError::ZeroSeed);
         }
-        let authorities = secret.accepted().map(|it| authority(&it)).collect::<Result<Vec<_>, _>>()?;
+        let authorities =
+            secret.accepted().map(|accepted| authority(&accepted)).collect::<Result<Vec<_>, _>>()?;
         let mut params = CertificateParams::new(vec![role.server_name().to_owned()])?;
-        params.not_before = instant(now.saturating_sub(CLOCK_SKEW));
-        params.not_after = instant(now + VALIDITY);
+        params.not_before = to_date_time(now.saturating_sub(CLOCK_SKEW));
+        params.not_after = to_date_time(now + VALIDITY);
         // The library's default is a hash of the key, whose encoded length varies.
         params.serial_number = Some(SerialNumber::from(1u64));
         let key = ed25519(key_seed)?;
         let certificate = params.signed_by(&key, &authorities[0])?.der().clone();
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let (tls, authorities) = (Tls::default(), authorities.iter().map(|it| it.der().clone()).collect());
-        Ok(Self { tls, role, protocol: REQUESTS, authorities, certificate, key })
+        let (tls, authorities) =
+            (TlsEnvironment::default(), authorities.iter().map(|it| it.der().clone()).collect());
+        Ok(Self { tls, role, protocol: ALPN_REQUESTS, authorities, certificate, key })
     }
 
     /// The same credential with other cryptography, randomness and time, as simulations need.
-    pub fn with_tls(mut self, tls: Tls) -> Self {
+    pub fn with_tls(mut self, tls: TlsEnvironment) -> Self {
         self.tls = tls;
         self
     }
@@ -153,7 +155,7 @@ impl Credential {
     /// The same credential for the addresses at which members gossip, so that who takes such an address for one that answers
     /// requests, or the other way round, is refused in the handshake.
     pub fn for_gossip(mut self) -> Self {
-        self.protocol = GOSSIP;
+        self.protocol = ALPN_GOSSIP;
         self
     }
 
@@ -203,7 +205,7 @@ impl Credential {
 
     fn roots(&self) -> Result<RootCertStore, CredentialError> {
         let mut roots = RootCertStore::empty();
-        self.authorities.iter().try_for_each(|it| roots.add(it.clone()))?;
+        self.authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
         Ok(roots)
     }
 }
@@ -219,7 +221,7 @@ fn authority(secret: &ClusterSecret) -> Result<CertifiedIssuer<'static, KeyPair>
 
 /// Why one side refused the other in a handshake. Nothing was sent; trying again helps once somebody has mended it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Mismatch {
+pub enum HandshakeMismatch {
     /// A certificate is of another secret.
     #[error("is it the same cluster secret?")]
     Secret,
@@ -233,10 +235,10 @@ pub enum Mismatch {
     Protocol,
 }
 
-impl Mismatch {
+impl HandshakeMismatch {
     /// What ended a handshake with `error`; `None` if neither side refused the other.
     #[must_use]
-    pub fn of(error: &quinn::ConnectionError) -> Option<Self> {
+    pub fn from_error(error: &quinn::ConnectionError) -> Option<Self> {
         let code = match error {
             quinn::ConnectionError::ConnectionClosed(close) => close.error_code,
             quinn::ConnectionError::TransportError(transport) => transport.code,
@@ -263,14 +265,14 @@ pub enum DialError {
     Failed(String),
     /// One side refused the other, and will until somebody has mended it.
     #[error("the handshake was refused ({0}): {1}")]
-    Refused(String, Mismatch),
+    Rejected(String, HandshakeMismatch),
 }
 
 impl From<quinn::ConnectionError> for DialError {
     fn from(error: quinn::ConnectionError) -> Self {
         let reason = error.to_string();
-        match Mismatch::of(&error) {
-            Some(mismatch) => Self::Refused(reason, mismatch),
+        match HandshakeMismatch::from_error(&error) {
+            Some(mismatch) => Self::Rejected(reason, mismatch),
             None => Self::Failed(reason),
         }
     }
@@ -279,9 +281,10 @@ impl From<quinn::ConnectionError> for DialError {
 /// What the other side said if it ended `connection` over this side's certificate. With TLS 1.3 a connection is open to who
 /// dialled it before the other side has looked at that; what was sent meanwhile was not read.
 #[must_use]
-pub fn refused_certificate(connection: &quinn::Connection) -> Option<DialError> {
+pub fn certificate_rejection(connection: &quinn::Connection) -> Option<DialError> {
     let closed = DialError::from(connection.close_reason()?);
-    matches!(closed, DialError::Refused(_, Mismatch::Secret | Mismatch::Clock)).then_some(closed)
+    matches!(closed, DialError::Rejected(_, HandshakeMismatch::Secret | HandshakeMismatch::Clock))
+        .then_some(closed)
 }
 
 fn ed25519(seed: [u8; 32]) -> Result<KeyPair, CredentialError> {
@@ -292,8 +295,8 @@ fn ed25519(seed: [u8; 32]) -> Result<KeyPair, CredentialError> {
     Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &rcgen::PKCS_ED25519)?)
 }
 
-fn instant(since_1970: Duration) -> time::OffsetDateTime {
-    time::OffsetDateTime::UNIX_EPOCH + since_1970
+fn to_date_time(unix_time: Duration) -> time::OffsetDateTime {
+    time::OffsetDateTime::UNIX_EPOCH + unix_time
 }
 
 #[cfg(test)]
@@ -309,9 +312,9 @@ mod tests {
 
     /// A wall clock that stands.
     #[derive(Debug)]
-    struct Standing(Duration);
+    struct FixedClock(Duration);
 
-    impl TimeProvider for Standing {
+    impl TimeProvider for FixedClock {
         fn current_time(&self) -> Option<UnixTime> {
             Some(UnixTime::since_unix_epoch(self.0))
         }
@@ -319,7 +322,7 @@ mod tests {
 
     fn credential_at(secret: u8, role: Role, now: Duration) -> Credential {
         let secret = ClusterSecret::from_bytes([secret; 32]);
-        let tls = Tls { time: Arc::new(Standing(now)), ..Tls::default() };
+        let tls = TlsEnvironment { time: Arc::new(FixedClock(now)), ..TlsEnvironment::default() };
         Credential::mint(&secret, role, [3; 32], now).unwrap().with_tls(tls)
     }
 
@@ -328,17 +331,17 @@ mod tests {
     }
 
     #[test]
-    fn a_key_seed_that_was_never_filled_is_refused() {
+    fn zero_key_seed_is_rejected() {
         let minted = Credential::mint(&ClusterSecret::from_bytes([1; 32]), Role::Client, [0; 32], VALIDITY);
         assert!(matches!(minted, Err(CredentialError::ZeroSeed)));
     }
 
     #[test]
-    fn certificate_tells_its_role() {
+    fn role_is_read_from_certificate() {
         for role in [Role::Member, Role::Client] {
-            assert_eq!(Role::of(&credential(1, role).certificate), role);
+            assert_eq!(Role::from_certificate(&credential(1, role).certificate), role);
         }
-        assert_eq!(Role::of(&CertificateDer::from(vec![1, 2, 3])), Role::Client);
+        assert_eq!(Role::from_certificate(&CertificateDer::from(vec![1, 2, 3])), Role::Client);
     }
 
     #[test]
@@ -351,7 +354,10 @@ mod tests {
     }
 
     /// How a client learns that it and a server refuse each other.
-    async fn refusal(client: &Credential, server: quinn::crypto::rustls::QuicServerConfig) -> DialError {
+    async fn handshake_error(
+        client: &Credential,
+        server: quinn::crypto::rustls::QuicServerConfig,
+    ) -> DialError {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let server = quinn::ServerConfig::with_crypto(Arc::new(server));
         let server = quinn::Endpoint::server(server, any_port).unwrap();
@@ -365,30 +371,30 @@ mod tests {
                 Err(error) => return error.into(),
             };
             connection.closed().await;
-            refused_certificate(&connection).expect("it was closed over a certificate")
+            certificate_rejection(&connection).expect("it was closed over a certificate")
         };
         let accept = async { server.accept().await.unwrap().await.expect_err("one side refuses the other") };
         tokio::join!(dial, accept).0
     }
 
     #[tokio::test]
-    async fn another_secret_and_another_time_are_told_apart() {
+    async fn wrong_secret_and_clock_skew_give_distinct_errors() {
         let client = |now| credential_at(1, Role::Client, now);
         for (member, mismatch) in [
-            (credential(2, Role::Member), Mismatch::Secret),
+            (credential(2, Role::Member), HandshakeMismatch::Secret),
             // The member refuses the client's certificate as not yet valid, and then the client the member's.
-            (credential_at(1, Role::Member, NOW - 3 * DAY), Mismatch::Clock),
-            (credential_at(1, Role::Member, NOW + 3 * DAY), Mismatch::Clock),
+            (credential_at(1, Role::Member, NOW - 3 * DAY), HandshakeMismatch::Clock),
+            (credential_at(1, Role::Member, NOW + 3 * DAY), HandshakeMismatch::Clock),
             // It has run for too long.
-            (credential_at(1, Role::Member, NOW - 401 * DAY), Mismatch::Clock),
+            (credential_at(1, Role::Member, NOW - 401 * DAY), HandshakeMismatch::Clock),
         ] {
-            let refused = refusal(&client(NOW), member.quic_server().unwrap()).await;
-            assert!(matches!(refused, DialError::Refused(_, it) if it == mismatch), "{refused}");
+            let error = handshake_error(&client(NOW), member.quic_server().unwrap()).await;
+            assert!(matches!(error, DialError::Rejected(_, actual) if actual == mismatch), "{error}");
         }
     }
 
     #[tokio::test]
-    async fn who_speaks_another_protocol_is_not_asked_for_its_secret() {
+    async fn other_protocol_is_reported_as_protocol_mismatch() {
         let member = credential(1, Role::Member);
         let other = rustls::ServerConfig::builder_with_provider(member.tls.provider.clone())
             .with_protocol_versions(&[&version::TLS13])
@@ -398,7 +404,7 @@ mod tests {
         let mut other = other.unwrap();
         other.alpn_protocols = vec![b"h3".to_vec()];
         let other = quinn::crypto::rustls::QuicServerConfig::try_from(other).unwrap();
-        let refused = refusal(&credential(1, Role::Client), other).await;
-        assert!(matches!(refused, DialError::Refused(_, Mismatch::Protocol)), "{refused}");
+        let error = handshake_error(&credential(1, Role::Client), other).await;
+        assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");
     }
 }

@@ -24,7 +24,7 @@ use tokio::task::yield_now;
 use crate::codec::{self, MESSAGE_BYTES_MAX};
 use crate::socket::JUMBO_BYTES;
 
-pub use call::{CallError, Caller, Listener};
+pub use call::{CallError, Caller, ResponseListener};
 
 const HEADER_BYTES: usize = 12;
 /// Most frames that wait to be written; whoever can wait with more does.
@@ -33,7 +33,7 @@ pub const QUEUE_MAX: usize = 1024;
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
 /// After so many bytes of frames that had all arrived already, others have their turn: datagrams wait to be received meanwhile.
-const TURN_BYTES: usize = 256 << 10;
+const YIELD_AFTER_BYTES: usize = 256 << 10;
 
 /// What a stream keeps to write and read into while nothing comes: large messages are rare on most.
 const SPARE_BYTES_MAX: usize = 64 << 10;
@@ -42,7 +42,7 @@ const SPARE_BYTES_MAX: usize = 64 << 10;
 const PACKET_BYTES: usize = JUMBO_BYTES as usize;
 
 /// Frames of this call say nothing: they are sent to be acknowledged, and readers pass over them.
-const NUDGE: u64 = u64::MAX;
+const KEEPALIVE: u64 = u64::MAX;
 
 /// A frame of this call is the last that a member sends before it stops: whatever it has not answered by then it has not read.
 pub const GOODBYE: u64 = u64::MAX - 1;
@@ -73,13 +73,13 @@ pub struct FrameReader {
     stream: quinn::RecvStream,
     buffer: BytesMut,
     /// Bytes of frames since others had their turn.
-    taken: usize,
+    bytes_since_yield: usize,
 }
 
 impl FrameReader {
     /// A reader at the start of `stream`.
     pub fn new(stream: quinn::RecvStream) -> Self {
-        Self { stream, buffer: BytesMut::new(), taken: 0 }
+        Self { stream, buffer: BytesMut::new(), bytes_since_yield: 0 }
     }
 
     /// The next frame, or `None` at the end of the stream. Cancel-safe: a dropped call loses nothing.
@@ -87,15 +87,15 @@ impl FrameReader {
     /// # Errors
     /// [`FrameError`] when the stream broke or a frame is too long.
     pub async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
-        if self.taken > TURN_BYTES {
-            self.taken = 0;
+        if self.bytes_since_yield > YIELD_AFTER_BYTES {
+            self.bytes_since_yield = 0;
             yield_now().await;
         }
         loop {
-            if let Some(frame) = self.arrived()? {
+            if let Some(frame) = self.next_buffered()? {
                 return Ok(Some(frame));
             }
-            match self.stream.read_chunk(wanted(&self.buffer), true).await? {
+            match self.stream.read_chunk(next_read_size(&self.buffer), true).await? {
                 Some(chunk) => append(&mut self.buffer, &chunk.bytes),
                 None => return Ok(None),
             }
@@ -106,10 +106,10 @@ impl FrameReader {
     ///
     /// # Errors
     /// [`FrameError::TooLong`].
-    pub fn arrived(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub fn next_buffered(&mut self) -> Result<Option<Frame>, FrameError> {
         while let Some(frame) = split_frame(&mut self.buffer)? {
-            if frame.call != NUDGE {
-                self.taken += frame.body.len();
+            if frame.call != KEEPALIVE {
+                self.bytes_since_yield += frame.body.len();
                 return Ok(Some(frame));
             }
         }
@@ -118,7 +118,7 @@ impl FrameReader {
 }
 
 /// How much is read next: no more than fits behind a long frame, which would be moved otherwise.
-fn wanted(buffer: &BytesMut) -> usize {
+fn next_read_size(buffer: &BytesMut) -> usize {
     PACKET_BYTES.max(buffer.capacity() - buffer.len())
 }
 
@@ -154,42 +154,43 @@ fn split_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
 
 /// Where frames are handed in to be written. The stream is finished once all clones are gone.
 #[derive(Debug, Clone)]
-pub struct FrameSender(Arc<Sender>);
+pub struct FrameSender(Arc<SenderHandle>);
 
 #[derive(Debug)]
-struct Sender(Arc<Outgoing>);
+struct SenderHandle(Arc<SharedQueue>);
 
-impl Drop for Sender {
+impl Drop for SenderHandle {
     fn drop(&mut self) {
-        self.0.queue.lock().is_last = true;
-        self.0.more.notify_one();
+        self.0.queue.lock().is_finished = true;
+        self.0.has_frames.notify_one();
     }
 }
 
 /// What waits for the writer of a stream.
 #[derive(Debug, Default)]
-struct Outgoing {
+struct SharedQueue {
     queue: Mutex<Queue>,
     /// How many frames and bytes are in it. They are set under its lock, and read without, several times for each request.
     frames: AtomicUsize,
     bytes: AtomicUsize,
-    more: Notify,
-    room: Notify,
+    has_frames: Notify,
+    has_space: Notify,
 }
 
-impl Outgoing {
-    fn measure(&self, queue: &Queue) {
+impl SharedQueue {
+    fn update_counters(&self, queue: &Queue) {
         self.frames.store(queue.frames, Relaxed);
-        self.bytes.store(queue.full.iter().map(|it| it.0.len()).sum::<usize>() + queue.bytes.len(), Relaxed);
+        self.bytes
+            .store(queue.chunks.iter().map(|it| it.0.len()).sum::<usize>() + queue.bytes.len(), Relaxed);
     }
 
     /// Says that some have left the queue.
-    fn made_room(&self, queue: &Queue) {
-        self.measure(queue);
-        self.room.notify_waiters();
+    fn notify_space(&self, queue: &Queue) {
+        self.update_counters(queue);
+        self.has_space.notify_waiters();
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.frames.load(Relaxed) < QUEUE_MAX && self.bytes.load(Relaxed) < QUEUE_BYTES_MAX
     }
 }
@@ -197,18 +198,18 @@ impl Outgoing {
 #[derive(Debug, Default)]
 struct Queue {
     /// Pieces that go first, and are too long to be moved for more to follow them; each with the number of frames that end in it.
-    full: VecDeque<(Bytes, usize)>,
+    chunks: VecDeque<(Bytes, usize)>,
     /// Whole frames.
     bytes: Vec<u8>,
     /// Of both.
     frames: usize,
     /// How many were taken last, and how long they were.
-    frames_before: usize,
-    bytes_before: usize,
+    last_batch_frames: usize,
+    last_batch_bytes: usize,
     /// What was taken last is still being written: QUIC has no room for it yet.
     is_writing: bool,
     /// Nothing follows.
-    is_last: bool,
+    is_finished: bool,
     /// Nobody writes any more.
     is_closed: bool,
 }
@@ -216,18 +217,18 @@ struct Queue {
 impl Queue {
     /// Whether frames come in groups, so that it pays to wait for the rest of this one.
     fn expects_more(&self) -> bool {
-        self.frames.max(self.frames_before) > 1
+        self.frames.max(self.last_batch_frames) > 1
     }
 
     /// Adds a frame whose body is what `write` adds, and says how long that is.
-    fn add(&mut self, call: u64, write: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<usize, Unsent> {
+    fn add(&mut self, call: u64, write: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<usize, EnqueueError> {
         if self.bytes.len() > SPARE_BYTES_MAX {
-            self.close_piece();
+            self.finish_chunk();
         }
         let mut bytes = std::mem::take(&mut self.bytes);
         if self.frames == 0 {
             // Filling it brings it into the processor's cache all at once. Otherwise every frame would wait for its part.
-            bytes.resize(self.bytes_before.next_power_of_two().min(SPARE_BYTES_MAX), 0);
+            bytes.resize(self.last_batch_bytes.next_power_of_two().min(SPARE_BYTES_MAX), 0);
             bytes.clear();
         }
         let start = bytes.len();
@@ -241,22 +242,23 @@ impl Queue {
     }
 
     /// Adds a frame whose body is a piece of its own.
-    fn add_shared(&mut self, call: u64, body: &Bytes) -> Result<usize, Unsent> {
+    fn add_shared(&mut self, call: u64, body: &Bytes) -> Result<usize, EnqueueError> {
         self.bytes.extend(header(call, body.len())?);
-        self.close_piece();
-        self.full.push_back((body.clone(), 1));
+        self.finish_chunk();
+        self.chunks.push_back((body.clone(), 1));
         self.frames += 1;
         Ok(body.len())
     }
 
-    fn close_piece(&mut self) {
-        let frames = self.frames - self.full.iter().map(|it| it.1).sum::<usize>();
-        self.full.push_back((std::mem::take(&mut self.bytes).into(), frames));
+    fn finish_chunk(&mut self) {
+        let frames = self.frames - self.chunks.iter().map(|it| it.1).sum::<usize>();
+        self.chunks.push_back((std::mem::take(&mut self.bytes).into(), frames));
     }
 }
 
-fn header(call: u64, length: usize) -> Result<[u8; HEADER_BYTES], Unsent> {
-    let length = u32::try_from(length).ok().filter(|_| length <= MESSAGE_BYTES_MAX).ok_or(Unsent::TooLong)?;
+fn header(call: u64, length: usize) -> Result<[u8; HEADER_BYTES], EnqueueError> {
+    let length =
+        u32::try_from(length).ok().filter(|_| length <= MESSAGE_BYTES_MAX).ok_or(EnqueueError::TooLong)?;
     let mut header = [0; HEADER_BYTES];
     header[..4].copy_from_slice(&length.to_le_bytes());
     header[4..].copy_from_slice(&call.to_le_bytes());
@@ -266,11 +268,11 @@ fn header(call: u64, length: usize) -> Result<[u8; HEADER_BYTES], Unsent> {
 /// The stream's writer has stopped: the frame was not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the stream is closed")]
-pub struct Closed;
+pub struct StreamClosed;
 
 /// A frame was not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unsent {
+pub enum EnqueueError {
     /// The stream's writer has stopped.
     #[error("the stream is closed")]
     Closed,
@@ -283,26 +285,26 @@ impl FrameSender {
     /// Queues `frame`; waits while the queue is full.
     ///
     /// # Errors
-    /// [`Closed`] if the frame will not be sent.
-    pub async fn send(&self, frame: Frame) -> Result<(), Closed> {
-        self.room().await;
-        self.push_bytes(frame.call, &frame.body).map(drop).map_err(|_unsent| Closed)
+    /// [`StreamClosed`] if the frame will not be sent.
+    pub async fn send(&self, frame: Frame) -> Result<(), StreamClosed> {
+        self.wait_for_capacity().await;
+        self.push_bytes(frame.call, &frame.body).map(drop).map_err(|_error| StreamClosed)
     }
 
     /// Queues a message at once, however much waits, and says how many bytes it takes: whoever does so many times sees to it that
-    /// there is [room](Self::room).
+    /// there is [room](Self::wait_for_capacity).
     ///
     /// # Errors
-    /// [`Unsent`] if it will not be sent.
-    pub fn push<T: Serialize>(&self, call: u64, message: &T) -> Result<usize, Unsent> {
-        self.add(|queue| queue.add(call, |bytes| codec::encode_after(message, bytes)))
+    /// [`EnqueueError`] if it will not be sent.
+    pub fn push<T: Serialize>(&self, call: u64, message: &T) -> Result<usize, EnqueueError> {
+        self.add(|queue| queue.add(call, |bytes| codec::encode_append(message, bytes)))
     }
 
     /// The same with a message that is encoded already.
     ///
     /// # Errors
-    /// [`Unsent`] if it will not be sent.
-    pub fn push_bytes(&self, call: u64, body: &[u8]) -> Result<usize, Unsent> {
+    /// [`EnqueueError`] if it will not be sent.
+    pub fn push_bytes(&self, call: u64, body: &[u8]) -> Result<usize, EnqueueError> {
         let write = |mut bytes: Vec<u8>| {
             bytes.extend_from_slice(body);
             bytes
@@ -311,38 +313,41 @@ impl FrameSender {
     }
 
     /// The same with one that others are sent too: a long one is not copied.
-    fn push_shared(&self, call: u64, body: &Bytes) -> Result<usize, Unsent> {
+    fn push_shared(&self, call: u64, body: &Bytes) -> Result<usize, EnqueueError> {
         if body.len() <= SPARE_BYTES_MAX {
             return self.push_bytes(call, body);
         }
         self.add(|queue| queue.add_shared(call, body))
     }
 
-    fn add(&self, add: impl FnOnce(&mut Queue) -> Result<usize, Unsent>) -> Result<usize, Unsent> {
-        let outgoing = &self.0.0;
-        let mut queue = outgoing.queue.lock();
+    fn add(
+        &self,
+        add: impl FnOnce(&mut Queue) -> Result<usize, EnqueueError>,
+    ) -> Result<usize, EnqueueError> {
+        let shared = &self.0.0;
+        let mut queue = shared.queue.lock();
         if queue.is_closed {
-            return Err(Unsent::Closed);
+            return Err(EnqueueError::Closed);
         }
         let was_empty = queue.frames == 0;
         let added = add(&mut queue);
-        outgoing.measure(&queue);
+        shared.update_counters(&queue);
         drop(queue);
         if was_empty {
-            outgoing.more.notify_one();
+            shared.has_frames.notify_one();
         }
         added
     }
 
     /// Waits until the queue is not full, or nobody writes any more.
-    pub async fn room(&self) {
-        let outgoing = &self.0.0;
-        while !outgoing.has_room() {
+    pub async fn wait_for_capacity(&self) {
+        let shared = &self.0.0;
+        while !shared.has_capacity() {
             // Made before the second look, so that no room that there is after it goes unnoticed.
-            let mut room = pin!(outgoing.room.notified());
-            room.as_mut().enable();
-            if !outgoing.has_room() {
-                room.await;
+            let mut notified = pin!(shared.has_space.notified());
+            notified.as_mut().enable();
+            if !shared.has_capacity() {
+                notified.await;
             }
         }
     }
@@ -355,13 +360,13 @@ impl FrameSender {
 
 /// A queue of frames: where they are handed in, and where they come out.
 pub fn frame_queue() -> (FrameSender, FrameQueue) {
-    let outgoing = Arc::new(Outgoing::default());
-    (FrameSender(Arc::new(Sender(outgoing.clone()))), FrameQueue(outgoing))
+    let shared = Arc::new(SharedQueue::default());
+    (FrameSender(Arc::new(SenderHandle(shared.clone()))), FrameQueue(shared))
 }
 
 /// Where queued frames come out.
 #[derive(Debug)]
-pub struct FrameQueue(Arc<Outgoing>);
+pub struct FrameQueue(Arc<SharedQueue>);
 
 impl FrameQueue {
     /// What is to be written next; `None` once nothing follows.
@@ -370,23 +375,23 @@ impl FrameQueue {
             {
                 let mut queue = self.0.queue.lock();
                 queue.is_writing = queue.frames > 0;
-                if let Some((full, frames)) = queue.full.pop_front() {
+                if let Some((chunk, frames)) = queue.chunks.pop_front() {
                     queue.frames -= frames;
-                    self.0.made_room(&queue);
-                    return Some(full);
+                    self.0.notify_space(&queue);
+                    return Some(chunk);
                 }
                 if queue.is_writing {
                     let bytes = std::mem::take(&mut queue.bytes);
-                    queue.bytes_before = bytes.len();
-                    queue.frames_before = std::mem::take(&mut queue.frames);
-                    self.0.made_room(&queue);
+                    queue.last_batch_bytes = bytes.len();
+                    queue.last_batch_frames = std::mem::take(&mut queue.frames);
+                    self.0.notify_space(&queue);
                     return Some(Bytes::from(bytes));
                 }
-                if queue.is_last {
+                if queue.is_finished {
                     return None;
                 }
             }
-            self.0.more.notified().await;
+            self.0.has_frames.notified().await;
             if self.0.queue.lock().expects_more() {
                 // Once for all that is ready to run, and once for the answers that wait for the append which follows.
                 yield_now().await;
@@ -400,7 +405,7 @@ impl Drop for FrameQueue {
     fn drop(&mut self) {
         let mut queue = self.0.queue.lock();
         *queue = Queue { is_closed: true, ..Queue::default() };
-        self.0.made_room(&queue);
+        self.0.notify_space(&queue);
     }
 }
 

@@ -10,9 +10,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 /// Bytes of the ids this side hands out.
-const OWN_ID: usize = 8;
+const LOCAL_ID_BYTES: usize = 8;
 /// Bytes of the id a client makes up for its first packet (RFC 9000 section 7.2 asks for 8 at least).
-const FIRST_ID: usize = 20;
+const INITIAL_ID_BYTES: usize = 20;
 
 /// Connection ids of this side.
 ///
@@ -39,11 +39,11 @@ impl fmt::Debug for SeededIds {
 
 impl ConnectionIdGenerator for SeededIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        ConnectionId::new(&self.0.random::<[u8; OWN_ID]>())
+        ConnectionId::new(&self.0.random::<[u8; LOCAL_ID_BYTES]>())
     }
 
     fn cid_len(&self) -> usize {
-        OWN_ID
+        LOCAL_ID_BYTES
     }
 
     fn cid_lifetime(&self) -> Option<Duration> {
@@ -52,10 +52,10 @@ impl ConnectionIdGenerator for SeededIds {
 }
 
 /// A function that makes up the ids of first packets, as a client's configuration wants it.
-pub fn first_ids(rng: &mut StdRng) -> Arc<dyn Fn() -> ConnectionId + Send + Sync> {
+pub fn initial_id_provider(rng: &mut StdRng) -> Arc<dyn Fn() -> ConnectionId + Send + Sync> {
     let rng = Mutex::new(StdRng::from_rng(rng));
     Arc::new(move || {
         let mut rng = rng.lock();
-        ConnectionId::new(&rng.random::<[u8; FIRST_ID]>())
+        ConnectionId::new(&rng.random::<[u8; INITIAL_ID_BYTES]>())
     })
 }

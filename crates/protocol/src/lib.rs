@@ -23,7 +23,7 @@ pub mod socket;
 pub mod staleness;
 pub mod wire;
 
-pub use credential::{Credential, CredentialError, DialError, Mismatch, Role, Tls};
+pub use credential::{Credential, CredentialError, DialError, HandshakeMismatch, Role, TlsEnvironment};
 pub use secret::{ClusterSecret, SecretError};
 pub use session::{Guarantees, GuaranteesError};
 pub use wire::Consistency;

@@ -12,14 +12,14 @@ pub const PAGE_KEYS_MAX: usize = 1000;
 
 /// One key, or many.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Keys {
+pub enum KeySelector {
     /// This one.
     One(Bytes),
     /// Those that begin so: all of a bucket if it is empty.
     Prefix(Bytes),
 }
 
-impl Keys {
+impl KeySelector {
     /// Whether `key` is among them.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
@@ -55,7 +55,7 @@ pub struct ListRequest {
 
 /// The keys for which any owner holds a value, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listed {
+pub struct ListResponse {
     /// Each with whether all owners that answered hold one. If not, only a read can tell a new key from a deleted one.
     pub keys: Vec<(Bytes, bool)>,
     /// The next page's `after`; `None` at the end.
@@ -67,7 +67,7 @@ pub struct Listed {
 }
 
 /// An entry of one member's journal of changes: its number and its term.
-pub type Offset = (u64, u64);
+pub type WireChangeLogOffset = (u64, u64);
 
 /// Asks which keys have changed, and waits until any has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,37 +75,37 @@ pub struct ChangesRequest {
     /// Who is asked.
     pub coverage: Coverage,
     /// Of which.
-    pub keys: Keys,
+    pub keys: KeySelector,
     /// How far each journal was read, by the id of its member.
-    pub after: BTreeMap<u64, Offset>,
+    pub after: BTreeMap<u64, WireChangeLogOffset>,
     /// Milliseconds after which it is answered at the latest.
-    pub patience_ms: u32,
+    pub wait_ms: u32,
 }
 
 /// What the owners' journals hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changed {
+pub struct ChangesResponse {
     /// Of every owner, by its id; `None` if it did not answer.
-    pub journals: BTreeMap<u64, Option<Excerpt>>,
+    pub change_logs: BTreeMap<u64, Option<ChangeLogSegment>>,
     /// Whether the keys are registers.
     pub has_registers: bool,
 }
 
-impl Changed {
+impl ChangesResponse {
     /// Whether a change since these offsets may go untold: some journal does not reach back to its offset, or has gone with its owner.
-    pub fn has_gap(&self, after: &BTreeMap<u64, Offset>) -> bool {
-        self.journals.values().flatten().any(|it| it.entries.is_none())
-            || !after.keys().all(|it| self.journals.contains_key(it))
+    pub fn has_gap(&self, after: &BTreeMap<u64, WireChangeLogOffset>) -> bool {
+        self.change_logs.values().flatten().any(|it| it.entries.is_none())
+            || !after.keys().all(|id| self.change_logs.contains_key(id))
     }
 }
 
 /// A stretch of one journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Excerpt {
+pub struct ChangeLogSegment {
     /// Those of its entries that were asked for, with their keys. `None` if what has happened before `end` is not known.
-    pub entries: Option<Vec<(Offset, Bytes)>>,
+    pub entries: Option<Vec<(WireChangeLogOffset, Bytes)>>,
     /// Its last entry.
-    pub end: Offset,
+    pub end: WireChangeLogOffset,
     /// Whether more follows.
     pub has_more: bool,
 }

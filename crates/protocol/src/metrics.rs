@@ -17,17 +17,17 @@ pub struct Metric<V = u64> {
     /// Whether it only grows.
     pub kind: MetricKind,
     /// Its numbers, in an order that does not change from one answer to the next.
-    pub samples: Vec<Sample<V>>,
+    pub samples: Vec<MetricSample<V>>,
 }
 
 impl<V: Display> Metric<V> {
     /// Its name as users see it. Times travel as whole numbers of small units, and are shown in seconds.
-    pub fn shown_name(&self) -> String {
+    pub fn display_name(&self) -> String {
         self.name.replace("_milliseconds", "_seconds")
     }
 
-    /// One of its numbers, in the unit of [that name](Self::shown_name).
-    pub fn shown_value(&self, Sample { labels, value }: &Sample<V>) -> String {
+    /// One of its numbers, in the unit of [that name](Self::display_name).
+    pub fn display_value(&self, MetricSample { labels, value }: &MetricSample<V>) -> String {
         match self.kind {
             MetricKind::Histogram if labels.iter().all(|(name, _)| name != "le") => format!("{value}e-6"),
             _ if self.name.contains("_milliseconds") => format!("{value}e-3"),
@@ -59,7 +59,7 @@ impl MetricKind {
 }
 
 /// The upper bounds of a histogram's buckets, in microseconds.
-const BOUNDS: [u64; 18] = [
+const BUCKET_BOUNDS_US: [u64; 18] = [
     100,
     250,
     500,
@@ -83,32 +83,35 @@ const BOUNDS: [u64; 18] = [
 /// Counts durations by their length.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    counts: [AtomicU64; BOUNDS.len() + 1],
-    sum: AtomicU64,
+    counts: [AtomicU64; BUCKET_BOUNDS_US.len() + 1],
+    sum_us: AtomicU64,
 }
 
 impl Histogram {
     /// Counts one more.
     pub fn observe(&self, duration: Duration) {
         let micros = duration.as_micros().try_into().unwrap_or(u64::MAX);
-        self.counts[BOUNDS.partition_point(|&bound| bound < micros)].fetch_add(1, Relaxed);
-        self.sum.fetch_add(micros, Relaxed);
+        self.counts[BUCKET_BOUNDS_US.partition_point(|&bound| bound < micros)].fetch_add(1, Relaxed);
+        self.sum_us.fetch_add(micros, Relaxed);
     }
 
     /// Its numbers for a metric of [that kind](MetricKind::Histogram).
-    pub fn samples(&self, labels: &[(&str, &str)]) -> Vec<Sample> {
-        let bounds = BOUNDS.iter().map(|&it| (it as f64 / 1e6).to_string()).chain(["+Inf".to_owned()]);
-        let buckets = bounds.zip(&self.counts).scan(0, |so_far, (bound, count)| {
-            *so_far += count.load(Relaxed);
-            Some(sample(&[labels, &[("le", &bound)]].concat(), *so_far))
+    pub fn samples(&self, labels: &[(&str, &str)]) -> Vec<MetricSample> {
+        let bounds = BUCKET_BOUNDS_US
+            .iter()
+            .map(|&bound_us| (bound_us as f64 / 1e6).to_string())
+            .chain(["+Inf".to_owned()]);
+        let buckets = bounds.zip(&self.counts).scan(0, |cumulative, (bound, count)| {
+            *cumulative += count.load(Relaxed);
+            Some(sample(&[labels, &[("le", &bound)]].concat(), *cumulative))
         });
-        buckets.chain([sample(labels, self.sum.load(Relaxed))]).collect()
+        buckets.chain([sample(labels, self.sum_us.load(Relaxed))]).collect()
     }
 }
 
 /// A number with these labels.
-pub fn sample(labels: &[(&str, &str)], value: u64) -> Sample {
-    Sample {
+pub fn sample(labels: &[(&str, &str)], value: u64) -> MetricSample {
+    MetricSample {
         labels: labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
         value,
     }
@@ -116,7 +119,7 @@ pub fn sample(labels: &[(&str, &str)], value: u64) -> Sample {
 
 /// One number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sample<V = u64> {
+pub struct MetricSample<V = u64> {
     /// Names and values that tell it from the metric's other numbers.
     pub labels: Vec<(String, String)>,
     /// The number.
@@ -128,12 +131,13 @@ pub fn prometheus_text<V: Display>(metrics: &[Metric<V>]) -> String {
     let mut text = String::new();
     for metric @ Metric { help, kind, samples, .. } in metrics {
         let help = help.replace('\\', r"\\").replace('\n', r"\n");
-        let name = metric.shown_name();
+        let name = metric.display_name();
         // Writing to a string cannot fail.
         writeln!(text, "# HELP {name} {help}\n# TYPE {name} {}", kind.name()).ok();
-        for sample @ Sample { labels, .. } in samples {
-            let value = metric.shown_value(sample);
-            let mut line = |suffix, labels| writeln!(text, "{name}{suffix}{} {value}", braced(labels)).ok();
+        for sample @ MetricSample { labels, .. } in samples {
+            let value = metric.display_value(sample);
+            let mut line =
+                |suffix, labels| writeln!(text, "{name}{suffix}{} {value}", format_labels(labels)).ok();
             match (kind, labels.split_last()) {
                 (MetricKind::Counter | MetricKind::Gauge, _) => line("", labels),
                 (MetricKind::Histogram, Some(((last, bound), rest))) if last == "le" => {
@@ -146,13 +150,13 @@ pub fn prometheus_text<V: Display>(metrics: &[Metric<V>]) -> String {
     text
 }
 
-fn braced(labels: &[(String, String)]) -> String {
+fn format_labels(labels: &[(String, String)]) -> String {
     let labels: Vec<String> =
-        labels.iter().map(|(label, value)| format!("{label}=\"{}\"", escaped(value))).collect();
+        labels.iter().map(|(label, value)| format!("{label}=\"{}\"", escape_label(value))).collect();
     if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) }
 }
 
-fn escaped(label: &str) -> String {
+fn escape_label(label: &str) -> String {
     label.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
@@ -161,8 +165,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_reads_as_prometheus_writes_it() {
-        let sample = |labels: &[(&str, &str)], value| Sample {
+    fn output_matches_prometheus_text_format() {
+        let sample = |labels: &[(&str, &str)], value| MetricSample {
             labels: labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
             value,
         };
@@ -194,7 +198,7 @@ chinwag_x_total{a="2"} 3
     }
 
     #[test]
-    fn a_histogram_counts_up_to_each_bound_and_sums_in_seconds() {
+    fn histogram_buckets_are_cumulative_and_sum_is_in_seconds() {
         let histogram = Histogram::default();
         [100, 101, 700_000_000].into_iter().for_each(|it| histogram.observe(Duration::from_micros(it)));
         let text = prometheus_text(&[Metric {

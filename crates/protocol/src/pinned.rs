@@ -17,12 +17,12 @@ use rustls::time_provider::TimeProvider;
 use rustls::{CipherSuite, NamedGroup};
 use x25519_dalek::{PublicKey, StaticSecret};
 
-use crate::credential::{Tls, provider};
+use crate::credential::{TlsEnvironment, provider};
 
 /// Seeded TLS for one endpoint of a simulation, which believes it is always `now` (time since 1970).
 ///
 /// The library wants these to live for ever, so each call leaks about a hundred bytes: a few per simulated member.
-pub fn tls(seed: [u8; 32], now: Duration) -> Tls {
+pub fn tls(seed: [u8; 32], now: Duration) -> TlsEnvironment {
     let mut rng = StdRng::from_seed(seed);
     let mut provider = provider();
     // One suite, so that a choice by hardware does not show on the wire.
@@ -32,13 +32,13 @@ pub fn tls(seed: [u8; 32], now: Duration) -> Tls {
         kx_groups: vec![Box::leak(Box::new(SeededX25519(Mutex::new(StdRng::from_rng(&mut rng)))))],
         ..provider
     };
-    Tls { provider: Arc::new(provider), time: Arc::new(Fixed(now)) }
+    TlsEnvironment { provider: Arc::new(provider), time: Arc::new(FixedClock(now)) }
 }
 
 #[derive(Debug)]
-struct Fixed(Duration);
+struct FixedClock(Duration);
 
-impl TimeProvider for Fixed {
+impl TimeProvider for FixedClock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(self.0))
     }
@@ -83,10 +83,10 @@ impl fmt::Debug for Exchange {
 }
 
 impl ActiveKeyExchange for Exchange {
-    fn complete(self: Box<Self>, theirs: &[u8]) -> Result<SharedSecret, rustls::Error> {
-        let theirs: [u8; 32] =
-            theirs.try_into().map_err(|_wrong_length| rustls::PeerMisbehaved::InvalidKeyShare)?;
-        let shared = self.secret.diffie_hellman(&PublicKey::from(theirs));
+    fn complete(self: Box<Self>, peer_key: &[u8]) -> Result<SharedSecret, rustls::Error> {
+        let peer_key: [u8; 32] =
+            peer_key.try_into().map_err(|_wrong_length| rustls::PeerMisbehaved::InvalidKeyShare)?;
+        let shared = self.secret.diffie_hellman(&PublicKey::from(peer_key));
         Ok(SharedSecret::from(&shared.as_bytes()[..]))
     }
 

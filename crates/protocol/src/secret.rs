@@ -20,7 +20,7 @@ pub struct ClusterSecret {
     /// What its holder shows.
     current: Key,
     /// What it takes from others besides, during a change.
-    other: Option<(Rotation, Key)>,
+    other: Option<(RotationPhase, Key)>,
     /// The cluster's first secret. Once it was replaced it lets nobody in.
     origin: Key,
 }
@@ -29,7 +29,7 @@ type Key = [u8; ClusterSecret::BYTES];
 
 /// How far a change of the secret has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rotation {
+pub enum RotationPhase {
     /// The old secret is shown, and the new one is taken too.
     Announced,
     /// The new secret is shown, and the old one is still taken.
@@ -43,10 +43,10 @@ pub enum SecretError {
     #[error(
         "this is not a cluster secret: expected one line that begins with `{PREFIX}`; make one with `chinwag secret new`"
     )]
-    Foreign,
+    NotASecret,
     /// It was one: some of it is missing, was altered, or is followed by something.
     #[error("this cluster secret is not whole: copy the cluster's own again, all lines of it")]
-    Altered,
+    Malformed,
 }
 
 impl ClusterSecret {
@@ -80,7 +80,7 @@ impl ClusterSecret {
     }
 
     /// How far its change has come, if one is under way.
-    pub fn rotation(&self) -> Option<Rotation> {
+    pub fn rotation(&self) -> Option<RotationPhase> {
         self.other.map(|(rotation, _)| rotation)
     }
 
@@ -88,19 +88,19 @@ impl ClusterSecret {
     #[must_use]
     pub fn rotated(&self, fresh: [u8; Self::BYTES]) -> Self {
         match self.other {
-            None => Self { other: Some((Rotation::Announced, fresh)), ..*self },
-            Some((Rotation::Announced, next)) => {
-                Self { current: next, other: Some((Rotation::Switched, self.current)), ..*self }
+            None => Self { other: Some((RotationPhase::Announced, fresh)), ..*self },
+            Some((RotationPhase::Announced, next)) => {
+                Self { current: next, other: Some((RotationPhase::Switched, self.current)), ..*self }
             }
-            Some((Rotation::Switched, _)) => Self { other: None, ..*self },
+            Some((RotationPhase::Switched, _)) => Self { other: None, ..*self },
         }
     }
 
     /// The text form, as it stands in a secret file. Anyone who reads it can join the cluster.
     pub fn expose(&self) -> String {
-        let other = self
-            .other
-            .map(|(it, key)| (if it == Rotation::Announced { "\nnext " } else { "\nprevious " }, key));
+        let other = self.other.map(|(phase, key)| {
+            (if phase == RotationPhase::Announced { "\nnext " } else { "\nprevious " }, key)
+        });
         let origin = (self.origin != self.current).then_some(("origin ", self.origin));
         // The origin comes first, so that a text which has lost its end does not pass for that of another cluster.
         let current = (if origin.is_some() { "\ncurrent " } else { "" }, self.current);
@@ -114,21 +114,21 @@ impl FromStr for ClusterSecret {
 
     fn from_str(text: &str) -> Result<Self, SecretError> {
         let key = |word: &str| {
-            let bytes = word.strip_prefix(PREFIX).and_then(|it| URL_SAFE_NO_PAD.decode(it).ok());
-            bytes.and_then(|it| it.try_into().ok()).ok_or(SecretError::Altered)
+            let bytes = word.strip_prefix(PREFIX).and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
+            bytes.and_then(|it| it.try_into().ok()).ok_or(SecretError::Malformed)
         };
         let words: Vec<_> = text.split_whitespace().collect();
         let (origin, current, rest) = match &words[..] {
             ["origin", origin, "current", current, rest @ ..] => (origin, current, rest),
-            ["origin", ..] => return Err(SecretError::Altered),
+            ["origin", ..] => return Err(SecretError::Malformed),
             [only, rest @ ..] if only.starts_with(PREFIX) => (only, only, rest),
-            _ => return Err(SecretError::Foreign),
+            _ => return Err(SecretError::NotASecret),
         };
         let other = match rest {
             [] => None,
-            ["next", next] => Some((Rotation::Announced, key(next)?)),
-            ["previous", previous] => Some((Rotation::Switched, key(previous)?)),
-            _ => return Err(SecretError::Altered),
+            ["next", next] => Some((RotationPhase::Announced, key(next)?)),
+            ["previous", previous] => Some((RotationPhase::Switched, key(previous)?)),
+            _ => return Err(SecretError::Malformed),
         };
         Ok(Self { current: key(current)?, other, origin: key(origin)? })
     }
@@ -145,16 +145,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbouring_steps_of_a_change_let_each_other_in_and_the_last_shuts_the_first_out() {
+    fn adjacent_rotation_steps_accept_each_other_and_old_secret_is_retired() {
         let mut steps = vec![ClusterSecret::from_bytes([0; 32])];
-        (1..=6).for_each(|it| steps.push(steps.last().unwrap().rotated([it; 32])));
-        let takes =
+        (1..=6).for_each(|byte| steps.push(steps.last().unwrap().rotated([byte; 32])));
+        let accepts =
             |one: &ClusterSecret, other: &ClusterSecret| one.accepted().any(|it| it.current == other.current);
         for [one, next] in steps.array_windows() {
-            assert!(takes(one, next) && takes(next, one));
+            assert!(accepts(one, next) && accepts(next, one));
             assert_eq!((next.expose().parse(), next.origin()), (Ok(next.clone()), steps[0].clone()));
         }
-        assert!(!takes(&steps[3], &steps[0]) && !takes(&steps[6], &steps[3]));
+        assert!(!accepts(&steps[3], &steps[0]) && !accepts(&steps[6], &steps[3]));
     }
 
     #[test]
@@ -167,15 +167,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_secret_is_told_apart_from_half_a_secret() {
+    fn unrelated_text_and_malformed_secret_give_distinct_errors() {
         for text in ["", "hello", "chinwag-secret"] {
-            assert_eq!(text.parse::<ClusterSecret>(), Err(SecretError::Foreign), "{text}");
+            assert_eq!(text.parse::<ClusterSecret>(), Err(SecretError::NotASecret), "{text}");
         }
         let whole = ClusterSecret::from_bytes([7; 32]).expose();
         let altered =
             [whole[..40].to_owned(), format!("{whole}A"), format!("{whole}\n{whole}"), PREFIX.to_owned()];
         for text in altered {
-            assert_eq!(text.parse::<ClusterSecret>(), Err(SecretError::Altered), "{text}");
+            assert_eq!(text.parse::<ClusterSecret>(), Err(SecretError::Malformed), "{text}");
         }
     }
 

@@ -44,7 +44,7 @@ impl Guarantees {
 
     /// The names of all that is promised.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        Self::NAMED.into_iter().filter(move |(it, _)| self.contains(*it)).map(|(_, name)| name)
+        Self::NAMED.into_iter().filter(move |(guarantee, _)| self.contains(*guarantee)).map(|(_, name)| name)
     }
 }
 
@@ -106,7 +106,7 @@ impl TryFrom<u8> for Guarantees {
 
 /// A session, as a request carries it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WireToken {
+pub struct WireSessionToken {
     /// What it is promised.
     pub guarantees: Guarantees,
     /// What its last answer had; empty at first.
@@ -118,10 +118,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn guarantees_are_read_as_they_are_written() {
+    fn guarantees_round_trip_through_text() {
         let all: Vec<Guarantees> = (0..=u8::MAX).filter_map(|bits| bits.try_into().ok()).collect();
         assert_eq!(all.len(), 16);
-        assert!(all.iter().all(|it| it.to_string().parse() == Ok(*it) && Guarantees::CAUSAL.contains(*it)));
+        assert!(all.iter().all(|guarantees| guarantees.to_string().parse() == Ok(*guarantees)
+            && Guarantees::CAUSAL.contains(*guarantees)));
         for text in ["", "causal,", "strong"] {
             assert!(text.parse::<Guarantees>().unwrap_err().to_string().contains("monotonic-reads"));
         }

@@ -19,20 +19,20 @@ const BUFFER_BYTES: usize = 8 << 20;
 pub(crate) const JUMBO_BYTES: u16 = 6500;
 
 /// Has an endpoint take jumbo datagrams from a socket. It is to be given the socket that is returned.
-pub fn take_jumbos(
+pub fn accept_jumbo_datagrams(
     endpoint: &mut quinn::EndpointConfig,
     socket: Arc<dyn AsyncUdpSocket>,
 ) -> Arc<dyn AsyncUdpSocket> {
     endpoint.max_udp_payload_size(JUMBO_BYTES).expect("it is less than UDP allows");
-    Arc::new(Jumbos(socket))
+    Arc::new(JumboSocket(socket))
 }
 
 /// The system hands over 64 KiB at once at most, however many datagrams that is. Told nothing else, QUIC would keep room for 64 jumbos each
 /// time, which makes 13 MB.
 #[derive(Debug)]
-struct Jumbos(Arc<dyn AsyncUdpSocket>);
+struct JumboSocket(Arc<dyn AsyncUdpSocket>);
 
-impl AsyncUdpSocket for Jumbos {
+impl AsyncUdpSocket for JumboSocket {
     fn max_receive_segments(&self) -> usize {
         self.0.max_receive_segments().min(u16::MAX.div_ceil(JUMBO_BYTES).into())
     }
@@ -68,7 +68,7 @@ impl AsyncUdpSocket for Jumbos {
 }
 
 /// Has connections find out whether their path carries jumbo datagrams, and send them then.
-pub fn try_jumbos(transport: &mut quinn::TransportConfig) {
+pub fn enable_jumbo_discovery(transport: &mut quinn::TransportConfig) {
     let mut discovery = quinn::MtuDiscoveryConfig::default();
     discovery.upper_bound(JUMBO_BYTES);
     transport.mtu_discovery_config(Some(discovery));
@@ -93,7 +93,7 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// How many datagrams the system has dropped for the socket at `address`, as its buffer was full; `None` unless it is Linux.
-pub fn drops(address: SocketAddr) -> Option<u64> {
+pub fn dropped_datagrams(address: SocketAddr) -> Option<u64> {
     let (table, octets) = match address.ip() {
         IpAddr::V4(ip) => ("/proc/net/udp", ip.octets().to_vec()),
         IpAddr::V6(ip) => ("/proc/net/udp6", ip.octets().to_vec()),
@@ -110,26 +110,26 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn jumbos_need_no_more_room_than_other_datagrams() {
+    async fn jumbo_datagrams_do_not_enlarge_receive_buffers() {
         let plain = bind(([127, 0, 0, 1], 0).into()).unwrap();
         let plain = quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, plain).unwrap();
         let mut config = quinn::EndpointConfig::default();
-        let room = |config: &quinn::EndpointConfig, socket: &dyn AsyncUdpSocket| {
+        let buffer_size = |config: &quinn::EndpointConfig, socket: &dyn AsyncUdpSocket| {
             config.get_max_udp_payload_size() * socket.max_receive_segments() as u64
         };
-        let (before, joins_datagrams) = (room(&config, &*plain), plain.max_receive_segments() > 1);
-        let socket = take_jumbos(&mut config, plain);
+        let (before, has_gro) = (buffer_size(&config, &*plain), plain.max_receive_segments() > 1);
+        let socket = accept_jumbo_datagrams(&mut config, plain);
         let fitting =
-            if joins_datagrams { u16::MAX.into()..=before } else { JUMBO_BYTES.into()..=JUMBO_BYTES.into() };
-        assert!(fitting.contains(&room(&config, &*socket)));
+            if has_gro { u16::MAX.into()..=before } else { JUMBO_BYTES.into()..=JUMBO_BYTES.into() };
+        assert!(fitting.contains(&buffer_size(&config, &*socket)));
     }
 
     #[test]
-    fn what_overflows_a_buffer_is_counted() {
+    fn receive_buffer_overflows_are_counted() {
         let socket = bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap();
         // The table is read in pieces, and may skip a row when other sockets close meanwhile.
-        let dropped = || (0..10).find_map(|_| drops(address));
+        let dropped = || (0..10).find_map(|_| dropped_datagrams(address));
         assert_eq!(dropped(), Some(0));
         for _ in 0..4 * BUFFER_BYTES / 60_000 {
             socket.send_to(&[0; 60_000], address).unwrap();

@@ -35,7 +35,7 @@ impl fmt::Display for Staleness {
 /// How many answers had each verdict.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Verdicts {
+pub struct FreshnessCounts {
     /// All owners replied, and none held more.
     pub fresh: u64,
     /// A later reply held more.
@@ -46,14 +46,14 @@ pub struct Verdicts {
     pub oldest_ms: u64,
 }
 
-impl Verdicts {
+impl FreshnessCounts {
     /// All answers.
     pub const fn reads(&self) -> u64 {
         self.fresh.saturating_add(self.stale).saturating_add(self.unverified)
     }
 }
 
-impl std::ops::AddAssign for Verdicts {
+impl std::ops::AddAssign for FreshnessCounts {
     fn add_assign(&mut self, other: Self) {
         self.fresh = self.fresh.saturating_add(other.fresh);
         self.stale = self.stale.saturating_add(other.stale);
@@ -62,7 +62,7 @@ impl std::ops::AddAssign for Verdicts {
     }
 }
 
-impl fmt::Display for Verdicts {
+impl fmt::Display for FreshnessCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let percent = 100.0 * self.stale as f64 / self.reads().max(1) as f64;
         write!(f, "{} of {} stale ({percent:.2} %)", self.stale, self.reads())?;
@@ -82,5 +82,5 @@ pub struct StaleReads {
     /// `one`, `quorum`, `all`, or a number.
     pub level: String,
     /// How they came out.
-    pub verdicts: Verdicts,
+    pub verdicts: FreshnessCounts,
 }

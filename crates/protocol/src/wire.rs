@@ -11,11 +11,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::admin::{BucketSettings, Plan, RingChange, Status};
-use crate::listing::{Changed, ChangesRequest, ListRequest, Listed};
+use crate::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
+use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
 use crate::metrics::Metric;
-use crate::register::{Decided, OperationId, RegisterRequest};
-use crate::session::WireToken;
+use crate::register::{OperationId, RegisterRequest, RegisterResponse};
+use crate::session::WireSessionToken;
 use crate::staleness::Staleness;
 
 /// How many replicas must answer before a request is answered: R of a get, W of a put.
@@ -93,9 +93,9 @@ pub struct RequestOptions {
 }
 
 /// A member that is asked without a connection, by a client in its own process.
-pub trait Ask: fmt::Debug + Send + Sync {
+pub trait RequestHandler: fmt::Debug + Send + Sync {
     /// Takes a request in hand. If the member stops first, no answer comes.
-    fn ask(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response>;
+    fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response>;
 }
 
 /// What a client asks.
@@ -111,10 +111,10 @@ pub enum Request {
         options: RequestOptions,
         /// What this one member itself holds, asking nobody else and repairing nothing.
         local: bool,
-        /// Return [`Evidence`] too: for instruments that measure the cluster.
-        evidence: bool,
+        /// Return [`CausalMetadata`] too: for instruments that measure the cluster.
+        include_metadata: bool,
         /// The session that it is part of.
-        session: Option<WireToken>,
+        session: Option<WireSessionToken>,
         /// If the session depends on writes that are lost for good, give them up for all sessions and answer.
         accept_loss: bool,
     },
@@ -132,7 +132,7 @@ pub enum Request {
         /// Level, strictness, timeout.
         options: RequestOptions,
         /// The session that it is part of.
-        session: Option<WireToken>,
+        session: Option<WireSessionToken>,
     },
     /// The members this member knows.
     Members,
@@ -167,7 +167,7 @@ pub enum Request {
         /// The last answer's `cursor`, or `None` for a first answer, which comes at once.
         after: Option<WatchCursor>,
         /// Milliseconds after which it is answered even if nothing has happened.
-        patience_ms: u32,
+        wait_ms: u32,
     },
     /// One page of all that this one member has stored, as it is stored.
     Backup {
@@ -210,21 +210,21 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     /// To `Get`.
-    Got(Got),
+    Get(GetResponse),
     /// To `Put`.
-    Written(Written),
+    Put(PutResponse),
     /// To `Members`, in name order.
     Members(Vec<MemberInfo>),
     /// To `Ring`.
     Ring(RingInfo),
     /// To `Locate`.
-    Located(Located),
+    Locate(LocateResponse),
     /// To `Dump`.
     Dump(DumpPage),
     /// To `Repair`.
-    Repaired(RepairReport),
+    Repair(RepairReport),
     /// To `AntiEntropy`: a line for each tree and member that owns it too, or was compared over it since the start.
-    AntiEntropy(Vec<PairStatus>),
+    AntiEntropy(Vec<AntiEntropyStatus>),
     /// To `Backup`: a page that the member's own storage knows to read.
     Backup {
         /// The page.
@@ -233,29 +233,29 @@ pub enum Response {
         next: Option<Bytes>,
     },
     /// To anything: it was not (fully) done.
-    Refused(Refusal),
+    Error(ErrorResponse),
     /// To `Metrics`.
     Metrics(Vec<Metric>),
     /// To `Watch`.
-    Watched(Watched),
+    Watch(WatchResponse),
     /// To `Status` and `Recover`.
-    Status(Box<Status>),
+    Status(Box<ClusterStatus>),
     /// To `ChangeRing`.
-    Plan(Plan),
+    Plan(RebalancePlan),
     /// To what is about buckets: all of them, in name order.
     Buckets(Vec<BucketSettings>),
     /// To `Ready`.
     Ready,
     /// To `Register`.
-    Decided(Decided),
+    Register(RegisterResponse),
     /// To `FirstId`.
     FirstId(OperationId),
     /// To `Salvage`: their partitions.
-    Salvaged(Vec<u16>),
+    Salvage(Vec<u16>),
     /// To `List`.
-    Listed(Listed),
+    List(ListResponse),
     /// To `Changes`.
-    Changed(Changed),
+    Changes(ChangesResponse),
 }
 
 /// A version's identity: the replica that coordinated it and its number there.
@@ -263,13 +263,13 @@ pub type WireDot = (u64, u64);
 
 /// The answer to a get.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Got {
+pub struct GetResponse {
     /// The concurrent values, in a stable order; none if the key is absent, deleted or expired.
-    pub siblings: Vec<GotSibling>,
+    pub siblings: Vec<WireSibling>,
     /// The sealed context of what was returned; empty where the last writer wins.
     pub context: Bytes,
     /// What instruments asked for.
-    pub evidence: Option<Evidence>,
+    pub metadata: Option<CausalMetadata>,
     /// What the session's next request is to carry; empty outside of one.
     pub session: Bytes,
     /// How long it waited for what its session depends on, after enough replicas had answered; `None` if it did not.
@@ -280,7 +280,7 @@ pub struct Got {
 
 /// One concurrent value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GotSibling {
+pub struct WireSibling {
     /// The version's identity.
     pub dot: WireDot,
     /// The value.
@@ -289,7 +289,7 @@ pub struct GotSibling {
 
 /// The causal facts behind an answer, in the clear.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Evidence {
+pub struct CausalMetadata {
     /// Per actor, the number up to which all of its dots are covered.
     pub vv: Vec<WireDot>,
     /// Single dots covered beyond `vv`.
@@ -302,7 +302,7 @@ pub struct Evidence {
 
 /// The answer to a put or delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Written {
+pub struct PutResponse {
     /// The context supplied plus the new version, sealed; empty where the last writer wins.
     pub context: Bytes,
     /// The new version's identity.
@@ -369,18 +369,18 @@ pub struct WatchCursor {
 
 /// The answer to a watcher.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Watched {
+pub struct WatchResponse {
     /// Where to go on.
     pub cursor: WatchCursor,
     /// What the watcher does not know yet.
-    pub news: News,
+    pub update: WatchUpdate,
 }
 
 /// What a watcher does not know yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum News {
+pub enum WatchUpdate {
     /// All members in name order: for a watcher that comes new, or has missed changes that are no longer kept.
-    Table(Vec<MemberInfo>),
+    Snapshot(Vec<MemberInfo>),
     /// What happened since, in order; nothing if time was up.
     Changes(Vec<MemberChange>),
 }
@@ -391,7 +391,7 @@ pub struct MemberChange {
     /// When, in milliseconds since 1970 by the wall clock of the member that tells it.
     pub at_ms: u64,
     /// What.
-    pub kind: ChangeKind,
+    pub kind: MemberChangeKind,
     /// The member's name.
     pub name: String,
     /// Where it takes clients and members.
@@ -407,7 +407,7 @@ pub struct MemberChange {
 
 /// What can happen to a member in another's view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ChangeKind {
+pub enum MemberChangeKind {
     /// It is there: new, back, or restarted.
     Up,
     /// A probe of it failed.
@@ -424,13 +424,13 @@ pub enum ChangeKind {
     Accused,
 }
 
-impl ChangeKind {
+impl MemberChangeKind {
     /// All of them, in the order of their values.
     pub const ALL: [Self; 7] =
         [Self::Up, Self::Suspect, Self::Refuted, Self::Down, Self::Left, Self::MetaChanged, Self::Accused];
 }
 
-impl fmt::Display for ChangeKind {
+impl fmt::Display for MemberChangeKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Up => "up",
@@ -464,7 +464,7 @@ pub struct RingInfo {
 
 /// Where one key lives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Located {
+pub struct LocateResponse {
     /// Its place on the ring.
     pub position: u128,
     /// Its partition.
@@ -510,7 +510,7 @@ pub struct RepairScope {
 
 /// What a member knows of one of its trees beside another member's, since it was started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PairStatus {
+pub struct AntiEntropyStatus {
     /// The tree's partition.
     pub partition: u16,
     /// How many replicas its keys have.
@@ -545,12 +545,12 @@ pub struct RepairReport {
     /// Key states received that changed something here.
     pub keys_received: u64,
     /// Members that were not compared with, or not to the end: what they alone hold is missing here.
-    pub failed: Vec<NotCompared>,
+    pub failed: Vec<RepairFailure>,
 }
 
 /// A member that a repair was not finished with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NotCompared {
+pub struct RepairFailure {
     /// Its name.
     pub member: String,
     /// How many partitions were to be compared.
@@ -561,48 +561,48 @@ pub struct NotCompared {
 
 /// Why a request was not answered with what was asked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
+pub struct ErrorResponse {
     /// The class, which tells whether a retry is safe.
-    pub code: RefusalCode,
+    pub code: ErrorCode,
     /// For a person.
     pub message: String,
 }
 
-impl Refusal {
+impl ErrorResponse {
     /// A refusal of this class.
-    pub fn new(code: RefusalCode, message: impl Into<String>) -> Self {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
-    /// See [`RefusalCode::Invalid`].
+    /// See [`ErrorCode::Invalid`].
     pub fn invalid(message: impl Into<String>) -> Self {
-        Self::new(RefusalCode::Invalid, message)
+        Self::new(ErrorCode::Invalid, message)
     }
 
-    /// See [`RefusalCode::WrongKind`].
+    /// See [`ErrorCode::WrongKind`].
     pub fn wrong_kind(message: impl Into<String>) -> Self {
-        Self::new(RefusalCode::WrongKind, message)
+        Self::new(ErrorCode::WrongKind, message)
     }
 
-    /// See [`RefusalCode::Unavailable`].
+    /// See [`ErrorCode::Unavailable`].
     pub fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(RefusalCode::Unavailable, message)
+        Self::new(ErrorCode::Unavailable, message)
     }
 
-    /// See [`RefusalCode::Unknown`].
+    /// See [`ErrorCode::Unknown`].
     pub fn unknown(message: impl Into<String>) -> Self {
-        Self::new(RefusalCode::Unknown, message)
+        Self::new(ErrorCode::Unknown, message)
     }
 
-    /// See [`RefusalCode::Internal`].
+    /// See [`ErrorCode::Internal`].
     pub fn internal(message: impl Into<String>) -> Self {
-        Self::new(RefusalCode::Internal, message)
+        Self::new(ErrorCode::Internal, message)
     }
 }
 
 /// Classes of refusals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RefusalCode {
+pub enum ErrorCode {
     /// The request is wrong; nothing was changed; do not repeat it.
     Invalid,
     /// The key's bucket is of another kind than the request; nothing was changed; do not repeat it.
@@ -626,7 +626,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_written_as_they_are_read() {
+    fn consistency_levels_round_trip_through_text() {
         for text in ["one", "quorum", "all", "1", "7"] {
             assert_eq!(text.parse::<Consistency>().unwrap().to_string(), text);
         }
@@ -640,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn quorums_overlap_and_nothing_needs_more_than_all() {
+    fn quorums_overlap_and_count_above_n_is_rejected() {
         for n in 1..=7 {
             let needed = |level: Consistency| level.needed(n);
             let quorum = needed(Consistency::Quorum).unwrap();

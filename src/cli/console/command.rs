@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chinwag_client::wire::ConsistencyError;
-use chinwag_client::{Consistency, Expect, Guarantees, GuaranteesError};
+use chinwag_client::{Consistency, Expectation, Guarantees, GuaranteesError};
 
 use super::words::{self, Word, WordError};
 use crate::cli::table::fields;
@@ -16,7 +16,7 @@ pub(super) enum Command {
     Siblings { key: Bytes },
     Resolve { key: Bytes, choice: Choice },
     Read { key: Bytes },
-    Write { key: Bytes, expect: Option<Expect>, value: Bytes },
+    Write { key: Bytes, expect: Option<Expectation>, value: Bytes },
     Consistency(Option<Consistency>),
     ShowSession,
     NewSession(Option<Guarantees>),
@@ -212,11 +212,11 @@ fn command(entry: &'static Entry, options: &[&str], arguments: &[&Word]) -> Resu
         ("resolve" | "write", [], [_, _, _, ..]) => return Err(ParseError::Quotes(entry)),
         ("read", [], [key]) => Command::Read { key: bytes(key) },
         ("write", [], [key, value]) => write(key, None, value),
-        ("cas", [], [key, old, new]) => write(key, Some(Expect::Value(bytes(old))), new),
-        ("cas", ["--absent"], [key, new]) => write(key, Some(Expect::Absent), new),
+        ("cas", [], [key, old, new]) => write(key, Some(Expectation::Value(bytes(old))), new),
+        ("cas", ["--absent"], [key, new]) => write(key, Some(Expectation::Absent), new),
         ("cas", ["--version"], [key, version, new]) => {
             let version = version.bare().and_then(|it| it.parse().ok()).ok_or(ParseError::Usage(entry))?;
-            write(key, Some(Expect::Version(version)), new)
+            write(key, Some(Expectation::Version(version)), new)
         }
         ("consistency", [], []) => Command::Consistency(None),
         ("consistency", [], [level]) => {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Expect, Guarantees, Receipt, Sibling, Value};
+use chinwag_client::{Client, Consistency, Expectation, Guarantees, Receipt, Sibling, Value};
 
 use super::command::{self, Choice, Command, ParseError};
 use super::memory::{Memory, Seen, SeenBy};
@@ -182,7 +182,7 @@ impl Session {
     async fn change(
         &mut self,
         key: Bytes,
-        expect: Option<Expect>,
+        expect: Option<Expectation>,
         value: Option<Bytes>,
     ) -> Result<String, CommandError> {
         let change = self.asker.change(key, value);

@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
 use std::thread;
 
-use chinwag_client::Version;
+use chinwag_client::RegisterVersion;
 use rustix::process::{Pid, Signal, getpid};
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::iterator::{Handle, SignalsInfo};
@@ -41,7 +41,7 @@ struct JobProcesses {
 
 impl Job {
     /// Starts `command` with the fencing token in its environment.
-    pub(super) fn start(command: &[OsString], fencing_token: Version) -> io::Result<Self> {
+    pub(super) fn start(command: &[OsString], fencing_token: RegisterVersion) -> io::Result<Self> {
         let mut signals = SignalsInfo::<WithOrigin>::new(processes::forwarded_signals())?;
         processes::adopt_orphans()?;
         let unrelated = ProcessTable::read().children(getpid()).to_vec();

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, Expect, RegisterError, RequestError, Version, Versioned};
+use chinwag_client::{Client, Expectation, RegisterError, RegisterVersion, RequestError, VersionedValue};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -136,7 +136,12 @@ impl LockCommand {
     }
 
     /// Runs the command for as long as the lease is renewed.
-    async fn supervise(&self, lease: &Lease, token: Version, since: Instant) -> Result<Exit, Failure> {
+    async fn supervise(
+        &self,
+        lease: &Lease,
+        token: RegisterVersion,
+        since: Instant,
+    ) -> Result<Exit, Failure> {
         let cannot_run = |error| LockError::Run(self.command[0].clone(), error);
         let mut job = Job::start(&self.command, token).map_err(cannot_run)?;
         let (why, lease_end) = tokio::select! {
@@ -173,7 +178,7 @@ async fn make_bucket(client: &Client) -> Result<(), Failure> {
 
 impl Lease {
     /// Waits for the lock; returns the fencing token, and since when the lease runs.
-    async fn acquire(&self, wait: Option<Duration>) -> Result<(Version, Instant), Failure> {
+    async fn acquire(&self, wait: Option<Duration>) -> Result<(RegisterVersion, Instant), Failure> {
         let (began, mut watched, mut said) = (Instant::now(), None, String::new());
         loop {
             let waits_for = match self.client.read(self.key.clone()).await {
@@ -208,16 +213,16 @@ impl Lease {
     /// What to expect in taking the lock now, or who holds it. `watched` is the last version seen, and since when.
     fn unless_held(
         &self,
-        held: Option<Versioned>,
-        watched: &mut Option<(Version, Instant)>,
-    ) -> Result<Result<Expect, String>, LockError> {
-        let Some(Versioned { value, version }) = held else { return Ok(Ok(Expect::Absent)) };
+        held: Option<VersionedValue>,
+        watched: &mut Option<(RegisterVersion, Instant)>,
+    ) -> Result<Result<Expectation, String>, LockError> {
+        let Some(VersionedValue { value, version }) = held else { return Ok(Ok(Expectation::Absent)) };
         let Claim { holder, lease_ms, .. } =
             serde_json::from_slice(&value).map_err(|_other| LockError::NoLock)?;
         watched.take_if(|(seen, _)| *seen != version);
         let (_, since) = watched.get_or_insert_with(|| (version, Instant::now()));
         let is_over = since.elapsed() > Duration::from_millis(lease_ms.into()).mul_f64(DRIFT);
-        Ok(if is_over || value == self.claim { Ok(Expect::Version(version)) } else { Err(holder) })
+        Ok(if is_over || value == self.claim { Ok(Expectation::Version(version)) } else { Err(holder) })
     }
 
     /// Renews the lease until that fails with a fifth of it left; returns why, and when it ends.
@@ -226,7 +231,7 @@ impl Lease {
             sleep_until((since + self.length / 4).max(Instant::now() + POLL)).await;
             let (sent, last_chance) = (Instant::now(), since + self.length * 4 / 5);
             let renewal =
-                self.client.cas(self.key.clone(), Expect::Value(self.claim.clone()), self.claim.clone());
+                self.client.cas(self.key.clone(), Expectation::Value(self.claim.clone()), self.claim.clone());
             match timeout_at(last_chance, renewal).await {
                 Ok(Ok(_)) => since = sent,
                 Ok(Err(RegisterError::Mismatch { .. })) => {
@@ -241,7 +246,11 @@ impl Lease {
     }
 
     async fn release(&self) {
-        match self.client.delete_register(self.key.clone()).expecting(Expect::Value(self.claim.clone())).await
+        match self
+            .client
+            .delete_register(self.key.clone())
+            .expecting(Expectation::Value(self.claim.clone()))
+            .await
         {
             Ok(_) | Err(RegisterError::Mismatch { .. }) => {}
             Err(error) => output::note(&format!("warning: the lock stays until its lease is over: {error}")),

@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use chinwag_client::Tls;
+use chinwag_client::TlsEnvironment;
 use chinwag_gateway::Listener;
 use chinwag_node::membership::{
-    CopiesError, Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError,
+    Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError, ReplicationFactorError,
 };
 use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppender};
 use chinwag_node::{
@@ -82,7 +82,7 @@ pub(crate) enum NodeError {
     #[error(transparent)]
     Partitioner(#[from] PartitionerError),
     #[error(transparent)]
-    Copies(#[from] CopiesError),
+    Copies(#[from] ReplicationFactorError),
     #[error(transparent)]
     Buckets(#[from] BucketSettingsError),
     #[error("--{flag} {text}: {reason}")]
@@ -208,7 +208,7 @@ impl NodeCommand {
             runtime: Arc::new(quinn::TokioRuntime),
             gossip_runtime: Arc::new(urgent),
             clock: Arc::new(SystemClock),
-            tls: Tls::default(),
+            tls: TlsEnvironment::default(),
             engine: engine.clone(),
             seed,
             tracer: None,

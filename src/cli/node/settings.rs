@@ -10,7 +10,7 @@ use bytesize::ByteSize;
 use chinwag_gateway::Listener;
 use chinwag_node::Config;
 use chinwag_node::membership::{
-    Copies, Name, Partitioner, Partitions, Preset, Replica, Tokens, parse_replicas,
+    Name, Partitioner, Partitions, Preset, ReplicaEntry, ReplicationFactor, Tokens, parse_replicas,
 };
 use chinwag_node::storage::Durability;
 use serde::Deserialize;
@@ -261,7 +261,7 @@ impl Settings {
             config.parameters.partitioner = text.parse::<Partitioner>()?;
         }
         if let Some(n) = self.n {
-            config.parameters.n = Copies::new(n)?;
+            config.parameters.n = ReplicationFactor::new(n)?;
         }
         if let Some(count) = self.tokens {
             config.placement.tokens = Tokens::Derived { count };
@@ -339,7 +339,7 @@ fn place(config: &mut Config, path: &Path, preset: Option<Preset>) -> Result<(),
             .map_err(|source| NodeError::ReplicasOfPreset { path: path.to_owned(), source })?;
     }
     config.initial_members = replicas.iter().map(|it| (it.name.clone(), Tokens::default())).collect();
-    let (own, others): (Vec<Replica>, Vec<Replica>) =
+    let (own, others): (Vec<ReplicaEntry>, Vec<ReplicaEntry>) =
         replicas.into_iter().partition(|it| it.name == config.name);
     let Some(own) = own.first() else {
         return Err(NodeError::NotInReplicas { path: path.to_owned(), name: config.name.clone() });

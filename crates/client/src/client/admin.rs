@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_protocol::admin::{BucketSettings, Plan, RingChange, Status};
+use chinwag_protocol::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
 use chinwag_protocol::wire::{Request, Response};
 
 use super::{Client, RequestError, unexpected};
@@ -15,7 +15,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError`]; nothing was changed.
-    pub async fn status(&self) -> Result<Status, RequestError> {
+    pub async fn status(&self) -> Result<ClusterStatus, RequestError> {
         self.ask_status(Request::Status, self.timeout).await
     }
 
@@ -31,7 +31,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError::Invalid`] says why it cannot be; `Unavailable`, that no majority of the voters answers.
-    pub async fn change_ring(&self, change: RingChange) -> Result<Plan, RequestError> {
+    pub async fn change_ring(&self, change: RingChange) -> Result<RebalancePlan, RequestError> {
         match self.ask(Request::ChangeRing(change), DECISION_TIMEOUT).await? {
             Response::Plan(plan) => Ok(plan),
             other => Err(unexpected(other)),
@@ -43,7 +43,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError::Invalid`] while a majority of the voters answers, or if the coordinator is not a member.
-    pub async fn recover(&self, dry_run: bool) -> Result<Status, RequestError> {
+    pub async fn recover(&self, dry_run: bool) -> Result<ClusterStatus, RequestError> {
         self.ask_status(Request::Recover { dry_run }, DECISION_TIMEOUT).await
     }
 
@@ -54,7 +54,7 @@ impl Client {
     /// [`RequestError`]; ask again.
     pub async fn salvage_registers(&self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
         match self.ask(Request::Salvage { dry_run }, DECISION_TIMEOUT).await? {
-            Response::Salvaged(partitions) => Ok(partitions),
+            Response::Salvage(partitions) => Ok(partitions),
             other => Err(unexpected(other)),
         }
     }
@@ -83,7 +83,7 @@ impl Client {
         self.ask_buckets(Request::SetBucket(bucket), DECISION_TIMEOUT).await
     }
 
-    async fn ask_status(&self, request: Request, patience: Duration) -> Result<Status, RequestError> {
+    async fn ask_status(&self, request: Request, patience: Duration) -> Result<ClusterStatus, RequestError> {
         match self.ask(request, patience).await? {
             Response::Status(status) => Ok(*status),
             other => Err(unexpected(other)),

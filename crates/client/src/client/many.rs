@@ -3,8 +3,8 @@
 use std::future::IntoFuture;
 
 use bytes::Bytes;
-use chinwag_protocol::listing::{Coverage, ListRequest, Listed, PAGE_KEYS_MAX};
-use chinwag_protocol::register::Version;
+use chinwag_protocol::listing::{Coverage, ListRequest, ListResponse, PAGE_KEYS_MAX};
+use chinwag_protocol::register::RegisterVersion;
 use chinwag_protocol::wire::{Request, Response};
 use futures_util::{Stream, StreamExt, stream};
 
@@ -44,7 +44,7 @@ pub struct Entry {
     /// In a bucket of siblings: a put with it replaces the values.
     pub context: Option<Context>,
     /// Of a register that has a value.
-    pub version: Option<Version>,
+    pub version: Option<RegisterVersion>,
 }
 
 impl Client {
@@ -146,9 +146,9 @@ impl List<'_> {
     }
 
     /// The keys that any owner holds.
-    pub(super) async fn candidates(self) -> Result<Listed, RequestError> {
+    pub(super) async fn candidates(self) -> Result<ListResponse, RequestError> {
         match self.client.ask(Request::List(self.request), self.client.timeout).await? {
-            Response::Listed(listed) => Ok(listed),
+            Response::List(listed) => Ok(listed),
             other => Err(unexpected(other)),
         }
     }
@@ -161,7 +161,7 @@ impl<'a> IntoFuture for List<'a> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let client = self.client;
-            let Listed { mut keys, next, mut incomplete, has_registers } = self.candidates().await?;
+            let ListResponse { mut keys, next, mut incomplete, has_registers } = self.candidates().await?;
             let disputed = keys.iter().filter(|(_, is_sure)| !is_sure).map(|(key, _)| key.clone()).collect();
             let mut entries = client.entries(disputed, has_registers);
             while incomplete.is_none()

@@ -6,12 +6,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::credential::{DialError, refused_certificate};
+use chinwag_protocol::credential::{DialError, certificate_rejection};
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::register::{
-    Change, Decided, Expect, Operation, OperationId, Outcome, RegisterRequest, Version, Versioned,
+    Expectation, OperationId, RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse,
+    RegisterUpdate, RegisterVersion, VersionedValue,
 };
-use chinwag_protocol::session::WireToken;
+use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{Request, Response};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -38,7 +39,7 @@ pub enum RegisterError {
     #[error("the register holds something else than was expected")]
     Mismatch {
         /// What it held.
-        current: Option<Versioned>,
+        current: Option<VersionedValue>,
     },
     /// It was not applied and never will be. A new change is safe; the reason tells whether it is worth a try.
     #[error("not applied: {0}")]
@@ -61,9 +62,9 @@ pub struct RegisterChange<'a> {
     client: &'a Client,
     key: Bytes,
     value: Option<Bytes>,
-    expect: Option<Expect>,
+    expect: Option<Expectation>,
     identity: ChangeIdentity,
-    session: Option<&'a mut WireToken>,
+    session: Option<&'a mut WireSessionToken>,
 }
 
 /// How a register recognises a change that was sent before.
@@ -81,7 +82,7 @@ enum ChangeIdentity {
 struct Attempts<'a> {
     client: &'a Client,
     key: Bytes,
-    session: Option<&'a mut WireToken>,
+    session: Option<&'a mut WireSessionToken>,
     began: Instant,
     /// Whether any that failed may have changed something.
     is_in_doubt: bool,
@@ -92,7 +93,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError::WrongKind`] unless the bucket is of kind `register`; `Unavailable` without a majority of the key's owners.
-    pub async fn read(&self, key: impl Into<Bytes>) -> Result<Option<Versioned>, RequestError> {
+    pub async fn read(&self, key: impl Into<Bytes>) -> Result<Option<VersionedValue>, RequestError> {
         self.read_within(key.into(), None).await
     }
 
@@ -111,8 +112,8 @@ impl Client {
     /// let mut held = counters.read("visits").await?;
     /// loop {
     ///     let (expect, count) = match &held {
-    ///         Some(it) => (Expect::Version(it.version), str::from_utf8(&it.value)?.parse()?),
-    ///         None => (Expect::Absent, 0_u64),
+    ///         Some(it) => (Expectation::Version(it.version), str::from_utf8(&it.value)?.parse()?),
+    ///         None => (Expectation::Absent, 0_u64),
     ///     };
     ///     match counters.cas("visits", expect, (count + 1).to_string()).await {
     ///         Ok(_version) => return Ok(()),
@@ -122,7 +123,12 @@ impl Client {
     /// }
     /// # }
     /// ```
-    pub fn cas(&self, key: impl Into<Bytes>, expect: Expect, value: impl Into<Bytes>) -> RegisterChange<'_> {
+    pub fn cas(
+        &self,
+        key: impl Into<Bytes>,
+        expect: Expectation,
+        value: impl Into<Bytes>,
+    ) -> RegisterChange<'_> {
         self.write(key, value).expecting(expect)
     }
 
@@ -147,22 +153,22 @@ impl Client {
         &self,
         key: impl Into<Bytes>,
         id: OperationId,
-    ) -> Result<Option<Version>, RequestError> {
-        match Attempts::new(self, key.into(), None).decide(Operation::Resolve(id)).await? {
-            Outcome::Applied(version) => Ok(Some(version)),
-            Outcome::Cancelled => Ok(None),
-            Outcome::Forgotten(_) => Err(RequestError::Unknown(FORGOTTEN.to_owned())),
-            Outcome::Found(_) | Outcome::Mismatch(_) => Err(another_outcome()),
+    ) -> Result<Option<RegisterVersion>, RequestError> {
+        match Attempts::new(self, key.into(), None).decide(RegisterOperation::Resolve(id)).await? {
+            RegisterOutcome::Applied(version) => Ok(Some(version)),
+            RegisterOutcome::Cancelled => Ok(None),
+            RegisterOutcome::Forgotten(_) => Err(RequestError::Unknown(FORGOTTEN.to_owned())),
+            RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_) => Err(another_outcome()),
         }
     }
 
     pub(super) async fn read_within(
         &self,
         key: Bytes,
-        session: Option<&mut WireToken>,
-    ) -> Result<Option<Versioned>, RequestError> {
-        match Attempts::new(self, key, session).decide(Operation::Read).await? {
-            Outcome::Found(found) => Ok(found),
+        session: Option<&mut WireSessionToken>,
+    ) -> Result<Option<VersionedValue>, RequestError> {
+        match Attempts::new(self, key, session).decide(RegisterOperation::Read).await? {
+            RegisterOutcome::Found(found) => Ok(found),
             _ => Err(another_outcome()),
         }
     }
@@ -170,7 +176,7 @@ impl Client {
 
 impl<'a> RegisterChange<'a> {
     /// Applies it only if the register holds this.
-    pub fn expecting(self, expect: Expect) -> Self {
+    pub fn expecting(self, expect: Expectation) -> Self {
         Self { expect: Some(expect), ..self }
     }
 
@@ -191,35 +197,41 @@ impl<'a> RegisterChange<'a> {
         Self { identity: ChangeIdentity::Keyed { key, age }, ..self }
     }
 
-    pub(super) fn within(self, session: Option<&'a mut WireToken>) -> Self {
+    pub(super) fn within(self, session: Option<&'a mut WireSessionToken>) -> Self {
         Self { session, ..self }
     }
 
-    async fn send(self) -> Result<Version, RegisterError> {
+    async fn send(self) -> Result<RegisterVersion, RegisterError> {
         let (mut attempts, mut born_after) = (Attempts::new(self.client, self.key, self.session), 0);
         loop {
             let (id, settled, issued) =
                 attempts.identify(self.identity, born_after).await.map_err(RegisterError::NotApplied)?;
-            let change = Change {
+            let change = RegisterUpdate {
                 id,
-                settled,
+                acked_before_us: settled,
                 expect: self.expect.clone(),
                 value: self.value.clone(),
                 dependencies: Bytes::new(),
             };
-            let reason = match (attempts.decide(Operation::Change(change)).await, attempts.is_in_doubt) {
-                (Ok(Outcome::Applied(version)), _) => return Ok(version),
-                (Ok(Outcome::Mismatch(current)), _) => return Err(RegisterError::Mismatch { current }),
+            let reason = match (
+                attempts.decide(RegisterOperation::RegisterUpdate(change)).await,
+                attempts.is_in_doubt,
+            ) {
+                (Ok(RegisterOutcome::Applied(version)), _) => return Ok(version),
+                (Ok(RegisterOutcome::Mismatch(current)), _) => {
+                    return Err(RegisterError::Mismatch { current });
+                }
                 (Err(error), false) => return Err(RegisterError::NotApplied(error)),
                 // This id is spent, and has changed nothing.
-                (Ok(outcome @ Outcome::Cancelled), _) | (Ok(outcome @ Outcome::Forgotten(_)), false) => {
-                    if let Outcome::Forgotten(until) = outcome {
+                (Ok(outcome @ RegisterOutcome::Cancelled), _)
+                | (Ok(outcome @ RegisterOutcome::Forgotten(_)), false) => {
+                    if let RegisterOutcome::Forgotten(until) = outcome {
                         born_after = until;
                     }
                     let can_renew_id = match self.identity {
                         ChangeIdentity::New => true,
                         ChangeIdentity::Repeated(_) => false,
-                        ChangeIdentity::Keyed { .. } => outcome != Outcome::Cancelled,
+                        ChangeIdentity::Keyed { .. } => outcome != RegisterOutcome::Cancelled,
                     };
                     if can_renew_id && attempts.has_time() {
                         continue;
@@ -228,8 +240,8 @@ impl<'a> RegisterChange<'a> {
                         "the operation was resolved, met a mismatch before, or came too late: make a new one";
                     return Err(RegisterError::NotApplied(RequestError::Unavailable(reason.to_owned())));
                 }
-                (Ok(Outcome::Forgotten(_)), true) => FORGOTTEN.to_owned(),
-                (Ok(Outcome::Found(_)), _) => another_outcome().to_string(),
+                (Ok(RegisterOutcome::Forgotten(_)), true) => FORGOTTEN.to_owned(),
+                (Ok(RegisterOutcome::Found(_)), _) => another_outcome().to_string(),
                 (Err(RequestError::Unknown(reason)), true) => reason,
                 (Err(error), true) => error.to_string(),
             };
@@ -242,7 +254,7 @@ impl<'a> RegisterChange<'a> {
 }
 
 impl<'a> IntoFuture for RegisterChange<'a> {
-    type Output = Result<Version, RegisterError>;
+    type Output = Result<RegisterVersion, RegisterError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send + 'a>>;
 
     fn into_future(self) -> Self::IntoFuture {
@@ -251,7 +263,7 @@ impl<'a> IntoFuture for RegisterChange<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    fn new(client: &'a Client, key: Bytes, session: Option<&'a mut WireToken>) -> Self {
+    fn new(client: &'a Client, key: Bytes, session: Option<&'a mut WireSessionToken>) -> Self {
         Self { client, key, session, began: Instant::now(), is_in_doubt: false }
     }
 
@@ -264,7 +276,7 @@ impl<'a> Attempts<'a> {
         self.left() > 2 * PAUSE
     }
 
-    /// Begins a series of attempts. Returns their id, their [`Change::settled`], and the client's claim on the id if it has one.
+    /// Begins a series of attempts. Returns their id, their [`RegisterUpdate::acked_before_us`], and the client's claim on the id if it has one.
     async fn identify(
         &mut self,
         identity: ChangeIdentity,
@@ -277,10 +289,13 @@ impl<'a> Attempts<'a> {
             }
             ChangeIdentity::Repeated(id) => ((id, 0, None), true),
             ChangeIdentity::Keyed { key, age } => {
-                let now_us = self.new_id(born_after).await?.id.born;
+                let now_us = self.new_id(born_after).await?.id.created_at_us;
                 let age_us = age.map_or(0, |age| age.saturating_add(CLOCK_SKEW_MAX).as_micros());
                 let born = now_us.saturating_sub(age_us.try_into().unwrap_or(u64::MAX));
-                ((OperationId { born, client: key }, Change::KEYED, None), age.is_some())
+                (
+                    (OperationId { created_at_us: born, client: key }, RegisterUpdate::KEYED, None),
+                    age.is_some(),
+                )
             }
         };
         self.is_in_doubt = was_sent_before;
@@ -301,7 +316,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    async fn decide(&mut self, operation: Operation) -> Result<Outcome, RequestError> {
+    async fn decide(&mut self, operation: RegisterOperation) -> Result<RegisterOutcome, RequestError> {
         let (bucket, key, session) =
             (&self.client.bucket, self.key.clone(), self.session.as_deref().cloned());
         let request = |timeout_ms| {
@@ -310,7 +325,7 @@ impl<'a> Attempts<'a> {
             Request::Register(RegisterRequest { bucket, key, operation, timeout_ms, session })
         };
         match self.ask(request).await? {
-            Response::Decided(Decided { outcome, session }) => {
+            Response::Register(RegisterResponse { outcome, session }) => {
                 if let Some(token) = &mut self.session {
                     token.sealed = session;
                 }
@@ -375,7 +390,7 @@ async fn call(member: &Contact, request: &Request, patience: Duration) -> Result
         Ok(Err(error)) => error,
         Err(_elapsed) => return Err(RequestError::Unknown(format!("{address} did not answer in time"))),
     };
-    Err(match (refused_certificate(&member.connection), error) {
+    Err(match (certificate_rejection(&member.connection), error) {
         (Some(reason), _) => RequestError::Connect { address, reason },
         (None, CallError::Lost) => RequestError::Unknown(format!("{address}: {error}")),
         (None, CallError::TooLong) => RequestError::Invalid(error.to_string()),

@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::session::WireToken;
+use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::{
-    Consistency, Evidence, Got, Request, RequestOptions, Response, WireDot, Written,
+    CausalMetadata, Consistency, GetResponse, PutResponse, Request, RequestOptions, Response, WireDot,
 };
 
 use super::{Client, RequestError, unexpected, whole_milliseconds};
@@ -26,7 +26,7 @@ pub struct Get<'a> {
     local: bool,
     evidence: bool,
     accept_loss: bool,
-    session: Option<&'a mut WireToken>,
+    session: Option<&'a mut WireSessionToken>,
 }
 
 /// A write in preparation; await it to send it.
@@ -38,7 +38,7 @@ pub struct Put<'a> {
     value: Option<Bytes>,
     context: Option<Context>,
     options: RequestOptions,
-    session: Option<&'a mut WireToken>,
+    session: Option<&'a mut WireSessionToken>,
 }
 
 /// What a get found.
@@ -50,7 +50,7 @@ pub struct Value {
     /// Covers every sibling: a put with it replaces them all. Empty in a bucket in which the last writer wins.
     pub context: Context,
     /// The causal facts, if [`Get::evidence`] was asked for.
-    pub evidence: Option<Evidence>,
+    pub evidence: Option<CausalMetadata>,
     /// How long the coordinator waited for what the session depends on; `None` if it did not have to.
     pub waited: Option<Duration>,
     /// Whether other owners held more, if [`Get::staleness`] was asked for.
@@ -110,7 +110,7 @@ macro_rules! request_options {
                 self
             }
 
-            pub(super) fn within(self, session: Option<&'a mut WireToken>) -> Self {
+            pub(super) fn within(self, session: Option<&'a mut WireSessionToken>) -> Self {
                 Self { session, ..self }
             }
 
@@ -198,12 +198,19 @@ impl<'a> IntoFuture for Get<'a> {
                 key: self.key,
                 options: self.options,
                 local: self.local,
-                evidence: self.evidence,
+                include_metadata: self.evidence,
                 session: self.session.as_deref().cloned(),
                 accept_loss: self.accept_loss,
             };
             match self.client.ask_in_turn(owners, request, patience).await? {
-                Response::Got(Got { siblings, context, evidence, session, waited, staleness }) => {
+                Response::Get(GetResponse {
+                    siblings,
+                    context,
+                    metadata: evidence,
+                    session,
+                    waited,
+                    staleness,
+                }) => {
                     renew(self.session, session);
                     let siblings =
                         siblings.into_iter().map(|it| Sibling { dot: it.dot, value: it.value }).collect();
@@ -240,7 +247,7 @@ impl<'a> IntoFuture for Put<'a> {
                 session: self.session.as_deref().cloned(),
             };
             match self.client.ask_in_turn(owners, request, patience).await? {
-                Response::Written(Written { context, dot, replicas, session }) => {
+                Response::Put(PutResponse { context, dot, replicas, session }) => {
                     renew(self.session, session);
                     Ok(Receipt { context: Context::from_sealed(context), dot, replicas })
                 }
@@ -250,7 +257,7 @@ impl<'a> IntoFuture for Put<'a> {
     }
 }
 
-fn renew(session: Option<&mut WireToken>, sealed: Bytes) {
+fn renew(session: Option<&mut WireSessionToken>, sealed: Bytes) {
     if let Some(token) = session {
         token.sealed = sealed;
     }

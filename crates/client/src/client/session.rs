@@ -6,8 +6,8 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use chinwag_protocol::register::{Expect, Versioned};
-use chinwag_protocol::session::{Guarantees, WireToken};
+use chinwag_protocol::register::{Expectation, VersionedValue};
+use chinwag_protocol::session::{Guarantees, WireSessionToken};
 
 use super::{Client, Get, MergeError, Put, RegisterChange, RequestError, UpdateError};
 use crate::context::Context;
@@ -35,14 +35,14 @@ use crate::context::Context;
 #[derive(Debug)]
 pub struct Session {
     client: Client,
-    token: WireToken,
+    token: WireSessionToken,
 }
 
 /// All there is to a [`Session`]. Its text is safe in URLs, headers and files.
 ///
 /// It is sealed: the cluster refuses one that was altered or is another's. It grants no access, and holds no key or value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Token(WireToken);
+pub struct Token(WireSessionToken);
 
 /// The text is not a token. Nothing was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ pub struct TokenError;
 impl Client {
     /// A session that has seen nothing yet.
     pub fn session(&self, guarantees: Guarantees) -> Session {
-        self.resume(Token(WireToken { guarantees, sealed: Bytes::new() }))
+        self.resume(Token(WireSessionToken { guarantees, sealed: Bytes::new() }))
     }
 
     /// The session that `token` was taken from, as it was then. It may have been another process's, or about another
@@ -94,7 +94,7 @@ impl Session {
     ///
     /// # Errors
     /// As there.
-    pub async fn read(&mut self, key: impl Into<Bytes>) -> Result<Option<Versioned>, RequestError> {
+    pub async fn read(&mut self, key: impl Into<Bytes>) -> Result<Option<VersionedValue>, RequestError> {
         self.client.read_within(key.into(), Some(&mut self.token)).await
     }
 
@@ -107,7 +107,7 @@ impl Session {
     pub fn cas(
         &mut self,
         key: impl Into<Bytes>,
-        expect: Expect,
+        expect: Expectation,
         value: impl Into<Bytes>,
     ) -> RegisterChange<'_> {
         self.write(key, value).expecting(expect)
@@ -148,6 +148,6 @@ impl FromStr for Token {
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let bytes = Bytes::from(URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_no_base64| TokenError)?);
         let guarantees = bytes.first().and_then(|&it| it.try_into().ok()).ok_or(TokenError)?;
-        Ok(Self(WireToken { guarantees, sealed: bytes.slice(1..) }))
+        Ok(Self(WireSessionToken { guarantees, sealed: bytes.slice(1..) }))
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::register::Expect;
-use chinwag_protocol::session::WireToken;
+use chinwag_protocol::register::Expectation;
+use chinwag_protocol::session::WireSessionToken;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, Entry, RegisterError, RequestError};
@@ -77,7 +77,7 @@ impl Client {
         &self,
         key: Bytes,
         merge: &mut Merging<'_>,
-        mut session: Option<&mut WireToken>,
+        mut session: Option<&mut WireSessionToken>,
     ) -> Result<Bytes, UpdateError> {
         let (mut retries, mut refused) = (Retries::new(self), None);
         loop {
@@ -124,13 +124,13 @@ impl Client {
         &self,
         key: Bytes,
         merge: &mut Merging<'_>,
-        mut session: Option<&mut WireToken>,
+        mut session: Option<&mut WireSessionToken>,
         retries: Retries,
     ) -> Result<Bytes, UpdateError> {
         let mut held = self.read_within(key.clone(), session.as_deref_mut()).await?;
         while Instant::now() < retries.deadline {
-            let (old, expect) =
-                held.map_or((None, Expect::Absent), |it| (Some(it.value), Expect::Version(it.version)));
+            let (old, expect) = held
+                .map_or((None, Expectation::Absent), |it| (Some(it.value), Expectation::Version(it.version)));
             let value = merge(old.as_slice()).map_err(UpdateError::Merge)?;
             match self.cas(key.clone(), expect, value.clone()).within(session.as_deref_mut()).await {
                 Ok(_version) => return Ok(value),

@@ -9,7 +9,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use chinwag_protocol::listing::{Changed, ChangesRequest, Excerpt, Keys, Offset};
+use chinwag_protocol::listing::{
+    ChangeLogSegment, ChangesRequest, ChangesResponse, KeySelector, WireChangeLogOffset,
+};
 use chinwag_protocol::wire::{Request, Response};
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
@@ -34,7 +36,7 @@ const CURSOR_VERSION: u8 = 1;
 /// ```no_run
 /// # use chinwag_client::{Client, Keys, RequestError};
 /// # async fn example(client: Client) -> Result<(), RequestError> {
-/// let (mut watch, mut mirror) = (client.watch(Keys::Prefix("flags/".into())), std::collections::BTreeMap::new());
+/// let (mut watch, mut mirror) = (client.watch(KeySelector::Prefix("flags/".into())), std::collections::BTreeMap::new());
 /// loop {
 ///     let changes = watch.next().await?;
 ///     if changes.is_reset {
@@ -47,14 +49,14 @@ const CURSOR_VERSION: u8 = 1;
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    keys: Keys,
+    keys: KeySelector,
     cursor: Cursor,
 }
 
 /// How far a [`Watch`] has come. Any member takes it, for the same bucket and keys. Its text is safe in URLs, headers and files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    offsets: BTreeMap<u64, Offset>,
+    offsets: BTreeMap<u64, WireChangeLogOffset>,
     /// After which key the listing goes on, until it has ended.
     listing: Option<Bytes>,
 }
@@ -78,7 +80,7 @@ pub struct Changes {
 
 impl Client {
     /// A watch of one key or of a prefix, at the client's [consistency](Self::consistency). Nothing is sent yet.
-    pub fn watch(&self, keys: Keys) -> Watch {
+    pub fn watch(&self, keys: KeySelector) -> Watch {
         Watch { client: self.clone(), keys, cursor: Cursor::default() }
     }
 }
@@ -128,18 +130,18 @@ impl Watch {
             coverage: client.coverage(),
             keys: keys.clone(),
             after: cursor.offsets.clone(),
-            patience_ms,
+            wait_ms: patience_ms,
         };
         let patience = Duration::from_millis(patience_ms.into()) + client.timeout;
         let changed = match client.ask(Request::Changes(request), patience).await? {
-            Response::Changed(changed) => changed,
+            Response::Changes(changed) => changed,
             other => return Err(unexpected(other)),
         };
         let is_reset = changed.has_gap(&cursor.offsets);
-        let Changed { journals, has_registers } = changed;
+        let ChangesResponse { change_logs: journals, has_registers } = changed;
         let (due, mut listing) = match (is_reset, keys) {
-            (true, Keys::Prefix(_)) => (Vec::new(), Some(Bytes::new())),
-            (true, Keys::One(key)) => (vec![key.clone()], None),
+            (true, KeySelector::Prefix(_)) => (Vec::new(), Some(Bytes::new())),
+            (true, KeySelector::One(key)) => (vec![key.clone()], None),
             (false, _) => (oldest_first(&journals), cursor.listing.clone()),
         };
         let mut entries = self.read(due, has_registers).await?;
@@ -147,7 +149,7 @@ impl Watch {
         let offsets = cursor.past(&journals, |key| is_reset || read.contains(key));
         let is_behind = journals.values().flatten().any(|it| it.has_more);
         if let Some(after) = listing.take_if(|_| !is_behind)
-            && let Keys::Prefix(prefix) = keys
+            && let KeySelector::Prefix(prefix) = keys
         {
             listing = self.list(prefix, after, &mut entries).await?;
         }
@@ -190,7 +192,7 @@ impl Watch {
 }
 
 /// The keys in these journals, each once. Journals take turns, so that all move on if only some keys are read.
-fn oldest_first(journals: &BTreeMap<u64, Option<Excerpt>>) -> Vec<Bytes> {
+fn oldest_first(journals: &BTreeMap<u64, Option<ChangeLogSegment>>) -> Vec<Bytes> {
     let ranked = journals
         .values()
         .flatten()
@@ -212,17 +214,17 @@ impl Cursor {
     /// Its offsets, each moved up to the first entry whose key was not read.
     fn past(
         &self,
-        journals: &BTreeMap<u64, Option<Excerpt>>,
+        journals: &BTreeMap<u64, Option<ChangeLogSegment>>,
         is_read: impl Fn(&Bytes) -> bool,
-    ) -> BTreeMap<u64, Offset> {
-        let moved = |excerpt: &Excerpt| {
+    ) -> BTreeMap<u64, WireChangeLogOffset> {
+        let moved = |excerpt: &ChangeLogSegment| {
             let entries = excerpt.entries.as_deref().unwrap_or_default();
             match entries.iter().position(|(_, key)| !is_read(key)) {
                 Some(unread) => entries[..unread].last().map(|(offset, _)| *offset),
                 None => Some(excerpt.end),
             }
         };
-        let offset = |(&owner, excerpt): (&u64, &Option<Excerpt>)| {
+        let offset = |(&owner, excerpt): (&u64, &Option<ChangeLogSegment>)| {
             Some((owner, excerpt.as_ref().and_then(moved).or_else(|| self.offsets.get(&owner).copied())?))
         };
         journals.iter().filter_map(offset).collect()
@@ -256,7 +258,7 @@ mod tests {
     #[test]
     fn no_offset_passes_a_key_that_was_not_read_and_a_silent_owner_keeps_its_own() {
         let excerpt = |keys: &[&'static str]| {
-            Some(Excerpt {
+            Some(ChangeLogSegment {
                 entries: Some((1..).zip(keys).map(|(at, &key)| ((at, 0), key.into())).collect()),
                 end: (9, 0),
                 has_more: false,

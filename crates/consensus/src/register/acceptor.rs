@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, Version, Versioned};
-use crate::rule::Rule;
-use crate::{Ballot, Reply, Vote};
+use super::{RegisterState, RegisterVersion, VersionedValue};
+use crate::rule::PaxosRule;
+use crate::{AcceptorReply, AcceptorState, Ballot};
 
 /// All that an acceptor keeps of one register.
-pub type Record = Vote<Arc<State>>;
+pub type RegisterRecord = AcceptorState<Arc<RegisterState>>;
 
 /// Stands in for all forgotten registers of a group, such as a partition: the highest of what each had.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Floor {
+pub struct GcWatermark {
     pub(super) promised: Ballot,
-    pub(super) version: Version,
-    pub(super) born: u64,
+    pub(super) version: RegisterVersion,
+    pub(super) created_at_us: u64,
 }
 
-impl Floor {
+impl GcWatermark {
     /// A floor under which new registers start above `version`.
-    pub fn of_version(version: Version) -> Self {
+    pub fn of_version(version: RegisterVersion) -> Self {
         Self { version, ..Self::default() }
     }
 
@@ -29,38 +29,38 @@ impl Floor {
     pub fn raise(&mut self, other: Self) {
         self.promised = self.promised.max(other.promised);
         self.version = self.version.max(other.version);
-        self.born = self.born.max(other.born);
+        self.created_at_us = self.created_at_us.max(other.created_at_us);
     }
 }
 
 /// What a proposer asks about one register.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
+pub enum AcceptorRequest {
     /// Say what you have accepted, and promise nothing.
     Read,
     /// Promise or accept. Who accepts also promises the proposer's next round.
-    Vote(crate::Ask<Arc<State>>),
+    Paxos(crate::PaxosRequest<Arc<RegisterState>>),
     /// All have accepted the register's absence under this ballot: drop the record if that is still so.
-    Forget(Ballot),
+    Purge(Ballot),
 }
 
 /// What an acceptor answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum AcceptorResponse {
     /// To `Read`.
-    Shows(Option<(Ballot, Arc<State>)>),
-    /// To `Vote`; with the floor if it promises and has accepted nothing.
-    Voted(crate::Answer<Arc<State>>, Option<Floor>),
-    /// To `Forget`.
-    Noted,
+    Read(Option<(Ballot, Arc<RegisterState>)>),
+    /// To `Paxos`; with the floor if it promises and has accepted nothing.
+    Paxos(crate::PaxosResponse<Arc<RegisterState>>, Option<GcWatermark>),
+    /// To `Purge`.
+    Purged,
 }
 
 /// What is to be done with an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub struct Effect {
+pub struct AcceptorEffect {
     /// What the proposer is told.
-    pub answer: Answer,
+    pub response: AcceptorResponse,
     /// Whether the record is another now. If it is gone the floor is another too, and the two are stored together.
     pub is_changed: bool,
     /// Whether the answer waits until all that was stored so far would survive a loss of power.
@@ -68,47 +68,66 @@ pub struct Effect {
 }
 
 /// Answers a proposer from a register's record, if there is one, and the floor of its group.
-pub fn answer(record: &mut Option<Record>, floor: &mut Floor, ask: Ask) -> Effect {
-    match ask {
-        Ask::Read => {
-            let answer = Answer::Shows(record.as_ref().and_then(|it| it.accepted.clone()));
-            Effect { answer, is_changed: false, awaits_sync: !Rule::SyncRead.is_off() }
+pub fn handle_request(
+    record: &mut Option<RegisterRecord>,
+    watermark: &mut GcWatermark,
+    request: AcceptorRequest,
+) -> AcceptorEffect {
+    match request {
+        AcceptorRequest::Read => {
+            let response = AcceptorResponse::Read(record.as_ref().and_then(|it| it.accepted.clone()));
+            AcceptorEffect { response, is_changed: false, awaits_sync: !PaxosRule::SyncRead.is_disabled() }
         }
-        Ask::Vote(ask) => vote(record, *floor, ask),
-        Ask::Forget(at) => {
-            let gone = record.take_if(|it| it.accepted.as_ref().is_some_and(|(accepted, _)| *accepted == at));
-            if let Some(Vote { promised, accepted: Some((_, state)) }) = &gone {
-                let promised = if Rule::FloorTop.is_off() { at } else { *promised };
-                floor.raise(Floor { promised, ..state.floor() });
+        AcceptorRequest::Paxos(request) => handle_paxos(record, *watermark, request),
+        AcceptorRequest::Purge(ballot) => {
+            let purged =
+                record.take_if(|it| it.accepted.as_ref().is_some_and(|(accepted, _)| *accepted == ballot));
+            if let Some(AcceptorState { promised, accepted: Some((_, state)) }) = &purged {
+                let promised =
+                    if PaxosRule::WatermarkKeepsPromises.is_disabled() { ballot } else { *promised };
+                watermark.raise(GcWatermark { promised, ..state.watermark() });
             }
-            Effect { answer: Answer::Noted, is_changed: gone.is_some(), awaits_sync: false }
+            AcceptorEffect {
+                response: AcceptorResponse::Purged,
+                is_changed: purged.is_some(),
+                awaits_sync: false,
+            }
         }
     }
 }
 
-fn vote(record: &mut Option<Record>, floor: Floor, ask: crate::Ask<Arc<State>>) -> Effect {
-    let promised = if Rule::Floor.is_off() { Ballot::default() } else { floor.promised };
-    let mut vote = record.clone().unwrap_or(Vote { promised, accepted: None });
-    let answer = match vote.answer(ask) {
-        Reply::AtOnce(refused) => {
-            return Effect { answer: Answer::Voted(refused, None), is_changed: false, awaits_sync: false };
+fn handle_paxos(
+    record: &mut Option<RegisterRecord>,
+    watermark: GcWatermark,
+    request: crate::PaxosRequest<Arc<RegisterState>>,
+) -> AcceptorEffect {
+    let promised =
+        if PaxosRule::WatermarkRejects.is_disabled() { Ballot::default() } else { watermark.promised };
+    let mut acceptor = record.clone().unwrap_or(AcceptorState { promised, accepted: None });
+    let response = match acceptor.handle_request(request) {
+        AcceptorReply::Immediate(nack) => {
+            return AcceptorEffect {
+                response: AcceptorResponse::Paxos(nack, None),
+                is_changed: false,
+                awaits_sync: false,
+            };
         }
-        Reply::Synced(answer) => answer,
+        AcceptorReply::AfterSync(response) => response,
     };
-    let has_accepted = matches!(answer, crate::Answer::Accepted);
+    let has_accepted = matches!(response, crate::PaxosResponse::Accepted);
     if has_accepted {
-        vote.promised = vote.promised.next();
+        acceptor.promised = acceptor.promised.next();
     }
-    let answer = Answer::Voted(answer, vote.accepted.is_none().then_some(floor));
-    *record = Some(vote);
-    let rule = if has_accepted { Rule::SyncAccept } else { Rule::SyncPromise };
-    Effect { answer, is_changed: true, awaits_sync: !rule.is_off() }
+    let response = AcceptorResponse::Paxos(response, acceptor.accepted.is_none().then_some(watermark));
+    *record = Some(acceptor);
+    let rule = if has_accepted { PaxosRule::SyncAccept } else { PaxosRule::SyncPromise };
+    AcceptorEffect { response, is_changed: true, awaits_sync: !rule.is_disabled() }
 }
 
 /// What an acceptor that has not voted in this epoch is to store in place of its `own` record, having seen another's; `None` if its own
 /// is as good.
-pub fn copy(own: Option<&Record>, other: Record) -> Option<Record> {
-    let accepted = |it: &Record| it.accepted.as_ref().map(|(at, _)| *at);
+pub fn merge_transferred(own: Option<&RegisterRecord>, other: RegisterRecord) -> Option<RegisterRecord> {
+    let accepted = |record: &RegisterRecord| record.accepted.as_ref().map(|(ballot, _)| *ballot);
     (accepted(&other) > own.and_then(accepted)).then_some(other)
 }
 
@@ -118,18 +137,22 @@ pub fn copy(own: Option<&Record>, other: Record) -> Option<Record> {
 /// The caller must have merged the copies of all acceptors. The result has the next ballot, so that it prevails over a copy
 /// that was not raised. Acceptors may use different versions: a record of an earlier epoch is never read without a
 /// full round, which chooses one of them.
-pub fn raise_version(record: &Record, version: Version, epoch: u64) -> Option<Record> {
+pub fn raise_version(
+    record: &RegisterRecord,
+    version: RegisterVersion,
+    epoch: u64,
+) -> Option<RegisterRecord> {
     let (ballot, state) = record.accepted.as_ref().filter(|(ballot, _)| ballot.epoch < epoch)?;
     let accepted = Some((ballot.next(), Arc::new(state.raised_to(version)?)));
-    Some(Vote { promised: record.promised.max(ballot.next()), accepted })
+    Some(AcceptorState { promised: record.promised.max(ballot.next()), accepted })
 }
 
-/// Whether a record holds no value, so that a [sweep](super::Operation::Sweep) is due one day.
-pub fn is_absent(record: &Record) -> bool {
+/// Whether a record holds no value, so that a [sweep](super::RegisterOperation::GarbageCollect) is due one day.
+pub fn is_absent(record: &RegisterRecord) -> bool {
     record.accepted().is_none_or(|it| it.is_absent())
 }
 
 /// The value that a record has accepted, which need not be chosen.
-pub fn value(record: &Record) -> Option<Versioned> {
+pub fn accepted_value(record: &RegisterRecord) -> Option<VersionedValue> {
     record.accepted()?.current()
 }

@@ -3,51 +3,56 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Expect, Floor, Operation, OperationId, Outcome, Version, Versioned};
-use crate::rule::Rule;
+use super::{
+    Expectation, GcWatermark, OperationId, RegisterOperation, RegisterOutcome, RegisterUpdate,
+    RegisterVersion, VersionedValue,
+};
+use crate::rule::PaxosRule;
 
 /// So many changes are remembered whatever their age. Few in tests, so that short schedules forget.
-const REMEMBERED_MIN: usize = if cfg!(test) { 2 } else { 16 };
+const RECENT_CHANGES_MIN: usize = if cfg!(test) { 2 } else { 16 };
 /// And up to so many while they are young.
-const REMEMBERED_MAX: usize = 512;
+const RECENT_CHANGES_MAX: usize = 512;
 /// Twice a client's usual timeout, in microseconds.
-const YOUNG: u64 = 10_000_000;
+const RETENTION_US: u64 = 10_000_000;
 
 /// One register.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
+pub struct RegisterState {
     value: Option<Bytes>,
-    version: Version,
+    version: RegisterVersion,
     dependencies: Bytes,
     /// Changes that somebody may ask about again, oldest first.
-    remembered: Vec<Remembered>,
+    recent_changes: Vec<RecentChange>,
     /// Changes born up to this time may have been pushed out of those.
-    evicted: u64,
+    evicted_until_us: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Remembered {
+struct RecentChange {
     id: OperationId,
-    /// As [`Change::settled`]: this entry stands for those changes too.
-    settled: u64,
-    applied: Option<Version>,
+    /// As [`RegisterUpdate::acked_before_us`]: this entry stands for those changes too.
+    acked_before_us: u64,
+    applied: Option<RegisterVersion>,
 }
 
-impl State {
+impl RegisterState {
     /// Of a register that a majority knows nothing of. It may be one that they have forgotten.
-    pub(super) fn above(floor: Floor) -> Self {
-        let floor = if Rule::FreshFloor.is_off() { Floor::default() } else { floor };
-        Self { version: floor.version, evicted: floor.born, ..Self::default() }
+    pub(super) fn from_watermark(watermark: GcWatermark) -> Self {
+        let watermark =
+            if PaxosRule::StartAboveWatermark.is_disabled() { GcWatermark::default() } else { watermark };
+        Self { version: watermark.version, evicted_until_us: watermark.created_at_us, ..Self::default() }
     }
 
     /// What must outlast it.
-    pub(super) fn floor(&self) -> Floor {
-        let born = self.remembered.last().map_or(0, |it| it.id.born).max(self.evicted);
-        Floor { version: self.version, born, ..Floor::default() }
+    pub(super) fn watermark(&self) -> GcWatermark {
+        let created_at_us =
+            self.recent_changes.last().map_or(0, |it| it.id.created_at_us).max(self.evicted_until_us);
+        GcWatermark { version: self.version, created_at_us, ..GcWatermark::default() }
     }
 
     /// This state with `version`, or `None` if its version is already that high.
-    pub(super) fn raised_to(&self, version: Version) -> Option<Self> {
+    pub(super) fn raised_to(&self, version: RegisterVersion) -> Option<Self> {
         (self.version < version).then(|| Self { version, ..self.clone() })
     }
 
@@ -55,8 +60,8 @@ impl State {
         self.value.is_none()
     }
 
-    pub(super) fn current(&self) -> Option<Versioned> {
-        self.value.clone().map(|value| Versioned { value, version: self.version })
+    pub(super) fn current(&self) -> Option<VersionedValue> {
+        self.value.clone().map(|value| VersionedValue { value, version: self.version })
     }
 
     pub(super) fn dependencies(&self) -> Bytes {
@@ -64,79 +69,94 @@ impl State {
     }
 
     /// About how much memory it takes, in bytes.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn memory_size(&self) -> usize {
         let bytes = self.value.as_ref().map_or(0, Bytes::len) + self.dependencies.len();
-        size_of::<Self>() + bytes + self.remembered.capacity() * size_of::<Remembered>()
+        size_of::<Self>() + bytes + self.recent_changes.capacity() * size_of::<RecentChange>()
     }
 
     /// Carries an operation out. The outcome holds once this state, or one made from it, is chosen.
-    pub(super) fn apply(&mut self, operation: &Operation) -> Outcome {
+    pub(super) fn apply(&mut self, operation: &RegisterOperation) -> RegisterOutcome {
         match operation {
-            Operation::Read | Operation::Sweep => Outcome::Found(self.current()),
-            Operation::Change(change) => self.change(change),
-            &Operation::Resolve(id) => self.recall(id, false).unwrap_or_else(|| {
-                self.remember(Remembered { id, settled: 0, applied: None });
-                Outcome::Cancelled
+            RegisterOperation::Read | RegisterOperation::GarbageCollect => {
+                RegisterOutcome::Found(self.current())
+            }
+            RegisterOperation::RegisterUpdate(change) => self.apply_change(change),
+            &RegisterOperation::Resolve(id) => self.previous_outcome(id, false).unwrap_or_else(|| {
+                self.record_outcome(RecentChange { id, acked_before_us: 0, applied: None });
+                RegisterOutcome::Cancelled
             }),
         }
     }
 
-    fn change(&mut self, change: &Change) -> Outcome {
-        let fits = match &change.expect {
+    fn apply_change(&mut self, apply_change: &RegisterUpdate) -> RegisterOutcome {
+        let condition_holds = match &apply_change.expect {
             None => true,
-            Some(Expect::Absent) => self.is_absent(),
-            Some(Expect::Value(value)) => self.value.as_ref() == Some(value),
-            Some(Expect::Version(version)) => !self.is_absent() && self.version == *version,
+            Some(Expectation::Absent) => self.is_absent(),
+            Some(Expectation::Value(value)) => self.value.as_ref() == Some(value),
+            Some(Expectation::Version(version)) => !self.is_absent() && self.version == *version,
         };
-        let is_keyed = change.settled == Change::KEYED;
-        match self.recall(change.id, is_keyed) {
+        let is_keyed = apply_change.acked_before_us == RegisterUpdate::KEYED;
+        match self.previous_outcome(apply_change.id, is_keyed) {
             // A keyed attempt gets the first attempt's result, even if its condition holds by now.
-            Some(Outcome::Cancelled) if !fits || is_keyed && change.expect.is_some() => {
-                return Outcome::Mismatch(self.current());
+            Some(RegisterOutcome::Cancelled)
+                if !condition_holds || is_keyed && apply_change.expect.is_some() =>
+            {
+                return RegisterOutcome::Mismatch(self.current());
             }
             Some(outcome) => return outcome,
             None => {}
         }
-        if fits {
+        if condition_holds {
             self.version = self.version.saturating_add(1);
-            (self.value, self.dependencies) = (change.value.clone(), change.dependencies.clone());
+            (self.value, self.dependencies) = (apply_change.value.clone(), apply_change.dependencies.clone());
         }
-        let (id, applied) = (change.id, fits.then_some(self.version));
-        if fits || !Rule::RecordMiss.is_off() {
-            let settled = if is_keyed { Change::KEYED } else { change.settled.min(id.born) };
-            self.remember(Remembered { id, settled, applied });
+        let (id, applied) = (apply_change.id, condition_holds.then_some(self.version));
+        if condition_holds || !PaxosRule::RecordMismatch.is_disabled() {
+            let acked_before_us = if is_keyed {
+                RegisterUpdate::KEYED
+            } else {
+                apply_change.acked_before_us.min(id.created_at_us)
+            };
+            self.record_outcome(RecentChange { id, acked_before_us, applied });
         }
-        applied.map_or_else(|| Outcome::Mismatch(self.current()), Outcome::Applied)
+        applied.map_or_else(|| RegisterOutcome::Mismatch(self.current()), RegisterOutcome::Applied)
     }
 
     /// What came of a change; `None` if it surely is new.
-    fn recall(&self, id: OperationId, is_keyed: bool) -> Option<Outcome> {
-        let is_same_change = |known: &&Remembered| {
-            let ignores_time = is_keyed || known.settled == Change::KEYED;
-            known.id.client == id.client && (ignores_time || known.id.born == id.born)
+    fn previous_outcome(&self, id: OperationId, is_keyed: bool) -> Option<RegisterOutcome> {
+        let is_same_change = |known: &&RecentChange| {
+            let ignores_time = is_keyed || known.acked_before_us == RegisterUpdate::KEYED;
+            known.id.client == id.client && (ignores_time || known.id.created_at_us == id.created_at_us)
         };
-        if let Some(known) = self.remembered.iter().find(is_same_change).filter(|_| !Rule::Dedup.is_off()) {
-            return Some(known.applied.map_or(Outcome::Cancelled, Outcome::Applied));
+        if let Some(known) =
+            self.recent_changes.iter().find(is_same_change).filter(|_| !PaxosRule::Dedup.is_disabled())
+        {
+            return Some(known.applied.map_or(RegisterOutcome::Cancelled, RegisterOutcome::Applied));
         }
-        let is_settled = self.remembered.iter().any(|it| it.stands_for(id)) && !Rule::Settled.is_off();
-        let is_evicted = id.born <= self.evicted && !Rule::Evicted.is_off();
-        (is_settled || is_evicted).then(|| Outcome::Forgotten(self.floor().born))
+        let is_acked =
+            self.recent_changes.iter().any(|it| it.covers(id)) && !PaxosRule::RejectAcked.is_disabled();
+        let is_evicted = id.created_at_us <= self.evicted_until_us && !PaxosRule::RejectEvicted.is_disabled();
+        (is_acked || is_evicted).then(|| RegisterOutcome::Forgotten(self.watermark().created_at_us))
     }
 
-    fn remember(&mut self, new: Remembered) {
-        let all = &mut self.remembered;
-        all.retain(|it| !new.stands_for(it.id));
+    fn record_outcome(&mut self, new: RecentChange) {
+        let all = &mut self.recent_changes;
+        all.retain(|it| !new.covers(it.id));
         all.insert(all.partition_point(|it| it.id < new.id), new);
-        let old = all.partition_point(|it| it.id.born < new.id.born.saturating_sub(YOUNG));
-        let going =
-            old.clamp(all.len().saturating_sub(REMEMBERED_MAX), all.len().saturating_sub(REMEMBERED_MIN));
-        self.evicted = all.drain(..going).map(|it| it.id.born).fold(self.evicted, u64::max);
+        let old =
+            all.partition_point(|it| it.id.created_at_us < new.id.created_at_us.saturating_sub(RETENTION_US));
+        let evict_count = old.clamp(
+            all.len().saturating_sub(RECENT_CHANGES_MAX),
+            all.len().saturating_sub(RECENT_CHANGES_MIN),
+        );
+        self.evicted_until_us =
+            all.drain(..evict_count).map(|it| it.id.created_at_us).fold(self.evicted_until_us, u64::max);
     }
 }
 
-impl Remembered {
-    const fn stands_for(&self, id: OperationId) -> bool {
-        id.client == self.id.client && id.born < self.settled
+impl RecentChange {
+    const fn covers(&self, id: OperationId) -> bool {
+        id.client == self.id.client && id.created_at_us < self.acked_before_us
     }
 }
 
@@ -146,10 +166,10 @@ mod tests {
 
     const KEY: u64 = 7;
 
-    fn keyed(key: u64, born: u64, expect: Expect) -> Operation {
-        Operation::Change(Change {
-            id: OperationId { born, client: key },
-            settled: Change::KEYED,
+    fn keyed(key: u64, created_at_us: u64, expect: Expectation) -> RegisterOperation {
+        RegisterOperation::RegisterUpdate(RegisterUpdate {
+            id: OperationId { created_at_us, client: key },
+            acked_before_us: RegisterUpdate::KEYED,
             expect: Some(expect),
             value: Some(Bytes::from_static(b"value")),
             dependencies: Bytes::new(),
@@ -158,31 +178,40 @@ mod tests {
 
     #[test]
     fn attempts_with_one_idempotency_key_are_one_change() {
-        let mut state = State::default();
-        for born in [100, 200, 50] {
-            assert_eq!(state.apply(&keyed(KEY, born, Expect::Absent)), Outcome::Applied(1));
+        let mut state = RegisterState::default();
+        for created_at_us in [100, 200, 50] {
+            assert_eq!(
+                state.apply(&keyed(KEY, created_at_us, Expectation::Absent)),
+                RegisterOutcome::Applied(1)
+            );
         }
-        let resolve = Operation::Resolve(OperationId { born: 300, client: KEY });
-        assert_eq!(state.apply(&resolve), Outcome::Applied(1));
+        let resolve = RegisterOperation::Resolve(OperationId { created_at_us: 300, client: KEY });
+        assert_eq!(state.apply(&resolve), RegisterOutcome::Applied(1));
     }
 
     #[test]
-    fn a_keyed_change_that_met_a_mismatch_or_was_resolved_is_never_applied() {
-        let mut state = State::default();
-        assert_eq!(state.apply(&keyed(KEY, 100, Expect::Version(1))), Outcome::Mismatch(None));
-        assert_eq!(state.apply(&keyed(KEY + 1, 150, Expect::Absent)), Outcome::Applied(1));
-        assert_eq!(state.apply(&keyed(KEY, 200, Expect::Version(1))), Outcome::Mismatch(state.current()));
-        state.apply(&Operation::Resolve(OperationId { born: 300, client: KEY + 2 }));
-        state.apply(&keyed(KEY + 2, 400, Expect::Version(1)));
+    fn keyed_change_is_never_applied_after_mismatch_or_resolve() {
+        let mut state = RegisterState::default();
+        assert_eq!(state.apply(&keyed(KEY, 100, Expectation::Version(1))), RegisterOutcome::Mismatch(None));
+        assert_eq!(state.apply(&keyed(KEY + 1, 150, Expectation::Absent)), RegisterOutcome::Applied(1));
+        assert_eq!(
+            state.apply(&keyed(KEY, 200, Expectation::Version(1))),
+            RegisterOutcome::Mismatch(state.current())
+        );
+        state.apply(&RegisterOperation::Resolve(OperationId { created_at_us: 300, client: KEY + 2 }));
+        state.apply(&keyed(KEY + 2, 400, Expectation::Version(1)));
         assert_eq!(state.version, 1);
     }
 
     #[test]
-    fn a_keyed_attempt_that_is_older_than_the_remembered_changes_is_not_applied() {
-        let mut state = State::default();
-        for key in 1..=REMEMBERED_MIN as u64 + 1 {
-            state.apply(&keyed(key, 2 * key * YOUNG, Expect::Version(9)));
+    fn keyed_attempt_older_than_eviction_horizon_is_not_applied() {
+        let mut state = RegisterState::default();
+        for key in 1..=RECENT_CHANGES_MIN as u64 + 1 {
+            state.apply(&keyed(key, 2 * key * RETENTION_US, Expectation::Version(9)));
         }
-        assert!(matches!(state.apply(&keyed(1, YOUNG, Expect::Absent)), Outcome::Forgotten(_)));
+        assert!(matches!(
+            state.apply(&keyed(1, RETENTION_US, Expectation::Absent)),
+            RegisterOutcome::Forgotten(_)
+        ));
     }
 }

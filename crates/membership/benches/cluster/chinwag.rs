@@ -5,166 +5,173 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use chinwag_membership::{
-    CheckedConfig, Config, Copies, Event, ExchangeId, Founding, Generation, Input, KeySpace, Life, Member,
-    MemberRecord, Membership, Name, Output, Partitioner, Partitions, Time, Tokens,
+    ClusterParameters, Config, ExchangeId, Generation, KeySpace, Member, MemberIncarnation, MemberRecord,
+    Membership, MembershipEvent, MonotonicTime, Name, Partitioner, Partitions, ReplicationFactor, SwimInput,
+    SwimOutput, Tokens, ValidatedConfig,
 };
 
-use crate::subject::{Effects, Host, Micros, Packet, Report, Subject};
+use crate::subject::{Effects, Host, Micros, Packet, Subject, ViewChange};
 
 const FIRST_ADDRESS: u32 = 0x0a00_0000;
 
-pub(crate) struct Ground {
-    config: CheckedConfig,
-    founding: Founding,
+pub(crate) struct ChinwagSetup {
+    config: ValidatedConfig,
+    parameters: ClusterParameters,
     /// All members, as those that are settled know them.
     members: Vec<Member>,
 }
 
 pub(crate) struct Chinwag {
-    machine: Membership,
+    membership: Membership,
     /// Who opened the exchange that is being answered, and its number there.
-    asked: BTreeMap<ExchangeId, (Host, u64)>,
+    pending_requests: BTreeMap<ExchangeId, (Host, u64)>,
     requests: u64,
 }
 
 impl Subject for Chinwag {
-    type Ground = Ground;
+    type Setup = ChinwagSetup;
 
     const NAME: &'static str = "chinwag";
 
-    fn ground(members: usize) -> Ground {
+    fn setup(members: usize) -> ChinwagSetup {
         let config = Config::default().validate().expect("the default settings are in range");
-        let founding = Founding {
+        let parameters = ClusterParameters {
             partitions: Partitions::default(),
             partitioner: Partitioner::Md5,
             key_space: KeySpace::Bytes,
-            n: Copies::default(),
+            n: ReplicationFactor::default(),
         };
         let hosts = 0..Host::try_from(members).expect("members are counted in thousands");
         let members = hosts
             .map(|host| {
-                let machine =
-                    Membership::new(config.clone(), record(host), founding.clone(), vec![], 0, Time::ORIGIN);
-                machine.expect("the record keeps the rules").me().clone()
+                let membership = Membership::new(
+                    config.clone(),
+                    record(host),
+                    parameters.clone(),
+                    vec![],
+                    0,
+                    MonotonicTime::ORIGIN,
+                );
+                membership.expect("the record keeps the rules").me().clone()
             })
             .collect();
-        Ground { config, founding, members }
+        ChinwagSetup { config, parameters, members }
     }
 
-    fn settled(ground: &Ground, host: Host, members: usize, seed: u64, _: &mut Effects) -> Self {
-        let others = ground.members[..members].iter().filter(|member| number(member.record()) != host);
-        let machine = Membership::settled(
-            ground.config.clone(),
+    fn converged(setup: &ChinwagSetup, host: Host, members: usize, seed: u64, _: &mut Effects) -> Self {
+        let others = setup.members[..members].iter().filter(|member| host_of_record(member.record()) != host);
+        let membership = Membership::converged(
+            setup.config.clone(),
             record(host),
-            ground.founding.clone(),
+            setup.parameters.clone(),
             others.cloned(),
             seed,
-            Time::ORIGIN,
+            MonotonicTime::ORIGIN,
         );
-        Self::running(machine.expect("the record keeps the rules"))
+        Self::running(membership.expect("the record keeps the rules"))
     }
 
-    fn newcomer(
-        ground: &Ground,
+    fn joining(
+        setup: &ChinwagSetup,
         host: Host,
         contact: Host,
         seed: u64,
         now: Micros,
         effects: &mut Effects,
     ) -> Self {
-        let machine = Membership::new(
-            ground.config.clone(),
+        let membership = Membership::new(
+            setup.config.clone(),
             record(host),
-            ground.founding.clone(),
+            setup.parameters.clone(),
             vec![],
             seed,
             time(now),
         );
-        let mut newcomer = Self::running(machine.expect("the record keeps the rules"));
-        newcomer.feed(now, Input::Join { seeds: vec![record(contact).address] }, effects);
-        newcomer
+        let mut node = Self::running(membership.expect("the record keeps the rules"));
+        node.feed(now, SwimInput::Join { seeds: vec![record(contact).address] }, effects);
+        node
     }
 
-    fn take(&mut self, now: Micros, from: Host, packet: Packet, effects: &mut Effects) {
+    fn handle_packet(&mut self, now: Micros, from: Host, packet: Packet, effects: &mut Effects) {
         match &packet {
             Packet::Datagram(bytes) => {
-                self.feed(now, Input::Datagram { from: gossip_address(from), bytes }, effects);
+                self.feed(now, SwimInput::Datagram { from: gossip_address(from), bytes }, effects);
             }
             Packet::Request(number, bytes) => {
                 self.requests += 1;
                 let exchange = ExchangeId(self.requests);
-                self.asked.insert(exchange, (from, *number));
-                self.feed(now, Input::Request { exchange, bytes }, effects);
-                self.asked.remove(&exchange);
+                self.pending_requests.insert(exchange, (from, *number));
+                self.feed(now, SwimInput::Request { exchange, bytes }, effects);
+                self.pending_requests.remove(&exchange);
             }
             Packet::Response(number, bytes) => {
-                self.feed(now, Input::Response { exchange: ExchangeId(*number), bytes }, effects);
+                self.feed(now, SwimInput::Response { exchange: ExchangeId(*number), bytes }, effects);
             }
         }
     }
 
-    fn asked(&mut self, now: Micros, effects: &mut Effects) {
-        self.feed(now, Input::Reached { at: time(now) }, effects);
+    fn handle_client_request(&mut self, now: Micros, effects: &mut Effects) {
+        self.feed(now, SwimInput::ClientActivity { at: time(now) }, effects);
     }
 
     fn leave(&mut self, now: Micros, effects: &mut Effects) {
-        self.feed(now, Input::Leave, effects);
+        self.feed(now, SwimInput::Leave, effects);
     }
 
     fn deadline(&self) -> Option<Micros> {
-        let at = self.machine.deadline()?.elapsed().as_nanos().div_ceil(1_000);
+        let at = self.membership.deadline()?.elapsed().as_nanos().div_ceil(1_000);
         Some(Micros::try_from(at).expect("runs take hours, not ages"))
     }
 
     fn wake(&mut self, now: Micros, effects: &mut Effects) {
-        self.machine.handle_deadline(time(now));
+        self.membership.handle_deadline(time(now));
         self.drain(true, effects);
     }
 }
 
 impl Chinwag {
-    fn running(machine: Membership) -> Self {
-        Self { machine, asked: BTreeMap::new(), requests: 0 }
+    fn running(membership: Membership) -> Self {
+        Self { membership, pending_requests: BTreeMap::new(), requests: 0 }
     }
 
-    fn feed(&mut self, now: Micros, input: Input<'_>, effects: &mut Effects) {
-        self.machine.handle(time(now), input).expect("members understand each other");
+    fn feed(&mut self, now: Micros, input: SwimInput<'_>, effects: &mut Effects) {
+        self.membership.handle(time(now), input).expect("members understand each other");
         self.drain(false, effects);
     }
 
     /// Passes outputs on. A suspicion that begins at a deadline is this member's own; others are hearsay.
-    fn drain(&mut self, own: bool, effects: &mut Effects) {
-        while let Some(output) = self.machine.poll() {
+    fn drain(&mut self, from_timer: bool, effects: &mut Effects) {
+        while let Some(output) = self.membership.poll() {
             match output {
-                Output::Datagram { to, bytes } => {
+                SwimOutput::Datagram { to, bytes } => {
                     effects.packets.push((host(to), Packet::Datagram(bytes)));
                 }
-                Output::Open { exchange, to, bytes } => {
+                SwimOutput::Open { exchange, to, bytes } => {
                     effects.packets.push((host(to), Packet::Request(exchange.0, bytes)));
                 }
-                Output::Reply { exchange, bytes } => {
-                    let (to, number) = self.asked.remove(&exchange).expect("it was asked, once");
+                SwimOutput::Reply { exchange, bytes } => {
+                    let (to, number) = self.pending_requests.remove(&exchange).expect("it was asked, once");
                     effects.packets.push((to, Packet::Response(number, bytes)));
                 }
-                Output::Event(event) => effects.reports.extend(report(&event, own)),
+                SwimOutput::Event(event) => effects.reports.extend(report(&event, from_timer)),
             }
         }
     }
 }
 
-fn report(event: &Event, own: bool) -> Option<Report> {
+fn report(event: &MembershipEvent, from_timer: bool) -> Option<ViewChange> {
     match event {
-        Event::Up { record, .. } => Some(Report::Up(number(record))),
-        Event::Down(life) | Event::Left(life) => {
-            Some(Report::Gone { subject: named(life), life: life.incarnation.get() })
+        MembershipEvent::Up { record, .. } => Some(ViewChange::Up(host_of_record(record))),
+        MembershipEvent::Down(member) | MembershipEvent::Left(member) => {
+            Some(ViewChange::Gone { subject: host_of_member(member), incarnation: member.incarnation.get() })
         }
-        Event::Suspect(life) if own => Some(Report::Suspected(named(life))),
-        Event::Suspect(_)
-        | Event::Refuted(_)
-        | Event::MetaChanged { .. }
-        | Event::SelfAccused { .. }
-        | Event::Refused(_)
-        | Event::SeedUnreachable { .. } => None,
+        MembershipEvent::Suspect(member) if from_timer => Some(ViewChange::Suspected(host_of_member(member))),
+        MembershipEvent::Suspect(_)
+        | MembershipEvent::Refuted(_)
+        | MembershipEvent::MetadataChanged { .. }
+        | MembershipEvent::SelfAccused { .. }
+        | MembershipEvent::Rejected(_)
+        | MembershipEvent::SeedUnreachable { .. } => None,
     }
 }
 
@@ -174,7 +181,7 @@ fn record(host: Host) -> MemberRecord {
     let scattered = u64::from(host + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     MemberRecord {
         name: Name::new(format!("m{host}")).expect("it is short and plain"),
-        directory: scattered,
+        directory_id: scattered,
         generation: Generation::new(1_800_000_000 + scattered % 86_400).expect("it is low"),
         revision: 0,
         address: address(host, 7_000),
@@ -200,14 +207,14 @@ fn host(address: SocketAddr) -> Host {
     }
 }
 
-fn number(record: &MemberRecord) -> Host {
+fn host_of_record(record: &MemberRecord) -> Host {
     host(record.address)
 }
 
-fn named(life: &Life) -> Host {
-    life.name.as_str()[1..].parse().expect("a name is m and a number")
+fn host_of_member(member: &MemberIncarnation) -> Host {
+    member.name.as_str()[1..].parse().expect("a name is m and a number")
 }
 
-fn time(now: Micros) -> Time {
-    Time::after_origin(Duration::from_micros(now))
+fn time(now: Micros) -> MonotonicTime {
+    MonotonicTime::after_origin(Duration::from_micros(now))
 }

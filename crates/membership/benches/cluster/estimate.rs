@@ -12,7 +12,7 @@ pub(crate) struct Estimate {
     pub(crate) n: f64,
     unit: &'static str,
     /// Whether it says how often something happened.
-    counted: bool,
+    is_rate: bool,
 }
 
 impl Estimate {
@@ -20,8 +20,8 @@ impl Estimate {
     pub(crate) fn mean(sample: &[f64]) -> Option<Self> {
         let n = sample.len() as f64;
         let value = sample.iter().sum::<f64>() / n;
-        let variance = sample.iter().map(|it| (it - value).powi(2)).sum::<f64>() / (n - 1.0).max(1.0);
-        (n > 0.0).then_some(Self { noise: 2.0 * (variance / n).sqrt(), ..Self::plenty(value, n, "") })
+        let variance = sample.iter().map(|x| (x - value).powi(2)).sum::<f64>() / (n - 1.0).max(1.0);
+        (n > 0.0).then_some(Self { noise: 2.0 * (variance / n).sqrt(), ..Self::exact(value, n, "") })
     }
 
     /// A percentile of trials, unless there are too few for one to be beyond it: then it would be their greatest. Its
@@ -37,24 +37,24 @@ impl Estimate {
         let below = (4 * n * percent * (100 - percent)).isqrt() / 100;
         let value = sorted[rank];
         let noise = value - sorted[rank.saturating_sub(below)];
-        Some(Self { noise, ..Self::plenty(value, n as f64, "") })
+        Some(Self { noise, ..Self::exact(value, n as f64, "") })
     }
 
     /// How often something happened in so many trials or node-hours.
     pub(crate) fn rate(count: u64, n: f64, unit: &'static str) -> Self {
         let count = count as f64;
-        Self { noise: 2.0 * count.sqrt() / n, counted: true, ..Self::plenty(count / n, n, unit) }
+        Self { noise: 2.0 * count.sqrt() / n, is_rate: true, ..Self::exact(count / n, n, unit) }
     }
 
     /// So much of something that sampling does not matter.
-    pub(crate) fn plenty(value: f64, n: f64, unit: &'static str) -> Self {
-        Self { value, noise: 0.0, n, unit, counted: false }
+    pub(crate) fn exact(value: f64, n: f64, unit: &'static str) -> Self {
+        Self { value, noise: 0.0, n, unit, is_rate: false }
     }
 
     /// Whether this may well be no more than a number that was measured in the same way on `n`: at most two standard
     /// errors of the difference above it, if both were the same in truth.
-    pub(crate) fn may_equal(&self, other: f64, n: f64) -> bool {
-        let noise = if self.counted {
+    pub(crate) fn is_within_noise_of(&self, other: f64, n: f64) -> bool {
+        let noise = if self.is_rate {
             let pooled = (self.value * self.n + other * n) / (self.n + n);
             2.0 * (pooled / self.n + pooled / n).sqrt()
         } else {

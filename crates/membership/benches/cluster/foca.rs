@@ -12,7 +12,7 @@ use foca::{
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::subject::{Effects, Host, Micros, Packet, Report, SECOND, Subject};
+use crate::subject::{Effects, Host, Micros, Packet, SECOND, Subject, ViewChange};
 
 /// On the wire an address of 6 bytes and a generation of 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,40 +47,40 @@ impl Identity for Id {
     }
 }
 
-enum Due {
+enum TimerEvent {
     Foca(Timer<Id>),
     Announce(Host),
 }
 
 /// foca has timers by the dozen and never takes one back; they fire in order of time, then of setting.
 #[derive(Default)]
-struct Agenda {
-    due: BTreeMap<(Micros, u64), Due>,
-    set: u64,
+struct TimerQueue {
+    due: BTreeMap<(Micros, u64), TimerEvent>,
+    sequence: u64,
 }
 
-impl Agenda {
-    fn set(&mut self, at: Micros, due: Due) {
-        self.set += 1;
-        self.due.insert((at, self.set), due);
+impl TimerQueue {
+    fn set(&mut self, at: Micros, due: TimerEvent) {
+        self.sequence += 1;
+        self.due.insert((at, self.sequence), due);
     }
 }
 
 /// Passes foca's effects on.
-struct Shell<'a> {
+struct FocaDriver<'a> {
     now: Micros,
-    agenda: &'a mut Agenda,
+    timers: &'a mut TimerQueue,
     /// The longest first pause is drawn from this, so that members that begin together do not go on together.
     phase: Option<&'a mut SmallRng>,
     effects: &'a mut Effects,
 }
 
-impl Runtime<Id> for Shell<'_> {
+impl Runtime<Id> for FocaDriver<'_> {
     fn notify(&mut self, notification: Notification<'_, Id>) {
         match notification {
-            Notification::MemberUp(id) => self.effects.reports.push(Report::Up(id.host)),
+            Notification::MemberUp(id) => self.effects.reports.push(ViewChange::Up(id.host)),
             Notification::MemberDown(id) => {
-                self.effects.reports.push(Report::Gone { subject: id.host, life: id.generation });
+                self.effects.reports.push(ViewChange::Gone { subject: id.host, incarnation: id.generation });
             }
             _ => {}
         }
@@ -92,50 +92,50 @@ impl Runtime<Id> for Shell<'_> {
 
     fn submit_after(&mut self, timer: Timer<Id>, after: Duration) {
         if let Timer::ChangeSuspectToDown { member_id, .. } = &timer {
-            self.effects.reports.push(Report::Suspected(member_id.host));
+            self.effects.reports.push(ViewChange::Suspected(member_id.host));
         }
         let mut after = Micros::try_from(after.as_micros()).expect("timers are set for minutes, not ages");
         if let Some(phase) = &mut self.phase {
             after = phase.random_range(0..after);
         }
-        self.agenda.set(self.now + after, Due::Foca(timer));
+        self.timers.set(self.now + after, TimerEvent::Foca(timer));
     }
 }
 
 pub(crate) struct Foca {
-    machine: foca::Foca<Id, FixedWidth, SmallRng, NoCustomBroadcast>,
-    agenda: Agenda,
+    instance: foca::Foca<Id, FixedWidth, SmallRng, NoCustomBroadcast>,
+    timers: TimerQueue,
 }
 
 impl Foca {
     fn new(config: &Config, host: Host, seed: u64) -> Self {
         let rng = SmallRng::seed_from_u64(seed);
-        let machine = foca::Foca::new(Id::first(host), config.clone(), rng, FixedWidth);
-        Self { machine, agenda: Agenda::default() }
+        let instance = foca::Foca::new(Id::first(host), config.clone(), rng, FixedWidth);
+        Self { instance, timers: TimerQueue::default() }
     }
 }
 
 impl Subject for Foca {
-    type Ground = Config;
+    type Setup = Config;
 
     const NAME: &'static str = "foca 2.0";
 
-    fn ground(members: usize) -> Config {
+    fn setup(members: usize) -> Config {
         let members = u32::try_from(members).ok().and_then(NonZeroU32::new);
         Config::new_lan(members.expect("members are counted in thousands"))
     }
 
-    fn settled(config: &Config, host: Host, members: usize, seed: u64, effects: &mut Effects) -> Self {
+    fn converged(config: &Config, host: Host, members: usize, seed: u64, effects: &mut Effects) -> Self {
         let mut this = Self::new(config, host, seed);
         let others = (0..).take(members).filter(|other| *other != host);
         let mut phase = SmallRng::seed_from_u64(!seed);
-        let shell = Shell { now: 0, agenda: &mut this.agenda, phase: Some(&mut phase), effects };
-        let others = others.map(|it| Member::alive(Id::first(it)));
-        this.machine.apply_many(others, false, shell).expect("all are strangers to each other");
+        let driver = FocaDriver { now: 0, timers: &mut this.timers, phase: Some(&mut phase), effects };
+        let others = others.map(|other| Member::alive(Id::first(other)));
+        this.instance.apply_many(others, false, driver).expect("all are strangers to each other");
         this
     }
 
-    fn newcomer(
+    fn joining(
         config: &Config,
         host: Host,
         contact: Host,
@@ -144,42 +144,42 @@ impl Subject for Foca {
         effects: &mut Effects,
     ) -> Self {
         let mut this = Self::new(config, host, seed);
-        this.agenda.set(now, Due::Announce(contact));
+        this.timers.set(now, TimerEvent::Announce(contact));
         this.wake(now, effects);
         this
     }
 
-    fn take(&mut self, now: Micros, _from: Host, packet: Packet, effects: &mut Effects) {
+    fn handle_packet(&mut self, now: Micros, _from: Host, packet: Packet, effects: &mut Effects) {
         let Packet::Datagram(bytes) = packet else { unreachable!("foca sends datagrams only") };
-        let shell = Shell { now, agenda: &mut self.agenda, phase: None, effects };
+        let driver = FocaDriver { now, timers: &mut self.timers, phase: None, effects };
         // What it refuses is out of date, and lost.
-        self.machine.handle_data(&bytes, shell).ok();
+        self.instance.handle_data(&bytes, driver).ok();
     }
 
     fn leave(&mut self, now: Micros, effects: &mut Effects) {
-        let shell = Shell { now, agenda: &mut self.agenda, phase: None, effects };
-        self.machine.leave_cluster(shell).expect("it is a member");
-        self.agenda.due.clear();
+        let driver = FocaDriver { now, timers: &mut self.timers, phase: None, effects };
+        self.instance.leave_cluster(driver).expect("it is a member");
+        self.timers.due.clear();
     }
 
     fn deadline(&self) -> Option<Micros> {
-        self.agenda.due.first_key_value().map(|((at, _), _)| *at)
+        self.timers.due.first_key_value().map(|((at, _), _)| *at)
     }
 
     fn wake(&mut self, now: Micros, effects: &mut Effects) {
-        while let Some(first) = self.agenda.due.first_entry().filter(|first| first.key().0 <= now) {
+        while let Some(first) = self.timers.due.first_entry().filter(|first| first.key().0 <= now) {
             let due = first.remove();
-            if let Due::Announce(contact) = due {
-                if self.machine.num_members() > 0 {
+            if let TimerEvent::Announce(contact) = due {
+                if self.instance.num_members() > 0 {
                     continue;
                 }
-                self.agenda.set(now + SECOND, Due::Announce(contact));
+                self.timers.set(now + SECOND, TimerEvent::Announce(contact));
             }
-            let shell = Shell { now, agenda: &mut self.agenda, phase: None, effects };
+            let driver = FocaDriver { now, timers: &mut self.timers, phase: None, effects };
             match due {
                 // Timers that are out of date are refused.
-                Due::Foca(timer) => self.machine.handle_timer(timer, shell).ok(),
-                Due::Announce(contact) => self.machine.announce(Id::first(contact), shell).ok(),
+                TimerEvent::Foca(timer) => self.instance.handle_timer(timer, driver).ok(),
+                TimerEvent::Announce(contact) => self.instance.announce(Id::first(contact), driver).ok(),
             };
         }
     }
@@ -190,7 +190,7 @@ struct FixedWidth;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cut off, or of an unknown kind")]
-struct Unreadable;
+struct CodecError;
 
 fn put_id(id: &Id, mut buf: impl BufMut) {
     buf.put_u32(id.host);
@@ -198,31 +198,31 @@ fn put_id(id: &Id, mut buf: impl BufMut) {
     buf.put_u64(id.generation);
 }
 
-fn take_id(buf: &mut impl Buf) -> Result<Id, Unreadable> {
+fn get_id(buf: &mut impl Buf) -> Result<Id, CodecError> {
     let host = buf.try_get_u32().ok();
     let port = buf.try_get_u16().ok();
     let generation = buf.try_get_u64().ok();
     match (host, port, generation) {
         (Some(host), Some(_), Some(generation)) => Ok(Id { host, generation }),
-        _ => Err(Unreadable),
+        _ => Err(CodecError),
     }
 }
 
-fn take_u8(buf: &mut impl Buf) -> Result<u8, Unreadable> {
-    buf.try_get_u8().ok().ok_or(Unreadable)
+fn get_u8(buf: &mut impl Buf) -> Result<u8, CodecError> {
+    buf.try_get_u8().ok().ok_or(CodecError)
 }
 
-fn take_u16(buf: &mut impl Buf) -> Result<u16, Unreadable> {
-    buf.try_get_u16().ok().ok_or(Unreadable)
+fn get_u16(buf: &mut impl Buf) -> Result<u16, CodecError> {
+    buf.try_get_u16().ok().ok_or(CodecError)
 }
 
 impl Codec<Id> for FixedWidth {
-    type Error = Unreadable;
+    type Error = CodecError;
 
-    fn encode_header(&mut self, header: &Header<Id>, mut buf: impl BufMut) -> Result<(), Unreadable> {
+    fn encode_header(&mut self, header: &Header<Id>, mut buf: impl BufMut) -> Result<(), CodecError> {
         // Two identities, incarnation and kind, and at most one more identity and a number.
         if buf.remaining_mut() < 3 * ID_BYTES + 4 {
-            return Err(Unreadable);
+            return Err(CodecError);
         }
         put_id(&header.src, &mut buf);
         buf.put_u16(header.src_incarnation);
@@ -250,13 +250,13 @@ impl Codec<Id> for FixedWidth {
         Ok(())
     }
 
-    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Id>, Unreadable> {
-        let src = take_id(&mut buf)?;
-        let src_incarnation = take_u16(&mut buf)?;
-        let dst = take_id(&mut buf)?;
-        let kind = take_u8(&mut buf)?;
-        let other = if (2..=5).contains(&kind) { take_id(&mut buf)? } else { src };
-        let probe_number = if kind <= 5 { take_u8(&mut buf)? } else { 0 };
+    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Id>, CodecError> {
+        let src = get_id(&mut buf)?;
+        let src_incarnation = get_u16(&mut buf)?;
+        let dst = get_id(&mut buf)?;
+        let kind = get_u8(&mut buf)?;
+        let other = if (2..=5).contains(&kind) { get_id(&mut buf)? } else { src };
+        let probe_number = if kind <= 5 { get_u8(&mut buf)? } else { 0 };
         let message = match kind {
             0 => Message::Ping(probe_number),
             1 => Message::Ack(probe_number),
@@ -269,14 +269,14 @@ impl Codec<Id> for FixedWidth {
             8 => Message::Gossip,
             9 => Message::Broadcast,
             10 => Message::TurnUndead,
-            _ => return Err(Unreadable),
+            _ => return Err(CodecError),
         };
         Ok(Header { src, src_incarnation, dst, message })
     }
 
-    fn encode_member(&mut self, member: &Member<Id>, mut buf: impl BufMut) -> Result<(), Unreadable> {
+    fn encode_member(&mut self, member: &Member<Id>, mut buf: impl BufMut) -> Result<(), CodecError> {
         if buf.remaining_mut() < MEMBER_BYTES {
-            return Err(Unreadable);
+            return Err(CodecError);
         }
         put_id(member.id(), &mut buf);
         buf.put_u16(member.incarnation());
@@ -288,14 +288,14 @@ impl Codec<Id> for FixedWidth {
         Ok(())
     }
 
-    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Id>, Unreadable> {
-        let id = take_id(&mut buf)?;
-        let incarnation = take_u16(&mut buf)?;
-        let state = match take_u8(&mut buf)? {
+    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Id>, CodecError> {
+        let id = get_id(&mut buf)?;
+        let incarnation = get_u16(&mut buf)?;
+        let state = match get_u8(&mut buf)? {
             0 => State::Alive,
             1 => State::Suspect,
             2 => State::Down,
-            _ => return Err(Unreadable),
+            _ => return Err(CodecError),
         };
         Ok(Member::new(id, incarnation, state))
     }

@@ -1,8 +1,8 @@
 //! What each row is to reach, and how many did.
 
 use crate::estimate::{Estimate, number};
-use crate::rows::{Recorded, Row};
-use crate::scenarios::{Cell, Findings};
+use crate::metrics::{Baseline, Metric};
+use crate::scenarios::{BenchmarkCase, Measurements};
 
 /// By how much more the load of a member may be in a cluster that nothing is recorded of than in the smallest.
 const LOAD_GROWTH_MAX: f64 = 1.05;
@@ -10,9 +10,9 @@ const LOAD_GROWTH_MAX: f64 = 1.05;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Goal {
     /// No worse than what another was measured to do.
-    Other(Recorded),
+    Baseline(Baseline),
     /// A number that was set, whatever others do.
-    Set(f64),
+    Fixed(f64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,30 +30,30 @@ pub(crate) struct Goals {
     even: Vec<String>,
     missed: Vec<String>,
     /// The load of a member at each loss, in the first cluster that was measured.
-    loads: Vec<(f64, Row, f64)>,
+    loads: Vec<(f64, Metric, f64)>,
 }
 
 impl Goal {
     pub(crate) fn value(self) -> f64 {
         match self {
-            Self::Other(Recorded { value, .. }) | Self::Set(value) => value,
+            Self::Baseline(Baseline { value, .. }) | Self::Fixed(value) => value,
         }
     }
 
-    fn verdict(self, row: Row, ours: &Estimate) -> Verdict {
+    fn verdict(self, row: Metric, ours: &Estimate) -> Verdict {
         match self {
-            Self::Other(other) if row.rounded(ours.value) <= other.value => Verdict::Met,
-            Self::Other(other) if ours.may_equal(other.value, other.on) => Verdict::Even,
-            Self::Set(value) if ours.value <= value => Verdict::Met,
-            Self::Other(_) | Self::Set(_) => Verdict::Missed,
+            Self::Baseline(other) if row.rounded(ours.value) <= other.value => Verdict::Met,
+            Self::Baseline(other) if ours.is_within_noise_of(other.value, other.sample_size) => Verdict::Even,
+            Self::Fixed(value) if ours.value <= value => Verdict::Met,
+            Self::Baseline(_) | Self::Fixed(_) => Verdict::Missed,
         }
     }
 }
 
 impl Goals {
     /// Remembers the loads of the smallest cluster, which others are held against.
-    pub(crate) fn learn(&mut self, cell: Cell, ours: &Findings) {
-        for row in [Row::Messages, Row::Bytes] {
+    pub(crate) fn record_loads(&mut self, cell: BenchmarkCase, ours: &Measurements) {
+        for row in [Metric::Messages, Metric::Bytes] {
             if let (None, Some(load)) = (self.load(cell.loss, row), ours.get(&row)) {
                 self.loads.push((cell.loss, row, load.value));
             }
@@ -61,20 +61,25 @@ impl Goals {
     }
 
     /// What is to be reached, if anything: what was set, or the better of the others.
-    pub(crate) fn goal(&self, cell: Cell, row: Row, others: [Option<Recorded>; 2]) -> Option<Goal> {
+    pub(crate) fn goal(
+        &self,
+        cell: BenchmarkCase,
+        row: Metric,
+        others: [Option<Baseline>; 2],
+    ) -> Option<Goal> {
         let better = others
             .into_iter()
             .flatten()
             .min_by(|one, other| one.value.total_cmp(&other.value))
-            .map(Goal::Other);
-        let grown = || self.load(cell.loss, row).map(|load| Goal::Set(load * LOAD_GROWTH_MAX));
-        row.goal(cell.members).map(Goal::Set).or(better).or_else(grown)
+            .map(Goal::Baseline);
+        let grown = || self.load(cell.loss, row).map(|load| Goal::Fixed(load * LOAD_GROWTH_MAX));
+        row.goal(cell.members).map(Goal::Fixed).or(better).or_else(grown)
     }
 
-    pub(crate) fn judge(&mut self, cell: Cell, row: Row, ours: &Estimate, goal: Goal) -> Verdict {
+    pub(crate) fn judge(&mut self, cell: BenchmarkCase, row: Metric, ours: &Estimate, goal: Goal) -> Verdict {
         let verdict = goal.verdict(row, ours);
         let line = || {
-            let Cell { members, loss, .. } = cell;
+            let BenchmarkCase { members, loss, .. } = cell;
             let (label, reached, wanted) = (row.label(), number(ours.value), number(goal.value()));
             format!("N = {members}, loss {} %, {label}: {reached} for {wanted}", loss * 100.0)
         };
@@ -99,8 +104,8 @@ impl Goals {
         lines.join("\n")
     }
 
-    fn load(&self, loss: f64, row: Row) -> Option<f64> {
-        let of_row = |(at, of, _): &&(f64, Row, f64)| *at == loss && *of == row;
+    fn load(&self, loss: f64, row: Metric) -> Option<f64> {
+        let of_row = |(at, of, _): &&(f64, Metric, f64)| *at == loss && *of == row;
         self.loads.iter().find(of_row).map(|(_, _, load)| *load)
     }
 }

@@ -7,8 +7,8 @@ mod chinwag;
 mod estimate;
 mod foca;
 mod goals;
+mod metrics;
 mod plan;
-mod rows;
 mod scenarios;
 mod sim;
 mod subject;
@@ -20,14 +20,14 @@ use std::process::ExitCode;
 use crate::chinwag::Chinwag;
 use crate::foca::Foca;
 use crate::goals::Goals;
-use crate::plan::{Plan, Scenario, USAGE, Who};
-use crate::rows::Row;
-use crate::scenarios::{Cell, Findings};
+use crate::metrics::Metric;
+use crate::plan::{BenchmarkPlan, Implementation, Scenario, USAGE};
+use crate::scenarios::{BenchmarkCase, Measurements};
 use crate::subject::Subject;
 
 /// Fails if a goal is missed.
 fn main() -> ExitCode {
-    let result = match Plan::parse(std::env::args().skip(1)) {
+    let result = match BenchmarkPlan::parse(std::env::args().skip(1)) {
         Ok(plan) => run(&plan),
         Err(error) => Err(io::Error::other(format!("{error}\n{USAGE}"))),
     };
@@ -35,85 +35,95 @@ fn main() -> ExitCode {
         Ok(goals) if goals.are_met() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
-            say(&error.to_string());
+            log(&error.to_string());
             ExitCode::FAILURE
         }
     }
 }
 
-fn run(plan: &Plan) -> io::Result<Goals> {
+fn run(plan: &BenchmarkPlan) -> io::Result<Goals> {
     let mut out = io::stdout().lock();
     writeln!(out, "seed {}\n{}", plan.seed, table::LEGEND)?;
     let mut goals = Goals::default();
-    let mut steps = Steps { done: 0, all: plan.steps() };
+    let mut progress = Progress { done: 0, total: plan.run_count() };
     for &members in &plan.nodes {
         for &loss in &plan.losses {
-            let cell = Cell { members, loss, seed: plan.seed };
-            let ours = measure::<Chinwag>(plan, Who::Chinwag, cell, &mut steps);
-            let theirs = measure::<Foca>(plan, Who::Foca, cell, &mut steps);
+            let cell = BenchmarkCase { members, loss, seed: plan.seed };
+            let ours = measure::<Chinwag>(plan, Implementation::Chinwag, cell, &mut progress);
+            let theirs = measure::<Foca>(plan, Implementation::Foca, cell, &mut progress);
             if !ours.is_empty() || !theirs.is_empty() {
                 table::print(&mut out, &mut goals, cell, &ours, &theirs)?;
             }
-            goals.learn(cell, &ours);
+            goals.record_loads(cell, &ours);
         }
     }
     writeln!(out, "\nseed {}: {}", plan.seed, goals.summary())?;
     Ok(goals)
 }
 
-fn measure<S: Subject>(plan: &Plan, who: Who, cell: Cell, steps: &mut Steps) -> Findings {
-    let mut findings = Findings::new();
-    let mut ground = None;
+fn measure<S: Subject>(
+    plan: &BenchmarkPlan,
+    implementation: Implementation,
+    cell: BenchmarkCase,
+    progress: &mut Progress,
+) -> Measurements {
+    let mut results = Measurements::new();
+    let mut setup = None;
     for &scenario in &plan.scenarios {
-        let Some(amount) = plan.amount(who, scenario, cell.members, cell.loss) else { continue };
-        steps.begin(&format!(
+        let Some(amount) = plan.amount(implementation, scenario, cell.members, cell.loss) else { continue };
+        progress.begin(&format!(
             "{} of {} members, loss {}: {} x {amount}",
             S::NAME,
             cell.members,
             cell.loss,
             plan::name(scenario)
         ));
-        let ground = ground.get_or_insert_with(|| S::ground(cell.members));
-        findings.extend(play::<S>(ground, cell, scenario, amount));
+        let setup = setup.get_or_insert_with(|| S::setup(cell.members));
+        results.extend(run_scenario::<S>(setup, cell, scenario, amount));
     }
-    findings
+    results
 }
 
 /// Progress, beside the table.
-struct Steps {
+struct Progress {
     done: usize,
-    all: usize,
+    total: usize,
 }
 
-impl Steps {
-    fn begin(&mut self, what: &str) {
+impl Progress {
+    fn begin(&mut self, description: &str) {
         self.done += 1;
-        say(&format!("[{}/{}] {what}", self.done, self.all));
+        log(&format!("[{}/{}] {description}", self.done, self.total));
     }
 }
 
-fn play<S: Subject>(ground: &S::Ground, cell: Cell, scenario: Scenario, amount: u32) -> Findings {
+fn run_scenario<S: Subject>(
+    setup: &S::Setup,
+    cell: BenchmarkCase,
+    scenario: Scenario,
+    amount: u32,
+) -> Measurements {
     match scenario {
-        Scenario::Crash => scenarios::crash::<S>(ground, cell, amount),
-        Scenario::Several => scenarios::several::<S>(ground, cell, amount),
-        Scenario::Join => scenarios::join::<S>(ground, cell, amount),
-        Scenario::Boot => scenarios::boot::<S>(ground, cell, amount),
-        Scenario::Goodbye => scenarios::goodbye::<S>(ground, cell, amount),
-        Scenario::Steady => scenarios::steady::<S>(ground, cell, amount),
-        Scenario::Slow => scenarios::slow::<S>(ground, cell, amount),
+        Scenario::Crash => scenarios::crash::<S>(setup, cell, amount),
+        Scenario::MultipleCrashes => scenarios::multiple_crashes::<S>(setup, cell, amount),
+        Scenario::Join => scenarios::join::<S>(setup, cell, amount),
+        Scenario::Boot => scenarios::boot::<S>(setup, cell, amount),
+        Scenario::Leave => scenarios::leave::<S>(setup, cell, amount),
+        Scenario::Steady => scenarios::steady::<S>(setup, cell, amount),
+        Scenario::Slow => scenarios::slow::<S>(setup, cell, amount),
         Scenario::Hold => {
-            let rows = [Row::HoldDeaths, Row::HoldRemovals];
-            scenarios::hold::<S>(ground, cell, amount, plan::burst(scenario), rows)
+            let rows = [Metric::HoldDeaths, Metric::HoldRemovals];
+            scenarios::hold::<S>(setup, cell, amount, plan::burst_length(scenario), rows)
         }
         Scenario::LongHold => {
-            let rows = [Row::LongHoldDeaths, Row::LongHoldRemovals];
-            scenarios::hold::<S>(ground, cell, amount, plan::burst(scenario), rows)
+            let rows = [Metric::LongHoldDeaths, Metric::LongHoldRemovals];
+            scenarios::hold::<S>(setup, cell, amount, plan::burst_length(scenario), rows)
         }
     }
 }
 
 /// To standard error, which is not captured with the tables.
-fn say(line: &str) {
+fn log(line: &str) {
     // Nobody may be there to read it.
     writeln!(io::stderr(), "{line}").ok();
 }

@@ -7,10 +7,10 @@ use crate::subject::{Micros, SECOND};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scenario {
     Crash,
-    Several,
+    MultipleCrashes,
     Join,
     Boot,
-    Goodbye,
+    Leave,
     Steady,
     Slow,
     Hold,
@@ -19,10 +19,10 @@ pub(crate) enum Scenario {
 
 const SCENARIOS: [(&str, Scenario); 9] = [
     ("crash", Scenario::Crash),
-    ("several", Scenario::Several),
+    ("several", Scenario::MultipleCrashes),
     ("join", Scenario::Join),
     ("boot", Scenario::Boot),
-    ("goodbye", Scenario::Goodbye),
+    ("goodbye", Scenario::Leave),
     ("steady", Scenario::Steady),
     ("slow", Scenario::Slow),
     ("hold", Scenario::Hold),
@@ -30,37 +30,37 @@ const SCENARIOS: [(&str, Scenario); 9] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Who {
+pub(crate) enum Implementation {
     Chinwag,
     Foca,
 }
 
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct BenchmarkPlan {
     pub(crate) nodes: Vec<usize>,
     pub(crate) losses: Vec<f64>,
     pub(crate) scenarios: Vec<Scenario>,
-    pub(crate) subjects: Vec<Who>,
+    pub(crate) subjects: Vec<Implementation>,
     pub(crate) seed: u64,
     /// Trials, or node-hours, in place of the usual number.
     pub(crate) amount: Option<u32>,
 }
 
 /// In clusters of fewer members any number of them crashes at once, and nobody counts the rounds of a goodbye.
-const SMALL: usize = 10;
+const SMALL_CLUSTER: usize = 10;
 
 pub(crate) const USAGE: &str = "\
 usage: cargo bench -p chinwag-membership --bench cluster -- [--nodes 3,4,5,100,1000,10000] [--loss 0,0.05,0.2]
          [--scenario crash,several,join,boot,goodbye,steady,slow,hold,long-hold] [--subject chinwag,foca]
          [--amount TRIALS-OR-NODE-HOURS] [--seed N]";
 
-impl Plan {
+impl BenchmarkPlan {
     pub(crate) fn parse(arguments: impl Iterator<Item = String>) -> Result<Self, String> {
         let mut plan = Self {
             nodes: vec![3, 4, 5, 100, 1_000, 10_000],
             losses: vec![0.0, 0.05, 0.2],
             scenarios: SCENARIOS.iter().map(|(_, scenario)| *scenario).collect(),
-            subjects: vec![Who::Chinwag, Who::Foca],
+            subjects: vec![Implementation::Chinwag, Implementation::Foca],
             seed: 1,
             amount: None,
         };
@@ -81,39 +81,50 @@ impl Plan {
         Ok(plan)
     }
 
-    /// How many times [`Plan::amount`] asks for anything.
-    pub(crate) fn steps(&self) -> usize {
-        let runs = |who, members, loss| {
-            let asked = |scenario: &&Scenario| self.amount(who, **scenario, members, loss).is_some();
-            self.scenarios.iter().filter(asked).count()
+    /// How many times [`BenchmarkPlan::amount`] asks for anything.
+    pub(crate) fn run_count(&self) -> usize {
+        let runs = |implementation, members, loss| {
+            let is_selected =
+                |scenario: &&Scenario| self.amount(implementation, **scenario, members, loss).is_some();
+            self.scenarios.iter().filter(is_selected).count()
         };
         let cells = self.nodes.iter().flat_map(|members| self.losses.iter().map(|loss| (*members, *loss)));
-        cells.map(|(members, loss)| runs(Who::Chinwag, members, loss) + runs(Who::Foca, members, loss)).sum()
+        cells
+            .map(|(members, loss)| {
+                runs(Implementation::Chinwag, members, loss) + runs(Implementation::Foca, members, loss)
+            })
+            .sum()
     }
 
     /// How many trials or node-hours of a scenario to run; none where it is not asked for or takes too long.
-    pub(crate) fn amount(&self, who: Who, scenario: Scenario, members: usize, loss: f64) -> Option<u32> {
-        let asked = self.scenarios.contains(&scenario) && self.subjects.contains(&who);
-        let usual = match (who, members) {
-            (_, SMALL..) if scenario == Scenario::Several => 0,
-            (_, ..SMALL) if scenario == Scenario::Goodbye => 0,
-            (Who::Chinwag, ..=999) => chinwag_hundred(scenario),
-            (Who::Chinwag, ..=4_999) => chinwag_thousand(scenario),
-            (Who::Chinwag, _) => chinwag_ten_thousand(scenario, loss),
-            (Who::Foca, ..=999) => foca_hundred(scenario, loss),
-            (Who::Foca, ..=4_999) => foca_thousand(scenario, loss),
-            (Who::Foca, _) => 0,
+    pub(crate) fn amount(
+        &self,
+        implementation: Implementation,
+        scenario: Scenario,
+        members: usize,
+        loss: f64,
+    ) -> Option<u32> {
+        let is_selected = self.scenarios.contains(&scenario) && self.subjects.contains(&implementation);
+        let default_amount = match (implementation, members) {
+            (_, SMALL_CLUSTER..) if scenario == Scenario::MultipleCrashes => 0,
+            (_, ..SMALL_CLUSTER) if scenario == Scenario::Leave => 0,
+            (Implementation::Chinwag, ..=999) => chinwag_hundred(scenario),
+            (Implementation::Chinwag, ..=4_999) => chinwag_thousand(scenario),
+            (Implementation::Chinwag, _) => chinwag_ten_thousand(scenario, loss),
+            (Implementation::Foca, ..=999) => foca_hundred(scenario, loss),
+            (Implementation::Foca, ..=4_999) => foca_thousand(scenario, loss),
+            (Implementation::Foca, _) => 0,
         };
-        let amount = if usual > 0 { self.amount.unwrap_or(usual) } else { usual };
-        (asked && amount > 0).then_some(amount)
+        let amount = if default_amount > 0 { self.amount.unwrap_or(default_amount) } else { default_amount };
+        (is_selected && amount > 0).then_some(amount)
     }
 }
 
 fn chinwag_hundred(scenario: Scenario) -> u32 {
     match scenario {
-        Scenario::Crash | Scenario::Several | Scenario::Join => 4_000,
+        Scenario::Crash | Scenario::MultipleCrashes | Scenario::Join => 4_000,
         Scenario::Boot => 50,
-        Scenario::Goodbye => 50,
+        Scenario::Leave => 50,
         Scenario::Steady | Scenario::Slow | Scenario::Hold => 200,
         // Recorded of a thousand only.
         Scenario::LongHold => 0,
@@ -123,9 +134,9 @@ fn chinwag_hundred(scenario: Scenario) -> u32 {
 /// Slow members keep a thousand others busy: 7,000 member-seconds of *hold* a second, and 3,000 of *slow*.
 fn chinwag_thousand(scenario: Scenario) -> u32 {
     match scenario {
-        Scenario::Crash | Scenario::Several | Scenario::Join => 100,
+        Scenario::Crash | Scenario::MultipleCrashes | Scenario::Join => 100,
         Scenario::Boot => 1,
-        Scenario::Goodbye => 20,
+        Scenario::Leave => 20,
         Scenario::Steady => 100,
         Scenario::Slow => 12,
         Scenario::Hold | Scenario::LongHold => 60,
@@ -135,7 +146,7 @@ fn chinwag_thousand(scenario: Scenario) -> u32 {
 /// Whether the load grows, and how far an event goes. All views of so many take 11 GB.
 fn chinwag_ten_thousand(scenario: Scenario, loss: f64) -> u32 {
     match scenario {
-        Scenario::Goodbye if loss == 0.0 => 10,
+        Scenario::Leave if loss == 0.0 => 10,
         Scenario::Steady if loss == 0.0 => 150,
         _ => 0,
     }
@@ -145,11 +156,11 @@ fn chinwag_ten_thousand(scenario: Scenario, loss: f64) -> u32 {
 fn foca_hundred(scenario: Scenario, loss: f64) -> u32 {
     let lossy = loss > 0.1;
     match scenario {
-        Scenario::Crash | Scenario::Several if lossy => 120,
-        Scenario::Crash | Scenario::Several => 400,
+        Scenario::Crash | Scenario::MultipleCrashes if lossy => 120,
+        Scenario::Crash | Scenario::MultipleCrashes => 400,
         Scenario::Join => 100,
         Scenario::Boot => 2,
-        Scenario::Goodbye => 10,
+        Scenario::Leave => 10,
         Scenario::Steady if lossy => 20,
         Scenario::Steady => 100,
         Scenario::Slow | Scenario::Hold if lossy => 10,
@@ -162,19 +173,19 @@ fn foca_hundred(scenario: Scenario, loss: f64) -> u32 {
 /// is recorded.
 fn foca_thousand(scenario: Scenario, loss: f64) -> u32 {
     match scenario {
-        Scenario::Crash | Scenario::Goodbye if loss == 0.0 => 10,
+        Scenario::Crash | Scenario::Leave if loss == 0.0 => 10,
         Scenario::Steady if loss == 0.0 => 50,
         Scenario::Crash | Scenario::Steady if loss < 0.1 => 5,
         _ => 0,
     }
 }
 
-pub(crate) fn burst(scenario: Scenario) -> Micros {
+pub(crate) fn burst_length(scenario: Scenario) -> Micros {
     if scenario == Scenario::LongHold { 18 * SECOND } else { 12 * SECOND }
 }
 
 pub(crate) fn name(scenario: Scenario) -> &'static str {
-    SCENARIOS.iter().find(|(_, it)| *it == scenario).map_or("", |(name, _)| name)
+    SCENARIOS.iter().find(|(_, candidate)| *candidate == scenario).map_or("", |(name, _)| name)
 }
 
 fn list<T>(text: &str, item: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
@@ -190,10 +201,10 @@ fn scenario(text: &str) -> Result<Scenario, String> {
     found.map(|(_, scenario)| *scenario).ok_or_else(|| format!("there is no scenario {text}"))
 }
 
-fn subject(text: &str) -> Result<Who, String> {
+fn subject(text: &str) -> Result<Implementation, String> {
     match text {
-        "chinwag" => Ok(Who::Chinwag),
-        "foca" => Ok(Who::Foca),
+        "chinwag" => Ok(Implementation::Chinwag),
+        "foca" => Ok(Implementation::Foca),
         _ => Err(format!("there is no subject {text}")),
     }
 }

@@ -6,12 +6,12 @@ use std::collections::{BTreeSet, BinaryHeap};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::subject::{Effects, Host, MILLISECOND, Micros, Packet, Report, SECOND, Subject};
+use crate::subject::{Effects, Host, MILLISECOND, Micros, Packet, SECOND, Subject, ViewChange};
 
 /// One way, uniform.
 const LATENCY: (Micros, Micros) = (MILLISECOND, 5 * MILLISECOND);
 /// Each settled member is asked something by a client this often.
-const CLIENT_PAUSE: Micros = SECOND;
+const CLIENT_INTERVAL: Micros = SECOND;
 /// What a round of lost packets costs on a stream.
 const RETRANSMISSION: Micros = 50 * MILLISECOND;
 /// Payload of a packet on a stream; what is retransmitted counts as a full one.
@@ -21,7 +21,7 @@ const DATAGRAM_BYTES_MAX: usize = 1_400;
 
 /// What happens to the packets of slow members during their bursts.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum BurstFault {
     /// Each takes longer, by a uniform draw for each slow end.
     Delay(Micros, Micros),
     /// They wait until the burst ends, while timers go on: the anomaly that Lifeguard is about.
@@ -31,7 +31,7 @@ pub(crate) enum Trouble {
 /// A tenth of the members, at least one, is slow in bursts, each at its own phase.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bursts {
-    pub(crate) trouble: Trouble,
+    pub(crate) fault: BurstFault,
     pub(crate) length: Micros,
     pub(crate) cycle: Micros,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Traffic {
 
 /// What was wrongly believed of members that run, by whether they are slow.
 #[derive(Debug, Default)]
-pub(crate) struct Wrongs {
+pub(crate) struct FalsePositives {
     pub(crate) suspicions: u64,
     /// How often some observer gave somebody up.
     pub(crate) removals: u64,
@@ -61,10 +61,10 @@ pub(crate) struct Wrongs {
 
 /// Follows one member into or out of all views.
 #[derive(Debug)]
-pub(crate) struct Tracked {
+pub(crate) struct TrackedNode {
     subject: Host,
     /// Running observers that have it in view.
-    pub(crate) holders: usize,
+    pub(crate) observers: usize,
     pub(crate) first_suspected: Option<Micros>,
     pub(crate) first_gone: Option<Micros>,
     pub(crate) last_gone: Option<Micros>,
@@ -72,11 +72,11 @@ pub(crate) struct Tracked {
     pub(crate) up_at: Vec<Option<Micros>>,
 }
 
-enum Due {
+enum SimEvent {
     Packet(Host, Packet),
     /// A client sends its request, on the same network as everybody.
-    Client,
-    ClientsRequest,
+    ClientSends,
+    ClientRequestArrives,
     Wake,
 }
 
@@ -84,7 +84,7 @@ struct Entry {
     at: Micros,
     number: u64,
     host: Host,
-    due: Due,
+    event: SimEvent,
 }
 
 impl PartialEq for Entry {
@@ -122,21 +122,21 @@ struct Node<S> {
 
 pub(crate) struct Cluster<'a, S: Subject> {
     pub(crate) now: Micros,
-    ground: &'a S::Ground,
+    setup: &'a S::Setup,
     network: Network,
     rng: SmallRng,
     /// Clients draw for themselves, so that they change nobody's fate.
-    clients: SmallRng,
+    client_rng: SmallRng,
     entries: u64,
     queue: BinaryHeap<Entry>,
     nodes: Vec<Node<S>>,
-    pub(crate) healthy: Wrongs,
-    pub(crate) slow: Wrongs,
-    pub(crate) tracked: Option<Tracked>,
+    pub(crate) healthy: FalsePositives,
+    pub(crate) slow: FalsePositives,
+    pub(crate) tracked: Option<TrackedNode>,
 }
 
 impl<'a, S: Subject> Cluster<'a, S> {
-    pub(crate) fn new(ground: &'a S::Ground, capacity: usize, network: Network, seed: u64) -> Self {
+    pub(crate) fn new(setup: &'a S::Setup, capacity: usize, network: Network, seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let nodes = (0..capacity)
             .map(|number| Node {
@@ -153,41 +153,41 @@ impl<'a, S: Subject> Cluster<'a, S> {
             .collect();
         Self {
             now: 0,
-            ground,
+            setup,
             network,
             rng,
-            clients: SmallRng::seed_from_u64(!seed),
+            client_rng: SmallRng::seed_from_u64(!seed),
             entries: 0,
             queue: BinaryHeap::new(),
             nodes,
-            healthy: Wrongs::default(),
-            slow: Wrongs::default(),
+            healthy: FalsePositives::default(),
+            slow: FalsePositives::default(),
             tracked: None,
         }
     }
 
     /// Starts `0..members`, who all know each other.
-    pub(crate) fn settle(&mut self, members: usize) {
+    pub(crate) fn start_converged(&mut self, members: usize) {
         for host in (0..).take(members) {
             let seed = self.rng.random();
             let mut effects = Effects::default();
-            self.node(host).subject = Some(S::settled(self.ground, host, members, seed, &mut effects));
+            self.node(host).subject = Some(S::converged(self.setup, host, members, seed, &mut effects));
             (0..)
                 .take(members)
                 .filter(|other| *other != host)
-                .for_each(|other| self.report(host, &Report::Up(other)));
-            self.carry_out(host, effects);
-            let first = self.clients.random_range(0..CLIENT_PAUSE);
-            self.put(first, host, Due::Client);
+                .for_each(|other| self.report(host, &ViewChange::Up(other)));
+            self.apply_effects(host, effects);
+            let first = self.client_rng.random_range(0..CLIENT_INTERVAL);
+            self.schedule(first, host, SimEvent::ClientSends);
         }
     }
 
     pub(crate) fn join(&mut self, host: Host, contact: Host) {
         let seed = self.rng.random();
         let mut effects = Effects::default();
-        let newcomer = S::newcomer(self.ground, host, contact, seed, self.now, &mut effects);
+        let newcomer = S::joining(self.setup, host, contact, seed, self.now, &mut effects);
         self.node(host).subject = Some(newcomer);
-        self.carry_out(host, effects);
+        self.apply_effects(host, effects);
     }
 
     /// The member neither does nor hears anything any more.
@@ -199,17 +199,17 @@ impl<'a, S: Subject> Cluster<'a, S> {
 
     /// The member says goodbye and stops.
     pub(crate) fn leave(&mut self, host: Host) {
-        self.with(host, |subject, now, effects| subject.leave(now, effects));
+        self.with_node(host, |subject, now, effects| subject.leave(now, effects));
         self.crash(host);
     }
 
     pub(crate) fn track(&mut self, subject: Host) {
-        let holders = (0..)
+        let observers = (0..)
             .zip(&self.nodes)
             .filter(|(host, node)| *host != subject && node.subject.is_some() && node.sees(subject));
-        self.tracked = Some(Tracked {
+        self.tracked = Some(TrackedNode {
             subject,
-            holders: holders.count(),
+            observers: observers.count(),
             first_suspected: None,
             first_gone: None,
             last_gone: None,
@@ -223,7 +223,7 @@ impl<'a, S: Subject> Cluster<'a, S> {
     }
 
     /// Runs until `done`, which is asked every `poll`, or until `deadline`. Returns whether it was done.
-    pub(crate) fn run_while(
+    pub(crate) fn run_until_done(
         &mut self,
         deadline: Micros,
         poll: Micros,
@@ -241,8 +241,8 @@ impl<'a, S: Subject> Cluster<'a, S> {
     }
 
     /// Forgets what was counted so far.
-    pub(crate) fn count_anew(&mut self) {
-        (self.healthy, self.slow) = (Wrongs::default(), Wrongs::default());
+    pub(crate) fn reset_counters(&mut self) {
+        (self.healthy, self.slow) = (FalsePositives::default(), FalsePositives::default());
         for node in &mut self.nodes {
             node.traffic = Traffic::default();
         }
@@ -272,43 +272,45 @@ impl<'a, S: Subject> Cluster<'a, S> {
     /// Does the next thing that is due by `until`.
     fn step(&mut self, until: Micros) -> bool {
         let Some(entry) = self.queue.peek_mut().filter(|entry| entry.at <= until) else { return false };
-        let Entry { at, host, due, .. } = std::collections::binary_heap::PeekMut::pop(entry);
+        let Entry { at, host, event, .. } = std::collections::binary_heap::PeekMut::pop(entry);
         self.now = at;
-        match due {
-            Due::Packet(from, packet) => match self.held_until(host) {
+        match event {
+            SimEvent::Packet(from, packet) => match self.held_until(host) {
                 // Those that waited arrive in the order they came.
-                Some(end) => self.put(end, host, Due::Packet(from, packet)),
-                None => self.with(host, |subject, now, effects| subject.take(now, from, packet, effects)),
+                Some(end) => self.schedule(end, host, SimEvent::Packet(from, packet)),
+                None => self.with_node(host, |subject, now, effects| {
+                    subject.handle_packet(now, from, packet, effects)
+                }),
             },
-            Due::Client => {
-                let delay = self.clients.random_range(LATENCY.0..=LATENCY.1) + self.slowness(host);
-                self.put(at + delay, host, Due::ClientsRequest);
+            SimEvent::ClientSends => {
+                let delay = self.client_rng.random_range(LATENCY.0..=LATENCY.1) + self.client_delay(host);
+                self.schedule(at + delay, host, SimEvent::ClientRequestArrives);
                 if self.node(host).subject.is_some() {
-                    self.put(at + CLIENT_PAUSE, host, Due::Client);
+                    self.schedule(at + CLIENT_INTERVAL, host, SimEvent::ClientSends);
                 }
             }
-            Due::ClientsRequest => match self.held_until(host) {
-                Some(end) => self.put(end, host, Due::ClientsRequest),
-                None => self.with(host, S::asked),
+            SimEvent::ClientRequestArrives => match self.held_until(host) {
+                Some(end) => self.schedule(end, host, SimEvent::ClientRequestArrives),
+                None => self.with_node(host, S::handle_client_request),
             },
-            Due::Wake if self.node(host).wake == Some(at) => {
+            SimEvent::Wake if self.node(host).wake == Some(at) => {
                 self.node(host).wake = None;
-                self.with(host, S::wake);
+                self.with_node(host, S::wake);
             }
-            Due::Wake => {}
+            SimEvent::Wake => {}
         }
         true
     }
 
-    fn with(&mut self, host: Host, act: impl FnOnce(&mut S, Micros, &mut Effects)) {
+    fn with_node(&mut self, host: Host, act: impl FnOnce(&mut S, Micros, &mut Effects)) {
         let now = self.now;
         let Some(subject) = &mut self.node(host).subject else { return };
         let mut effects = Effects::default();
         act(subject, now, &mut effects);
-        self.carry_out(host, effects);
+        self.apply_effects(host, effects);
     }
 
-    fn carry_out(&mut self, host: Host, effects: Effects) {
+    fn apply_effects(&mut self, host: Host, effects: Effects) {
         for (to, packet) in effects.packets {
             self.send(host, to, packet);
         }
@@ -319,13 +321,13 @@ impl<'a, S: Subject> Cluster<'a, S> {
         let deadline = node.subject.as_ref().and_then(S::deadline);
         if let Some(at) = deadline.filter(|at| node.wake.is_none_or(|wake| *at < wake)) {
             node.wake = Some(at);
-            self.put(at.max(self.now), host, Due::Wake);
+            self.schedule(at.max(self.now), host, SimEvent::Wake);
         }
     }
 
-    fn put(&mut self, at: Micros, host: Host, due: Due) {
+    fn schedule(&mut self, at: Micros, host: Host, event: SimEvent) {
         self.entries += 1;
-        self.queue.push(Entry { at, number: self.entries, host, due });
+        self.queue.push(Entry { at, number: self.entries, host, event });
     }
 
     fn send(&mut self, from: Host, to: Host, packet: Packet) {
@@ -355,31 +357,31 @@ impl<'a, S: Subject> Cluster<'a, S> {
                 }
             }
         }
-        delay += match self.network.bursts.map(|bursts| bursts.trouble) {
-            Some(Trouble::Delay(min, max)) => {
+        delay += match self.network.bursts.map(|bursts| bursts.fault) {
+            Some(BurstFault::Delay(min, max)) => {
                 let slow = [from, to].into_iter().filter(|host| self.burst_end(*host).is_some()).count();
                 (0..slow).map(|_| self.rng.random_range(min..=max)).sum()
             }
-            Some(Trouble::Hold) => self.burst_end(from).map_or(0, |end| end - self.now),
+            Some(BurstFault::Hold) => self.burst_end(from).map_or(0, |end| end - self.now),
             None => 0,
         };
-        self.put(self.now + delay, to, Due::Packet(from, packet));
+        self.schedule(self.now + delay, to, SimEvent::Packet(from, packet));
     }
 
     /// What a burst of the member adds to a client's packet.
-    fn slowness(&mut self, host: Host) -> Micros {
-        match self.network.bursts.map(|bursts| bursts.trouble) {
-            Some(Trouble::Delay(min, max)) if self.burst_end(host).is_some() => {
-                self.clients.random_range(min..=max)
+    fn client_delay(&mut self, host: Host) -> Micros {
+        match self.network.bursts.map(|bursts| bursts.fault) {
+            Some(BurstFault::Delay(min, max)) if self.burst_end(host).is_some() => {
+                self.client_rng.random_range(min..=max)
             }
-            Some(Trouble::Delay(..) | Trouble::Hold) | None => 0,
+            Some(BurstFault::Delay(..) | BurstFault::Hold) | None => 0,
         }
     }
 
     fn held_until(&self, host: Host) -> Option<Micros> {
-        match self.network.bursts?.trouble {
-            Trouble::Hold => self.burst_end(host),
-            Trouble::Delay(..) => None,
+        match self.network.bursts?.fault {
+            BurstFault::Hold => self.burst_end(host),
+            BurstFault::Delay(..) => None,
         }
     }
 
@@ -390,43 +392,44 @@ impl<'a, S: Subject> Cluster<'a, S> {
         (into < bursts.length).then(|| self.now + bursts.length - into)
     }
 
-    fn report(&mut self, observer: Host, report: &Report) {
+    fn report(&mut self, observer: Host, report: &ViewChange) {
         let now = self.now;
-        let (Report::Up(subject) | Report::Gone { subject, .. } | Report::Suspected(subject)) = *report;
+        let (ViewChange::Up(subject) | ViewChange::Gone { subject, .. } | ViewChange::Suspected(subject)) =
+            *report;
         let about = &self.nodes[index(subject)];
-        let (runs, slow) = (about.subject.is_some(), about.phase.is_some());
-        let wrongs = if slow { &mut self.slow } else { &mut self.healthy };
+        let (is_running, slow) = (about.subject.is_some(), about.phase.is_some());
+        let false_positives = if slow { &mut self.slow } else { &mut self.healthy };
         let node = &mut self.nodes[index(observer)];
         let tracked = self.tracked.as_mut().filter(|tracked| tracked.subject == subject);
         match *report {
-            Report::Up(_) if !node.sees(subject) => {
+            ViewChange::Up(_) if !node.sees(subject) => {
                 node.flip(subject);
                 node.in_view += 1;
                 if let Some(tracked) = tracked {
-                    tracked.holders += 1;
+                    tracked.observers += 1;
                     tracked.up_at[index(observer)].get_or_insert(now);
                 }
             }
-            Report::Gone { life, .. } if node.sees(subject) => {
+            ViewChange::Gone { incarnation, .. } if node.sees(subject) => {
                 node.flip(subject);
                 node.in_view -= 1;
-                if runs {
-                    wrongs.removals += 1;
-                    wrongs.deaths.insert((subject, life));
+                if is_running {
+                    false_positives.removals += 1;
+                    false_positives.deaths.insert((subject, incarnation));
                 }
                 if let Some(tracked) = tracked {
-                    tracked.holders -= 1;
+                    tracked.observers -= 1;
                     tracked.first_gone.get_or_insert(now);
                     tracked.last_gone = Some(now);
                 }
             }
-            Report::Suspected(_) => {
-                wrongs.suspicions += u64::from(runs);
+            ViewChange::Suspected(_) => {
+                false_positives.suspicions += u64::from(is_running);
                 if let Some(tracked) = tracked {
                     tracked.first_suspected.get_or_insert(now);
                 }
             }
-            Report::Up(_) | Report::Gone { .. } => {}
+            ViewChange::Up(_) | ViewChange::Gone { .. } => {}
         }
     }
 }

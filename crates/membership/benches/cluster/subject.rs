@@ -22,11 +22,11 @@ pub(crate) enum Packet {
 
 /// What a subject says of its own view.
 #[derive(Debug)]
-pub(crate) enum Report {
+pub(crate) enum ViewChange {
     /// The member is in the view and counts as there.
     Up(Host),
     /// The member counts as there no longer. One life that several observers give up is one death.
-    Gone { subject: Host, life: u64 },
+    Gone { subject: Host, incarnation: u64 },
     /// A probe round of this observer's own failed, and a suspicion began here.
     Suspected(Host),
 }
@@ -35,30 +35,30 @@ pub(crate) enum Report {
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) packets: Vec<(Host, Packet)>,
-    pub(crate) reports: Vec<Report>,
+    pub(crate) reports: Vec<ViewChange>,
 }
 
 pub(crate) trait Subject: Sized {
     /// What all members of a simulated cluster have in common.
-    type Ground;
+    type Setup;
 
     const NAME: &'static str;
 
-    fn ground(members: usize) -> Self::Ground;
+    fn setup(members: usize) -> Self::Setup;
     /// A member that has long known all of `0..members`, at a random phase of whatever it does periodically.
-    fn settled(ground: &Self::Ground, host: Host, members: usize, seed: u64, effects: &mut Effects) -> Self;
+    fn converged(setup: &Self::Setup, host: Host, members: usize, seed: u64, effects: &mut Effects) -> Self;
     /// A newcomer that knows one other.
-    fn newcomer(
-        ground: &Self::Ground,
+    fn joining(
+        setup: &Self::Setup,
         host: Host,
         contact: Host,
         seed: u64,
         now: Micros,
         effects: &mut Effects,
     ) -> Self;
-    fn take(&mut self, now: Micros, from: Host, packet: Packet, effects: &mut Effects);
+    fn handle_packet(&mut self, now: Micros, from: Host, packet: Packet, effects: &mut Effects);
     /// A client's request arrives, which is of no interest to most.
-    fn asked(&mut self, _now: Micros, _effects: &mut Effects) {}
+    fn handle_client_request(&mut self, _now: Micros, _effects: &mut Effects) {}
     /// Says goodbye.
     fn leave(&mut self, now: Micros, effects: &mut Effects);
     /// When `wake` is to be called.

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 
 use crate::estimate::{Estimate, number};
 use crate::goals::{Goal, Goals, Verdict};
-use crate::rows::{self, Recorded, Row};
-use crate::scenarios::{Cell, Findings};
+use crate::metrics::{self, Baseline, Metric};
+use crate::scenarios::{BenchmarkCase, Measurements};
 
 /// What is printed before all tables.
 pub(crate) const LEGEND: &str = "\
@@ -20,41 +20,41 @@ even: worse than the better of the two, by no more than the noise of both.";
 pub(crate) fn print(
     out: &mut impl Write,
     goals: &mut Goals,
-    cell: Cell,
-    ours: &Findings,
-    theirs: &Findings,
+    case: BenchmarkCase,
+    ours: &Measurements,
+    theirs: &Measurements,
 ) -> io::Result<()> {
-    let Cell { members, loss, .. } = cell;
+    let BenchmarkCase { members, loss, .. } = case;
     writeln!(out, "\nN = {members}, loss {} %", loss * 100.0)?;
     writeln!(out, "{:<42} {:>23} {:>23} {:>16} {:>6}", "", "chinwag", "foca 2.0", "lifeguard*", "goal")?;
-    let rows: BTreeSet<Row> = ours.keys().chain(theirs.keys()).copied().collect();
-    for row in rows {
-        let (reached, foca) = (ours.get(&row), theirs.get(&row));
-        let recorded = rows::foca(members, loss, row);
-        let lifeguard = rows::lifeguard(members, loss, row);
-        let rival = foca.map(|it| Recorded { value: it.value, on: it.n }).or(recorded);
+    let rows: BTreeSet<Metric> = ours.keys().chain(theirs.keys()).copied().collect();
+    for metric in rows {
+        let (reached, foca) = (ours.get(&metric), theirs.get(&metric));
+        let recorded = metrics::foca(members, loss, metric);
+        let lifeguard = metrics::lifeguard(members, loss, metric);
+        let foca_baseline = foca.map(|it| Baseline { value: it.value, sample_size: it.n }).or(recorded);
         let relative =
-            row.relative_goal().and_then(|(times, one)| Some(Goal::Set(times * ours.get(&one)?.value)));
-        let goal = relative.or_else(|| goals.goal(cell, row, [rival, lifeguard]));
+            metric.relative_goal().and_then(|(times, one)| Some(Goal::Fixed(times * ours.get(&one)?.value)));
+        let goal = relative.or_else(|| goals.goal(case, metric, [foca_baseline, lifeguard]));
         let verdict = match (reached, goal) {
-            (Some(reached), Some(goal)) => word(goals.judge(cell, row, reached, goal)),
+            (Some(reached), Some(goal)) => verdict_label(goals.judge(case, metric, reached, goal)),
             _ => "",
         };
         let foca = foca.map(Estimate::to_string).or_else(|| recorded.map(|it| format!("{it}*")));
         let columns = [
             reached.map_or_else(dash, Estimate::to_string),
             foca.unwrap_or_else(dash),
-            lifeguard.as_ref().map_or_else(dash, Recorded::to_string),
+            lifeguard.as_ref().map_or_else(dash, Baseline::to_string),
             goal.map_or_else(dash, |goal| number(goal.value())),
         ];
         let [ours, theirs, lifeguard, goal] = columns;
-        let label = row.label();
+        let label = metric.label();
         writeln!(out, "{label:<42} {ours:>23} {theirs:>23} {lifeguard:>16} {goal:>6}  {verdict}")?;
     }
     out.flush()
 }
 
-fn word(verdict: Verdict) -> &'static str {
+fn verdict_label(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Met => "met",
         Verdict::Even => "even",

@@ -9,8 +9,9 @@
 use std::time::Duration;
 
 use chinwag_membership::{
-    Config, Copies, DATAGRAM_BYTES_MAX, ExchangeId, Founding, Generation, Input, KeySpace, MemberRecord,
-    Membership, Name, Output, Partitioner, Partitions, Time, Tokens,
+    ClusterParameters, Config, DATAGRAM_BYTES_MAX, ExchangeId, Generation, KeySpace, MemberRecord,
+    Membership, MonotonicTime, Name, Partitioner, Partitions, ReplicationFactor, SwimInput, SwimOutput,
+    Tokens,
 };
 use libfuzzer_sys::fuzz_target;
 
@@ -23,7 +24,7 @@ fuzz_target!(|data: &[u8]| {
     let mut machine = settled(0);
     let from = record(1).gossip;
     let genuine = first_datagram(settled(1));
-    let mut now = Time::ORIGIN;
+    let mut now = MonotonicTime::ORIGIN;
     let mut rest = data;
     while let Some((&[kind, length, pause], after)) = rest.split_first_chunk() {
         let (garbage, after) = after.split_at(usize::from(length).min(after.len()));
@@ -32,10 +33,10 @@ fuzz_target!(|data: &[u8]| {
         let bytes = &[head, garbage].concat();
         let exchange = ExchangeId(u64::from(kind >> 3));
         let input = match kind & 3 {
-            0 => Input::Datagram { from, bytes },
-            1 => Input::Request { exchange, bytes },
-            2 => Input::Response { exchange, bytes },
-            _ => Input::Failed { exchange },
+            0 => SwimInput::Datagram { from, bytes },
+            1 => SwimInput::Request { exchange, bytes },
+            2 => SwimInput::Response { exchange, bytes },
+            _ => SwimInput::Failed { exchange },
         };
         // Refusing it is as good as taking it in.
         machine.handle(now, input).ok();
@@ -50,7 +51,7 @@ fuzz_target!(|data: &[u8]| {
 
 fn drain(machine: &mut Membership) {
     while let Some(output) = machine.poll() {
-        if let Output::Datagram { bytes, .. } = output {
+        if let SwimOutput::Datagram { bytes, .. } = output {
             assert!(bytes.len() <= DATAGRAM_BYTES_MAX);
         }
     }
@@ -61,7 +62,7 @@ fn first_datagram(mut machine: Membership) -> Vec<u8> {
     while let Some(due) = machine.deadline() {
         machine.handle_deadline(due);
         while let Some(output) = machine.poll() {
-            if let Output::Datagram { bytes, .. } = output {
+            if let SwimOutput::Datagram { bytes, .. } = output {
                 return bytes;
             }
         }
@@ -72,27 +73,28 @@ fn first_datagram(mut machine: Membership) -> Vec<u8> {
 fn settled(host: u16) -> Membership {
     let others = (0..MEMBERS).filter(|other| *other != host).map(|other| {
         let config = Config::default().validate().expect("the defaults are in range");
-        let machine = Membership::new(config, record(other), founding(), Vec::new(), 0, Time::ORIGIN);
+        let machine =
+            Membership::new(config, record(other), founding(), Vec::new(), 0, MonotonicTime::ORIGIN);
         machine.expect("the record keeps the rules").me().clone()
     });
     let config = Config::default().validate().expect("the defaults are in range");
-    let machine = Membership::settled(config, record(host), founding(), others, 1, Time::ORIGIN);
+    let machine = Membership::converged(config, record(host), founding(), others, 1, MonotonicTime::ORIGIN);
     machine.expect("the record keeps the rules")
 }
 
-fn founding() -> Founding {
-    Founding {
+fn founding() -> ClusterParameters {
+    ClusterParameters {
         partitions: Partitions::default(),
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
-        n: Copies::default(),
+        n: ReplicationFactor::default(),
     }
 }
 
 fn record(host: u16) -> MemberRecord {
     MemberRecord {
         name: Name::new(format!("m{host}")).expect("it is short and plain"),
-        directory: u64::from(host),
+        directory_id: u64::from(host),
         generation: Generation::new(1).expect("it is low"),
         revision: 0,
         address: ([127, 0, 0, 1], 7_000 + host).into(),

@@ -38,7 +38,7 @@ pub enum KeyError {
     OutOfRange(String),
     /// One integer has one spelling, or two clients could think of one key as two.
     #[error("write the key {0:?} as {1}, without sign or leading zeros")]
-    Spelling(String, u8),
+    NotCanonical(String, u8),
 }
 
 impl KeySpace {
@@ -80,7 +80,7 @@ fn parse_integer(text: &str) -> Result<u8, KeyError> {
     }
     match text.parse::<u8>() {
         Ok(key) if key.to_string() == text => Ok(key),
-        Ok(key) => Err(KeyError::Spelling(text.to_owned(), key)),
+        Ok(key) => Err(KeyError::NotCanonical(text.to_owned(), key)),
         // All digits, so the only fault left is that the number does not fit.
         Err(_) => Err(KeyError::OutOfRange(text.to_owned())),
     }
@@ -125,23 +125,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused_with_advice() {
-        let refused = |text: &str| KeySpace::Integers.parse(text.as_bytes()).unwrap_err().to_string();
+    fn invalid_integer_keys_are_rejected_with_hint() {
+        let error_for = |text: &str| KeySpace::Integers.parse(text.as_bytes()).unwrap_err().to_string();
         for text in ["256", "-1", "99999999999999999999"] {
-            assert!(refused(text).contains(&format!("{text} is out of range")), "{}", refused(text));
+            assert!(error_for(text).contains(&format!("{text} is out of range")), "{}", error_for(text));
         }
         for text in ["x", "1x", "-", " 1", "1.0", "٣"] {
-            assert!(refused(text).contains("is not an integer"), "{}", refused(text));
+            assert!(error_for(text).contains("is not an integer"), "{}", error_for(text));
         }
         for text in ["007", "+7", "0007"] {
-            assert!(refused(text).contains("as 7"), "{}", refused(text));
+            assert!(error_for(text).contains("as 7"), "{}", error_for(text));
         }
         assert!(KeySpace::Integers.parse(&[0xff]).is_err());
         assert_eq!(KeySpace::Integers.parse(b""), Err(KeyError::Empty));
     }
 
     #[test]
-    fn bytes_are_kept_and_bounded() {
+    fn byte_keys_are_unchanged_and_length_limited() {
         assert_eq!(KeySpace::Bytes.parse(b"\x00\xff"), Ok(vec![0, 255].into()));
         assert_eq!(KeySpace::Bytes.parse(&[7; KEY_BYTES_MAX]).unwrap().len(), KEY_BYTES_MAX);
         assert_eq!(KeySpace::Bytes.parse(&[7; KEY_BYTES_MAX + 1]), Err(KeyError::TooLong(4_097)));

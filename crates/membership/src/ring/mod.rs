@@ -10,8 +10,8 @@ mod tokens;
 
 pub use key_space::{KEY_BYTES_MAX, KeyError, KeySpace, KeySpaceError};
 pub use partition::{PARTITIONS_MAX, PartitionId, Partitions, PartitionsError};
-pub use placement::{Copies, CopiesError, FALLBACKS_MAX, N_MAX, Ring};
+pub use placement::{FALLBACKS_MAX, N_MAX, ReplicationFactor, ReplicationFactorError, Ring};
 pub use position::{Partitioner, PartitionerError, Position};
 pub use preset::{Preset, PresetError};
-pub use replicas::{Replica, ReplicasError, parse_replicas};
+pub use replicas::{ReplicaEntry, ReplicasError, parse_replicas};
 pub use tokens::{TOKENS_MAX, Tokens, TokensError};

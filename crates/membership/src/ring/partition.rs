@@ -55,16 +55,16 @@ impl Partitions {
 
     /// The number to found a cluster of `members` with: the least that gives each member about ten partitions.
     #[must_use]
-    pub fn advised(members: usize) -> Self {
+    pub fn recommended(members: usize) -> Self {
         let wanted = members.saturating_mul(PARTITIONS_PER_MEMBER).max(Self::default().count_usize());
         let power = wanted.checked_next_power_of_two().unwrap_or(usize::MAX);
         Self::new(u32::try_from(power).unwrap_or(PARTITIONS_MAX).min(PARTITIONS_MAX))
             .expect("a power of two cut off at the greatest one is in range")
     }
 
-    /// Whether ownership stays even among this many members. If not, warn and name [`Partitions::advised`].
+    /// Whether ownership stays even among this many members. If not, warn and name [`Partitions::recommended`].
     #[must_use]
-    pub fn suits(self, members: usize) -> bool {
+    pub fn is_enough_for(self, members: usize) -> bool {
         members.saturating_mul(PARTITIONS_PER_MEMBER) <= self.count_usize()
     }
 
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ends_of_the_range_work() {
+    fn minimum_and_maximum_partition_counts_work() {
         let one = Partitions::new(1).unwrap();
         assert_eq!(one.of(Position(u128::MAX)), PartitionId(0));
         assert_eq!((one.first(PartitionId(0)), one.last(PartitionId(0))), (Position(0), Position(u128::MAX)));
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn other_numbers_are_refused() {
+    fn invalid_partition_counts_are_rejected() {
         for text in ["0", "3", "131072", "-1", "many"] {
             let error = text.parse::<Partitions>().unwrap_err().to_string();
             assert!(error.contains("power of two from 1 to 65536") && error.contains(text), "{error}");
@@ -174,12 +174,12 @@ mod tests {
     }
 
     #[test]
-    fn advice_is_ten_partitions_per_member() {
+    fn recommendation_is_ten_partitions_per_member() {
         let default = Partitions::default();
-        assert!(default.suits(25) && !default.suits(26));
-        assert_eq!(Partitions::advised(4), default);
-        assert_eq!(Partitions::advised(100).count(), 1_024);
-        assert_eq!(Partitions::advised(usize::MAX).count(), PARTITIONS_MAX);
+        assert!(default.is_enough_for(25) && !default.is_enough_for(26));
+        assert_eq!(Partitions::recommended(4), default);
+        assert_eq!(Partitions::recommended(100).count(), 1_024);
+        assert_eq!(Partitions::recommended(usize::MAX).count(), PARTITIONS_MAX);
     }
 
     proptest! {

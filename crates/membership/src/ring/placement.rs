@@ -20,23 +20,23 @@ pub const FALLBACKS_MAX: usize = 16;
 /// N: how many members own each partition, 1 to [`N_MAX`], by default 3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
-pub struct Copies(NonZeroU8);
+pub struct ReplicationFactor(NonZeroU8);
 
 /// The number of copies is out of range.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("n, the number of copies, is 1 to {N_MAX}, not {0}")]
-pub struct CopiesError(String);
+pub struct ReplicationFactorError(String);
 
-impl Copies {
+impl ReplicationFactor {
     /// Checks `n`.
     ///
     /// # Errors
     ///
     /// If `n` is 0 or above [`N_MAX`].
-    pub fn new(n: u8) -> Result<Self, CopiesError> {
+    pub fn new(n: u8) -> Result<Self, ReplicationFactorError> {
         match NonZeroU8::new(n) {
             Some(n) if n.get() <= N_MAX => Ok(Self(n)),
-            _ => Err(CopiesError(n.to_string())),
+            _ => Err(ReplicationFactorError(n.to_string())),
         }
     }
 
@@ -47,56 +47,56 @@ impl Copies {
     }
 }
 
-impl Default for Copies {
+impl Default for ReplicationFactor {
     fn default() -> Self {
         Self::new(3).expect("3 is within the range of copies")
     }
 }
 
-impl fmt::Display for Copies {
+impl fmt::Display for ReplicationFactor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
     }
 }
 
-impl FromStr for Copies {
-    type Err = CopiesError;
+impl FromStr for ReplicationFactor {
+    type Err = ReplicationFactorError;
 
-    fn from_str(text: &str) -> Result<Self, CopiesError> {
+    fn from_str(text: &str) -> Result<Self, ReplicationFactorError> {
         match text.parse() {
             Ok(n) => Self::new(n),
-            Err(_) => Err(CopiesError(format!("{text:?}"))),
+            Err(_) => Err(ReplicationFactorError(format!("{text:?}"))),
         }
     }
 }
 
-impl TryFrom<u8> for Copies {
-    type Error = CopiesError;
+impl TryFrom<u8> for ReplicationFactor {
+    type Error = ReplicationFactorError;
 
-    fn try_from(n: u8) -> Result<Self, CopiesError> {
+    fn try_from(n: u8) -> Result<Self, ReplicationFactorError> {
         Self::new(n)
     }
 }
 
-impl From<Copies> for u8 {
-    fn from(copies: Copies) -> Self {
-        copies.get()
+impl From<ReplicationFactor> for u8 {
+    fn from(factor: ReplicationFactor) -> Self {
+        factor.get()
     }
 }
 
-/// Who would own what if tokens alone decided: what a [configuration](crate::chain::Configuration) starts from.
+/// Who would own what if tokens alone decided: what a [configuration](crate::topology::ClusterConfiguration) starts from.
 ///
 /// A partition belongs to the first N distinct members met clockwise from its last position, that one included;
 /// the next distinct members are its fallbacks, in order. Liveness has no say.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     partitions: Partitions,
-    n: Copies,
+    n: ReplicationFactor,
 
     /// All members that have a token, in order of their handles.
     members: Vec<NodeId>,
     /// For each partition in turn, `stride` distinct members clockwise from its last position.
-    orders: Vec<NodeId>,
+    preference_lists: Vec<NodeId>,
     stride: usize,
 }
 
@@ -106,7 +106,7 @@ impl Ring {
     /// Where two members have the same token, the one with the lower handle comes first.
     pub fn build(
         partitions: Partitions,
-        n: Copies,
+        n: ReplicationFactor,
         members: impl IntoIterator<Item = (NodeId, Vec<Position>)>,
     ) -> Self {
         let mut tokens: Vec<(Position, NodeId)> = members
@@ -120,30 +120,30 @@ impl Ring {
         members.dedup();
 
         let stride = members.len().min(usize::from(N_MAX) + FALLBACKS_MAX);
-        let orders = orders(partitions, &tokens, &members, stride);
+        let preference_lists = preference_lists(partitions, &tokens, &members, stride);
 
-        Self { partitions, n, members, orders, stride }
+        Self { partitions, n, members, preference_lists, stride }
     }
 
     /// The preference list: the members that own `partition`, the primary of all first. N of them, or all members
     /// if there are fewer. Empty for a partition that does not exist.
     #[must_use]
     pub fn owners(&self, partition: PartitionId) -> &[NodeId] {
-        let order = self.order(partition);
+        let order = self.preference_list(partition);
         &order[..order.len().min(usize::from(self.n.get()))]
     }
 
     /// The members that stand in for owners of `partition`, in order; at least [`FALLBACKS_MAX`] if there are as many.
     #[must_use]
     pub fn fallbacks(&self, partition: PartitionId) -> &[NodeId] {
-        &self.order(partition)[self.owners(partition).len()..]
+        &self.preference_list(partition)[self.owners(partition).len()..]
     }
 
     /// Owners and then fallbacks of `partition`, whatever N is: its first N members are the owners.
     #[must_use]
-    pub fn order(&self, partition: PartitionId) -> &[NodeId] {
+    pub fn preference_list(&self, partition: PartitionId) -> &[NodeId] {
         let start = usize::from(partition.0) * self.stride;
-        self.orders.get(start..start + self.stride).unwrap_or(&[])
+        self.preference_lists.get(start..start + self.stride).unwrap_or(&[])
     }
 
     /// Whether `member` owns `partition`.
@@ -160,7 +160,7 @@ impl Ring {
 
     /// How many members own each partition, if there are as many.
     #[must_use]
-    pub fn n(&self) -> Copies {
+    pub fn n(&self) -> ReplicationFactor {
         self.n
     }
 
@@ -176,26 +176,26 @@ impl Ring {
 /// One walk against the clock with a list of the members in which whoever's token is passed moves to the front: the
 /// list is always in the order in which the members are met clockwise from here. Its cost does not depend on how
 /// unevenly the tokens lie, as that of a walk from each partition to its last fallback would.
-fn orders(
+fn preference_lists(
     partitions: Partitions,
     tokens: &[(Position, NodeId)],
     members: &[NodeId],
     stride: usize,
 ) -> Vec<NodeId> {
     let mut order = members.to_vec();
-    let pass = |order: &mut Vec<NodeId>, member: NodeId| {
-        let place = order.iter().position(|&other| other == member);
-        order[..=place.expect("every token's member is listed")].rotate_right(1);
+    let move_to_front = |order: &mut Vec<NodeId>, member: NodeId| {
+        let index = order.iter().position(|&other| other == member);
+        order[..=index.expect("every token's member is listed")].rotate_right(1);
     };
     // A lap ahead, for what lies beyond position 0 as seen from the last partition.
-    tokens.iter().rev().for_each(|&(_, member)| pass(&mut order, member));
+    tokens.iter().rev().for_each(|&(_, member)| move_to_front(&mut order, member));
 
     let mut tokens = tokens.iter().rev().peekable();
     let mut reversed = Vec::with_capacity(partitions.iter().count() * stride);
     for partition in partitions.iter().rev() {
         while let Some((_, member)) = tokens.next_if(|(position, _)| *position >= partitions.last(partition))
         {
-            pass(&mut order, *member);
+            move_to_front(&mut order, *member);
         }
         reversed.extend(order.iter().take(stride).rev());
     }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::identity::md5_number;
+use crate::identity::md5_u128;
 
 /// A place on the ring of 2^128 places. Clockwise is upwards, and the last place is followed by the first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,7 +53,7 @@ impl Partitioner {
     #[must_use]
     pub fn position(self, key: &[u8]) -> Position {
         match self {
-            Self::Md5 => Position(md5_number(key)),
+            Self::Md5 => Position(md5_u128(key)),
             Self::ByteOrdered => {
                 let mut aligned = [0; 16];
                 for (to, from) in aligned.iter_mut().zip(key) {
@@ -96,16 +96,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn md5_is_the_number_of_the_digest() {
+    fn md5_position_is_big_endian_digest() {
         assert_eq!(Partitioner::Md5.position(b"a"), Position(0x0cc1_75b9_c0f1_b6a8_31c3_99e2_6977_2661));
     }
 
     #[test]
-    fn byte_order_keeps_the_order_of_keys_and_ignores_what_follows_16_bytes() {
-        let place = |key: &[u8]| Partitioner::ByteOrdered.position(key);
-        assert_eq!(place(&[64]), Position(64 << 120));
-        assert!(place(b"apple") < place(b"banana"));
-        assert_eq!(place(b"0123456789abcdefX"), place(b"0123456789abcdefY"));
+    fn byte_ordered_preserves_key_order_and_uses_first_16_bytes() {
+        let position = |key: &[u8]| Partitioner::ByteOrdered.position(key);
+        assert_eq!(position(&[64]), Position(64 << 120));
+        assert!(position(b"apple") < position(b"banana"));
+        assert_eq!(position(b"0123456789abcdefX"), position(b"0123456789abcdefY"));
     }
 
     #[test]

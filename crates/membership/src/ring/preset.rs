@@ -8,9 +8,9 @@ use thiserror::Error;
 
 use super::key_space::KeySpace;
 use super::partition::{PartitionId, Partitions};
-use super::placement::Copies;
+use super::placement::ReplicationFactor;
 use super::position::Partitioner;
-use super::replicas::Replica;
+use super::replicas::ReplicaEntry;
 use super::tokens::Tokens;
 use crate::identity::Name;
 
@@ -50,9 +50,9 @@ impl Preset {
 
     /// How many members own each key.
     #[must_use]
-    pub fn n(self) -> Copies {
+    pub fn n(self) -> ReplicationFactor {
         match self {
-            Self::FourNode => Copies::default(),
+            Self::FourNode => ReplicationFactor::default(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Preset {
     /// # Errors
     ///
     /// If a name is missing or belongs to nobody; the message has the names to write.
-    pub fn check(self, replicas: &[Replica]) -> Result<(), PresetError> {
+    pub fn check(self, replicas: &[ReplicaEntry]) -> Result<(), PresetError> {
         let mut found: Vec<&Name> = replicas.iter().map(|it| &it.name).collect();
         found.sort_unstable();
         if found.into_iter().eq(self.members().iter().map(|(name, _)| name)) {
@@ -85,7 +85,7 @@ impl Preset {
         }
         let listed: Vec<&str> = replicas.iter().map(|it| it.name.as_str()).collect();
         let listed = if listed.is_empty() { "none".to_owned() } else { listed.join(", ") };
-        Err(PresetError::Replicas { preset: self, members: self.names(), listed })
+        Err(PresetError::MemberMismatch { preset: self, members: self.names(), listed })
     }
 
     /// Its members in words.
@@ -103,7 +103,9 @@ impl Preset {
         let members = self.members();
         match members.iter().find(|(member, _)| member == name) {
             Some((_, tokens)) => Ok(tokens.clone()),
-            None => Err(PresetError::NoMember { preset: self, name: name.clone(), members: self.names() }),
+            None => {
+                Err(PresetError::UnknownMember { preset: self, name: name.clone(), members: self.names() })
+            }
         }
     }
 }
@@ -116,7 +118,7 @@ pub enum PresetError {
     Unknown(String),
     /// The preset has other members.
     #[error("the preset {preset} has no member {name}; its members are {members}")]
-    NoMember {
+    UnknownMember {
         /// The preset that was chosen.
         preset: Preset,
         /// The name that it lacks.
@@ -126,7 +128,7 @@ pub enum PresetError {
     },
     /// A file lists others than the preset's members.
     #[error("the preset {preset} needs one line for each of {members}, and the file has {listed}")]
-    Replicas {
+    MemberMismatch {
         /// The preset that was chosen.
         preset: Preset,
         /// The names it has, separated by commas.
@@ -162,12 +164,12 @@ mod tests {
     use crate::ring::replicas::parse_replicas;
 
     #[test]
-    fn four_nodes_own_the_keys_of_the_table() {
+    fn four_node_preset_has_expected_preference_lists() {
         let preset: Preset = "four-node".parse().unwrap();
         let members = preset.members();
         let ids: Vec<_> = members.iter().map(|(name, _)| name.id()).collect();
-        let tokened = members.iter().map(|(name, tokens)| (name.id(), tokens.positions(name)));
-        let ring = Ring::build(preset.partitions(), preset.n(), tokened);
+        let positions = members.iter().map(|(name, tokens)| (name.id(), tokens.positions(name)));
+        let ring = Ring::build(preset.partitions(), preset.n(), positions);
         for key in 0..=255_u8 {
             let bytes = preset.key_space().parse(key.to_string().as_bytes()).unwrap().into_owned();
             let partition = preset.partitions().of(preset.partitioner().position(&bytes));
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_lists_exactly_the_members_in_any_order() {
+    fn replicas_file_must_list_exactly_the_preset_members() {
         let check = |numbers: &[u8]| {
             let lines: String = numbers.iter().map(|it| format!("replica{it} 127.0.0.1 700{it}\n")).collect();
             Preset::FourNode.check(&parse_replicas(&lines).unwrap()).map_err(|error| error.to_string())
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_told_who_belongs() {
+    fn unknown_name_error_lists_valid_names() {
         let error = Preset::FourNode.tokens(&Name::new("replica4").unwrap()).unwrap_err().to_string();
         assert!(
             error.contains("replica4") && error.contains("replica0, replica1, replica2, replica3"),

@@ -9,7 +9,7 @@ use crate::identity::{Name, NameError};
 
 /// One line of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replica {
+pub struct ReplicaEntry {
     /// The member's name.
     pub name: Name,
     /// Where its data and clients' endpoint listens.
@@ -21,7 +21,7 @@ pub struct Replica {
 pub enum ReplicasError {
     /// The line has not exactly three words.
     #[error("line {line}: expected `name ip port`, found {found:?}")]
-    Shape {
+    Syntax {
         /// The number of the line.
         line: usize,
         /// What it says.
@@ -61,7 +61,7 @@ pub enum ReplicasError {
     },
     /// Two lines have the same name or the same address.
     #[error("line {line}: {what} is already in line {first}")]
-    Twice {
+    Duplicate {
         /// The number of the second line.
         line: usize,
         /// What they share.
@@ -76,9 +76,9 @@ pub enum ReplicasError {
 /// # Errors
 ///
 /// If a line is not `name ip port`, or repeats a name or an address; the message names the line.
-pub fn parse_replicas(text: &str) -> Result<Vec<Replica>, ReplicasError> {
+pub fn parse_replicas(text: &str) -> Result<Vec<ReplicaEntry>, ReplicasError> {
     let mut replicas = Vec::new();
-    let mut lines_of = BTreeMap::new();
+    let mut first_seen_at = BTreeMap::new();
     for (line, content) in (1..).zip(text.lines()) {
         let content = content.split('#').next().unwrap_or("").trim();
         if content.is_empty() {
@@ -86,8 +86,8 @@ pub fn parse_replicas(text: &str) -> Result<Vec<Replica>, ReplicasError> {
         }
         let replica = parse_line(line, content)?;
         for what in [format!("the name {}", replica.name), format!("the address {}", replica.address)] {
-            if let Some(first) = lines_of.insert(what.clone(), line) {
-                return Err(ReplicasError::Twice { line, what, first });
+            if let Some(first) = first_seen_at.insert(what.clone(), line) {
+                return Err(ReplicasError::Duplicate { line, what, first });
             }
         }
         replicas.push(replica);
@@ -95,10 +95,10 @@ pub fn parse_replicas(text: &str) -> Result<Vec<Replica>, ReplicasError> {
     Ok(replicas)
 }
 
-fn parse_line(line: usize, content: &str) -> Result<Replica, ReplicasError> {
+fn parse_line(line: usize, content: &str) -> Result<ReplicaEntry, ReplicasError> {
     let words: Vec<&str> = content.split_whitespace().collect();
     let &[name, ip, port] = words.as_slice() else {
-        return Err(ReplicasError::Shape { line, found: content.to_owned() });
+        return Err(ReplicasError::Syntax { line, found: content.to_owned() });
     };
     let name = Name::new(name).map_err(|reason| ReplicasError::Name { line, reason })?;
     let Ok(ip) = ip.parse::<IpAddr>() else {
@@ -108,7 +108,7 @@ fn parse_line(line: usize, content: &str) -> Result<Replica, ReplicasError> {
         return Err(ReplicasError::Unspecified { line, ip });
     }
     match port.parse() {
-        Ok(port) if port > 0 => Ok(Replica { name, address: SocketAddr::new(ip, port) }),
+        Ok(port) if port > 0 => Ok(ReplicaEntry { name, address: SocketAddr::new(ip, port) }),
         _ => Err(ReplicasError::Port { line, found: port.to_owned() }),
     }
 }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_their_line() {
+    fn errors_include_line_number() {
         let cases = [
             ("# x\na 1.2.3.4", "line 2: expected `name ip port`"),
             ("a 1.2.3.4 7000 extra", "line 1: expected"),

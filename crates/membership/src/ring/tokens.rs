@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::position::Position;
-use crate::identity::{Name, md5_number};
+use crate::identity::{Name, md5_u128};
 
 /// Most tokens one member may have. They travel with its record, and every ring is sorted over all of them.
 pub const TOKENS_MAX: usize = 1_024;
@@ -46,7 +46,7 @@ impl Tokens {
     pub fn positions(&self, name: &Name) -> Vec<Position> {
         match self {
             Self::Derived { count } => {
-                (0..*count).map(|i| Position(md5_number(format!("{name}#{i}").as_bytes()))).collect()
+                (0..*count).map(|i| Position(md5_u128(format!("{name}#{i}").as_bytes()))).collect()
             }
             Self::Explicit(positions) => positions.clone(),
         }
@@ -67,12 +67,12 @@ mod tests {
     fn derived_tokens_are_the_md5_of_name_and_number() {
         let name = Name::new("a").unwrap();
         let positions = Tokens::Derived { count: 2 }.positions(&name);
-        assert_eq!(positions, [Position(md5_number(b"a#0")), Position(md5_number(b"a#1"))]);
+        assert_eq!(positions, [Position(md5_u128(b"a#0")), Position(md5_u128(b"a#1"))]);
         assert_eq!(Tokens::default().positions(&name).len(), 64);
     }
 
     #[test]
-    fn no_tokens_and_too_many_are_refused() {
+    fn invalid_token_counts_are_rejected() {
         assert!(Tokens::Derived { count: 0 }.validate().is_err());
         assert!(Tokens::Explicit(vec![Position(0); TOKENS_MAX]).validate().is_ok());
         assert!(Tokens::Explicit(vec![Position(0); TOKENS_MAX + 1]).validate().is_err());

@@ -85,7 +85,7 @@ impl Default for Config {
 
 /// A setting is out of range. Nothing was started; correct it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum ConfigError {
+pub enum SwimConfigError {
     /// A duration is zero or longer than [`INTERVAL_MAX`].
     #[error("{field} is {value:?}; it must be more than 0 s and at most {INTERVAL_MAX:?}")]
     Duration {
@@ -120,7 +120,7 @@ impl Config {
     /// # Errors
     ///
     /// If a setting is out of range; the first that is.
-    pub fn validate(self) -> Result<CheckedConfig, ConfigError> {
+    pub fn validate(self) -> Result<ValidatedConfig, SwimConfigError> {
         let durations = [
             ("probe_interval", self.probe_interval),
             ("probe_timeout", self.probe_timeout),
@@ -134,7 +134,7 @@ impl Config {
         ];
         for (field, value) in durations {
             if value.is_zero() || value > INTERVAL_MAX {
-                return Err(ConfigError::Duration { field, value });
+                return Err(SwimConfigError::Duration { field, value });
             }
         }
         let numbers = [
@@ -148,54 +148,57 @@ impl Config {
         ];
         for (field, value, max) in numbers {
             if value == 0 || value > max {
-                return Err(ConfigError::Number { field, value, max });
+                return Err(SwimConfigError::Number { field, value, max });
             }
         }
         if self.probe_timeout >= self.probe_interval {
-            return Err(ConfigError::Order { lower: "probe_timeout", higher: "probe_interval" });
+            return Err(SwimConfigError::Order { lower: "probe_timeout", higher: "probe_interval" });
         }
         if self.contact_backoff_min > self.contact_backoff_max {
-            return Err(ConfigError::Order { lower: "contact_backoff_min", higher: "contact_backoff_max" });
+            return Err(SwimConfigError::Order {
+                lower: "contact_backoff_min",
+                higher: "contact_backoff_max",
+            });
         }
-        Ok(CheckedConfig(self))
+        Ok(ValidatedConfig(self))
     }
 }
 
 /// Settings that have been found to be in range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckedConfig(Config);
+pub struct ValidatedConfig(Config);
 
-impl CheckedConfig {
+impl ValidatedConfig {
     /// The least and the greatest duration of a suspicion among `members`.
-    pub(super) fn suspicion(&self, members: usize) -> (Duration, Duration) {
+    pub(super) fn suspicion_timeouts(&self, members: usize) -> (Duration, Duration) {
         let scale = decimal_log(members).max(1.0);
         let min = (self.probe_interval * self.suspicion_multiplier).mul_f64(scale);
         (min, min * self.suspicion_stretch)
     }
 
     /// How often an update is sent among `members`.
-    pub(super) fn sends_max(&self, members: usize) -> u32 {
+    pub(super) fn retransmit_limit(&self, members: usize) -> u32 {
         let mut digits = 1;
         while 10_usize.saturating_pow(digits) < members.saturating_add(1) {
             digits += 1;
         }
         // Where all are told each time, everybody is told twice, whoever of them is gone.
-        let twice = u32::try_from(2 * self.hearers(members)).unwrap_or(u32::MAX);
-        (self.retransmit_multiplier * digits).max(twice)
+        let two_rounds = u32::try_from(2 * self.gossip_fanout(members)).unwrap_or(u32::MAX);
+        (self.retransmit_multiplier * digits).max(two_rounds)
     }
 
     /// How many members are told each time that there is news: all of a few, as several of them may be gone.
-    pub(super) fn hearers(&self, members: usize) -> usize {
-        if self.is_few(members) { members } else { self.gossip_members.into() }
+    pub(super) fn gossip_fanout(&self, members: usize) -> usize {
+        if self.is_small_cluster(members) { members } else { self.gossip_members.into() }
     }
 
     /// Whether the others are so few that several gone at once are most of them.
-    pub(super) fn is_few(&self, members: usize) -> bool {
+    pub(super) fn is_small_cluster(&self, members: usize) -> bool {
         members <= 2 * usize::from(self.gossip_members)
     }
 
     /// The pause between two push/pull exchanges: stretched by ceil(log2(members / 32)) above 32 members.
-    pub(super) fn sync_pause(&self, members: usize) -> Duration {
+    pub(super) fn push_pull_interval(&self, members: usize) -> Duration {
         let doublings = members.div_ceil(32).max(1).next_power_of_two().ilog2();
         self.sync_interval * (doublings + 1)
     }
@@ -203,13 +206,13 @@ impl CheckedConfig {
     /// The pause after the given attempt to reach a seed or a down member, before jitter. Each of `live` members
     /// tries, so that each may try more rarely.
     pub(super) fn contact_backoff(&self, attempts: u32, live: usize) -> Duration {
-        let share = u32::try_from(live / 8).unwrap_or(u32::MAX).max(1);
-        let pause = self.contact_backoff_min.saturating_mul(1 << attempts.min(16));
-        pause.min(self.contact_backoff_max).saturating_mul(share)
+        let scale = u32::try_from(live / 8).unwrap_or(u32::MAX).max(1);
+        let backoff = self.contact_backoff_min.saturating_mul(1 << attempts.min(16));
+        backoff.min(self.contact_backoff_max).saturating_mul(scale)
     }
 }
 
-impl Deref for CheckedConfig {
+impl Deref for ValidatedConfig {
     type Target = Config;
 
     fn deref(&self) -> &Config {
@@ -227,15 +230,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn derived_values_follow_the_published_rules() {
+    fn derived_values_match_documented_formulas() {
         let config = Config::default().validate().unwrap();
         let second = Duration::from_secs(1);
-        assert_eq!(config.suspicion(4), (second * 4, second * 24));
-        assert_eq!(config.suspicion(1_000), (second * 12, second * 72));
-        let sends: Vec<u32> = [1, 9, 10, 99, 100, 999, 1_000].map(|n| config.sends_max(n)).to_vec();
+        assert_eq!(config.suspicion_timeouts(4), (second * 4, second * 24));
+        assert_eq!(config.suspicion_timeouts(1_000), (second * 12, second * 72));
+        let sends: Vec<u32> = [1, 9, 10, 99, 100, 999, 1_000].map(|n| config.retransmit_limit(n)).to_vec();
         assert_eq!(sends, [4, 6, 8, 8, 12, 12, 16]);
-        assert_eq!([2, 6, 7].map(|n| (config.hearers(n), config.sends_max(n))), [(2, 4), (6, 12), (3, 6)]);
-        let pauses = [4, 32, 33, 64, 65, 1_000].map(|n| config.sync_pause(n).as_secs());
+        assert_eq!(
+            [2, 6, 7].map(|n| (config.gossip_fanout(n), config.retransmit_limit(n))),
+            [(2, 4), (6, 12), (3, 6)]
+        );
+        let pauses = [4, 32, 33, 64, 65, 1_000].map(|n| config.push_pull_interval(n).as_secs());
         assert_eq!(pauses, [30, 30, 60, 60, 90, 180]);
         let pauses = [0, 1, 2, 3, 4, 99].map(|attempts| config.contact_backoff(attempts, 3).as_millis());
         assert_eq!(pauses, [500, 1_000, 2_000, 4_000, 4_000, 4_000]);
@@ -243,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_out_of_range_are_named() {
+    fn validation_error_names_the_setting() {
         let error = |config: Config| config.validate().unwrap_err().to_string();
         let zero = Config { gossip_interval: Duration::ZERO, ..Config::default() };
         assert!(error(zero).starts_with("gossip_interval is 0"));
@@ -254,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_toml_with_readable_durations_and_no_unknown_fields() {
+    fn toml_accepts_human_durations_and_rejects_unknown_fields() {
         let config: Config = toml::from_str("probe_interval = '2s'\nprobe_timeout = '700ms'").unwrap();
         assert_eq!(config.probe_timeout, Duration::from_millis(700));
         assert_eq!(config.gossip_interval, Config::default().gossip_interval);

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{Edition, Generation, Incarnation, MemberRecord, Remembered};
+use super::record::{Generation, Incarnation, MemberRecord, PersistedMember, RecordVersion};
 use super::suspicion::Suspicion;
-use super::time::Time;
-use super::update::{Claim, Update};
+use super::time::MonotonicTime;
+use super::update::{ClaimedState, Update};
 use crate::identity::{Name, NodeId};
 
 /// Whether a member is believed to be there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum State {
+pub enum LivenessState {
     /// It answers.
     Alive,
     /// Somebody's probe failed; it has a while to refute. It still counts as there.
@@ -27,7 +27,7 @@ pub enum State {
     Left,
 }
 
-impl fmt::Display for State {
+impl fmt::Display for LivenessState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Alive => "alive",
@@ -46,12 +46,12 @@ pub struct Member {
     /// Apart, as few members are suspects at a time.
     pub(super) suspicion: Option<Box<Suspicion>>,
     /// When the state was last changed.
-    pub(super) changed: Time,
+    pub(super) changed_at: MonotonicTime,
 }
 
 /// One incarnation of a member: what a log line or a metric about it needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Life {
+pub struct MemberIncarnation {
     /// The member's name.
     pub name: Name,
     /// Which of its starts.
@@ -61,10 +61,10 @@ pub struct Life {
 }
 
 impl Member {
-    pub(super) fn new(now: Time, record: Arc<MemberRecord>, claim: Claim) -> Self {
-        let (subject, edition) = (record.id(), record.edition());
-        let update = Update { subject, edition, incarnation: Incarnation::default(), claim };
-        Self { record, update, suspicion: None, changed: now }
+    pub(super) fn new(now: MonotonicTime, record: Arc<MemberRecord>, claim: ClaimedState) -> Self {
+        let (subject, record_version) = (record.id(), record.record_version());
+        let update = Update { subject, record_version, incarnation: Incarnation::default(), claim };
+        Self { record, update, suspicion: None, changed_at: now }
     }
 
     /// The member's handle.
@@ -87,19 +87,19 @@ impl Member {
 
     /// Whether it is believed to be there.
     #[must_use]
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> LivenessState {
         match self.update.claim {
-            Claim::Alive => State::Alive,
-            Claim::Suspect { .. } => State::Suspect,
-            Claim::Down | Claim::Remembered => State::Down,
-            Claim::Left => State::Left,
+            ClaimedState::Alive => LivenessState::Alive,
+            ClaimedState::Suspect { .. } => LivenessState::Suspect,
+            ClaimedState::Down | ClaimedState::Restored => LivenessState::Down,
+            ClaimedState::Left => LivenessState::Left,
         }
     }
 
     /// Whether nothing was heard of it since this member started: it was there when that last ran.
     #[must_use]
-    pub fn is_remembered(&self) -> bool {
-        self.update.claim == Claim::Remembered
+    pub fn is_restored(&self) -> bool {
+        self.update.claim == ClaimedState::Restored
     }
 
     /// How often the member has refuted since its start.
@@ -111,39 +111,39 @@ impl Member {
     /// Whether requests may be sent to it: it is alive, or suspect and may still refute.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        matches!(self.state(), State::Alive | State::Suspect)
+        matches!(self.state(), LivenessState::Alive | LivenessState::Suspect)
     }
 
     /// Whose probe failed, of a suspect.
     #[must_use]
     pub fn accuser(&self) -> Option<NodeId> {
         match self.update.claim {
-            Claim::Suspect { by } => Some(by),
-            Claim::Remembered | Claim::Alive | Claim::Down | Claim::Left => None,
+            ClaimedState::Suspect { by } => Some(by),
+            ClaimedState::Restored | ClaimedState::Alive | ClaimedState::Down | ClaimedState::Left => None,
         }
     }
 
     /// What to keep of it for the next run.
     #[must_use]
-    pub fn remember(&self) -> Remembered {
-        Remembered { record: Arc::clone(&self.record), left: self.state() == State::Left }
+    pub fn to_persisted(&self) -> PersistedMember {
+        PersistedMember { record: Arc::clone(&self.record), left: self.state() == LivenessState::Left }
     }
 
     /// Whether gossip is worth sending to it: it is live, or has not been down for longer than `horizon`.
-    pub(super) fn can_hear(&self, now: Time, horizon: Duration) -> bool {
+    pub(super) fn is_gossip_target(&self, now: MonotonicTime, horizon: Duration) -> bool {
         match self.update.claim {
-            Claim::Alive | Claim::Suspect { .. } => true,
-            Claim::Down => now.since(self.changed) < horizon,
-            Claim::Remembered | Claim::Left => false,
+            ClaimedState::Alive | ClaimedState::Suspect { .. } => true,
+            ClaimedState::Down => now.since(self.changed_at) < horizon,
+            ClaimedState::Restored | ClaimedState::Left => false,
         }
     }
 
-    pub(super) fn edition(&self) -> Edition {
-        self.update.edition
+    pub(super) fn record_version(&self) -> RecordVersion {
+        self.update.record_version
     }
 
-    pub(super) fn life(&self) -> Life {
-        Life {
+    pub(super) fn member_incarnation(&self) -> MemberIncarnation {
+        MemberIncarnation {
             name: self.record.name.clone(),
             generation: self.record.generation,
             incarnation: self.update.incarnation,
@@ -153,26 +153,26 @@ impl Member {
 
 /// All members but this one.
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(super) struct MemberList {
     members: BTreeMap<NodeId, Member>,
     live: usize,
     suspects: usize,
 }
 
-impl FromIterator<Member> for View {
+impl FromIterator<Member> for MemberList {
     fn from_iter<T: IntoIterator<Item = Member>>(members: T) -> Self {
         let members: BTreeMap<NodeId, Member> =
             members.into_iter().map(|member| (member.id(), member)).collect();
         let live = members.values().filter(|member| member.is_live()).count();
-        let suspects = members.values().filter(|member| member.state() == State::Suspect).count();
+        let suspects = members.values().filter(|member| member.state() == LivenessState::Suspect).count();
         Self { members, live, suspects }
     }
 }
 
-impl View {
+impl MemberList {
     /// Puts `member` in the place of what was believed of it, which is returned.
-    pub(super) fn put(&mut self, member: Member) -> Option<Member> {
-        let is_suspect = |member: &Member| member.state() == State::Suspect;
+    pub(super) fn insert(&mut self, member: Member) -> Option<Member> {
+        let is_suspect = |member: &Member| member.state() == LivenessState::Suspect;
         self.live += usize::from(member.is_live());
         self.suspects += usize::from(is_suspect(&member));
         let previous = self.members.insert(member.id(), member);
@@ -204,12 +204,12 @@ impl View {
     }
 
     /// How many others are alive or suspect.
-    pub(super) fn live(&self) -> usize {
+    pub(super) fn live_count(&self) -> usize {
         self.live
     }
 
     /// How many others are alive and no suspects.
-    pub(super) fn unsuspected(&self) -> usize {
+    pub(super) fn unsuspected_count(&self) -> usize {
         self.live - self.suspects
     }
 

@@ -1,12 +1,12 @@
 //! The machine: what goes in, what comes out, and the state between. The protocol's parts are in the files below.
 
-mod contacting;
-mod exchanging;
+mod dissemination;
 mod fetching;
-mod learning;
-mod naming;
 mod probing;
-mod spreading;
+mod push_pull;
+mod reconnect;
+mod refutation;
+mod updates;
 
 use std::collections::VecDeque;
 use std::iter;
@@ -18,25 +18,25 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tracing::debug;
 
-use self::contacting::Contacts;
-use self::exchanging::Exchanges;
-use self::fetching::Wants;
-use self::naming::Claims;
-use self::probing::Probing;
-use super::config::CheckedConfig;
-use super::event::{Counters, Event, ExchangeId, Input, Output};
-use super::founding::Founding;
-use super::member::{Member, View};
+use self::fetching::PendingFetches;
+use self::probing::ProbeState;
+use self::push_pull::PendingExchanges;
+use self::reconnect::Contacts;
+use self::refutation::NameChecks;
+use super::config::ValidatedConfig;
+use super::event::{ExchangeId, MembershipEvent, SwimCounters, SwimInput, SwimOutput};
+use super::member::{Member, MemberList};
+use super::parameters::ClusterParameters;
+use super::probe_order::ProbeOrder;
 use super::queue::GossipQueue;
-use super::record::{Incarnation, MemberRecord, Meta, RecordError, Remembered};
-use super::rotation::Rotation;
-use super::time::Time;
+use super::record::{Incarnation, MemberMetadata, MemberRecord, MemberRecordError, PersistedMember};
+use super::time::MonotonicTime;
 use super::timers::{Timer, Timers};
-use super::update::Claim;
-use super::wire::{Datagram, MEMBERS_MAX, Message, Request, Response, WireError};
+use super::update::ClaimedState;
+use super::wire::{Datagram, MEMBERS_MAX, Message, StreamRequest, StreamResponse, WireError};
 use crate::identity::NodeId;
 
-pub use self::contacting::SEEDS_MAX;
+pub use self::reconnect::SEEDS_MAX;
 
 /// One member's view of the cluster, and its part in keeping everybody's view right.
 ///
@@ -47,25 +47,25 @@ pub use self::contacting::SEEDS_MAX;
 /// exchange needs any care by the shell.
 #[derive(Debug)]
 pub struct Membership {
-    config: CheckedConfig,
-    founding: Founding,
-    founding_digest: u64,
+    config: ValidatedConfig,
+    parameters: ClusterParameters,
+    parameters_digest: u64,
     me: Member,
-    view: View,
-    rotation: Rotation,
+    peers: MemberList,
+    probe_order: ProbeOrder,
     queue: GossipQueue,
-    probing: Probing,
+    probing: ProbeState,
     /// How many members can be expected to confirm a suspicion.
     confirmations: u32,
-    exchanges: Exchanges,
-    wants: Wants,
+    exchanges: PendingExchanges,
+    pending_fetches: PendingFetches,
     /// How often views were compared since this member was last alone.
-    syncs: u32,
+    push_pull_rounds: u32,
     contacts: Contacts,
-    claims: Claims,
+    name_checks: NameChecks,
     timers: Timers,
-    outputs: VecDeque<Output>,
-    counters: Counters,
+    outputs: VecDeque<SwimOutput>,
+    counters: SwimCounters,
     rng: StdRng,
 }
 
@@ -77,40 +77,40 @@ impl Membership {
     ///
     /// If `me` breaks a rule of records. Nothing was started.
     pub fn new(
-        config: CheckedConfig,
+        config: ValidatedConfig,
         me: MemberRecord,
-        founding: Founding,
-        known: Vec<Remembered>,
+        parameters: ClusterParameters,
+        known: Vec<PersistedMember>,
         seed: u64,
-        now: Time,
-    ) -> Result<Self, RecordError> {
+        now: MonotonicTime,
+    ) -> Result<Self, MemberRecordError> {
         me.validate()?;
         let mut rng = StdRng::seed_from_u64(seed);
         let mut membership = Self {
-            founding_digest: founding.digest(),
-            founding,
-            me: Member::new(now, Arc::new(me), Claim::Alive),
-            view: View::default(),
-            rotation: Rotation::default(),
+            parameters_digest: parameters.digest(),
+            parameters,
+            me: Member::new(now, Arc::new(me), ClaimedState::Alive),
+            peers: MemberList::default(),
+            probe_order: ProbeOrder::default(),
             queue: GossipQueue::default(),
-            probing: Probing::new(rng.random(), now),
+            probing: ProbeState::new(rng.random(), now),
             confirmations: 0,
-            exchanges: Exchanges::default(),
-            wants: Wants::default(),
-            syncs: 0,
+            exchanges: PendingExchanges::default(),
+            pending_fetches: PendingFetches::default(),
+            push_pull_rounds: 0,
             contacts: Contacts::default(),
-            claims: Claims::default(),
+            name_checks: NameChecks::default(),
             timers: Timers::default(),
             outputs: VecDeque::new(),
-            counters: Counters::default(),
+            counters: SwimCounters::default(),
             rng,
             config,
         };
-        for remembered in known {
-            membership.remember(now, &remembered);
+        for persisted in known {
+            membership.restore_member(now, &persisted);
         }
         // Members that start together must not probe in step.
-        let first_probe = membership.random_part(membership.config.probe_interval);
+        let first_probe = membership.random_delay(membership.config.probe_interval);
         membership.timers.set(Timer::Probe, now + first_probe);
         Ok(membership)
     }
@@ -122,22 +122,23 @@ impl Membership {
     /// # Errors
     ///
     /// If `me` breaks a rule of records. Nothing was started.
-    pub fn settled(
-        config: CheckedConfig,
+    pub fn converged(
+        config: ValidatedConfig,
         me: MemberRecord,
-        founding: Founding,
+        parameters: ClusterParameters,
         others: impl IntoIterator<Item = Member>,
         seed: u64,
-        now: Time,
-    ) -> Result<Self, RecordError> {
-        let mut membership = Self::new(config, me, founding, Vec::new(), seed, now)?;
-        membership.view = others.into_iter().collect();
-        let live = membership.view.iter().filter(|member| member.is_live()).map(Member::id);
-        membership.rotation = Rotation::new(&mut membership.rng, live.collect());
-        membership.review_suspicions(now);
-        membership.syncs = u32::MAX;
-        let first_sync = membership.random_part(membership.config.sync_pause(membership.live()));
-        membership.timers.set(Timer::Sync, now + first_sync);
+        now: MonotonicTime,
+    ) -> Result<Self, MemberRecordError> {
+        let mut membership = Self::new(config, me, parameters, Vec::new(), seed, now)?;
+        membership.peers = others.into_iter().collect();
+        let live = membership.peers.iter().filter(|member| member.is_live()).map(Member::id);
+        membership.probe_order = ProbeOrder::new(&mut membership.rng, live.collect());
+        membership.adjust_suspicions(now);
+        membership.push_pull_rounds = u32::MAX;
+        let first_sync =
+            membership.random_delay(membership.config.push_pull_interval(membership.live_count()));
+        membership.timers.set(Timer::PushPull, now + first_sync);
         Ok(membership)
     }
 
@@ -147,66 +148,74 @@ impl Membership {
     ///
     /// If bytes were not those of a member of this cluster; [`WireError`] says what to do with the connection. They
     /// changed nothing but the counters, and a request among them gets no reply.
-    pub fn handle(&mut self, now: Time, input: Input<'_>) -> Result<(), WireError> {
-        if self.is_over() {
+    pub fn handle(&mut self, now: MonotonicTime, input: SwimInput<'_>) -> Result<(), WireError> {
+        if self.is_stopped() {
             return Ok(());
         }
-        let is_said =
-            matches!(input, Input::Datagram { .. } | Input::Request { .. } | Input::Response { .. });
+        let is_from_peer = matches!(
+            input,
+            SwimInput::Datagram { .. } | SwimInput::Request { .. } | SwimInput::Response { .. }
+        );
         let result = match input {
-            Input::Datagram { from, bytes } => Datagram::read(bytes, self.founding_digest)
+            SwimInput::Datagram { from, bytes } => Datagram::decode(bytes, self.parameters_digest)
                 .map(|datagram| self.handle_datagram(now, from, datagram)),
-            Input::Request { exchange, bytes } => {
-                Request::read(bytes).and_then(|request| self.handle_request(now, exchange, request))
+            SwimInput::Request { exchange, bytes } => {
+                StreamRequest::decode(bytes).and_then(|request| self.handle_request(now, exchange, request))
             }
-            Input::Response { exchange, bytes } => self.handle_response(now, exchange, Response::read(bytes)),
-            Input::Failed { exchange } => {
-                self.close_exchange(now, exchange);
+            SwimInput::Response { exchange, bytes } => {
+                self.handle_response(now, exchange, StreamResponse::decode(bytes))
+            }
+            SwimInput::Failed { exchange } => {
+                self.fail_exchange(now, exchange);
                 Ok(())
             }
-            Input::Join { seeds } => {
+            SwimInput::Join { seeds } => {
                 self.join(now, seeds);
                 Ok(())
             }
-            Input::Reached { at } => {
-                self.reached(now, at);
+            SwimInput::ClientActivity { at } => {
+                self.record_client_request(now, at);
                 Ok(())
             }
-            Input::Dismiss(member) => {
-                self.dismiss(now, member);
+            SwimInput::MemberRemoved(member) => {
+                self.mark_left(now, member);
                 Ok(())
             }
-            Input::Leave => {
-                self.end(Claim::Left);
+            SwimInput::Leave => {
+                self.announce_and_stop(ClaimedState::Left);
                 Ok(())
             }
-            Input::Fail => {
-                self.end(Claim::Down);
+            SwimInput::Fail => {
+                self.announce_and_stop(ClaimedState::Down);
                 Ok(())
             }
         };
         match &result {
-            Ok(()) if is_said => self.hear(now),
+            Ok(()) if is_from_peer => self.record_peer_message(now),
             Ok(()) => {}
-            Err(WireError::Foreign) => self.counters.foreign += 1,
+            Err(WireError::ParameterMismatch) => self.counters.foreign += 1,
             Err(WireError::TooLong(_)) => self.counters.oversized += 1,
-            Err(WireError::Absurd(_)) => self.counters.absurd += 1,
+            Err(WireError::OutOfRange(_)) => self.counters.out_of_range += 1,
             Err(WireError::Version(_) | WireError::Malformed(_)) => self.counters.malformed += 1,
         }
         result
     }
 
     /// Changes what this member tells of itself while it runs. The others hear of it by gossip and fetch the record;
-    /// they report [`Event::MetaChanged`] and nothing else.
+    /// they report [`MembershipEvent::MetadataChanged`] and nothing else.
     ///
     /// # Errors
     ///
-    /// If `meta` breaks a rule of records. Nothing was changed.
-    pub fn set_meta(&mut self, now: Time, meta: Meta) -> Result<(), RecordError> {
-        let record = self.me.record.revised(meta);
+    /// If `metadata` breaks a rule of records. Nothing was changed.
+    pub fn set_metadata(
+        &mut self,
+        now: MonotonicTime,
+        metadata: MemberMetadata,
+    ) -> Result<(), MemberRecordError> {
+        let record = self.me.record.with_metadata(metadata);
         record.validate()?;
-        if !self.is_over() && !record.says_the_same(&self.me.record) {
-            self.me.update.edition = record.edition();
+        if !self.is_stopped() && !record.has_same_content(&self.me.record) {
+            self.me.update.record_version = record.record_version();
             self.me.record = Arc::new(record);
             self.enqueue(now, self.me.update);
         }
@@ -214,31 +223,31 @@ impl Membership {
     }
 
     /// Does what is due. Nothing happens before the deadline.
-    pub fn handle_deadline(&mut self, now: Time) {
+    pub fn handle_deadline(&mut self, now: MonotonicTime) {
         while let Some((due, timer)) = self.timers.pop_due(now) {
             match timer {
-                Timer::Exchange(exchange) => self.close_exchange(now, exchange),
-                Timer::Relay(seq) => self.relay_timeout(seq),
-                Timer::ProbeTimeout => self.probe_timeout(now),
+                Timer::Exchange(exchange) => self.fail_exchange(now, exchange),
+                Timer::Relay(seq) => self.on_relay_timeout(seq),
+                Timer::ProbeTimeout => self.on_probe_timeout(now),
                 Timer::StreamPing => self.stream_ping(now),
                 Timer::Probe => self.probe(now),
-                Timer::Suspicion(subject) => self.suspicion_timeout(now, due, subject),
+                Timer::Suspicion(subject) => self.on_suspicion_timeout(now, due, subject),
                 Timer::Gossip => self.gossip(now),
-                Timer::Sync => self.sync(now),
-                Timer::Contact => self.contact(now),
-                Timer::Fetch => self.fetch_wanted(now),
+                Timer::PushPull => self.push_pull(now),
+                Timer::Contact => self.contact_due_addresses(now),
+                Timer::Fetch => self.fetch_due_records(now),
             }
         }
     }
 
     /// Takes the next thing to do. Until there is none, or the queue of outputs grows without bound.
-    pub fn poll(&mut self) -> Option<Output> {
+    pub fn poll(&mut self) -> Option<SwimOutput> {
         self.outputs.pop_front()
     }
 
     /// When [`Membership::handle_deadline`] is to be called next; never again after leaving.
     #[must_use]
-    pub fn deadline(&self) -> Option<Time> {
+    pub fn deadline(&self) -> Option<MonotonicTime> {
         self.timers.next()
     }
 
@@ -257,7 +266,7 @@ impl Membership {
 
     /// All known members in order of their names, this one included.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
-        let mut members: Vec<&Member> = iter::once(&self.me).chain(self.view.iter()).collect();
+        let mut members: Vec<&Member> = iter::once(&self.me).chain(self.peers.iter()).collect();
         members.sort_unstable_by(|one, other| one.name().cmp(other.name()));
         members.into_iter()
     }
@@ -265,13 +274,13 @@ impl Membership {
     /// What is known of one member, this one included.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<&Member> {
-        if id == self.me.id() { Some(&self.me) } else { self.view.member(id) }
+        if id == self.me.id() { Some(&self.me) } else { self.peers.member(id) }
     }
 
     /// What all members must share.
     #[must_use]
-    pub fn founding(&self) -> &Founding {
-        &self.founding
+    pub fn parameters(&self) -> &ClusterParameters {
+        &self.parameters
     }
 
     /// Local health: 0 is well, [`Config::health_max`](super::Config::health_max) is worst. A member that misses
@@ -283,43 +292,45 @@ impl Membership {
 
     /// What was refused so far.
     #[must_use]
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> SwimCounters {
         self.counters
     }
 
-    fn remember(&mut self, now: Time, remembered: &Remembered) {
-        let record = &remembered.record;
-        if record.validate().is_err() || self.view.len() >= MEMBERS_MAX - 1 {
-            self.counters.refused += 1;
+    fn restore_member(&mut self, now: MonotonicTime, persisted: &PersistedMember) {
+        let record = &persisted.record;
+        if record.validate().is_err() || self.peers.len() >= MEMBERS_MAX - 1 {
+            self.counters.rejected += 1;
         } else if record.id() != self.me.id() {
-            let claim = if remembered.left { Claim::Left } else { Claim::Remembered };
-            self.view.put(Member::new(now, Arc::clone(record), claim));
-            if !remembered.left {
-                self.want_contact(record.address, now);
+            let claim = if persisted.left { ClaimedState::Left } else { ClaimedState::Restored };
+            self.peers.insert(Member::new(now, Arc::clone(record), claim));
+            if !persisted.left {
+                self.schedule_contact(record.address, now);
             }
         }
     }
 
-    fn handle_datagram(&mut self, now: Time, from: SocketAddr, datagram: Datagram) {
-        let informer = self.view.member(datagram.from).map(|sender| sender.record.address);
+    fn handle_datagram(&mut self, now: MonotonicTime, from: SocketAddr, datagram: Datagram) {
+        let fetch_from = self.peers.member(datagram.from).map(|sender| sender.record.address);
         for update in datagram.updates {
-            self.learn(now, update, None, learning::Source::Gossip { informer });
+            self.apply_update(now, update, None, updates::UpdateSource::Gossip { fetch_from });
         }
         match datagram.message {
-            Message::Ping { seq, target } => self.pinged(from, datagram.from, seq, target),
-            Message::Ack { seq } => self.acked(now, seq),
-            Message::Nack { seq } => self.nacked(seq, datagram.from),
-            Message::IndirectPing { seq, target } => self.relay(now, from, datagram.from, seq, target),
+            Message::Ping { seq, target } => self.handle_ping(from, datagram.from, seq, target),
+            Message::Ack { seq } => self.handle_ack(now, seq),
+            Message::Nack { seq } => self.handle_nack(seq, datagram.from),
+            Message::IndirectPing { seq, target } => {
+                self.handle_indirect_ping(now, from, datagram.from, seq, target)
+            }
             Message::Gossip => {}
         }
     }
 
     /// Says its last word of itself to a few members, who spread it, and falls silent.
-    fn end(&mut self, claim: Claim) {
+    fn announce_and_stop(&mut self, claim: ClaimedState) {
         debug!(name = %self.me.name(), ?claim, "falling silent");
         self.me.update.claim = claim;
-        let told = 2 * usize::from(self.config.gossip_members);
-        for id in self.rotation.pick(&mut self.rng, told, |id| self.view.is_live(id)) {
+        let fanout = 2 * usize::from(self.config.gossip_members);
+        for id in self.probe_order.pick(&mut self.rng, fanout, |id| self.peers.is_live(id)) {
             // It goes with each of these messages, however often news is usually sent.
             self.queue.push(self.me.update);
             self.send_to(id, Message::Gossip);
@@ -327,32 +338,32 @@ impl Membership {
         self.timers.clear_all();
     }
 
-    fn is_over(&self) -> bool {
-        matches!(self.me.update.claim, Claim::Left | Claim::Down)
+    fn is_stopped(&self) -> bool {
+        matches!(self.me.update.claim, ClaimedState::Left | ClaimedState::Down)
     }
 
-    fn emit(&mut self, event: Event) {
+    fn emit(&mut self, event: MembershipEvent) {
         debug!(?event);
-        self.outputs.push_back(Output::Event(event));
+        self.outputs.push_back(SwimOutput::Event(event));
     }
 
-    fn reply(&mut self, exchange: ExchangeId, response: &Response) {
-        self.outputs.push_back(Output::Reply { exchange, bytes: response.write() });
+    fn reply(&mut self, exchange: ExchangeId, response: &StreamResponse) {
+        self.outputs.push_back(SwimOutput::Reply { exchange, bytes: response.encode() });
     }
 
     /// A random part of `span`, more than nothing.
-    fn random_part(&mut self, span: Duration) -> Duration {
+    fn random_delay(&mut self, span: Duration) -> Duration {
         span.mul_f64(1.0 - self.rng.random::<f64>())
     }
 
-    /// Between a half and the whole of `pause`.
-    fn jitter(&mut self, pause: Duration) -> Duration {
-        pause / 2 + self.random_part(pause / 2)
+    /// Between a half and the whole of `delay`.
+    fn jitter(&mut self, delay: Duration) -> Duration {
+        delay / 2 + self.random_delay(delay / 2)
     }
 
     /// How many members are there, this one included.
-    fn live(&self) -> usize {
-        self.view.live() + 1
+    fn live_count(&self) -> usize {
+        self.peers.live_count() + 1
     }
 
     fn incarnation(&self) -> Incarnation {

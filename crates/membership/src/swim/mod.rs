@@ -3,12 +3,12 @@
 
 mod config;
 mod event;
-mod founding;
 mod member;
 mod membership;
+mod parameters;
+mod probe_order;
 mod queue;
 mod record;
-mod rotation;
 mod suspicion;
 mod time;
 mod timers;
@@ -18,13 +18,14 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub use config::{CheckedConfig, Config, ConfigError, INTERVAL_MAX};
-pub use event::{Counters, Event, ExchangeId, Input, Output, Refused};
-pub use founding::{Founding, FoundingMismatch};
-pub use member::{Life, Member, State};
+pub use config::{Config, INTERVAL_MAX, SwimConfigError, ValidatedConfig};
+pub use event::{ExchangeId, JoinRejection, MembershipEvent, SwimCounters, SwimInput, SwimOutput};
+pub use member::{LivenessState, Member, MemberIncarnation};
 pub use membership::{Membership, SEEDS_MAX};
+pub use parameters::{ClusterParameters, ParameterMismatch};
 pub use record::{
-    CounterError, Generation, Incarnation, MemberRecord, Meta, RecordError, Remembered, VERSION_BYTES_MAX,
+    CounterError, Generation, Incarnation, MemberMetadata, MemberRecord, MemberRecordError, PersistedMember,
+    VERSION_BYTES_MAX,
 };
-pub use time::Time;
+pub use time::MonotonicTime;
 pub use wire::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, MEMBERS_MAX, WireError};

@@ -18,42 +18,42 @@ pub(super) struct GossipQueue {
 #[derive(Debug)]
 struct Entry {
     update: Update,
-    sends: u32,
-    number: u64,
+    transmissions: u32,
+    sequence: u64,
 }
 
 impl Entry {
     fn key(&self) -> (u32, Reverse<u64>, NodeId) {
-        (self.sends, Reverse(self.number), self.update.subject)
+        (self.transmissions, Reverse(self.sequence), self.update.subject)
     }
 }
 
 impl GossipQueue {
     pub(super) fn push(&mut self, update: Update) {
         self.pushed += 1;
-        let entry = Entry { update, sends: 0, number: self.pushed };
+        let entry = Entry { update, transmissions: 0, sequence: self.pushed };
         self.order.insert(entry.key());
         if let Some(replaced) = self.entries.insert(update.subject, entry) {
             self.order.remove(&replaced.key());
         }
     }
 
-    /// Offers updates until one is not taken. What was taken `sends_max` times is forgotten; without that it counts for nothing.
-    pub(super) fn offer(&mut self, sends_max: Option<u32>, mut take: impl FnMut(&Update) -> bool) {
-        let mut taken = Vec::new();
+    /// Offers updates until one is not taken. What was taken `retransmit_limit` times is forgotten; without that it counts for nothing.
+    pub(super) fn offer(&mut self, retransmit_limit: Option<u32>, mut try_add: impl FnMut(&Update) -> bool) {
+        let mut added = Vec::new();
         for &(_, _, subject) in &self.order {
             let entry = self.entries.get(&subject).expect("every place in the order has an entry");
-            if !take(&entry.update) {
+            if !try_add(&entry.update) {
                 break;
             }
-            taken.push(subject);
+            added.push(subject);
         }
-        let Some(sends_max) = sends_max else { return };
-        for subject in taken {
+        let Some(retransmit_limit) = retransmit_limit else { return };
+        for subject in added {
             let entry = self.entries.get_mut(&subject).expect("the subject was found above");
             self.order.remove(&entry.key());
-            entry.sends += 1;
-            if entry.sends < sends_max {
+            entry.transmissions += 1;
+            if entry.transmissions < retransmit_limit {
                 self.order.insert(entry.key());
             } else {
                 self.entries.remove(&subject);
@@ -69,19 +69,19 @@ impl GossipQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swim::record::{Edition, Generation, Incarnation};
-    use crate::swim::update::Claim;
+    use crate::swim::record::{Generation, Incarnation, RecordVersion};
+    use crate::swim::update::ClaimedState;
 
-    fn update(subject: u64, claim: Claim) -> Update {
-        let edition = Edition { generation: Generation::default(), revision: 0, digest: 0 };
-        Update { subject: NodeId(subject), edition, incarnation: Incarnation::default(), claim }
+    fn update(subject: u64, claim: ClaimedState) -> Update {
+        let record_version = RecordVersion { generation: Generation::default(), revision: 0, digest: 0 };
+        Update { subject: NodeId(subject), record_version, incarnation: Incarnation::default(), claim }
     }
 
-    /// Takes up to `room` updates and returns their subjects.
-    fn take(queue: &mut GossipQueue, room: usize) -> Vec<u64> {
+    /// Takes up to `capacity` updates and returns their subjects.
+    fn transmit(queue: &mut GossipQueue, capacity: usize) -> Vec<u64> {
         let mut taken = Vec::new();
         queue.offer(Some(3), |update| {
-            let fits = taken.len() < room;
+            let fits = taken.len() < capacity;
             if fits {
                 taken.push(update.subject.0);
             }
@@ -91,24 +91,24 @@ mod tests {
     }
 
     #[test]
-    fn the_least_sent_go_first_and_the_newest_among_them() {
+    fn least_transmitted_then_newest_updates_go_first() {
         let mut queue = GossipQueue::default();
-        queue.push(update(1, Claim::Alive));
-        queue.push(update(2, Claim::Alive));
-        assert_eq!(take(&mut queue, 1), [2]);
-        assert_eq!(take(&mut queue, 1), [1]);
-        queue.push(update(3, Claim::Alive));
-        assert_eq!(take(&mut queue, 2), [3, 2]);
+        queue.push(update(1, ClaimedState::Alive));
+        queue.push(update(2, ClaimedState::Alive));
+        assert_eq!(transmit(&mut queue, 1), [2]);
+        assert_eq!(transmit(&mut queue, 1), [1]);
+        queue.push(update(3, ClaimedState::Alive));
+        assert_eq!(transmit(&mut queue, 2), [3, 2]);
     }
 
     #[test]
-    fn news_of_a_subject_replaces_the_old_and_is_sent_anew() {
+    fn new_update_replaces_old_one_and_resets_transmissions() {
         let mut queue = GossipQueue::default();
-        queue.push(update(1, Claim::Alive));
-        assert_eq!((take(&mut queue, 9), take(&mut queue, 9)), (vec![1], vec![1]));
-        queue.push(update(1, Claim::Down));
+        queue.push(update(1, ClaimedState::Alive));
+        assert_eq!((transmit(&mut queue, 9), transmit(&mut queue, 9)), (vec![1], vec![1]));
+        queue.push(update(1, ClaimedState::Down));
         for _ in 0..3 {
-            assert_eq!(take(&mut queue, 9), [1]);
+            assert_eq!(transmit(&mut queue, 9), [1]);
         }
         assert!(queue.is_empty());
     }

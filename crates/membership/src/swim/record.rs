@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::wire::Identification;
+use super::wire::ProcessId;
 use crate::identity::{Name, NodeId, md5_prefix};
 use crate::ring::{Position, Tokens, TokensError};
 
@@ -133,13 +133,13 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// What a member tells the others about itself. What of it may change within one generation is its [`Meta`].
+/// What a member tells the others about itself. What of it may change within one generation is its [`MemberMetadata`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecord {
     /// The member's name, its identity.
     pub name: Name,
     /// A random number drawn when the data directory was created: tells a restarted member from an impostor.
-    pub directory: u64,
+    pub directory_id: u64,
     /// Which start of the member this is.
     pub generation: Generation,
     /// How often the rest has changed since that start. Zero to begin with; the machine counts.
@@ -154,9 +154,9 @@ pub struct MemberRecord {
     pub version: String,
 }
 
-/// What of a member's record may change while it runs: see [`Membership::set_meta`](super::Membership::set_meta).
+/// What of a member's record may change while it runs: see [`Membership::set_metadata`](super::Membership::set_metadata).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Meta {
+pub struct MemberMetadata {
     /// See [`MemberRecord::address`].
     pub address: SocketAddr,
     /// See [`MemberRecord::gossip`].
@@ -169,7 +169,7 @@ pub struct Meta {
 
 /// Why a record cannot be used. Nothing was changed; correct the field.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum RecordError {
+pub enum MemberRecordError {
     /// An address has no port or names no host, so nobody could reach the member there.
     #[error("{0} is no address that others can reach; give an IP address of this host and a port")]
     Address(SocketAddr),
@@ -187,15 +187,15 @@ impl MemberRecord {
     /// # Errors
     ///
     /// If an address cannot be reached, or the tokens or the version are out of bounds.
-    pub fn validate(&self) -> Result<(), RecordError> {
+    pub fn validate(&self) -> Result<(), MemberRecordError> {
         for address in [self.address, self.gossip] {
             if address.port() == 0 || address.ip().is_unspecified() {
-                return Err(RecordError::Address(address));
+                return Err(MemberRecordError::Address(address));
             }
         }
         self.tokens.validate()?;
         if self.version.len() > VERSION_BYTES_MAX {
-            return Err(RecordError::Version(self.version.len()));
+            return Err(MemberRecordError::Version(self.version.len()));
         }
         Ok(())
     }
@@ -213,35 +213,35 @@ impl MemberRecord {
     }
 
     /// How the process with this record identifies itself.
-    pub(super) fn identification(&self) -> Identification {
-        Identification { id: self.id(), directory: self.directory, generation: self.generation }
+    pub(super) fn process_id(&self) -> ProcessId {
+        ProcessId { id: self.id(), directory_id: self.directory_id, generation: self.generation }
     }
 
     /// The edition this record is.
-    pub(super) fn edition(&self) -> Edition {
+    pub(super) fn record_version(&self) -> RecordVersion {
         let bytes = postcard::to_stdvec(self).expect("a record is made of plain values, which always encode");
-        Edition { generation: self.generation, revision: self.revision, digest: md5_prefix(&bytes) }
+        RecordVersion { generation: self.generation, revision: self.revision, digest: md5_prefix(&bytes) }
     }
 
     /// Whether the records differ in nothing but their counters.
-    pub(super) fn says_the_same(&self, other: &Self) -> bool {
+    pub(super) fn has_same_content(&self, other: &Self) -> bool {
         *self == Self { generation: self.generation, revision: self.revision, ..other.clone() }
     }
 
     /// Whether one process could have both records, one after the other.
-    pub(super) fn is_same_start(&self, other: &Self) -> bool {
-        (self.generation, self.directory) == (other.generation, other.directory)
+    pub(super) fn is_same_process(&self, other: &Self) -> bool {
+        (self.generation, self.directory_id) == (other.generation, other.directory_id)
     }
 
     /// The same member with another meta: the next revision, or the next generation if there is none.
-    pub(super) fn revised(&self, meta: Meta) -> Self {
-        let Meta { address, gossip, tokens, version } = meta;
+    pub(super) fn with_metadata(&self, metadata: MemberMetadata) -> Self {
+        let MemberMetadata { address, gossip, tokens, version } = metadata;
         let (generation, revision) = match self.revision.checked_add(1) {
             Some(revision) => (self.generation, revision),
             None => (self.generation.next(), 0),
         };
-        let (name, directory) = (self.name.clone(), self.directory);
-        Self { name, directory, generation, revision, address, gossip, tokens, version }
+        let (name, directory_id) = (self.name.clone(), self.directory_id);
+        Self { name, directory_id, generation, revision, address, gossip, tokens, version }
     }
 }
 
@@ -250,7 +250,7 @@ impl MemberRecord {
 /// The higher edition is the member. The digest decides between two records of one revision, which only a copied
 /// or hand-made directory can produce: any rule does, as long as all follow the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Edition {
+pub(super) struct RecordVersion {
     pub(super) generation: Generation,
     pub(super) revision: u32,
     #[serde(with = "postcard::fixint::be")]
@@ -260,7 +260,7 @@ pub(super) struct Edition {
 /// A member remembered from the last run: what the shell keeps on disk, so that a restarted member finds the others
 /// without seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remembered {
+pub struct PersistedMember {
     /// The last known record.
     pub record: Arc<MemberRecord>,
     /// Whether the member had left, so that nobody waits for it.

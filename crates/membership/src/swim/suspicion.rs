@@ -2,26 +2,26 @@
 
 use std::time::Duration;
 
-use super::time::Time;
+use super::time::MonotonicTime;
 use crate::identity::NodeId;
 
 /// Begins at the greatest timeout and shrinks to the least with each independent accuser.
 #[derive(Clone, Debug)]
 pub(super) struct Suspicion {
-    started: Time,
+    started: MonotonicTime,
     min: Duration,
     max: Duration,
     /// Accusers beyond the first that bring the timeout to its least: no more than there are members who could accuse.
     confirmations: u32,
     grace: Duration,
     accusers: Vec<NodeId>,
-    deadline: Time,
-    put_off: bool,
+    deadline: MonotonicTime,
+    was_postponed: bool,
 }
 
 impl Suspicion {
     pub(super) fn new(
-        now: Time,
+        now: MonotonicTime,
         accuser: NodeId,
         min: Duration,
         max: Duration,
@@ -36,40 +36,40 @@ impl Suspicion {
             grace,
             accusers: vec![accuser],
             deadline: now,
-            put_off: false,
+            was_postponed: false,
         };
         suspicion.deadline = now + suspicion.timeout();
         suspicion
     }
 
     /// When the suspect counts as down, unless it refutes.
-    pub(super) fn deadline(&self) -> Time {
+    pub(super) fn deadline(&self) -> MonotonicTime {
         self.deadline
     }
 
     /// Counts an independent accuser. Returns whether it was news: then the deadline has moved.
-    pub(super) fn confirm(&mut self, now: Time, accuser: NodeId) -> bool {
-        let is_news = self.confirmed() < self.confirmations && !self.accusers.contains(&accuser);
-        if is_news {
+    pub(super) fn confirm(&mut self, now: MonotonicTime, accuser: NodeId) -> bool {
+        let is_new = self.confirmation_count() < self.confirmations && !self.accusers.contains(&accuser);
+        if is_new {
             self.accusers.push(accuser);
-            self.judge(now);
+            self.update_deadline(now);
         }
-        is_news
+        is_new
     }
 
     /// Adapts to how many can confirm it now: who is silent as well cannot. The deadline may have moved.
-    pub(super) fn expect(&mut self, now: Time, confirmations: u32) {
+    pub(super) fn set_expected_confirmations(&mut self, now: MonotonicTime, confirmations: u32) {
         if self.confirmations != confirmations {
             self.confirmations = confirmations;
-            self.judge(now);
+            self.update_deadline(now);
         }
     }
 
     /// Moves the deadline by the grace, once: for a member that was itself held up past the deadline.
-    pub(super) fn put_off(&mut self, now: Time) -> bool {
-        let first = !self.put_off;
+    pub(super) fn postpone(&mut self, now: MonotonicTime) -> bool {
+        let first = !self.was_postponed;
         if first {
-            self.put_off = true;
+            self.was_postponed = true;
             self.deadline = now + self.grace;
         }
         first
@@ -77,20 +77,20 @@ impl Suspicion {
 
     /// However early the timeout now ends, the suspect keeps a grace: in a backlog, the accusation that shortens the timeout
     /// is often followed by the refutation.
-    fn judge(&mut self, now: Time) {
+    fn update_deadline(&mut self, now: MonotonicTime) {
         self.deadline = (self.started + self.timeout()).max(now + self.grace);
     }
 
     fn timeout(&self) -> Duration {
-        if self.confirmed() >= self.confirmations {
+        if self.confirmation_count() >= self.confirmations {
             return self.min;
         }
-        let share = f64::from(self.confirmed() + 1).ln() / f64::from(self.confirmations + 1).ln();
+        let share = f64::from(self.confirmation_count() + 1).ln() / f64::from(self.confirmations + 1).ln();
         self.max.saturating_sub(self.max.saturating_sub(self.min).mul_f64(share))
     }
 
     /// How many have confirmed what the first accuser said.
-    fn confirmed(&self) -> u32 {
+    fn confirmation_count(&self) -> u32 {
         u32::try_from(self.accusers.len() - 1).unwrap_or(u32::MAX)
     }
 }
@@ -101,16 +101,16 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn at(seconds: f64) -> Time {
-        Time::after_origin(Duration::from_secs_f64(seconds))
+    fn at(seconds: f64) -> MonotonicTime {
+        MonotonicTime::after_origin(Duration::from_secs_f64(seconds))
     }
 
     fn suspicion(confirmations: u32) -> Suspicion {
-        Suspicion::new(Time::ORIGIN, NodeId(1), SECOND * 4, SECOND * 24, confirmations, SECOND)
+        Suspicion::new(MonotonicTime::ORIGIN, NodeId(1), SECOND * 4, SECOND * 24, confirmations, SECOND)
     }
 
     #[test]
-    fn independent_accusers_shorten_it() {
+    fn independent_accusers_shorten_timeout() {
         let mut suspicion = suspicion(2);
         assert_eq!(suspicion.deadline(), at(24.0));
         assert!(!suspicion.confirm(at(1.0), NodeId(1)), "the same accuser again");
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_confirmation_leaves_a_grace() {
+    fn late_confirmation_leaves_grace_period() {
         let mut suspicion = suspicion(2);
         suspicion.confirm(at(9.0), NodeId(2));
         suspicion.confirm(at(9.0), NodeId(3));
@@ -135,29 +135,29 @@ mod tests {
     }
 
     #[test]
-    fn with_too_few_members_it_is_short_from_the_start() {
+    fn timeout_is_minimal_when_no_confirmations_are_expected() {
         let mut suspicion = suspicion(0);
         assert_eq!(suspicion.deadline(), at(4.0));
         assert!(!suspicion.confirm(at(1.0), NodeId(2)));
     }
 
     #[test]
-    fn it_waits_for_no_more_accusers_than_there_can_be() {
+    fn timeout_follows_expected_confirmations() {
         let mut suspicion = suspicion(2);
         suspicion.confirm(at(1.0), NodeId(2));
-        suspicion.expect(at(2.0), 1);
+        suspicion.set_expected_confirmations(at(2.0), 1);
         assert_eq!(suspicion.deadline(), at(4.0), "the third is silent as well");
-        suspicion.expect(at(2.5), 2);
+        suspicion.set_expected_confirmations(at(2.5), 2);
         assert!(suspicion.deadline() > at(11.3), "it was heard again");
-        suspicion.expect(at(9.0), 0);
+        suspicion.set_expected_confirmations(at(9.0), 0);
         assert_eq!(suspicion.deadline(), at(10.0), "the suspect keeps a grace");
     }
 
     #[test]
-    fn it_is_put_off_once() {
+    fn deadline_is_postponed_only_once() {
         let mut suspicion = suspicion(0);
-        assert!(suspicion.put_off(at(20.0)));
+        assert!(suspicion.postpone(at(20.0)));
         assert_eq!(suspicion.deadline(), at(21.0));
-        assert!(!suspicion.put_off(at(30.0)));
+        assert!(!suspicion.postpone(at(30.0)));
     }
 }

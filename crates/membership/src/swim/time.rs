@@ -6,9 +6,9 @@ use std::time::Duration;
 
 /// A moment, in nanoseconds since an origin that the shell chooses once per run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Time(u64);
+pub struct MonotonicTime(u64);
 
-impl Time {
+impl MonotonicTime {
     /// The origin.
     pub const ORIGIN: Self = Self(0);
 
@@ -31,7 +31,7 @@ impl Time {
     }
 }
 
-impl Add<Duration> for Time {
+impl Add<Duration> for MonotonicTime {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
@@ -39,7 +39,7 @@ impl Add<Duration> for Time {
     }
 }
 
-impl fmt::Display for Time {
+impl fmt::Display for MonotonicTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.6} s", self.elapsed().as_secs_f64())
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::event::ExchangeId;
-use super::time::Time;
+use super::time::MonotonicTime;
 use super::wire::ProbeNumber;
 use crate::identity::NodeId;
 
@@ -25,7 +25,7 @@ pub(super) enum Timer {
     /// When queued updates are sent out.
     Gossip,
     /// When the next push/pull exchange is due.
-    Sync,
+    PushPull,
     /// When a down member or a seed is to be tried again.
     Contact,
     /// When missing records are asked for.
@@ -34,20 +34,20 @@ pub(super) enum Timer {
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    deadlines: BTreeMap<Timer, Time>,
-    queue: BTreeSet<(Time, Timer)>,
+    deadlines: BTreeMap<Timer, MonotonicTime>,
+    queue: BTreeSet<(MonotonicTime, Timer)>,
 }
 
 impl Timers {
     /// Sets the timer, instead of what it was set to.
-    pub(super) fn set(&mut self, timer: Timer, at: Time) {
+    pub(super) fn set(&mut self, timer: Timer, at: MonotonicTime) {
         self.clear(timer);
         self.deadlines.insert(timer, at);
         self.queue.insert((at, timer));
     }
 
     /// Sets the timer unless it is set to an earlier time.
-    pub(super) fn set_by(&mut self, timer: Timer, at: Time) {
+    pub(super) fn set_no_later_than(&mut self, timer: Timer, at: MonotonicTime) {
         if self.deadlines.get(&timer).is_none_or(|set| at < *set) {
             self.set(timer, at);
         }
@@ -64,12 +64,12 @@ impl Timers {
         self.queue.clear();
     }
 
-    pub(super) fn next(&self) -> Option<Time> {
+    pub(super) fn next(&self) -> Option<MonotonicTime> {
         self.queue.first().map(|(at, _)| *at)
     }
 
     /// Takes the first timer that is due, with the time it was set to.
-    pub(super) fn pop_due(&mut self, now: Time) -> Option<(Time, Timer)> {
+    pub(super) fn pop_due(&mut self, now: MonotonicTime) -> Option<(MonotonicTime, Timer)> {
         let &(at, timer) = self.queue.first().filter(|(at, _)| *at <= now)?;
         self.clear(timer);
         Some((at, timer))

@@ -11,20 +11,20 @@
 
 #![deny(clippy::indexing_slicing)]
 
-mod roll;
+mod record_list;
 
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::founding::Founding;
 use super::member::Member;
-use super::record::{CounterError, Generation, MemberRecord, RecordError};
+use super::parameters::ClusterParameters;
+use super::record::{CounterError, Generation, MemberRecord, MemberRecordError};
 use super::update::Update;
 use crate::identity::{NameError, NodeId};
 
-pub(super) use self::roll::Introduction;
+pub(super) use self::record_list::FullUpdate;
 
 /// The layout described above.
 const WIRE_VERSION: u8 = 4;
@@ -39,13 +39,13 @@ pub const EXCHANGE_BYTES_MAX: usize = 2 << 20;
 pub const MEMBERS_MAX: usize = 16_384;
 
 /// Nobody is introduced beyond this many bytes of an exchange; the other side fetches those records later.
-const ROLL_BYTES_MAX: usize = EXCHANGE_BYTES_MAX / 2;
+const RECORD_LIST_BYTES_MAX: usize = EXCHANGE_BYTES_MAX / 2;
 
 /// Longest encoding of an update: see the drawing above.
 const UPDATE_BYTES_MAX: usize = 45;
 
 // A whole view must fit an exchange beside the roll.
-const _: () = assert!(MEMBERS_MAX * UPDATE_BYTES_MAX + ROLL_BYTES_MAX < EXCHANGE_BYTES_MAX);
+const _: () = assert!(MEMBERS_MAX * UPDATE_BYTES_MAX + RECORD_LIST_BYTES_MAX < EXCHANGE_BYTES_MAX);
 
 /// Why bytes were not taken in. Nothing was changed, but for the counters.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -62,17 +62,17 @@ pub enum WireError {
     /// Well made, of values that no member could have: a counter beyond reach, a name or a list that is too long. Close
     /// the connection.
     #[error("the message is absurd: {0}")]
-    Absurd(String),
+    OutOfRange(String),
     /// From a member with another founding. Keep the connection: an exchange tells that member why it is refused.
     #[error("the message is of a cluster with another founding")]
-    Foreign,
+    ParameterMismatch,
 }
 
 impl From<postcard::Error> for WireError {
     fn from(error: postcard::Error) -> Self {
         match error {
             // The checks that types make as they are read.
-            postcard::Error::SerdeDeCustom => Self::Absurd("a value is out of bounds".to_owned()),
+            postcard::Error::SerdeDeCustom => Self::OutOfRange("a value is out of bounds".to_owned()),
             error => Self::Malformed(error.to_string()),
         }
     }
@@ -80,19 +80,19 @@ impl From<postcard::Error> for WireError {
 
 impl From<NameError> for WireError {
     fn from(error: NameError) -> Self {
-        Self::Absurd(error.to_string())
+        Self::OutOfRange(error.to_string())
     }
 }
 
 impl From<CounterError> for WireError {
     fn from(error: CounterError) -> Self {
-        Self::Absurd(error.to_string())
+        Self::OutOfRange(error.to_string())
     }
 }
 
-impl From<RecordError> for WireError {
-    fn from(error: RecordError) -> Self {
-        Self::Absurd(error.to_string())
+impl From<MemberRecordError> for WireError {
+    fn from(error: MemberRecordError) -> Self {
+        Self::OutOfRange(error.to_string())
     }
 }
 
@@ -140,13 +140,13 @@ pub(super) struct Datagram {
 }
 
 impl Datagram {
-    pub(super) fn read(bytes: &[u8], founding: u64) -> Result<Self, WireError> {
-        let rest = open(bytes, DATAGRAM_BYTES_MAX)?;
+    pub(super) fn decode(bytes: &[u8], parameters_digest: u64) -> Result<Self, WireError> {
+        let rest = strip_version(bytes, DATAGRAM_BYTES_MAX)?;
         let Some((digest, rest)) = rest.split_first_chunk() else {
             return Err(WireError::Malformed("no founding".to_owned()));
         };
-        if *digest != short_founding(founding) {
-            return Err(WireError::Foreign);
+        if *digest != short_digest(parameters_digest) {
+            return Err(WireError::ParameterMismatch);
         }
         let (Header { from, message }, mut rest) = postcard::take_from_bytes(rest)?;
         let mut updates = Vec::new();
@@ -166,9 +166,9 @@ pub(super) struct DatagramWriter {
 }
 
 impl DatagramWriter {
-    pub(super) fn new(founding: u64, from: NodeId, message: Message) -> Self {
+    pub(super) fn new(parameters_digest: u64, from: NodeId, message: Message) -> Self {
         let mut bytes = vec![WIRE_VERSION];
-        bytes.extend_from_slice(&short_founding(founding));
+        bytes.extend_from_slice(&short_digest(parameters_digest));
         bytes.extend_from_slice(&encode(&Header { from, message }));
         Self { bytes }
     }
@@ -190,22 +190,22 @@ impl DatagramWriter {
 
 /// What one member asks another over an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum StreamRequest {
     /// Here is who I am and all I know; tell me what I do not.
     Sync(SyncRequest),
     /// All I know amounts to this; do you know anything else?
-    Compare { founding: u64, view: u64 },
+    Compare { parameters_digest: u64, digest: u64 },
     /// Give me the records of these members.
-    Fetch { founding: u64, members: Vec<NodeId> },
+    Fetch { parameters_digest: u64, members: Vec<NodeId> },
     /// Are you there? For when datagrams are not answered.
-    Ping { founding: u64, target: NodeId },
+    Ping { parameters_digest: u64, target: NodeId },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SyncRequest {
-    pub(super) founding: Founding,
+    pub(super) parameters: ClusterParameters,
     /// How many members, itself included, the sender knows or remembers.
-    pub(super) standing: u32,
+    pub(super) cluster_size: u32,
     /// Whether the sender has met any live member since its start.
     pub(super) joined: bool,
     pub(super) record: MemberRecord,
@@ -214,10 +214,10 @@ pub(super) struct SyncRequest {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Response {
-    Knowledge(Knowledge),
-    Pong(Identification),
-    Refusal(Refusal),
+pub(super) enum StreamResponse {
+    Delta(MemberListDelta),
+    Pong(ProcessId),
+    Rejected(SyncRejection),
     /// Whether what I know is the same as what you know.
     Compared {
         same: bool,
@@ -226,23 +226,23 @@ pub(super) enum Response {
 
 /// Which process it is that answers: no two that run at a time have all of this in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Identification {
+pub(super) struct ProcessId {
     pub(super) id: NodeId,
-    pub(super) directory: u64,
+    pub(super) directory_id: u64,
     pub(super) generation: Generation,
 }
 
 /// What the answering member knows and the asking one does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Knowledge {
+pub(super) struct MemberListDelta {
     pub(super) from: NodeId,
     /// What is said of members without their records.
     pub(super) updates: Vec<Update>,
     #[serde(skip)]
-    pub(super) introduced: Vec<Introduction>,
+    pub(super) full_updates: Vec<FullUpdate>,
 }
 
-impl Knowledge {
+impl MemberListDelta {
     /// Introduces the members that are `unknown` to the asking one as far as there is room, and speaks of all others.
     pub(super) fn new<'a>(
         from: NodeId,
@@ -251,95 +251,95 @@ impl Knowledge {
     ) -> Self {
         // Names that are alike stand together: a roll tells what differs.
         unknown.sort_unstable_by_key(|member| member.name());
-        let mut introduced: Vec<Introduction> =
-            unknown.iter().map(|member| Introduction::of(member)).collect();
-        let fitting = roll::fitting(&introduced, ROLL_BYTES_MAX);
-        introduced.truncate(fitting);
+        let mut full_updates: Vec<FullUpdate> =
+            unknown.iter().map(|member| FullUpdate::from_member(member)).collect();
+        let fitting = record_list::count_fitting(&full_updates, RECORD_LIST_BYTES_MAX);
+        full_updates.truncate(fitting);
         let updates = known.chain(unknown.into_iter().skip(fitting)).map(|member| member.update).collect();
-        Self { from, updates, introduced }
+        Self { from, updates, full_updates }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Refusal {
+pub(super) enum SyncRejection {
     /// We were founded otherwise, and are this many.
-    Founding { founding: Founding, standing: u32 },
+    ParameterMismatch { parameters: ClusterParameters, cluster_size: u32 },
     /// Another member that has your name answers.
     NameInUse { address: SocketAddr },
     /// Somebody seems to have your name; ask again while I find out whether it answers.
-    NameInDoubt,
+    NameCheckPending,
     /// You are talking to yourself.
-    Yourself,
+    SelfConnection,
 }
 
-impl Request {
-    pub(super) fn read(bytes: &[u8]) -> Result<Self, WireError> {
-        let (request, rest) = postcard::take_from_bytes(open(bytes, EXCHANGE_BYTES_MAX)?)?;
-        nothing_follows(rest)?;
+impl StreamRequest {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let (request, rest) = postcard::take_from_bytes(strip_version(bytes, EXCHANGE_BYTES_MAX)?)?;
+        check_no_trailing_bytes(rest)?;
         match &request {
             Self::Sync(sync) => {
                 sync.record.validate()?;
-                bounded(sync.updates.len())?;
+                check_entry_count(sync.updates.len())?;
             }
-            Self::Fetch { members, .. } => bounded(members.len())?,
+            Self::Fetch { members, .. } => check_entry_count(members.len())?,
             Self::Compare { .. } | Self::Ping { .. } => {}
         }
         Ok(request)
     }
 
-    pub(super) fn write(&self) -> Vec<u8> {
-        write_exchange(self)
+    pub(super) fn encode(&self) -> Vec<u8> {
+        encode_with_version(self)
     }
 }
 
-impl Response {
-    pub(super) fn read(bytes: &[u8]) -> Result<Self, WireError> {
-        let (mut response, rest) = postcard::take_from_bytes(open(bytes, EXCHANGE_BYTES_MAX)?)?;
+impl StreamResponse {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let (mut response, rest) = postcard::take_from_bytes(strip_version(bytes, EXCHANGE_BYTES_MAX)?)?;
         match &mut response {
-            Self::Knowledge(knowledge) => {
-                bounded(knowledge.updates.len())?;
-                knowledge.introduced = roll::read(rest)?;
+            Self::Delta(delta) => {
+                check_entry_count(delta.updates.len())?;
+                delta.full_updates = record_list::read(rest)?;
             }
-            Self::Pong(_) | Self::Refusal(_) | Self::Compared { .. } => nothing_follows(rest)?,
+            Self::Pong(_) | Self::Rejected(_) | Self::Compared { .. } => check_no_trailing_bytes(rest)?,
         }
         Ok(response)
     }
 
-    pub(super) fn write(&self) -> Vec<u8> {
-        let mut bytes = write_exchange(self);
-        if let Self::Knowledge(knowledge) = self {
-            bytes.extend(roll::write(&knowledge.introduced));
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = encode_with_version(self);
+        if let Self::Delta(delta) = self {
+            bytes.extend(record_list::write(&delta.full_updates));
         }
         bytes
     }
 }
 
 /// The half of a founding's digest that datagrams carry: it guards against mistakes, not against members.
-fn short_founding(digest: u64) -> [u8; 4] {
+fn short_digest(digest: u64) -> [u8; 4] {
     let [a, b, c, d, ..] = digest.to_be_bytes();
     [a, b, c, d]
 }
 
-fn bounded(entries: usize) -> Result<(), WireError> {
+fn check_entry_count(entries: usize) -> Result<(), WireError> {
     if entries <= MEMBERS_MAX {
         Ok(())
     } else {
-        Err(WireError::Absurd(format!("{entries} entries are more than {MEMBERS_MAX} members")))
+        Err(WireError::OutOfRange(format!("{entries} entries are more than {MEMBERS_MAX} members")))
     }
 }
 
-fn nothing_follows(rest: &[u8]) -> Result<(), WireError> {
+fn check_no_trailing_bytes(rest: &[u8]) -> Result<(), WireError> {
     if rest.is_empty() { Ok(()) } else { Err(WireError::Malformed(format!("{} bytes too many", rest.len()))) }
 }
 
-fn write_exchange(message: &impl Serialize) -> Vec<u8> {
+fn encode_with_version(message: &impl Serialize) -> Vec<u8> {
     let mut bytes = vec![WIRE_VERSION];
     bytes.extend_from_slice(&encode(message));
     bytes
 }
 
 /// Checks length and version and returns what follows.
-fn open(bytes: &[u8], bytes_max: usize) -> Result<&[u8], WireError> {
+fn strip_version(bytes: &[u8], bytes_max: usize) -> Result<&[u8], WireError> {
     if bytes.len() > bytes_max {
         return Err(WireError::TooLong(bytes.len()));
     }

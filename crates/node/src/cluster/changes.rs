@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::time::Duration;
 
-use chinwag_protocol::wire::{ChangeKind, MemberChange, News, WatchCursor, Watched};
+use chinwag_protocol::wire::{MemberChange, MemberChangeKind, WatchCursor, WatchResponse, WatchUpdate};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -31,7 +31,7 @@ pub(crate) struct MembershipChanges {
 struct MembershipLog {
     total: u64,
     retained: VecDeque<(Instant, MemberChange)>,
-    counts: BTreeMap<ChangeKind, u64>,
+    counts: BTreeMap<MemberChangeKind, u64>,
 }
 
 impl MembershipChanges {
@@ -59,7 +59,7 @@ impl MembershipChanges {
     }
 
     /// How many changes of this kind there were.
-    pub(crate) fn count(&self, kind: ChangeKind) -> u64 {
+    pub(crate) fn count(&self, kind: MemberChangeKind) -> u64 {
         self.log.lock().counts.get(&kind).copied().unwrap_or_default()
     }
 
@@ -89,7 +89,7 @@ impl Cluster {
         after: Option<WatchCursor>,
         wait: Duration,
         closing: &CancellationToken,
-    ) -> Watched {
+    ) -> WatchResponse {
         let changes = &self.changes;
         let deadline = Instant::now() + wait.min(WAIT_MAX);
         // Made before the look, so that nothing that happens after it goes unnoticed.
@@ -107,9 +107,9 @@ impl Cluster {
         }
         let cursor = changes.cursor();
         match after.and_then(|cursor| changes.after(cursor)) {
-            Some(new_changes) => Watched { cursor, news: News::Changes(new_changes) },
+            Some(new_changes) => WatchResponse { cursor, update: WatchUpdate::Changes(new_changes) },
             // The cursor was read first: the table is as new or newer.
-            None => Watched { cursor, news: News::Table(self.member_infos()) },
+            None => WatchResponse { cursor, update: WatchUpdate::Snapshot(self.member_infos()) },
         }
     }
 }
@@ -121,7 +121,7 @@ mod tests {
     fn change(incarnation: u64) -> MemberChange {
         MemberChange {
             at_ms: 0,
-            kind: ChangeKind::Up,
+            kind: MemberChangeKind::Up,
             name: "a".to_owned(),
             address: ([127, 0, 0, 1], 1).into(),
             incarnation,
@@ -146,8 +146,8 @@ mod tests {
         assert_eq!(incarnations(&changes, middle), Some(vec![3]));
         assert_eq!(incarnations(&changes, WatchCursor { run: 8, ..middle }), None);
         assert_eq!(incarnations(&changes, WatchCursor { seen: 4, ..middle }), None, "from the future");
-        assert_eq!(changes.count(ChangeKind::Up), 3);
-        assert_eq!(changes.count(ChangeKind::Down), 0);
+        assert_eq!(changes.count(MemberChangeKind::Up), 3);
+        assert_eq!(changes.count(MemberChangeKind::Down), 0);
     }
 
     #[test]
@@ -161,6 +161,6 @@ mod tests {
         let next = WatchCursor { seen: 1, ..start };
         assert_eq!(incarnations(&changes, next).map(|it| it.len()), Some(RETAINED_MAX));
         assert_eq!(changes.retained().len(), RETAINED_MAX);
-        assert_eq!(changes.count(ChangeKind::Up), RETAINED_MAX as u64 + 1);
+        assert_eq!(changes.count(MemberChangeKind::Up), RETAINED_MAX as u64 + 1);
     }
 }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::{
-    Counters, Event, ExchangeId, Incarnation, Input, Life, MemberRecord, Membership, Meta, NodeId, Output,
-    Partitions, Remembered, Time, WireError,
+    ExchangeId, Incarnation, MemberIncarnation, MemberMetadata, MemberRecord, Membership, MembershipEvent,
+    MonotonicTime, NodeId, Partitions, PersistedMember, SwimCounters, SwimInput, SwimOutput, WireError,
 };
-use chinwag_protocol::wire::{ChangeKind, MemberChange, MemberState};
+use chinwag_protocol::wire::{MemberChange, MemberChangeKind, MemberState};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::Instrument;
@@ -61,7 +61,7 @@ pub(crate) enum PushPullOutcome {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GossipStats {
     pub(crate) health: u8,
-    pub(crate) counters: Counters,
+    pub(crate) counters: SwimCounters,
 }
 
 impl Cluster {
@@ -139,8 +139,8 @@ impl InputValidity {
     }
 }
 
-fn member_incarnation(record: &MemberRecord, incarnation: Incarnation) -> Life {
-    Life { name: record.name.clone(), generation: record.generation, incarnation }
+fn member_incarnation(record: &MemberRecord, incarnation: Incarnation) -> MemberIncarnation {
+    MemberIncarnation { name: record.name.clone(), generation: record.generation, incarnation }
 }
 
 /// The one task that owns the machine.
@@ -159,7 +159,7 @@ pub(crate) struct GossipTask {
     /// Where strangers were met, so that each is spoken of once.
     rejected_addresses: BTreeSet<SocketAddr>,
     /// How many requests clients had sent when that was last looked at, and when it was.
-    client_requests: (u64, Time),
+    client_requests: (u64, MonotonicTime),
 }
 
 impl GossipTask {
@@ -174,7 +174,7 @@ impl GossipTask {
             peak_members: 0,
             persisted_members: Vec::new(),
             rejected_addresses: BTreeSet::new(),
-            client_requests: (0, Time::ORIGIN),
+            client_requests: (0, MonotonicTime::ORIGIN),
         }
     }
 
@@ -185,7 +185,7 @@ impl GossipTask {
     ) {
         let seeds = self.cluster.config.seeds.clone();
         if !seeds.is_empty() {
-            self.feed(Input::Join { seeds });
+            self.feed(SwimInput::Join { seeds });
         }
         self.execute_outputs(GossipTrigger::Input);
         let stop = self.cluster.context.stop.clone();
@@ -212,7 +212,7 @@ impl GossipTask {
                     GossipTrigger::Input
                 }
                 Some((from, bytes)) = received.recv() => {
-                    if self.feed(Input::Datagram { from, bytes: &bytes }).is_malformed() {
+                    if self.feed(SwimInput::Datagram { from, bytes: &bytes }).is_malformed() {
                         self.gossip.close_for_protocol_error(from);
                     }
                     GossipTrigger::Input
@@ -222,11 +222,11 @@ impl GossipTask {
         }
     }
 
-    fn now(&self) -> Time {
-        Time::after_origin(self.started.elapsed())
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::after_origin(self.started.elapsed())
     }
 
-    fn instant(&self, time: Time) -> Instant {
+    fn instant(&self, time: MonotonicTime) -> Instant {
         self.started + time.elapsed()
     }
 
@@ -236,19 +236,19 @@ impl GossipTask {
         let requests = self.cluster.context.foreground_load.client_requests.value();
         self.client_requests = (requests, self.now());
         if requests != before {
-            self.feed(Input::Reached { at });
+            self.feed(SwimInput::ClientActivity { at });
         }
     }
 
-    fn feed(&mut self, input: Input<'_>) -> InputValidity {
+    fn feed(&mut self, input: SwimInput<'_>) -> InputValidity {
         let Err(error) = self.membership.handle(self.now(), input) else { return InputValidity::WellFormed };
         tracing::debug!(%error, "not understood");
         match error {
-            WireError::TooLong(_) | WireError::Malformed(_) | WireError::Absurd(_) => {
+            WireError::TooLong(_) | WireError::Malformed(_) | WireError::OutOfRange(_) => {
                 InputValidity::Malformed
             }
             // They are told why, or will be.
-            WireError::Version(_) | WireError::Foreign => InputValidity::WellFormed,
+            WireError::Version(_) | WireError::ParameterMismatch => InputValidity::WellFormed,
         }
     }
 
@@ -258,7 +258,7 @@ impl GossipTask {
                 self.last_exchange_id += 1;
                 let exchange = ExchangeId(self.last_exchange_id);
                 self.pending_reply = Some(reply);
-                let validity = self.feed(Input::Request { exchange, bytes: &bytes });
+                let validity = self.feed(SwimInput::Request { exchange, bytes: &bytes });
                 // An answer comes at once or not at all.
                 self.execute_outputs(GossipTrigger::Input);
                 if let Some(reply) = self.pending_reply.take() {
@@ -273,13 +273,13 @@ impl GossipTask {
             }
             GossipInput::PushPullResponse { exchange, response } => {
                 let input = match &response {
-                    Some(bytes) => Input::Response { exchange, bytes },
-                    None => Input::Failed { exchange },
+                    Some(bytes) => SwimInput::Response { exchange, bytes },
+                    None => SwimInput::Failed { exchange },
                 };
                 self.feed(input);
             }
             GossipInput::HandshakeRejected { exchange, address, reason } => {
-                self.feed(Input::Failed { exchange });
+                self.feed(SwimInput::Failed { exchange });
                 let is_new = self.rejected_addresses.insert(address);
                 if self.membership.members().count() == 1 && self.is_rejected_by_all_seeds() {
                     // It has never met anybody: the mistake is its own.
@@ -289,7 +289,7 @@ impl GossipTask {
                 }
             }
             GossipInput::Leave { failed, done } => {
-                self.feed(if failed { Input::Fail } else { Input::Leave });
+                self.feed(if failed { SwimInput::Fail } else { SwimInput::Leave });
                 self.execute_outputs(GossipTrigger::Input);
                 let (gossip, context) = (self.gossip.clone(), self.cluster.context.clone());
                 let announce = async move {
@@ -299,7 +299,7 @@ impl GossipTask {
                 self.cluster.context.tasks.spawn(announce.in_current_span());
             }
             GossipInput::Join { seeds } => {
-                self.feed(Input::Join { seeds });
+                self.feed(SwimInput::Join { seeds });
             }
             GossipInput::Advertise { address } => self.advertise(address),
             GossipInput::Stats { reply } => {
@@ -317,7 +317,7 @@ impl GossipTask {
         if gossip.ip() == before.ip() {
             gossip.set_ip(address.ip());
         }
-        match self.membership.set_meta(self.now(), Meta { address, gossip, tokens, version }) {
+        match self.membership.set_metadata(self.now(), MemberMetadata { address, gossip, tokens, version }) {
             Ok(()) => self.publish(),
             Err(error) => tracing::warn!(%error, "the address stays as it was"),
         }
@@ -326,8 +326,8 @@ impl GossipTask {
     /// Has the machine stop looking for those that are down and no members any more.
     fn forget_former_members(&mut self) {
         let view = self.cluster.view();
-        for (&member, _) in view.configuration.members().iter().filter(|(_, entry)| entry.is_gone()) {
-            self.feed(Input::Dismiss(member));
+        for (&member, _) in view.configuration.members().iter().filter(|(_, entry)| entry.has_departed()) {
+            self.feed(SwimInput::MemberRemoved(member));
         }
     }
 
@@ -344,14 +344,14 @@ impl GossipTask {
         let mut changes = Vec::new();
         while let Some(output) = self.membership.poll() {
             match output {
-                Output::Datagram { to, bytes } => self.gossip.send(to, bytes.into()),
-                Output::Open { exchange, to, bytes } => self.start_push_pull(exchange, to, bytes.into()),
-                Output::Reply { exchange: _, bytes } => {
+                SwimOutput::Datagram { to, bytes } => self.gossip.send(to, bytes.into()),
+                SwimOutput::Open { exchange, to, bytes } => self.start_push_pull(exchange, to, bytes.into()),
+                SwimOutput::Reply { exchange: _, bytes } => {
                     if let Some(reply) = self.pending_reply.take() {
                         reply.send(PushPullOutcome::Reply(bytes.into())).ok();
                     }
                 }
-                Output::Event(event) => changes.extend(self.handle_event(event, trigger)),
+                SwimOutput::Event(event) => changes.extend(self.handle_event(event, trigger)),
             }
         }
         if !changes.is_empty() {
@@ -382,20 +382,22 @@ impl GossipTask {
     }
 
     /// Logs an event and acts on it; gives the change of the view that it is, if it is one.
-    fn handle_event(&self, event: Event, trigger: GossipTrigger) -> Option<MemberChange> {
+    fn handle_event(&self, event: MembershipEvent, trigger: GossipTrigger) -> Option<MemberChange> {
         let (kind, member_incarnation) = match event {
-            Event::Up { record, incarnation } => (ChangeKind::Up, member_incarnation(&record, incarnation)),
-            Event::Suspect(member_incarnation) => (ChangeKind::Suspect, member_incarnation),
-            Event::Refuted(member_incarnation) => (ChangeKind::Refuted, member_incarnation),
-            Event::Down(member_incarnation) => (ChangeKind::Down, member_incarnation),
-            Event::Left(member_incarnation) => (ChangeKind::Left, member_incarnation),
-            Event::MetaChanged { record } => {
-                let incarnation = self.membership.member(record.id()).map(|it| it.incarnation());
-                (ChangeKind::MetaChanged, member_incarnation(&record, incarnation.unwrap_or_default()))
+            MembershipEvent::Up { record, incarnation } => {
+                (MemberChangeKind::Up, member_incarnation(&record, incarnation))
             }
-            Event::SelfAccused { as_state, life: member_incarnation } => {
+            MembershipEvent::Suspect(member_incarnation) => (MemberChangeKind::Suspect, member_incarnation),
+            MembershipEvent::Refuted(member_incarnation) => (MemberChangeKind::Refuted, member_incarnation),
+            MembershipEvent::Down(member_incarnation) => (MemberChangeKind::Down, member_incarnation),
+            MembershipEvent::Left(member_incarnation) => (MemberChangeKind::Left, member_incarnation),
+            MembershipEvent::MetadataChanged { record } => {
+                let incarnation = self.membership.member(record.id()).map(|it| it.incarnation());
+                (MemberChangeKind::MetaChanged, member_incarnation(&record, incarnation.unwrap_or_default()))
+            }
+            MembershipEvent::SelfAccused { accused_state: as_state, incarnation: member_incarnation } => {
                 tracing::debug!(%as_state, "was accused");
-                let times = self.cluster.changes.count(ChangeKind::Accused) + 1;
+                let times = self.cluster.changes.count(MemberChangeKind::Accused) + 1;
                 if times >= SUSPICION_WARNING_THRESHOLD && times.is_power_of_two() {
                     let MemberRecord { address, gossip, .. } = &**self.membership.me().record();
                     tracing::warn!(
@@ -404,13 +406,13 @@ impl GossipTask {
                          give an address that they can with --advertise"
                     );
                 }
-                (ChangeKind::Accused, member_incarnation)
+                (MemberChangeKind::Accused, member_incarnation)
             }
-            Event::Refused(rejection) => {
+            MembershipEvent::Rejected(rejection) => {
                 self.cluster.context.fail(NodeFailure::Rejected(rejection.to_string()));
                 return None;
             }
-            Event::SeedUnreachable { address, attempts } => {
+            MembershipEvent::SeedUnreachable { address, attempts } => {
                 // It is tried every few seconds, for ever.
                 if attempts.is_power_of_two() {
                     tracing::warn!(seed = %address, attempts, "seed cannot be reached; will keep trying");
@@ -424,17 +426,17 @@ impl GossipTask {
     /// One change, logged. `None` only if it is of nobody the machine knows.
     fn log_change(
         &self,
-        kind: ChangeKind,
-        member_incarnation: Life,
+        kind: MemberChangeKind,
+        member_incarnation: MemberIncarnation,
         trigger: GossipTrigger,
     ) -> Option<MemberChange> {
         let member = self.membership.member(member_incarnation.name.id())?;
         let by = match (kind, trigger) {
-            (ChangeKind::Suspect, _) => member.accuser().map(|it| self.name(it)),
-            (ChangeKind::Down, GossipTrigger::Deadline) => Some(self.cluster.config.name.to_string()),
+            (MemberChangeKind::Suspect, _) => member.accuser().map(|it| self.name(it)),
+            (MemberChangeKind::Down, GossipTrigger::Deadline) => Some(self.cluster.config.name.to_string()),
             _ => None,
         };
-        let Life { name, generation, incarnation } = member_incarnation;
+        let MemberIncarnation { name, generation, incarnation } = member_incarnation;
         let address = member.record().address;
         let by_whom = by.as_deref().map(tracing::field::display);
         tracing::info!(member = %name, %address, %generation, %incarnation, by = by_whom, "{kind}");
@@ -486,8 +488,8 @@ impl GossipTask {
     /// Warns, once for each number of members, when there are too few partitions to share out evenly among them.
     fn warn_if_too_few_partitions(&mut self, members: usize) {
         let partitions = self.cluster.config.parameters.partitions;
-        if members > self.peak_members && !partitions.suits(members) {
-            let advised = Partitions::advised(members);
+        if members > self.peak_members && !partitions.is_enough_for(members) {
+            let advised = Partitions::recommended(members);
             tracing::warn!(members, %partitions, %advised, "too few partitions for a balanced ring");
         }
         self.peak_members = self.peak_members.max(members);
@@ -496,11 +498,11 @@ impl GossipTask {
     /// Remembers the members, so that a restart finds them without a seed.
     fn persist_members(&mut self) {
         let me = self.cluster.me;
-        let known: Vec<Remembered> = self
+        let known: Vec<PersistedMember> = self
             .membership
             .members()
             .filter(|member| member.id() != me)
-            .map(|member| member.remember())
+            .map(|member| member.to_persisted())
             .collect();
         let bytes = metadata::encode(&known);
         if bytes == self.persisted_members {

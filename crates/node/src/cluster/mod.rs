@@ -132,7 +132,7 @@ impl Cluster {
     /// Where to ask a member for its vote. Whether it can be connected to is known sooner than whether gossip takes it for alive.
     pub(crate) fn voting_address(&self, view: &ClusterView, node: NodeId) -> Option<SocketAddr> {
         view.address(node)
-            .filter(|_| view.configuration.is_present(node) && !self.is_connection_failing(view, node))
+            .filter(|_| view.configuration.is_current_member(node) && !self.is_connection_failing(view, node))
     }
 
     /// The owners of `group` that can be reached, those first that are likely to answer.

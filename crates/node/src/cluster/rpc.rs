@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Epoch, Fence, Slot};
+use chinwag_membership::topology::{Epoch, EpochTag, ReplicaGroup};
 use chinwag_merkle::{Cut, Roots, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
-use chinwag_protocol::wire::{Refusal, Written};
+use chinwag_protocol::wire::{ErrorResponse, PutResponse};
 use chinwag_storage::{Actor, BucketId, KeyState, ReplicaClocks, StoreKey};
 use tokio::time::{Instant, timeout_at};
 
@@ -148,7 +148,7 @@ impl Cluster {
     pub(crate) async fn write(
         &self,
         primary: NodeId,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         key: StoreKey,
         state: &Arc<KeyState>,
     ) -> Result<(), RpcError> {
@@ -164,9 +164,9 @@ impl Cluster {
     pub(crate) async fn forward_put(
         &self,
         node: NodeId,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         put: ForwardedPut,
-    ) -> Result<Result<Written, Refusal>, RpcError> {
+    ) -> Result<Result<PutResponse, ErrorResponse>, RpcError> {
         match self.request_write(node, &PeerRequest::Coordinate(put, epoch_tag)).await? {
             PeerResponse::Coordinated(outcome) => Ok(outcome),
             other => Err(RpcError::from_response(other)),
@@ -183,7 +183,7 @@ impl Cluster {
 
     /// Which trees differ from another member's.
     pub(crate) async fn compare_roots(&self, node: NodeId, roots: Roots) -> Result<RootComparison, RpcError> {
-        let epoch_tag = self.view().configuration.version().fence();
+        let epoch_tag = self.view().configuration.id().epoch_tag();
         match self.send_and_wait(node, &PeerRequest::CompareRoots { from: self.me, epoch_tag, roots }).await?
         {
             PeerResponse::RootsCompared { differing, unknown: unsure } => {
@@ -206,7 +206,7 @@ impl Cluster {
     pub(crate) async fn scan(
         &self,
         node: NodeId,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         bucket: String,
         scan: ScanRequest,
     ) -> Result<(ScanResponse, Vec<u16>), RpcError> {
@@ -258,7 +258,7 @@ impl Cluster {
     pub(crate) async fn fetch_replica_clocks(
         &self,
         node: NodeId,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         actors: Vec<(TreeId, Actor)>,
     ) -> Result<ReplicaClocksResponse, RpcError> {
         let response = if node == self.me {
@@ -275,10 +275,10 @@ impl Cluster {
     /// The answer to that, once it is durable.
     pub(crate) async fn handle_replica_clocks(
         &self,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         actors: &[(TreeId, Actor)],
     ) -> PeerResponse {
-        if epoch_tag != self.view().configuration.version().fence() {
+        if epoch_tag != self.view().configuration.id().epoch_tag() {
             return PeerResponse::EpochMismatch;
         }
         let (seen, is_sure) = self.store.clocks_of(actors);
@@ -302,7 +302,7 @@ impl Cluster {
         &self,
         node: NodeId,
         group: TreeId,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         after: Option<Bytes>,
     ) -> Result<FetchRegistersResponse, RpcError> {
         match self
@@ -315,7 +315,7 @@ impl Cluster {
     }
 
     /// Tells a member, which may be this one, that an operator accepts what these slots have lost of their registers.
-    pub(crate) async fn salvage(&self, node: NodeId, groups: &[Slot]) -> Result<(), RpcError> {
+    pub(crate) async fn salvage(&self, node: NodeId, groups: &[ReplicaGroup]) -> Result<(), RpcError> {
         if node == self.me {
             self.accept_loss(groups);
             return Ok(());

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::chain::{Configuration, Fence, Placement, Quorum, Rule};
-use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, Ring, State};
+use chinwag_membership::topology::{
+    ClusterConfiguration, EpochTag, Placement, QuorumRequirement, TopologyRule,
+};
+use chinwag_membership::{LivenessState, MemberRecord, Membership, NodeId, PartitionId, Position, Ring};
 use chinwag_merkle::TreeId;
-use chinwag_protocol::wire::{MemberInfo, MemberState, Refusal};
+use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_storage::StoreKey;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -39,7 +41,7 @@ pub(crate) struct KnownMember {
 pub(crate) struct ClusterView {
     /// All that gossip knows of, admitted or not.
     pub(crate) members: BTreeMap<NodeId, KnownMember>,
-    pub(crate) configuration: Arc<Configuration>,
+    pub(crate) configuration: Arc<ClusterConfiguration>,
     /// The nodes that hold data of an earlier cluster. This node serves no request while there are any.
     pub(crate) survivors: Arc<Survivors>,
     /// The configuration's.
@@ -74,7 +76,7 @@ pub(crate) struct PreferenceList {
 impl PreferenceList {
     /// How many stand-ins may count towards a quorum: only as many as there are primaries too few. While enough primaries can
     /// be reached, reads and writes meet at them.
-    pub(crate) fn countable_fallbacks(&self, quorum: &Quorum) -> usize {
+    pub(crate) fn countable_fallbacks(&self, quorum: &QuorumRequirement) -> usize {
         quorum
             .needed
             .saturating_sub(count_in_quorum(&self.primaries, quorum))
@@ -82,24 +84,27 @@ impl PreferenceList {
     }
 
     /// How many answers can be counted towards a quorum.
-    pub(crate) fn countable(&self, quorum: &Quorum) -> usize {
+    pub(crate) fn countable(&self, quorum: &QuorumRequirement) -> usize {
         count_in_quorum(&self.primaries, quorum) + self.countable_fallbacks(quorum)
     }
 }
 
 /// How many of these are among a quorum's owners, or stand in for one.
-pub(crate) fn count_in_quorum(targets: &[ReplicaTarget], quorum: &Quorum) -> usize {
-    targets.iter().filter(|target| quorum.owners.contains(&target.hint_for.unwrap_or(target.replica))).count()
+pub(crate) fn count_in_quorum(targets: &[ReplicaTarget], quorum: &QuorumRequirement) -> usize {
+    targets
+        .iter()
+        .filter(|target| quorum.replicas.contains(&target.hint_for.unwrap_or(target.replica)))
+        .count()
 }
 
 /// A configuration's buckets, which were checked before it was decided.
-pub(crate) fn buckets_of(configuration: &Configuration) -> Buckets {
+pub(crate) fn buckets_of(configuration: &ClusterConfiguration) -> Buckets {
     Buckets::new(configuration.buckets().iter().cloned()).unwrap_or_default()
 }
 
 impl ClusterView {
     /// Of a member that starts now and knows of nobody.
-    pub(crate) fn new(configuration: Arc<Configuration>) -> Self {
+    pub(crate) fn new(configuration: Arc<ClusterConfiguration>) -> Self {
         let (buckets, ring) = (buckets_of(&configuration), Arc::new(configuration.ring()));
         Self {
             members: BTreeMap::new(),
@@ -112,7 +117,7 @@ impl ClusterView {
     }
 
     /// The same under another configuration.
-    pub(crate) fn with_configuration(&self, configuration: Arc<Configuration>) -> Self {
+    pub(crate) fn with_configuration(&self, configuration: Arc<ClusterConfiguration>) -> Self {
         Self {
             members: self.members.clone(),
             grace_until: self.grace_until,
@@ -141,7 +146,7 @@ impl ClusterView {
                 && live_at.get(&record.address).is_some_and(|&live| live > usize::from(member.is_live()));
             members.insert(
                 member.id(),
-                KnownMember { info, is_unconfirmed: member.is_remembered(), is_shadowed, record },
+                KnownMember { info, is_unconfirmed: member.is_restored(), is_shadowed, record },
             );
         }
         Self { members, ..self.clone() }
@@ -153,16 +158,16 @@ impl ClusterView {
     }
 
     /// The cluster's buckets. Every request for data starts here, and is rejected if this node cannot serve any.
-    pub(crate) fn buckets(&self) -> Result<&Buckets, Refusal> {
+    pub(crate) fn buckets(&self) -> Result<&Buckets, ErrorResponse> {
         self.check_has_cluster()?;
         self.check_no_survivors()?;
         Ok(&self.buckets)
     }
 
     /// Fails if this node knows of no cluster.
-    pub(crate) fn check_has_cluster(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_has_cluster(&self) -> Result<(), ErrorResponse> {
         if self.configuration.members().is_empty() {
-            return Err(Refusal::unavailable(
+            return Err(ErrorResponse::unavailable(
                 "this member waits to be admitted, and has not heard from a cluster yet: ask another, or see that its --seed runs",
             ));
         }
@@ -170,9 +175,9 @@ impl ClusterView {
     }
 
     /// Fails if another node holds data of an earlier cluster to which this node belonged.
-    pub(crate) fn check_no_survivors(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_no_survivors(&self) -> Result<(), ErrorResponse> {
         let Some(survivor) = self.survivors.values().next() else { return Ok(()) };
-        Err(Refusal::unavailable(format!(
+        Err(ErrorResponse::unavailable(format!(
             "this node serves no requests, because {} holds data of another cluster to which this node belonged before it lost \
              its data directory. Delete nothing: `chinwag status` compares both clusters",
             survivor.name
@@ -185,8 +190,8 @@ impl ClusterView {
     }
 
     /// Where `key`, as a client writes it, lives.
-    pub(crate) fn locate(&self, bucket: Option<&str>, key: &Bytes) -> Result<KeyLocation, Refusal> {
-        self.buckets()?.locate(self.configuration.founding(), bucket, key)
+    pub(crate) fn locate(&self, bucket: Option<&str>, key: &Bytes) -> Result<KeyLocation, ErrorResponse> {
+        self.buckets()?.locate(self.configuration.parameters(), bucket, key)
     }
 
     /// The tree of a key that another member asks about, if that one goes by the same owners, and `primary` is one of them
@@ -194,21 +199,21 @@ impl ClusterView {
     pub(crate) fn group_if_epoch_matches(
         &self,
         key: &StoreKey,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         primary: Option<NodeId>,
     ) -> Option<TreeId> {
-        let parameters = self.configuration.founding();
-        let n = self.buckets.by_id(key.bucket)?.copies(parameters.n).get();
+        let parameters = self.configuration.parameters();
+        let n = self.buckets.by_id(key.bucket)?.replication_factor(parameters.n).get();
         let group = TreeId { partition: parameters.partitions.of(Position(key.position)).0, n };
         let agree =
             self.epoch_tag(group) == epoch_tag && primary.is_none_or(|node| self.is_primary(group, node));
-        (agree || Rule::Refuse.is_off()).then_some(group)
+        (agree || TopologyRule::CheckEpochTag.is_disabled()).then_some(group)
     }
 
     /// Those that are members or may become so. One that is none and does not run is nobody's concern.
     pub(crate) fn listed(&self) -> impl Iterator<Item = (NodeId, &KnownMember)> {
         let all = self.members.iter().map(|(id, member)| (*id, member));
-        all.filter(|&(id, _)| self.is_reachable(id) || self.configuration.is_present(id))
+        all.filter(|&(id, _)| self.is_reachable(id) || self.configuration.is_current_member(id))
     }
 
     /// All that a request is worth sending to, this member included.
@@ -248,33 +253,33 @@ impl ClusterView {
     }
 
     /// What requests about `group` carry.
-    pub(crate) fn epoch_tag(&self, group: TreeId) -> Fence {
-        self.configuration.fence(to_replica_group(group))
+    pub(crate) fn epoch_tag(&self, group: TreeId) -> EpochTag {
+        self.configuration.epoch_tag(to_replica_group(group))
     }
 
     /// The members that own the keys of `group`, in preference order: while it moves the former and the new ones, and
     /// never one that was removed.
     pub(crate) fn primaries(&self, group: TreeId) -> impl Iterator<Item = NodeId> {
-        self.placement(group).owners().filter(|&it| self.configuration.is_present(it))
+        self.placement(group).write_replicas().filter(|&it| self.configuration.is_current_member(it))
     }
 
     /// Who stands in for them, in order.
     pub(crate) fn fallbacks(&self, group: TreeId) -> impl Iterator<Item = NodeId> {
         self.ring
-            .order(PartitionId(group.partition))
+            .preference_list(PartitionId(group.partition))
             .iter()
             .copied()
-            .filter(move |&node| !self.placement(group).has(node))
+            .filter(move |&node| !self.placement(group).contains(node))
     }
 
     pub(crate) fn is_primary(&self, group: TreeId, node: NodeId) -> bool {
-        self.placement(group).has(node) && self.configuration.is_present(node)
+        self.placement(group).contains(node) && self.configuration.is_current_member(node)
     }
 
     /// Whether a member is to have a copy of `group`: reads may ask a former owner until the move has ended.
     pub(crate) fn must_keep(&self, group: TreeId, node: NodeId) -> bool {
         self.is_primary(group, node)
-            && (!Rule::DropLate.is_off() || self.placement(group).replicas().contains(&node))
+            && (!TopologyRule::DropLate.is_disabled() || self.placement(group).replicas().contains(&node))
     }
 
     /// The owners of `group` that can be reached, those nobody suspects first.
@@ -290,22 +295,22 @@ impl ClusterView {
     pub(crate) fn preference_list(
         &self,
         group: TreeId,
-        quorums: &[Option<Quorum>],
+        quorums: &[Option<QuorumRequirement>],
         sloppy: bool,
         is_eligible: impl Fn(NodeId) -> bool,
     ) -> PreferenceList {
         let mut list = PreferenceList::default();
         let can_serve =
-            |node| self.is_reachable(node) && self.configuration.is_present(node) && is_eligible(node);
+            |node| self.is_reachable(node) && self.configuration.is_current_member(node) && is_eligible(node);
         let mut fallbacks = self.fallbacks(group).filter(|&it| can_serve(it));
         let is_in_quorum =
-            |primary: &NodeId| quorums.iter().flatten().any(|quorum| quorum.owners.contains(primary));
-        for primary in self.placement(group).owners().filter(is_in_quorum) {
+            |primary: &NodeId| quorums.iter().flatten().any(|quorum| quorum.replicas.contains(primary));
+        for primary in self.placement(group).write_replicas().filter(is_in_quorum) {
             if can_serve(primary) {
                 list.primaries.push(ReplicaTarget { replica: primary, hint_for: None });
             } else if let Some(replica) = fallbacks.next().filter(|_| sloppy) {
                 list.fallbacks.push(ReplicaTarget { replica, hint_for: Some(primary) });
-            } else if self.configuration.is_present(primary) {
+            } else if self.configuration.is_current_member(primary) {
                 list.uncovered.push(primary);
             }
         }
@@ -333,18 +338,20 @@ impl ClusterView {
     }
 }
 
-fn state(state: State) -> MemberState {
+fn state(state: LivenessState) -> MemberState {
     match state {
-        State::Alive => MemberState::Alive,
-        State::Suspect => MemberState::Suspect,
-        State::Down => MemberState::Down,
-        State::Left => MemberState::Left,
+        LivenessState::Alive => MemberState::Alive,
+        LivenessState::Suspect => MemberState::Suspect,
+        LivenessState::Down => MemberState::Down,
+        LivenessState::Left => MemberState::Left,
     }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use chinwag_membership::{Copies, Generation, Name, Partitions, Remembered, Time, Tokens};
+    use chinwag_membership::{
+        Generation, MonotonicTime, Name, Partitions, PersistedMember, ReplicationFactor, Tokens,
+    };
 
     use super::*;
     use crate::buckets::Bucket;
@@ -358,8 +365,9 @@ pub(crate) mod tests {
         parameters.partitions = Partitions::new(1).unwrap();
         // Clockwise from the end of the ring comes its beginning.
         let tokens = (0..).zip(names).map(|(i, name)| (name, Tokens::Explicit(vec![Position(i)])));
-        let buckets = [4, 7].map(|n| Bucket { n: Copies::new(n).ok(), ..Bucket::new(format!("n{n}")) });
-        let configuration = Configuration::listed(parameters, buckets.into(), tokens);
+        let buckets =
+            [4, 7].map(|n| Bucket { n: ReplicationFactor::new(n).ok(), ..Bucket::new(format!("n{n}")) });
+        let configuration = ClusterConfiguration::from_member_list(parameters, buckets.into(), tokens);
         let member = |state| KnownMember {
             info: MemberInfo {
                 name: String::new(),
@@ -387,7 +395,7 @@ pub(crate) mod tests {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         Arc::new(MemberRecord {
             name: Name::new(name).unwrap(),
-            directory: 1,
+            directory_id: 1,
             generation: Generation::new(generation).unwrap(),
             address,
             gossip: address,
@@ -401,8 +409,8 @@ pub(crate) mod tests {
     fn membership(config: &Config, b: Arc<MemberRecord>) -> Membership {
         let settings = chinwag_membership::Config::default().validate().unwrap();
         let me = MemberRecord::clone(&record("a", 1, 1));
-        let known = vec![Remembered { record: b, left: false }];
-        Membership::new(settings, me, config.parameters.clone(), known, 1, Time::ORIGIN).unwrap()
+        let known = vec![PersistedMember { record: b, left: false }];
+        Membership::new(settings, me, config.parameters.clone(), known, 1, MonotonicTime::ORIGIN).unwrap()
     }
 
     #[test]
@@ -453,8 +461,8 @@ pub(crate) mod tests {
         let config = Config::new(Name::new("a").unwrap(), SocketAddr::from(([127, 0, 0, 1], 1)));
         let membership = membership(&config, record("b", 1, 2));
         let b = Name::new("b").unwrap().id();
-        let view =
-            ClusterView::new(Arc::new(Configuration::none(config.parameters))).with_membership(&membership);
+        let view = ClusterView::new(Arc::new(ClusterConfiguration::empty(config.parameters)))
+            .with_membership(&membership);
         assert_eq!(view.members[&b].info.state, MemberState::Down);
         assert!(view.is_reachable(b));
         tokio::time::advance(STARTUP_GRACE).await;

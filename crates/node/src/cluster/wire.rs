@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_consensus::{Answer, Ask, register};
+use chinwag_consensus::{PaxosRequest, PaxosResponse, register};
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Epoch, Fence, Identity, Report, Seat, Slot, Version};
+use chinwag_membership::topology::{
+    AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
+    StorageId,
+};
 use chinwag_merkle::{Cut, Element, Message, Roots, TreeId};
-use chinwag_protocol::listing::{Excerpt, Keys, Offset};
-use chinwag_protocol::session::WireToken;
+use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
+use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::StaleReads;
-use chinwag_protocol::wire::{Refusal, RequestOptions, Written};
+use chinwag_protocol::wire::{ErrorResponse, PutResponse, RequestOptions};
 use chinwag_storage::{
     Actor, BucketId, DotSet, IndexPage, KeyState, RegisterKey, RegisterPage, ReplicaClocks, StateDelta,
     StoreKey,
@@ -27,7 +30,7 @@ pub(crate) enum PeerRequest {
     /// the number of the client's request, if an instrument follows it.
     Read {
         key: StoreKey,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         options: ReadOptions,
         known_hash: Option<Element>,
         trace: Option<u64>,
@@ -35,52 +38,52 @@ pub(crate) enum PeerRequest {
     /// Take in `state`; for an absent primary, keep it as a hint until that one is back. `trace` as in `Read`.
     Write {
         key: StoreKey,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         state: Arc<KeyState>,
         hint_for: Option<NodeId>,
         trace: Option<u64>,
     },
     /// Coordinate this put: you are a replica of the key and I am not.
-    Coordinate(ForwardedPut, Fence),
+    Coordinate(ForwardedPut, EpochTag),
     /// One push/pull of the membership protocol.
     Membership(Bytes),
     /// Which of these trees differ from yours? Those that do not tell each what the other has seen.
-    CompareRoots { from: NodeId, epoch_tag: Fence, roots: Roots },
+    CompareRoots { from: NodeId, epoch_tag: EpochTag, roots: Roots },
     /// You said that you take no writes: do you now?
     CheckWritable,
     /// What time is it?
     Time,
     /// This is my newest configuration, whole if you lack it. Which is yours, and how do you stand?
-    SyncConfiguration { version: Version, configuration: Option<Arc<Configuration>> },
+    SyncConfiguration { version: ConfigurationId, configuration: Option<Arc<ClusterConfiguration>> },
     /// Vote on the configuration that follows this one, if you are `voter`: an address may have changed hands.
-    Vote { voter: NodeId, after: Version, request: Ask<Arc<Configuration>> },
+    Vote { voter: NodeId, after: ConfigurationId, request: PaxosRequest<Arc<ClusterConfiguration>> },
     /// How much do you hold?
     StorageUsage,
     /// What have you seen of these actors, if you are `member`?
-    ReplicaClocks { member: NodeId, epoch_tag: Fence, actors: Vec<(TreeId, Actor)> },
+    ReplicaClocks { member: NodeId, epoch_tag: EpochTag, actors: Vec<(TreeId, Actor)> },
     /// These versions are lost, and so is any configuration up to this one that you lack: let no session wait for them.
     AbandonVersions { versions: ReplicaClocks, epoch: Epoch },
     /// Answer this as an acceptor of the register.
-    Register { key: RegisterKey, epoch_tag: Fence, request: register::Ask },
+    Register { key: RegisterKey, epoch_tag: EpochTag, request: register::AcceptorRequest },
     /// What do you hold of a tree's registers beyond this place, if you are `member`?
-    FetchRegisters { member: NodeId, group: TreeId, epoch_tag: Fence, after: Option<Bytes> },
+    FetchRegisters { member: NodeId, group: TreeId, epoch_tag: EpochTag, after: Option<Bytes> },
     /// An operator lets the registers of these slots go on from whatever copies are left.
-    Salvage(Vec<Slot>),
+    Salvage(Vec<ReplicaGroup>),
     /// This directory had `at_startup` at its start, and has `watermark` now. Have you known it to be further?
     VoteWatermark {
         member: NodeId,
-        storage_id: Identity,
+        storage_id: StorageId,
         at_startup: VoteWatermark,
         watermark: VoteWatermark,
     },
     /// How stale were your answers?
     Staleness,
     /// Answer this of a bucket, if you are `member`.
-    Scan { member: NodeId, epoch_tag: Fence, bucket: String, scan: ScanRequest },
+    Scan { member: NodeId, epoch_tag: EpochTag, bucket: String, scan: ScanRequest },
     /// My journal of this bucket has grown since you read it.
     ChangeLogGrew(BucketId),
     /// As a `Write` to an owner, without the siblings that you should have already.
-    WriteDelta { key: StoreKey, epoch_tag: Fence, delta: Box<StateDelta>, trace: Option<u64> },
+    WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
     /// Requests the node's [`Settings`]. Since version 0.2.0.
     Settings,
 }
@@ -106,14 +109,14 @@ pub(crate) enum ScanRequest {
     /// Which have a value?
     Index { prefix: Bytes, after: Bytes, limit: usize },
     /// Which have changed? Tell `reader` once there is more.
-    ChangeLog { keys: Keys, after: Option<Offset>, reader: NodeId },
+    ChangeLog { keys: KeySelector, after: Option<WireChangeLogOffset>, reader: NodeId },
 }
 
 /// The answer to a [`ScanRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ScanResponse {
     Index(IndexPage),
-    ChangeLog(Excerpt),
+    ChangeLog(ChangeLogSegment),
 }
 
 /// How far a data directory has come in voting on registers.
@@ -128,9 +131,9 @@ pub(crate) struct VoteWatermark {
 /// Some of what a member holds of a tree's registers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct FetchRegistersResponse {
-    pub(crate) status: Seat,
-    pub(crate) page: RegisterPage<register::Record>,
-    pub(crate) gc_watermark: register::Floor,
+    pub(crate) status: AcceptorStatus,
+    pub(crate) page: RegisterPage<register::RegisterRecord>,
+    pub(crate) gc_watermark: register::GcWatermark,
 }
 
 /// On what terms a replica is read.
@@ -166,7 +169,7 @@ pub(crate) struct ForwardedPut {
     /// The client's options; the timeout is what is left of it.
     pub(crate) options: RequestOptions,
     /// Its session, unopened.
-    pub(crate) session: Option<WireToken>,
+    pub(crate) session: Option<WireSessionToken>,
 }
 
 /// The answer to a [`PeerRequest`].
@@ -180,7 +183,7 @@ pub(crate) enum PeerResponse {
     /// `Salvage` and `ChangeLogGrew`.
     Stored,
     /// To `Coordinate`.
-    Coordinated(Result<Written, Refusal>),
+    Coordinated(Result<PutResponse, ErrorResponse>),
     /// To `Membership`.
     Membership(Bytes),
     /// To `CompareRoots`: the trees that differ, and those of which this member cannot say what it held at the cut, or neither owns
@@ -200,9 +203,13 @@ pub(crate) enum PeerResponse {
     /// To `Read`: what an owner holds whose copy is not complete.
     Incomplete(Arc<KeyState>),
     /// To `SyncConfiguration`, with the configuration if the asker may lack it.
-    ConfigurationSynced { member: NodeId, report: Box<Report>, configuration: Option<Arc<Configuration>> },
+    ConfigurationSynced {
+        member: NodeId,
+        report: Box<NodeReport>,
+        configuration: Option<Arc<ClusterConfiguration>>,
+    },
     /// To `Vote`.
-    Voted(Answer<Arc<Configuration>>),
+    Voted(PaxosResponse<Arc<ClusterConfiguration>>),
     /// To `StorageUsage`.
     StorageUsage(StorageUsage),
     /// To the `Read` of a session, from a complete copy: the state unless it is the asker's, and the clock of its tree.
@@ -210,7 +217,7 @@ pub(crate) enum PeerResponse {
     /// To `ReplicaClocks`.
     ReplicaClocks(ReplicaClocksResponse),
     /// To `Register`, from the acceptor with this number.
-    Register { acceptor: u8, response: register::Answer },
+    Register { acceptor: u8, response: register::AcceptorResponse },
     /// To `FetchRegisters`.
     RegistersFetched(Box<FetchRegistersResponse>),
     /// To `VoteWatermark`.
@@ -248,7 +255,7 @@ pub(crate) struct StorageUsage {
 pub(crate) enum ExchangeFrame {
     /// The initiator's first word: who it is, which tree, as of which cut, the tree's clock as it stands, and what of
     /// that is younger than the cut.
-    Open { from: NodeId, group: TreeId, epoch_tag: Fence, cutoff: Cut, clock: DotSet, recent_dots: DotSet },
+    Open { from: NodeId, group: TreeId, epoch_tag: EpochTag, cutoff: Cut, clock: DotSet, recent_dots: DotSet },
     /// The responder's first word: its clock as it stands, and what of that is younger than the cut.
     Accepted { clock: DotSet, recent_dots: DotSet },
     /// The responder is in another exchange; ask again later.

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_protocol::session::WireToken;
-use chinwag_protocol::wire::{Evidence, Got, GotSibling, Refusal, RequestOptions};
+use chinwag_protocol::session::WireSessionToken;
+use chinwag_protocol::wire::{CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireSibling};
 use chinwag_storage::{Dot, DotSet, KeyState};
 use smallvec::smallvec;
 use tokio::time::Instant;
@@ -16,18 +16,18 @@ use super::quorum::ReadQuorum;
 use super::session::SessionRead;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names};
-use crate::buckets::Kind;
+use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, ReplicaTarget};
 use crate::key_location::KeyLocation;
 
-/// A client's get; `chinwag_protocol::wire::Request` says what its parts mean.
+/// A client's get; `chinwag_protocol::wire::StreamRequest` says what its parts mean.
 #[derive(Debug)]
 pub(crate) struct ClientGet {
     pub(crate) bucket: Option<String>,
     pub(crate) key: Bytes,
     pub(crate) options: RequestOptions,
     pub(crate) local: bool,
-    pub(crate) session: Option<WireToken>,
+    pub(crate) session: Option<WireSessionToken>,
     pub(crate) accept_loss: bool,
 }
 
@@ -115,13 +115,17 @@ impl Coordinator {
     }
 
     /// This member as the only one that a session asks.
-    fn local_target(&self, view: &ClusterView, location: &KeyLocation) -> Result<ReplicaTarget, Refusal> {
-        let (me, primaries) = (self.cluster.me, view.placement(location.group).readers());
+    fn local_target(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+    ) -> Result<ReplicaTarget, ErrorResponse> {
+        let (me, primaries) = (self.cluster.me, view.placement(location.group).read_replicas());
         if primaries.contains(&me) && view.is_primary(location.group, me) {
             return Ok(ReplicaTarget { replica: me, hint_for: None });
         }
         let primaries = names(view, primaries.iter().copied()).join(", ");
-        Err(Refusal::unavailable(format!(
+        Err(ErrorResponse::unavailable(format!(
             "a session reads locally only at an owner of the key: ask one of {primaries}"
         )))
     }
@@ -132,7 +136,7 @@ impl Coordinator {
         let state = self
             .replica
             .read_without_hints(&location.key)
-            .map_err(|error| Refusal::internal(error.to_string()));
+            .map_err(|error| ErrorResponse::internal(error.to_string()));
         responder.respond_to_get(
             &self.outcomes,
             state.map(|state| {
@@ -144,8 +148,8 @@ impl Coordinator {
     /// The context a client is given: none where the last writer wins, whatever it has seen.
     pub(super) fn seal_context(&self, location: &KeyLocation, context: &DotSet) -> Bytes {
         match location.bucket.kind {
-            Kind::Siblings => self.context_key.seal(context, &location.key),
-            Kind::Lww | Kind::Register => Bytes::new(),
+            ConflictPolicy::Siblings => self.context_key.seal(context, &location.key),
+            ConflictPolicy::Lww | ConflictPolicy::Register => Bytes::new(),
         }
     }
 
@@ -157,7 +161,7 @@ impl Coordinator {
         state: &KeyState,
         mut seen: DotSet,
         replicas: Option<Vec<String>>,
-    ) -> Result<Got, Refusal> {
+    ) -> Result<GetResponse, ErrorResponse> {
         let SessionRead { mut session, waiting, .. } = read;
         // A clock that is ahead of the cluster's would end values for this session at all members.
         let now_ms = self.context.now_ms().min(self.context.cluster_time.now_ms());
@@ -167,7 +171,7 @@ impl Coordinator {
         check_token_size(session.len())?;
         let waited = waiting.map(|(since, _)| since.elapsed()).inspect(|_| self.outcomes.waited.increment());
         seen.union_with(state.context());
-        Ok(Got { session, waited, ..self.build_response(location, state, now_ms, &seen, replicas) })
+        Ok(GetResponse { session, waited, ..self.build_response(location, state, now_ms, &seen, replicas) })
     }
 
     /// The client's form of `state` at the wall time `now_ms`; if the replicas that gave it are named, with evidence of what they have `seen`.
@@ -178,13 +182,13 @@ impl Coordinator {
         now_ms: u64,
         seen: &DotSet,
         replicas: Option<Vec<String>>,
-    ) -> Got {
+    ) -> GetResponse {
         let mut siblings = Vec::with_capacity(state.siblings().len());
         let mut tombstones = Vec::new();
         for sibling in state.siblings() {
             let dot = (sibling.dot.actor.0, sibling.dot.seq);
             match sibling.content.value_at(now_ms) {
-                Some(value) => siblings.push(GotSibling { dot, value: value.clone() }),
+                Some(value) => siblings.push(WireSibling { dot, value: value.clone() }),
                 None => tombstones.push(dot),
             }
         }
@@ -193,13 +197,13 @@ impl Coordinator {
             let beyond = seen.runs().filter(|(first, _)| first.seq > 1);
             let dots =
                 beyond.flat_map(|(Dot { actor, seq }, last)| (seq..=last).map(move |seq| (actor.0, seq)));
-            Evidence {
+            CausalMetadata {
                 vv: seen.vector().map(|(actor, seq)| (actor.0, seq)).collect(),
                 dots: dots.collect(),
                 tombstones,
                 replicas,
             }
         });
-        Got { siblings, context, evidence: metadata, session: Bytes::new(), waited: None, staleness: None }
+        GetResponse { siblings, context, metadata, session: Bytes::new(), waited: None, staleness: None }
     }
 }

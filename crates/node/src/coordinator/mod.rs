@@ -22,16 +22,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::Quorum;
+use chinwag_membership::topology::QuorumRequirement;
 use chinwag_merkle::{Element, TreeId};
 use chinwag_protocol::codec;
-use chinwag_protocol::wire::{Got, Refusal, RequestOptions};
+use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState, StoreKey};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-use crate::buckets::Kind;
+use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse, ReadOptions};
 use crate::cluster::{Cluster, PEER_TIMEOUT, ResponseHandler, RpcError};
@@ -164,7 +164,7 @@ impl Coordinator {
         let mut actions = CoordinatorActions::new();
         let context = CoordinatorContext {
             max_timestamp: &|location| {
-                (location.bucket.kind == Kind::Lww).then(|| self.replica.max_timestamp())?
+                (location.bucket.kind == ConflictPolicy::Lww).then(|| self.replica.max_timestamp())?
             },
             accepts_writes: &|node| self.cluster.accepts_writes(node),
             now: &Instant::now,
@@ -212,7 +212,7 @@ impl Coordinator {
                     };
                     responder.respond_to_get(
                         &self.outcomes,
-                        response.map(|response| Got { staleness, ..response }),
+                        response.map(|response| GetResponse { staleness, ..response }),
                     );
                 }
                 CoordinatorAction::RespondToPut { responder, view, version, replicas } => {
@@ -412,9 +412,9 @@ impl Coordinator {
         view: &ClusterView,
         group: TreeId,
         sloppy: bool,
-        quorums: &[Option<Quorum>],
+        quorums: &[Option<QuorumRequirement>],
         is_eligible: impl Fn(NodeId) -> bool,
-    ) -> Result<PreferenceList, Refusal> {
+    ) -> Result<PreferenceList, ErrorResponse> {
         let unmet_quorum = |preference_list: &PreferenceList| {
             quorums.iter().flatten().find(|quorum| preference_list.countable(quorum) < quorum.needed)
         };
@@ -479,14 +479,14 @@ fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcErr
 }
 
 /// Nothing was sent: too few of the key's replicas can be reached, in a cluster of so many `members`.
-fn quorum_unavailable(reachable: usize, needed: usize, what: &str, members: usize) -> Refusal {
+fn quorum_unavailable(reachable: usize, needed: usize, what: &str, members: usize) -> ErrorResponse {
     let fewer = if reachable > 0 { ", and a lower consistency needs fewer" } else { "" };
     let replicas = if needed == 1 { "replica" } else { "replicas" };
     let advice = match members {
         1 => "this member has met no other: start some with --seed and its address",
         _ => "`chinwag members` shows who is down",
     };
-    Refusal::unavailable(format!(
+    ErrorResponse::unavailable(format!(
         "{needed} {replicas} must answer and {reachable} of the key's {what} can be reached: {advice}{fewer}"
     ))
 }

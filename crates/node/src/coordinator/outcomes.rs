@@ -1,7 +1,7 @@
 //! Who waits for the outcome of a request, and how requests came out, counted.
 
 use chinwag_protocol::metrics::Histogram;
-use chinwag_protocol::wire::{Got, Refusal, RefusalCode, Response, Written};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Response};
 
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
@@ -64,26 +64,32 @@ impl Responder {
         }
     }
 
-    pub(super) fn respond_to_get(self, outcomes: &RequestOutcomes, respond_to_get: Result<Got, Refusal>) {
-        self.respond(outcomes, respond_to_get.map(Response::Got));
+    pub(super) fn respond_to_get(
+        self,
+        outcomes: &RequestOutcomes,
+        respond_to_get: Result<GetResponse, ErrorResponse>,
+    ) {
+        self.respond(outcomes, respond_to_get.map(Response::Get));
     }
 
-    pub(super) fn respond_to_put(self, outcomes: &RequestOutcomes, respond_to_put: Result<Written, Refusal>) {
+    pub(super) fn respond_to_put(
+        self,
+        outcomes: &RequestOutcomes,
+        respond_to_put: Result<PutResponse, ErrorResponse>,
+    ) {
         match self {
             Self::Peer { reply } => {
                 reply.send(&PeerResponse::Coordinated(respond_to_put), PeerResponse::failed);
             }
-            Self::Get { .. } | Self::Put { .. } => {
-                self.respond(outcomes, respond_to_put.map(Response::Written))
-            }
+            Self::Get { .. } | Self::Put { .. } => self.respond(outcomes, respond_to_put.map(Response::Put)),
         }
     }
 
-    pub(super) fn reject(self, outcomes: &RequestOutcomes, error: Refusal) {
+    pub(super) fn reject(self, outcomes: &RequestOutcomes, error: ErrorResponse) {
         self.respond_to_put(outcomes, Err(error));
     }
 
-    fn respond(self, outcomes: &RequestOutcomes, response: Result<Response, Refusal>) {
+    fn respond(self, outcomes: &RequestOutcomes, response: Result<Response, ErrorResponse>) {
         let (reply, outcome) = match self {
             Self::Get { reply, .. } => (reply, &outcomes.gets),
             Self::Put { reply, is_delete: false } => (reply, &outcomes.puts),
@@ -96,21 +102,21 @@ impl Responder {
 
 impl OutcomeCounters {
     /// Answers a client, and counts it.
-    pub(super) fn respond(&self, reply: ClientReply, response: Result<Response, Refusal>) {
+    pub(super) fn respond(&self, reply: ClientReply, response: Result<Response, ErrorResponse>) {
         self.count(response.as_ref().err().map(|error| error.code));
         self.durations.observe(reply.began.elapsed());
         reply.send(response);
     }
 
-    fn count(&self, error_code: Option<RefusalCode>) {
+    fn count(&self, error_code: Option<ErrorCode>) {
         let outcome = match error_code {
             None => &self.ok,
-            Some(RefusalCode::Invalid | RefusalCode::WrongKind) => &self.invalid,
-            Some(RefusalCode::Unavailable | RefusalCode::TokenTooLarge) => &self.unavailable,
-            Some(RefusalCode::Unknown) => &self.unknown,
-            Some(RefusalCode::Internal) => &self.internal,
-            Some(RefusalCode::DependencyNotMet) => &self.dependency_not_met,
-            Some(RefusalCode::DependencyLost) => &self.dependency_lost,
+            Some(ErrorCode::Invalid | ErrorCode::WrongKind) => &self.invalid,
+            Some(ErrorCode::Unavailable | ErrorCode::TokenTooLarge) => &self.unavailable,
+            Some(ErrorCode::Unknown) => &self.unknown,
+            Some(ErrorCode::Internal) => &self.internal,
+            Some(ErrorCode::DependencyNotMet) => &self.dependency_not_met,
+            Some(ErrorCode::DependencyLost) => &self.dependency_lost,
         };
         outcome.increment();
     }

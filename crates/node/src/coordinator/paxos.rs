@@ -5,8 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_consensus::register::{Acceptors, Ask, Ended, Operation, Proposer, Surroundings};
-use chinwag_membership::chain::Fence;
+use chinwag_consensus::register::{
+    AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, RegisterOperation,
+};
+use chinwag_membership::topology::EpochTag;
 use chinwag_protocol::codec;
 use chinwag_storage::{ReadError, RegisterKey, WriteError};
 use parking_lot::Mutex;
@@ -30,7 +32,7 @@ pub(super) const fn is_paxos_tag(tag: u64) -> bool {
 }
 
 /// Who is told how an operation ended.
-struct Completion(Box<dyn FnOnce(Ended) + Send>);
+struct Completion(Box<dyn FnOnce(ProposerResult) + Send>);
 
 impl fmt::Debug for Completion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,11 +61,11 @@ struct ProposerContext<'a> {
     context: &'a NodeContext,
     view: Arc<ClusterView>,
     now: Duration,
-    requests: Vec<(RegisterKey, u64, Ask)>,
-    completions: Vec<(Completion, Ended)>,
+    requests: Vec<(RegisterKey, u64, AcceptorRequest)>,
+    completions: Vec<(Completion, ProposerResult)>,
 }
 
-impl Surroundings<RegisterKey, Completion> for ProposerContext<'_> {
+impl ProposerDriver<RegisterKey, Completion> for ProposerContext<'_> {
     fn now(&self) -> Duration {
         self.now
     }
@@ -72,17 +74,17 @@ impl Surroundings<RegisterKey, Completion> for ProposerContext<'_> {
         self.context.with_rng(|rng| longest.mul_f64(rng.random()))
     }
 
-    fn acceptors(&self, key: &RegisterKey) -> Acceptors {
+    fn acceptors(&self, key: &RegisterKey) -> AcceptorSet {
         let placement = self.view.placement(key.group());
-        let count = placement.readers().len().try_into().expect("a slot has 7 owners at most");
-        Acceptors { epoch: placement.changed(), count }
+        let count = placement.read_replicas().len().try_into().expect("a slot has 7 owners at most");
+        AcceptorSet { epoch: placement.epoch(), count }
     }
 
-    fn ask(&mut self, key: &RegisterKey, call: u64, request: Ask) {
+    fn broadcast(&mut self, key: &RegisterKey, call: u64, request: AcceptorRequest) {
         self.requests.push((key.clone(), call, request));
     }
 
-    fn end(&mut self, completion: Completion, result: Ended) {
+    fn complete(&mut self, completion: Completion, result: ProposerResult) {
         self.completions.push((completion, result));
     }
 }
@@ -129,9 +131,9 @@ impl PaxosDriver {
     pub(super) fn propose(
         self: &Arc<Self>,
         key: RegisterKey,
-        operation: Operation,
+        operation: RegisterOperation,
         deadline: Instant,
-        on_done: impl FnOnce(Ended) + Send + 'static,
+        on_done: impl FnOnce(ProposerResult) + Send + 'static,
     ) {
         self.run_step(|proposer, step| {
             proposer.submit(key, operation, deadline - self.origin, Completion(Box::new(on_done)), step)
@@ -150,7 +152,7 @@ impl PaxosDriver {
             }
             Some(_) | None => None,
         };
-        self.run_step(|proposer, step| proposer.heard(call, from, vote, step));
+        self.run_step(|proposer, step| proposer.handle_response(call, from, vote, step));
     }
 
     /// Comes to terms with an acceptor that goes by another configuration, for the rounds to come.
@@ -158,9 +160,9 @@ impl PaxosDriver {
         let group =
             self.proposer.lock().as_ref().and_then(|proposer| proposer.key_of(call)).map(RegisterKey::group);
         let cluster = self.cluster.clone();
-        if let Some(node) = group
-            .and_then(|group| cluster.view().placement(group).readers().get(usize::from(acceptor)).copied())
-        {
+        if let Some(node) = group.and_then(|group| {
+            cluster.view().placement(group).read_replicas().get(usize::from(acceptor)).copied()
+        }) {
             self.context.tasks.spawn(async move {
                 cluster.catch_up(node).await;
             });
@@ -197,7 +199,7 @@ impl PaxosDriver {
         view: &ClusterView,
         key: &RegisterKey,
         call: u64,
-        request: &Ask,
+        request: &AcceptorRequest,
         deadline: Instant,
     ) {
         self.rounds.increment();
@@ -205,7 +207,7 @@ impl PaxosDriver {
         let encoded =
             codec::encode(&PeerRequest::Register { key: key.clone(), epoch_tag, request: request.clone() });
         for (tag, &acceptor) in
-            (PAXOS_TAG_BIT | call << u8::BITS..).zip(view.placement(key.group()).readers().iter())
+            (PAXOS_TAG_BIT | call << u8::BITS..).zip(view.placement(key.group()).read_replicas().iter())
         {
             if acceptor == self.cluster.me {
                 let this = self.clone();
@@ -224,8 +226,8 @@ impl PaxosDriver {
     pub(crate) fn handle_request(
         &self,
         key: &RegisterKey,
-        epoch_tag: Fence,
-        request: Ask,
+        epoch_tag: EpochTag,
+        request: AcceptorRequest,
         on_response: impl FnOnce(PeerResponse) + Send + 'static,
     ) {
         let vote = || self.replica.registers.handle_request(key, request, self.context.now_ms());

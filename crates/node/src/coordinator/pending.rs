@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
 use chinwag_protocol::staleness::Staleness;
-use chinwag_protocol::wire::{Refusal, RequestOptions, WireDot};
+use chinwag_protocol::wire::{ErrorResponse, RequestOptions, WireDot};
 use chinwag_storage::{Dot, DotSet, HlcTimestamp, KeyState};
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
@@ -136,7 +136,7 @@ pub(super) enum CoordinatorAction<A> {
     },
     Reject {
         responder: A,
-        error: Refusal,
+        error: ErrorResponse,
     },
     /// Give these owners what they lack.
     ReadRepair {
@@ -367,7 +367,7 @@ impl<A> PendingRequests<A> {
             (context.cluster_time_ms)().saturating_sub(since.as_millis().try_into().unwrap_or(u64::MAX))
         };
         let verdict = read_quorum.staleness(
-            view.placement(location.group).readers().len(),
+            view.placement(location.group).read_replicas().len(),
             (context.max_timestamp)(location),
             began_ms,
         )?;

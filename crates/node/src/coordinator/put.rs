@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_protocol::wire::{Refusal, RefusalCode, RequestOptions, Written};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, PutResponse, RequestOptions};
 use chinwag_storage::{DotSet, KeyState};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
@@ -16,7 +16,7 @@ use super::pending::{CoordinatedRequest, ReplicaResponse, RequestKind, WaitingCl
 use super::quorum::WriteQuorum;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names, quorum_unavailable};
-use crate::buckets::Kind;
+use crate::buckets::ConflictPolicy;
 use crate::cluster::RpcError;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ForwardedPut;
@@ -88,23 +88,27 @@ impl Coordinator {
     }
 
     /// Refuses a bad put before anything is sent; finds its key's place and opens its context.
-    fn validate_put(&self, view: &ClusterView, put: &ForwardedPut) -> Result<(KeyLocation, DotSet), Refusal> {
+    fn validate_put(
+        &self,
+        view: &ClusterView,
+        put: &ForwardedPut,
+    ) -> Result<(KeyLocation, DotSet), ErrorResponse> {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         location.required_replicas(put.options.consistency)?;
         location.check_value(put.value.as_ref(), self.config.limits.value_bytes)?;
         let context = match &put.context {
-            Some(_) if location.bucket.kind == Kind::Lww => {
-                return Err(Refusal::wrong_kind(format!(
+            Some(_) if location.bucket.kind == ConflictPolicy::Lww => {
+                return Err(ErrorResponse::wrong_kind(format!(
                     "the last writer wins in the bucket {}, whatever it has seen: give no context",
                     location.bucket.name
                 )));
             }
             Some(sealed) => {
                 let opened = self.context_key.open(sealed, &location.key);
-                opened.map_err(|error| Refusal::invalid(error.to_string()))?
+                opened.map_err(|error| ErrorResponse::invalid(error.to_string()))?
             }
-            None if put.value.is_none() && location.bucket.kind == Kind::Siblings => {
-                return Err(Refusal::wrong_kind(
+            None if put.value.is_none() && location.bucket.kind == ConflictPolicy::Siblings => {
+                return Err(ErrorResponse::wrong_kind(
                     "a delete needs the context of what it deletes: get the key first",
                 ));
             }
@@ -114,8 +118,8 @@ impl Coordinator {
     }
 
     /// Refuses a put that has passed its [check](Self::validate_put). One that is invalid all the same is held for [`SIBLING_ERROR_DELAY`].
-    fn reject_validated(&self, mut responder: Responder, error: Refusal, options: RequestOptions) {
-        let (Responder::Put { reply, .. }, RefusalCode::Invalid, Some(this)) =
+    fn reject_validated(&self, mut responder: Responder, error: ErrorResponse, options: RequestOptions) {
+        let (Responder::Put { reply, .. }, ErrorCode::Invalid, Some(this)) =
             (&mut responder, error.code, self.this.upgrade())
         else {
             return responder.reject(&self.outcomes, error);
@@ -137,8 +141,8 @@ impl Coordinator {
         &self,
         location: &KeyLocation,
         put: &mut ForwardedPut,
-        mut last_error: Option<Refusal>,
-    ) -> Option<Result<Written, Refusal>> {
+        mut last_error: Option<ErrorResponse>,
+    ) -> Option<Result<PutResponse, ErrorResponse>> {
         let (cluster, deadline) = (&self.cluster, deadline(put.options.timeout_ms));
         let remaining_ms = || {
             u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX)
@@ -156,7 +160,7 @@ impl Coordinator {
             )
             .await
             {
-                Ok(Ok(Err(error))) if error.code == RefusalCode::Unavailable => last_error = Some(error),
+                Ok(Ok(Err(error))) if error.code == ErrorCode::Unavailable => last_error = Some(error),
                 Ok(Ok(outcome)) => return Some(outcome),
                 Ok(Err(RpcError::EpochMismatch))
                     if cluster.view().epoch_tag(location.group) != view.epoch_tag(location.group) =>
@@ -166,9 +170,9 @@ impl Coordinator {
                 }
                 Ok(Err(RpcError::NoSpace(_) | RpcError::EpochMismatch)) => {}
                 Ok(Err(error)) if error.is_not_sent() => tracing::debug!(%error, "trying the next owner"),
-                Ok(Err(error)) => return Some(Err(Refusal::unknown(error.to_string()))),
+                Ok(Err(error)) => return Some(Err(ErrorResponse::unknown(error.to_string()))),
                 Err(_elapsed) => {
-                    return Some(Err(Refusal::unknown(format!(
+                    return Some(Err(ErrorResponse::unknown(format!(
                         "{} did not answer in time",
                         view.name(primary)
                     ))));
@@ -189,8 +193,8 @@ impl Coordinator {
         &self,
         view: &ClusterView,
         location: &KeyLocation,
-        mut error: Refusal,
-    ) -> Refusal {
+        mut error: ErrorResponse,
+    ) -> ErrorResponse {
         for primary in view.primaries(location.group) {
             if let Some(reason) = self.cluster.write_rejection_reason(primary) {
                 error.message.push_str(&format!("; {} takes no writes: {reason}", view.name(primary)));
@@ -201,16 +205,16 @@ impl Coordinator {
 
     /// Whether this member can say when something is written, if that decides which version stays.
     fn knows_time(&self, location: &KeyLocation) -> bool {
-        location.bucket.kind != Kind::Lww || self.context.cluster_time.is_ready()
+        location.bucket.kind != ConflictPolicy::Lww || self.context.cluster_time.is_ready()
     }
 
     /// Waits until it can.
-    async fn await_time(&self, location: &KeyLocation) -> Result<(), Refusal> {
+    async fn await_time(&self, location: &KeyLocation) -> Result<(), ErrorResponse> {
         let deadline = Instant::now() + CLUSTER_TIME_TIMEOUT;
         if self.knows_time(location) || self.context.cluster_time.wait_until_ready(deadline).await {
             return Ok(());
         }
-        Err(Refusal::unavailable(CLUSTER_TIME_UNKNOWN))
+        Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN))
     }
 
     /// What a write needs under `view`, and whom it goes to.
@@ -219,7 +223,7 @@ impl Coordinator {
         view: &ClusterView,
         location: &KeyLocation,
         options: RequestOptions,
-    ) -> Result<(WriteQuorum, PerReplica<ReplicaTarget>), Refusal> {
+    ) -> Result<(WriteQuorum, PerReplica<ReplicaTarget>), ErrorResponse> {
         let quorums =
             view.placement(location.group).write_quorums(location.required_replicas(options.consistency)?);
         let preference_list =
@@ -257,7 +261,7 @@ impl Coordinator {
                     &targets,
                 );
             }
-            Err(error) => responder.reject(&self.outcomes, Refusal::unknown(error.message)),
+            Err(error) => responder.reject(&self.outcomes, ErrorResponse::unknown(error.message)),
         }
     }
 
@@ -267,7 +271,7 @@ impl Coordinator {
         location: &KeyLocation,
         context: &DotSet,
         put: ForwardedPut,
-    ) -> Result<(chinwag_storage::StorePutResult, Bytes), Refusal> {
+    ) -> Result<(chinwag_storage::StorePutResult, Bytes), ErrorResponse> {
         let Some(token) = &put.session else {
             return Ok((self.replica.put(location, context, put.value, Bytes::new())?, Bytes::new()));
         };
@@ -278,8 +282,8 @@ impl Coordinator {
             self.replica.observe_timestamp(timestamp);
         }
         let dependencies = match location.bucket.kind {
-            Kind::Lww => session.lww_dependencies(location.group),
-            Kind::Siblings | Kind::Register => session.dependencies(),
+            ConflictPolicy::Lww => session.lww_dependencies(location.group),
+            ConflictPolicy::Siblings | ConflictPolicy::Register => session.dependencies(),
         };
         let written = self.replica.put(location, context, put.value, dependencies)?;
         for version in written.state.siblings().iter().filter(|sibling| sibling.dot == written.dot) {
@@ -301,7 +305,7 @@ impl Coordinator {
         let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
             // It may have waited for the time since it was found to be an owner.
             if !view.is_primary(location.group, me) {
-                return Err(Refusal::unavailable("the key has just got other owners: try again"));
+                return Err(ErrorResponse::unavailable("the key has just got other owners: try again"));
             }
             self.replica.trace_message(options.trace, me, TraceEvent::RequestSent);
             Ok((write_quorum, targets, self.write_local(&location, context, put)?))
@@ -345,6 +349,6 @@ pub(super) fn build_put_response(
     view: &ClusterView,
     WrittenVersion { dot, context, session }: WrittenVersion,
     replicas: PerReplica<NodeId>,
-) -> Written {
-    Written { context, dot, replicas: names(view, replicas), session }
+) -> PutResponse {
+    PutResponse { context, dot, replicas: names(view, replicas), session }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::Quorum;
+use chinwag_membership::topology::QuorumRequirement;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
@@ -26,7 +26,7 @@ pub(super) struct WriteQuorum {
     /// Fallbacks that keep it as a hint.
     fallbacks: Vec<ReplicaTarget>,
     /// What it needs of the owners, and of the former ones while they change; each with how many stand-ins count.
-    quorums: [Option<(Quorum, usize)>; 2],
+    quorums: [Option<(QuorumRequirement, usize)>; 2],
     /// Owners known not to have it, nor anybody in their place.
     pub(super) missed: Vec<NodeId>,
     /// Why, as they said themselves.
@@ -35,7 +35,7 @@ pub(super) struct WriteQuorum {
 
 impl WriteQuorum {
     /// Of a write to `preference_list`. So many stand-ins count as owners are too few.
-    pub(super) fn new(quorums: [Option<Quorum>; 2], preference_list: &PreferenceList) -> Self {
+    pub(super) fn new(quorums: [Option<QuorumRequirement>; 2], preference_list: &PreferenceList) -> Self {
         let with_fallbacks = |quorum| {
             let counted = preference_list.countable_fallbacks(&quorum);
             (quorum, counted)
@@ -80,7 +80,7 @@ impl WriteQuorum {
 
     /// Of a quorum that is not reached, how many answers count and how many must; `None` once all are.
     pub(super) fn shortfall(&self) -> Option<(usize, usize)> {
-        let count = |(quorum, allowed_fallbacks): &(Quorum, usize)| {
+        let count = |(quorum, allowed_fallbacks): &(QuorumRequirement, usize)| {
             (
                 count_in_quorum(&self.primaries, quorum)
                     + count_in_quorum(&self.fallbacks, quorum).min(*allowed_fallbacks),
@@ -170,7 +170,7 @@ impl ReadQuorum {
     /// The owners that have not answered.
     pub(super) fn missed(&self, view: &ClusterView, group: TreeId) -> Vec<NodeId> {
         view.placement(group)
-            .readers()
+            .read_replicas()
             .iter()
             .copied()
             .filter(|&primary| !self.replicas().any(|responder| responder == primary))
@@ -249,8 +249,8 @@ mod tests {
         ReplicaResult { target, result: Err("no".to_owned()) }
     }
 
-    fn quorum(owners: [u64; 3], needed: usize) -> Quorum {
-        Quorum { owners: owners.map(NodeId).into(), needed }
+    fn quorum(owners: [u64; 3], needed: usize) -> QuorumRequirement {
+        QuorumRequirement { replicas: owners.map(NodeId).into(), needed }
     }
 
     #[test]

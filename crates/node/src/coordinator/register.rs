@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_consensus::register::Ended;
-use chinwag_protocol::register::{Change, Decided, Operation, Outcome, RegisterRequest};
-use chinwag_protocol::wire::{Refusal, Response};
+use chinwag_consensus::register::ProposerResult;
+use chinwag_protocol::register::{
+    RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse, RegisterUpdate,
+};
+use chinwag_protocol::wire::{ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
 
 use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names};
-use crate::buckets::Kind;
+use crate::buckets::ConflictPolicy;
 use crate::cluster::view::ClusterView;
 use crate::key_location::KeyLocation;
 use crate::reply::ClientReply;
@@ -24,11 +26,11 @@ const NO_MAJORITY: &str =
 impl Coordinator {
     /// Runs an operation on a register as its proposer.
     pub(crate) fn register(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
-        let is_read = request.operation == Operation::Read;
-        let respond = move |this: &Self, decided: Result<Decided, Refusal>| {
+        let is_read = request.operation == RegisterOperation::Read;
+        let respond = move |this: &Self, decided: Result<RegisterResponse, ErrorResponse>| {
             let outcome =
                 if is_read { &this.outcomes.register_reads } else { &this.outcomes.register_changes };
-            outcome.respond(reply, decided.map(Response::Decided));
+            outcome.respond(reply, decided.map(Response::Register));
         };
         match self.check_register(&mut request) {
             Err(error) => respond(self, Err(error)),
@@ -44,11 +46,11 @@ impl Coordinator {
     fn check_register(
         &self,
         request: &mut RegisterRequest,
-    ) -> Result<(RegisterKey, Option<Box<ActiveSession>>), Refusal> {
+    ) -> Result<(RegisterKey, Option<Box<ActiveSession>>), ErrorResponse> {
         let view = self.cluster.view();
         let location = view.locate(request.bucket.as_deref(), &request.key)?;
-        if location.bucket.kind != Kind::Register {
-            return Err(Refusal::wrong_kind(format!(
+        if location.bucket.kind != ConflictPolicy::Register {
+            return Err(ErrorResponse::wrong_kind(format!(
                 "the bucket {} is of kind {}: use get and put, or a bucket made with `chinwag bucket create NAME --kind register`",
                 location.bucket.name, location.bucket.kind
             )));
@@ -59,17 +61,19 @@ impl Coordinator {
             .map(|token| self.session_tokens.open(token).map(Box::new))
             .transpose()?;
         match &mut request.operation {
-            Operation::Change(Change { id, .. }) | Operation::Resolve(id)
-                if (id.born / 1000).saturating_sub(self.context.now_ms()) > ID_AHEAD_MAX_MS =>
+            RegisterOperation::RegisterUpdate(RegisterUpdate { id, .. }) | RegisterOperation::Resolve(id)
+                if (id.created_at_us / 1000).saturating_sub(self.context.now_ms()) > ID_AHEAD_MAX_MS =>
             {
-                return Err(Refusal::invalid("no member has given this operation its id"));
+                return Err(ErrorResponse::invalid("no member has given this operation its id"));
             }
-            Operation::Change(change) => {
+            RegisterOperation::RegisterUpdate(change) => {
                 location.check_value(change.value.as_ref(), self.config.limits.value_bytes)?;
                 change.dependencies = session.as_ref().map_or_else(Bytes::new, |it| it.dependencies());
             }
-            Operation::Sweep => return Err(Refusal::invalid("members sweep by themselves")),
-            Operation::Read | Operation::Resolve(_) => {}
+            RegisterOperation::GarbageCollect => {
+                return Err(ErrorResponse::invalid("members sweep by themselves"));
+            }
+            RegisterOperation::Read | RegisterOperation::Resolve(_) => {}
         }
         self.check_majority(&view, &location)?;
         if !view.is_primary(location.group, self.cluster.me) {
@@ -79,9 +83,9 @@ impl Coordinator {
     }
 
     /// Refuses what has no chance, so that its outcome is known and its client can ask another member.
-    fn check_majority(&self, view: &ClusterView, location: &KeyLocation) -> Result<(), Refusal> {
+    fn check_majority(&self, view: &ClusterView, location: &KeyLocation) -> Result<(), ErrorResponse> {
         let (acceptors, needed) =
-            (view.placement(location.group).readers(), usize::from(location.group.n / 2 + 1));
+            (view.placement(location.group).read_replicas(), usize::from(location.group.n / 2 + 1));
         let unreachable: Vec<_> = acceptors
             .iter()
             .copied()
@@ -95,20 +99,24 @@ impl Coordinator {
         } else {
             format!("{} cannot reach {}", view.name(self.cluster.me), names(view, unreachable).join(", "))
         };
-        Err(Refusal::unavailable(format!("{needed} of the register's owners must answer, and {reason}")))
+        Err(ErrorResponse::unavailable(format!(
+            "{needed} of the register's owners must answer, and {reason}"
+        )))
     }
 
     fn build_register_response(
         &self,
-        result: Ended,
+        result: ProposerResult,
         session: Option<Box<ActiveSession>>,
-    ) -> Result<Decided, Refusal> {
+    ) -> Result<RegisterResponse, ErrorResponse> {
         match (result, session) {
-            (Ended::NotApplied, _) => Err(Refusal::unavailable(NO_MAJORITY)),
-            (Ended::Unknown, _) => Err(Refusal::unknown(NO_MAJORITY)),
-            (Ended::Decided(outcome, _), None) => Ok(Decided { outcome, session: Bytes::new() }),
-            (Ended::Decided(outcome, dependencies), Some(mut session)) => {
-                let shows_value = matches!(outcome, Outcome::Found(_) | Outcome::Mismatch(_));
+            (ProposerResult::NotApplied, _) => Err(ErrorResponse::unavailable(NO_MAJORITY)),
+            (ProposerResult::Unknown, _) => Err(ErrorResponse::unknown(NO_MAJORITY)),
+            (ProposerResult::Decided(outcome, _), None) => {
+                Ok(RegisterResponse { outcome, session: Bytes::new() })
+            }
+            (ProposerResult::Decided(outcome, dependencies), Some(mut session)) => {
+                let shows_value = matches!(outcome, RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_));
                 if shows_value {
                     session.inherit(&session.inherited_dependencies(&dependencies)?);
                 }
@@ -116,7 +124,7 @@ impl Coordinator {
                 if shows_value {
                     check_token_size(session.len())?;
                 }
-                Ok(Decided { outcome, session })
+                Ok(RegisterResponse { outcome, session })
             }
         }
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_consensus::register::{Ended, Operation};
+use chinwag_consensus::register::{ProposerResult, RegisterOperation};
 use chinwag_merkle::TreeId;
 use chinwag_storage::{ReadError, RegisterKey};
 use futures_util::future::join_all;
@@ -55,7 +55,7 @@ async fn collect_group(paxos: &Arc<PaxosDriver>, group: TreeId) -> Result<bool, 
     let (mut after, mut is_clean) = (None, true);
     loop {
         let view = paxos.cluster.view();
-        let acceptors = view.placement(group).readers();
+        let acceptors = view.placement(group).read_replicas();
         let Some(rank) = acceptors.iter().position(|&node| node == paxos.cluster.me) else { return Ok(true) };
         // Nothing is forgotten that an absent owner could bring back.
         if !acceptors.iter().all(|&it| view.is_reachable(it)) {
@@ -76,9 +76,9 @@ async fn collect_group(paxos: &Arc<PaxosDriver>, group: TreeId) -> Result<bool, 
     }
 }
 
-fn start_collection(paxos: &Arc<PaxosDriver>, key: &RegisterKey) -> oneshot::Receiver<Ended> {
+fn start_collection(paxos: &Arc<PaxosDriver>, key: &RegisterKey) -> oneshot::Receiver<ProposerResult> {
     let (sender, receiver) = oneshot::channel();
-    paxos.propose(key.clone(), Operation::Sweep, Instant::now() + PEER_TIMEOUT, |result| {
+    paxos.propose(key.clone(), RegisterOperation::GarbageCollect, Instant::now() + PEER_TIMEOUT, |result| {
         drop(sender.send(result))
     });
     receiver

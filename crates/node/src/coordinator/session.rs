@@ -9,10 +9,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_membership::chain::Epoch;
+use chinwag_membership::topology::Epoch;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::Guarantees;
-use chinwag_protocol::wire::Refusal;
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{
     Dependencies, DotSet, HlcTimestamp, KeyState, ReplicaClocks, SessionState, StoredSibling,
 };
@@ -117,13 +117,13 @@ impl ActiveSession {
     }
 
     /// What it inherits from a value that was written with these dependencies.
-    pub(super) fn inherited_dependencies(&self, dependencies: &[u8]) -> Result<Dependencies, Refusal> {
+    pub(super) fn inherited_dependencies(&self, dependencies: &[u8]) -> Result<Dependencies, ErrorResponse> {
         let decoded = if self.has_dependencies() {
             Dependencies::decode(dependencies)
         } else {
             Some(Dependencies::default())
         };
-        decoded.ok_or_else(|| Refusal::internal("a version's dependencies cannot be read"))
+        decoded.ok_or_else(|| ErrorResponse::internal("a version's dependencies cannot be read"))
     }
 
     pub(super) fn inherit(&mut self, dependencies: &Dependencies) {
@@ -163,7 +163,7 @@ impl SessionRead {
         seen: &DotSet,
         epoch: Epoch,
         max_timestamp: Option<HlcTimestamp>,
-    ) -> Result<Option<MissingDependencies>, Refusal> {
+    ) -> Result<Option<MissingDependencies>, ErrorResponse> {
         let mut inherited = Dependencies::default();
         for version in state.siblings() {
             inherited.union_with(&self.session.inherited_dependencies(&version.dependencies)?);

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::Epoch;
+use chinwag_membership::topology::Epoch;
 use chinwag_merkle::TreeId;
-use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireToken};
-use chinwag_protocol::wire::{Refusal, RefusalCode};
+use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireSessionToken};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use chinwag_storage::{Actor, ContextKey, Dependencies, ReplicaClocks, SessionState, Store};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -65,14 +65,14 @@ impl SessionTokens {
 
     pub(super) fn open(
         &self,
-        &WireToken { guarantees, ref sealed }: &WireToken,
-    ) -> Result<ActiveSession, Refusal> {
+        &WireSessionToken { guarantees, ref sealed }: &WireSessionToken,
+    ) -> Result<ActiveSession, ErrorResponse> {
         let state = if sealed.is_empty() {
             Ok(SessionState::default())
         } else {
             self.key.open_session(sealed, guarantees.into())
         };
-        let cluster = self.cluster.view().configuration.version().cluster();
+        let cluster = self.cluster.view().configuration.id().cluster_id();
         match state {
             Ok(state) if state.cluster.zip(cluster).is_none_or(|(theirs, ours)| theirs == ours) => {
                 Ok(ActiveSession {
@@ -80,7 +80,7 @@ impl SessionTokens {
                     state: SessionState { cluster: state.cluster.or(cluster), ..state },
                 })
             }
-            Ok(_) | Err(_) => Err(Refusal::invalid(
+            Ok(_) | Err(_) => Err(ErrorResponse::invalid(
                 "the session's token was not made by this cluster, or was altered: begin a new session",
             )),
         }
@@ -96,7 +96,7 @@ impl SessionTokens {
         } else {
             self.stable_versions.prune(before_writes);
         }
-        let epoch = self.cluster.view().configuration.version().epoch();
+        let epoch = self.cluster.view().configuration.id().epoch();
         for dependencies in [before_reads, before_writes] {
             dependencies.epoch = dependencies.epoch.max(epoch);
         }
@@ -149,10 +149,10 @@ impl SessionTokens {
     /// What of `missing` no member has or will have; `None` if there is nothing such, or if not all of them can tell.
     pub(super) async fn find_lost(&self, mut missing: MissingDependencies) -> Option<MissingDependencies> {
         let view = self.cluster.view();
-        if missing.epoch <= view.configuration.version().epoch() {
+        if missing.epoch <= view.configuration.id().epoch() {
             missing.epoch = 0;
         }
-        let members: BTreeSet<_> = view.configuration.present().chain(view.reachable()).collect();
+        let members: BTreeSet<_> = view.configuration.current_members().chain(view.reachable()).collect();
         let actors = missing
             .versions
             .iter()
@@ -179,7 +179,7 @@ impl SessionTokens {
         node: NodeId,
         actors: &[(TreeId, Actor)],
     ) -> Option<ReplicaClocksResponse> {
-        let epoch_tag = view.configuration.version().fence();
+        let epoch_tag = view.configuration.id().epoch_tag();
         timeout(CLOCK_REQUEST_TIMEOUT, self.cluster.fetch_replica_clocks(node, epoch_tag, actors.to_vec()))
             .await
             .ok()?
@@ -217,7 +217,7 @@ impl SessionTokens {
 }
 
 /// Refuses a token of so many bytes if that is too many.
-pub(super) fn check_token_size(bytes: usize) -> Result<(), Refusal> {
+pub(super) fn check_token_size(bytes: usize) -> Result<(), ErrorResponse> {
     if bytes <= TOKEN_BYTES_MAX {
         return Ok(());
     }
@@ -225,5 +225,5 @@ pub(super) fn check_token_size(bytes: usize) -> Result<(), Refusal> {
         "the session's token would have {bytes} bytes, the limit is {TOKEN_BYTES_MAX}: it keeps what not all owners have \
          yet. Try again once `chinwag status` shows them all up, or begin a new session"
     );
-    Err(Refusal::new(RefusalCode::TokenTooLarge, message))
+    Err(ErrorResponse::new(ErrorCode::TokenTooLarge, message))
 }

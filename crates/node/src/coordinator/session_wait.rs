@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chinwag_protocol::wire::{Refusal, RefusalCode};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Coordinator;
@@ -68,7 +68,7 @@ impl Coordinator {
                     "the session may depend on {} of partition {partition}, which no member has any more",
                     lost.describe()
                 );
-                Refusal::new(RefusalCode::DependencyLost, message)
+                ErrorResponse::new(ErrorCode::DependencyLost, message)
             }
             None => {
                 sleep_until((Instant::now() + pause).min(*deadline)).await;
@@ -80,7 +80,7 @@ impl Coordinator {
                     format!("the session needs {} of partition {partition}", missing.describe());
                 for primary in view
                     .placement(location.group)
-                    .readers()
+                    .read_replicas()
                     .iter()
                     .filter(|&&node| !read.is_local || node == self.cluster.me)
                 {
@@ -93,7 +93,7 @@ impl Coordinator {
                         failed.map_or(otherwise, |(_, reason)| reason)
                     );
                 }
-                Refusal::new(RefusalCode::DependencyNotMet, message)
+                ErrorResponse::new(ErrorCode::DependencyNotMet, message)
             }
         };
         if let Some(responder) = client.responder.take() {

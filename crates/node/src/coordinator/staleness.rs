@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chinwag_protocol::metrics::{Histogram, Sample};
-use chinwag_protocol::staleness::{StaleReads, Staleness, Verdicts};
+use chinwag_protocol::metrics::{Histogram, MetricSample};
+use chinwag_protocol::staleness::{FreshnessCounts, StaleReads, Staleness};
 use chinwag_protocol::wire::Consistency;
 use chinwag_storage::BucketId;
 
@@ -21,7 +21,7 @@ impl StalenessCounts {
                 let reads = StaleReads {
                     bucket: location.bucket.name.clone(),
                     level: level.to_string(),
-                    verdicts: Verdicts::default(),
+                    verdicts: FreshnessCounts::default(),
                 };
                 (reads, Histogram::default())
             });
@@ -29,7 +29,7 @@ impl StalenessCounts {
             Staleness::Fresh => verdicts.fresh += 1,
             Staleness::Unverified => verdicts.unverified += 1,
             Staleness::Stale { age_ms, .. } => {
-                *verdicts += Verdicts { stale: 1, oldest_ms: age_ms, ..Verdicts::default() };
+                *verdicts += FreshnessCounts { stale: 1, oldest_ms: age_ms, ..FreshnessCounts::default() };
                 ages.observe(Duration::from_millis(age_ms));
             }
         }
@@ -39,7 +39,7 @@ impl StalenessCounts {
         self.0.values().map(|(reads, _)| reads.clone()).collect()
     }
 
-    pub(crate) fn ages(&self) -> Vec<Sample> {
+    pub(crate) fn ages(&self) -> Vec<MetricSample> {
         self.0
             .values()
             .flat_map(|(reads, ages)| ages.samples(&[("bucket", &reads.bucket), ("level", &reads.level)]))

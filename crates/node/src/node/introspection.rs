@@ -5,8 +5,8 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_membership::chain::{Configuration, Phase};
-use chinwag_protocol::staleness::Verdicts;
+use chinwag_membership::topology::{ClusterConfiguration, MovePhase};
+use chinwag_protocol::staleness::FreshnessCounts;
 use chinwag_protocol::wire::{MemberChange, WireDot};
 use chinwag_storage::{Content, ReadError};
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ pub struct NodeActivity {
     /// Records of deleted keys removed because every owner had seen their end, as this member or another found.
     pub tombstones_purged: u64,
     /// What it found of the staleness of its own answers.
-    pub verdicts: Verdicts,
+    pub verdicts: FreshnessCounts,
 }
 
 impl AddAssign for NodeActivity {
@@ -53,17 +53,17 @@ impl Node {
     }
 
     /// The newest configuration it knows.
-    pub fn configuration(&self) -> Arc<Configuration> {
+    pub fn configuration(&self) -> Arc<ClusterConfiguration> {
         self.service.cluster.view().configuration.clone()
     }
 
     /// Whether nothing moves as far as it knows, it holds what it owns and nothing else, and it answers any read.
     pub fn is_stable(&self) -> bool {
         let (cluster, report) = (&self.service.cluster, self.service.cluster.own_report());
-        self.configuration().phase() == Phase::Resting
+        self.configuration().phase() == MovePhase::Stable
             && cluster.is_confirmed()
-            && report.to_fill.is_empty()
-            && report.to_hand_over == 0
+            && report.incoming.is_empty()
+            && report.outgoing == 0
             && cluster.pending_acceptors().is_empty()
             && !cluster.is_checking_for_rollback()
     }
@@ -71,7 +71,7 @@ impl Node {
     /// What it has done since it started.
     pub fn activity(&self) -> NodeActivity {
         let counters = &self.service.repair.counters;
-        let mut verdicts = Verdicts::default();
+        let mut verdicts = FreshnessCounts::default();
         self.service
             .coordinator
             .staleness(StalenessCounts::reads)

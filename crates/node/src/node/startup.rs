@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::chain::{Configuration, Identity, Seats};
-use chinwag_membership::{CheckedConfig, Generation, MemberRecord, Membership, Remembered, Time};
+use chinwag_membership::topology::{AcceptorStatuses, ClusterConfiguration, StorageId};
+use chinwag_membership::{
+    Generation, MemberRecord, Membership, MonotonicTime, PersistedMember, ValidatedConfig,
+};
 use chinwag_protocol::ClusterSecret;
 use chinwag_storage::{Store, StoreOptions};
 use rand::RngExt;
@@ -72,7 +74,7 @@ pub(super) async fn load(
     let identity = store.identity();
     let record = MemberRecord {
         name: config.name.clone(),
-        directory: identity.directory,
+        directory_id: identity.directory,
         generation: Generation::new(identity.generation).unwrap_or(Generation::MAX),
         revision: 0,
         address,
@@ -102,37 +104,47 @@ pub(super) async fn load(
 async fn load_membership(
     config: &Config,
     store: &Store,
-    settings: CheckedConfig,
+    settings: ValidatedConfig,
     record: MemberRecord,
     rng: &mut StdRng,
 ) -> Result<(Membership, VoterState), StartError> {
     let stored: Option<VoterState> = read_metadata(store, metadata::VOTER_STATE)?;
-    let has_peers = |state: &VoterState| {
-        state.configuration.version().epoch() > 0 && state.configuration.members().len() > 1
-    };
+    let has_peers =
+        |state: &VoterState| state.configuration.id().epoch() > 0 && state.configuration.members().len() > 1;
     // Facts that nobody else has agreed to bind nobody before something is stored.
     let is_bound = store.stored_layout()?.has_records || stored.as_ref().is_some_and(has_peers);
     if let Some(stored_parameters) = read_metadata(store, metadata::CLUSTER_PARAMETERS)?.filter(|_| is_bound)
     {
         config.parameters.compare(&stored_parameters).map_err(StartError::ParameterMismatch)?;
     }
-    let stored = stored.filter(|state| *state.configuration.founding() == config.parameters);
+    let stored = stored.filter(|state| *state.configuration.parameters() == config.parameters);
     // Who has lost its vote has lost the right to it.
     let storage_id = read_metadata(store, metadata::STORAGE_ID)?
         .filter(|_| stored.is_some())
         .unwrap_or_else(|| rng.random());
     let known = known_members(store)?;
-    let before = stored.unwrap_or_else(|| VoterState::new(Configuration::none(config.parameters.clone())));
+    let before =
+        stored.unwrap_or_else(|| VoterState::new(ClusterConfiguration::empty(config.parameters.clone())));
     let first = first_configuration(config, &before.configuration, storage_id, known.is_empty());
     let mut voter_state = first.map_or_else(|| before.clone(), VoterState::new);
     voter_state.storage_id = storage_id;
-    let statuses: Seats = read_metadata(store, metadata::ACCEPTOR_STATUSES)?.unwrap_or_default();
-    voter_state.acceptor_statuses =
-        statuses.following(&before.configuration, &voter_state.configuration, config.name.id(), storage_id);
+    let statuses: AcceptorStatuses = read_metadata(store, metadata::ACCEPTOR_STATUSES)?.unwrap_or_default();
+    voter_state.acceptor_statuses = statuses.after_reconfiguration(
+        &before.configuration,
+        &voter_state.configuration,
+        config.name.id(),
+        storage_id,
+    );
     check_buckets(config, store, &before.configuration, &voter_state.configuration)
         .map_err(StartError::Bucket)?;
-    let membership =
-        Membership::new(settings, record, config.parameters.clone(), known, rng.random(), Time::ORIGIN)?;
+    let membership = Membership::new(
+        settings,
+        record,
+        config.parameters.clone(),
+        known,
+        rng.random(),
+        MonotonicTime::ORIGIN,
+    )?;
 
     drop(store.put_metadata(metadata::CLUSTER_PARAMETERS, &metadata::encode(&config.parameters))?);
     drop(store.put_metadata(metadata::STORAGE_ID, &metadata::encode(&storage_id))?);
@@ -144,15 +156,15 @@ async fn load_membership(
 /// What a member begins with that knows of no decision: its list of founders, or a cluster of its own if it has nobody to ask.
 fn first_configuration(
     config: &Config,
-    known: &Configuration,
-    storage_id: Identity,
+    known: &ClusterConfiguration,
+    storage_id: StorageId,
     knows_no_peers: bool,
-) -> Option<Configuration> {
+) -> Option<ClusterConfiguration> {
     let (parameters, buckets) = (config.parameters.clone(), config.buckets.to_vec());
-    if known.version().epoch() > 0 {
+    if known.id().epoch() > 0 {
         None
     } else if !config.initial_members.is_empty() {
-        Some(Configuration::listed(parameters, buckets, config.initial_members.clone()))
+        Some(ClusterConfiguration::from_member_list(parameters, buckets, config.initial_members.clone()))
             .filter(|listed| listed != known)
     } else {
         let is_alone =
@@ -166,7 +178,7 @@ fn read_metadata<T: serde::de::DeserializeOwned>(store: &Store, name: &str) -> R
     read.transpose().map_err(|_malformed| StartError::Metadata(name.to_owned()))
 }
 
-fn known_members(store: &Store) -> Result<Vec<Remembered>, StartError> {
+fn known_members(store: &Store) -> Result<Vec<PersistedMember>, StartError> {
     let Some(bytes) = store.metadata(metadata::MEMBERS)? else { return Ok(Vec::new()) };
     Ok(postcard::from_bytes(&bytes).unwrap_or_else(|error| {
         // It only spares the member its seeds.

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Fence, Rule};
+use chinwag_membership::topology::{EpochTag, TopologyRule};
 use chinwag_merkle::{Cut, ROOTS_MAX, Roots, Sum, TreeId, element};
-use chinwag_protocol::wire::{MemberState, NotCompared, Refusal, RepairReport, RepairScope};
+use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_storage::{DotSet, NodeGeneration, WriteError};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
@@ -77,30 +77,33 @@ async fn background_round(repair: &RepairService, peer: NodeId) {
 
 /// One round with each member that may hold what this one lacks, or with the one that is named, over everything, however
 /// young. Those that are not there are reported: what they alone hold is missing.
-pub(crate) async fn repair(repair: &RepairService, scope: &RepairScope) -> Result<RepairReport, Refusal> {
+pub(crate) async fn repair(
+    repair: &RepairService,
+    scope: &RepairScope,
+) -> Result<RepairReport, ErrorResponse> {
     let view = repair.cluster.view();
-    if !view.configuration.is_present(repair.cluster.me) {
-        return Err(Refusal::unavailable(
+    if !view.configuration.is_current_member(repair.cluster.me) {
+        return Err(ErrorResponse::unavailable(
             "this member is not admitted, and owns nothing: `chinwag status` says more",
         ));
     }
     let mut others: Vec<NodeId> =
-        view.configuration.present().filter(|&it| it != repair.cluster.me).collect();
+        view.configuration.current_members().filter(|&it| it != repair.cluster.me).collect();
     if let Some(name) = &scope.with {
         others.retain(|&peer| view.name(peer) == *name);
         if others.is_empty() {
-            return Err(Refusal::invalid(format!("there is no other member named {name}")));
+            return Err(ErrorResponse::invalid(format!("there is no other member named {name}")));
         }
     }
     let count = repair.config.parameters.partitions.count();
     let is_out_of_range = |&(first, last): &(u16, u16)| first > last || u32::from(last) >= count;
     if let Some((first, last)) = scope.partitions.filter(is_out_of_range) {
-        return Err(Refusal::invalid(format!(
+        return Err(ErrorResponse::invalid(format!(
             "there are no partitions {first} to {last}: there are {count}, from 0"
         )));
     }
     if let Err(error) = scrubber::rebuild_dirty_leaves(repair).await {
-        return Err(Refusal::internal(error.to_string()));
+        return Err(ErrorResponse::internal(error.to_string()));
     }
     let in_scope = |group: &TreeId| {
         scope.partitions.is_none_or(|(first, last)| (first..=last).contains(&group.partition))
@@ -118,7 +121,7 @@ pub(crate) async fn repair(repair: &RepairService, scope: &RepairScope) -> Resul
         if let Err(reason) = compared {
             let partitions: BTreeSet<u16> = groups.iter().map(|group| group.partition).collect();
             let (member, partitions) = (repair.cluster.view().name(other), partitions.len() as u64);
-            report.failed.push(NotCompared { member, partitions, reason });
+            report.failed.push(RepairFailure { member, partitions, reason });
         }
     }
     purge_tombstones(repair).await;
@@ -151,10 +154,12 @@ fn why_unreachable(view: &ClusterView, peer: NodeId) -> Option<&'static str> {
 pub(crate) async fn handle_compare_roots(
     repair: &RepairService,
     from: NodeId,
-    epoch_tag: Fence,
+    epoch_tag: EpochTag,
     roots: &Roots,
 ) -> PeerResponse {
-    if epoch_tag != repair.cluster.view().configuration.version().fence() && !Rule::FillSealed.is_off() {
+    if epoch_tag != repair.cluster.view().configuration.id().epoch_tag()
+        && !TopologyRule::SyncInSameEpoch.is_disabled()
+    {
         return PeerResponse::EpochMismatch;
     }
     let (cutoff, latest) = (roots.cut(), background_cutoff(repair));
@@ -424,8 +429,10 @@ impl RepairService {
         let (me, placement) = (self.cluster.me, view.placement(group));
         let is_awaited = |node: &NodeId| {
             let is_new = placement.replicas().contains(node)
-                && (placement.prev().is_empty() || !Rule::PurgeNew.is_off());
-            *node != me && (is_new || placement.prev().contains(node) && !Rule::PurgeOld.is_off())
+                && (placement.old_replicas().is_empty() || !TopologyRule::PurgeNew.is_disabled());
+            *node != me
+                && (is_new
+                    || placement.old_replicas().contains(node) && !TopologyRule::PurgeOld.is_disabled())
         };
         view.is_primary(group, me)
             .then(|| view.primaries(group).filter(is_awaited).map(|it| self.generation_of(it)).collect())?

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::Fence;
+use chinwag_membership::topology::EpochTag;
 use chinwag_merkle::{self as merkle, Action, Cut, Exchange, Input, TreeId, TreeKey};
 use chinwag_protocol::codec::{self, DecodeError};
-use chinwag_protocol::frame::{Closed, FrameError, FrameSender};
+use chinwag_protocol::frame::{FrameError, FrameSender, StreamClosed};
 use chinwag_storage::{
     CommitError, DotSet, ExchangeSnapshot, KeyStateChange, ReadError, StateExchange, StateExchangeError,
     StatePage, Store, StoreKey, StoreMergeResult,
@@ -53,7 +53,7 @@ pub(crate) enum ExchangeError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
-    Closed(#[from] Closed),
+    Closed(#[from] StreamClosed),
     #[error("the stream ended early")]
     Ended,
     #[error("no answer in time")]
@@ -149,7 +149,7 @@ pub(super) struct PreparedExchange {
 
 impl PreparedExchange {
     /// The first frame's body.
-    pub(super) fn opening_frame(&self, epoch_tag: Fence) -> Bytes {
+    pub(super) fn opening_frame(&self, epoch_tag: EpochTag) -> Bytes {
         let &Self { from, group, cutoff, ref snapshot } = self;
         let (clock, recent_dots) = (snapshot.clock.clone(), snapshot.recent_dots.clone());
         codec::encode(&ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots })
@@ -277,7 +277,7 @@ impl ExchangeContext {
         opening: &Bytes,
         frames: InboundFrames,
         writer: FrameSender,
-        on_clock: impl FnOnce(TreeId, Fence, NodeId, &DotSet) -> bool + Send,
+        on_clock: impl FnOnce(TreeId, EpochTag, NodeId, &DotSet) -> bool + Send,
     ) -> Result<(), ExchangeError> {
         let ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots } =
             codec::decode(opening)?

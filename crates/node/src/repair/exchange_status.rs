@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::NodeId;
 use chinwag_merkle::TreeId;
-use chinwag_protocol::wire::PairStatus;
+use chinwag_protocol::wire::AntiEntropyStatus;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -70,7 +70,7 @@ impl ExchangeStatus {
         owned: Vec<(TreeId, NodeId)>,
         partition: Option<u16>,
         name: impl Fn(NodeId) -> String,
-    ) -> Vec<PairStatus> {
+    ) -> Vec<AntiEntropyStatus> {
         let now = Instant::now();
         let ago = |moment: Option<Instant>| {
             moment.map(|instant| u64::try_from((now - instant).as_millis()).unwrap_or(u64::MAX))
@@ -84,7 +84,7 @@ impl ExchangeStatus {
         let selected =
             pairs.iter().filter(|((group, _), _)| partition.is_none_or(|wanted| wanted == group.partition));
         selected
-            .map(|((group, peer), pair)| PairStatus {
+            .map(|((group, peer), pair)| AntiEntropyStatus {
                 partition: group.partition,
                 n: group.n,
                 member: name(*peer),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Fence, Rule};
+use chinwag_membership::topology::{EpochTag, TopologyRule};
 use chinwag_merkle::{Cut, TreeId};
 use chinwag_protocol::wire::RepairReport;
 use chinwag_storage::WriteError;
@@ -66,7 +66,7 @@ struct OwnershipHandoff<'a> {
 /// How far one tree is.
 struct HandoffProgress {
     /// Its fence, and how often it had lost records, when this began.
-    baseline: (Fence, u64),
+    baseline: (EpochTag, u64),
     /// The owners with which it had no whole exchange since.
     remaining: BTreeSet<NodeId>,
 }
@@ -89,12 +89,12 @@ impl OwnershipHandoff<'_> {
         scrubber::rebuild_dirty_leaves(self.repair).await?;
         let (mut keys, mut bytes) = (0, 0);
         for batch in groups.chunks(BATCH_GROUPS_MIN.max(groups.len() / BATCHES)) {
-            if cluster.view().configuration.version() != view.configuration.version() {
+            if cluster.view().configuration.id() != view.configuration.id() {
                 break;
             }
             let done = self.exchange(&view, batch).await;
             let synced_epoch = |&group: &TreeId| {
-                (group, view.must_keep(group, cluster.me).then(|| view.placement(group).named()))
+                (group, view.must_keep(group, cluster.me).then(|| view.placement(group).move_epoch()))
             };
             store.set_synced_epoch(&done.iter().map(synced_epoch).collect::<Vec<_>>())?;
             for group in done.into_iter().filter(|&group| !view.must_keep(group, cluster.me)) {
@@ -124,7 +124,11 @@ impl OwnershipHandoff<'_> {
         for (peer, groups) in peers {
             self.repair.exchanges.throttle.yield_to_requests().await;
             let (mut completed, mut report) = (Vec::new(), RepairReport::default());
-            let cutoff = if Rule::FillWhole.is_off() { background_cutoff(self.repair) } else { Cut::NONE };
+            let cutoff = if TopologyRule::SyncWithoutCutoff.is_disabled() {
+                background_cutoff(self.repair)
+            } else {
+                Cut::NONE
+            };
             if cluster.view().is_reachable(peer)
                 && !self.failed.contains_key(&peer)
                 && let Err(reason) =
@@ -150,18 +154,19 @@ impl OwnershipHandoff<'_> {
         let RepairService { cluster, store, .. } = self.repair;
         let is_primary = view.must_keep(group, cluster.me);
         let has_nothing = store.keys_in(group) == 0 && store.clock(group).is_empty();
-        if !is_primary && (has_nothing || Rule::Handover.is_off()) {
+        if !is_primary && (has_nothing || TopologyRule::HandoffBeforeDrop.is_disabled()) {
             return BTreeSet::new();
         }
-        let others = view
-            .primaries(group)
-            .filter(|&node| node != cluster.me && (view.is_reachable(node) || !Rule::Wait.is_off()));
-        let all = if is_primary { Rule::FillAll } else { Rule::HandAll };
-        others.take(if all.is_off() { 1 } else { usize::MAX }).collect()
+        let others = view.primaries(group).filter(|&node| {
+            node != cluster.me
+                && (view.is_reachable(node) || !TopologyRule::WaitForDownReplicas.is_disabled())
+        });
+        let all = if is_primary { TopologyRule::SyncWithAll } else { TopologyRule::HandoffToAll };
+        others.take(if all.is_disabled() { 1 } else { usize::MAX }).collect()
     }
 
     /// Drops a tree for as long as it has this fence; how many keys and bytes went.
-    async fn drop_group(&self, group: TreeId, epoch_tag: Fence) -> Result<(u64, u64), WriteError> {
+    async fn drop_group(&self, group: TreeId, epoch_tag: EpochTag) -> Result<(u64, u64), WriteError> {
         let (mut keys, mut bytes, mut after) = (0, 0, None);
         while self.repair.cluster.view().epoch_tag(group) == epoch_tag {
             let began = Instant::now();

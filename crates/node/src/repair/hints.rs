@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Fence, Rule};
+use chinwag_membership::topology::{EpochTag, TopologyRule};
 use chinwag_protocol::wire::MemberState;
 use chinwag_storage::{KeyState, StoreKey};
 use futures_util::future::join_all;
@@ -58,13 +58,15 @@ impl RepairService {
         self.store
             .backlogs()
             .iter()
-            .filter(|backlog| alive(backlog.target) || !view.configuration.is_present(NodeId(backlog.target)))
+            .filter(|backlog| {
+                alive(backlog.target) || !view.configuration.is_current_member(NodeId(backlog.target))
+            })
             .map(|it| it.hints)
             .sum()
     }
 }
 
-async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Fence>) {
+async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, EpochTag>) {
     let backlogs = repair.store.backlogs();
     rerouted.retain(|target, _| backlogs.iter().any(|backlog| backlog.target == target.0));
     for backlog in backlogs {
@@ -74,7 +76,7 @@ async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Fen
             view.members.get(&target).is_some_and(|member| member.info.state == MemberState::Alive)
                 && repair.cluster.accepts_writes(target)
                 && !repair.cluster.is_connection_failing(&view, target);
-        if !is_alive && rerouted.get(&target) == Some(&view.configuration.version().fence()) {
+        if !is_alive && rerouted.get(&target) == Some(&view.configuration.id().epoch_tag()) {
             continue;
         }
         let delivered =
@@ -85,7 +87,7 @@ async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Fen
                     tracing::info!(member = %view.name(target), hints, "delivered hints");
                 }
                 if !is_alive && !stuck {
-                    rerouted.insert(target, view.configuration.version().fence());
+                    rerouted.insert(target, view.configuration.id().epoch_tag());
                 }
             }
             Err(reason) => {
@@ -151,7 +153,8 @@ impl HintDelivery<'_> {
     async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, String> {
         let (cluster, group) = (&self.repair.cluster, self.repair.store.group_of(key));
         let view = cluster.view();
-        let primaries = match view.is_primary(group, self.target) || Rule::Reroute.is_off() {
+        let primaries = match view.is_primary(group, self.target) || TopologyRule::RerouteHints.is_disabled()
+        {
             true if self.is_alive => vec![self.target],
             true => return Ok(None),
             false => view.primaries(group).collect(),

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::Rule;
+use chinwag_membership::topology::TopologyRule;
 use chinwag_merkle::{Cut, TreeId, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_storage::{DotSet, NodeGeneration, Store};
@@ -139,7 +139,8 @@ impl RepairService {
         writer: FrameSender,
     ) -> Option<()> {
         let on_clock = |group, epoch_tag, peer, clock: &DotSet| {
-            let agree = self.cluster.view().epoch_tag(group) == epoch_tag || Rule::FillSealed.is_off();
+            let agree = self.cluster.view().epoch_tag(group) == epoch_tag
+                || TopologyRule::SyncInSameEpoch.is_disabled();
             if agree {
                 self.record_peer_clock(group, peer, clock);
             }

@@ -1,5 +1,5 @@
 //! Registers that change hands, or were lost here: an acceptor copies others before it votes, and a former one drops its copy.
-//! Whom it copies is `Configuration::sources`' to say.
+//! Whom it copies is `Configuration::transfer_sources`' to say.
 //!
 //! An acceptor with disk damage copies in the same way. If too few acceptors are whole, it asks all of them, and
 //! `Configuration::copies_to_merge` decides for each key range whether their partial copies are enough.
@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_consensus::register::{Floor, Record};
+use chinwag_consensus::register::{GcWatermark, RegisterRecord};
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Fence, RangeCopy, Role, Rule, Seat};
+use chinwag_membership::topology::{AcceptorStatus, EpochTag, RangeCopy, RingStatus, TopologyRule};
 use chinwag_merkle::TreeId;
 use chinwag_storage::{RegisterPage, VoteIntegrity, WriteError};
 use futures_util::future::{join_all, try_join_all};
@@ -79,8 +79,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
     let working = async {
         let (mut pause, mut cleaned_up, mut failed) = (PAUSE_FIRST, None, TransferFailures::default());
         loop {
-            let (pending, version) =
-                (cluster.pending_acceptors(), cluster.view().configuration.version().clone());
+            let (pending, version) = (cluster.pending_acceptors(), cluster.view().configuration.id().clone());
             if pending.is_empty() {
                 if cleaned_up.as_ref() != Some(&version) {
                     cleaned_up = (drop_unowned(&repair).await == Ok(true)).then_some(version);
@@ -126,12 +125,12 @@ async fn transfer_pending(
     reliable.retain(|node, _| !failed.sources.remove(node));
     let sources = |acceptor: &PendingAcceptor| {
         let all = || view.primaries(acceptor.group).filter(|&it| it != cluster.me).collect();
-        let sources = if acceptor.is_salvaged || Rule::Seal.is_off() {
+        let sources = if acceptor.is_salvaged || TopologyRule::TransferFromSealed.is_disabled() {
             Some(all())
         } else {
             let group = to_replica_group(acceptor.group);
-            let intact_copies = |among| view.configuration.sources(group, cluster.me, among);
-            let partial_copies = || view.configuration.have_all_owners_reported(group, &reports).then(all);
+            let intact_copies = |among| view.configuration.transfer_sources(group, cluster.me, among);
+            let partial_copies = || view.configuration.have_all_replicas_reported(group, &reports).then(all);
             intact_copies(&reliable).or_else(|| intact_copies(&reports)).or_else(partial_copies)
         };
         Some((*acceptor, sources.filter(|_| view.epoch_tag(acceptor.group) == acceptor.epoch_tag)?))
@@ -178,23 +177,25 @@ async fn transfer_group(
         pages.insert(me, to_response(status, own));
         let until = pages.values().filter_map(|fetched| fetched.page.next.clone()).min();
         let copies = pages.iter().map(|(&id, fetched)| {
-            (id, RangeCopy { seat: fetched.status, is_uncertain: fetched.page.is_damaged })
+            (id, RangeCopy { status: fetched.status, is_uncertain: fetched.page.is_damaged })
         });
         let mut merged =
             view.configuration.copies_to_merge(to_replica_group(group), me, status, &copies.collect());
         if is_salvaged {
             merged = Some(pages.keys().copied().collect());
-        } else if Rule::Seal.is_off() {
-            merged = Some(sources.iter().copied().chain((status == Seat::Former).then_some(me)).collect());
+        } else if TopologyRule::TransferFromSealed.is_disabled() {
+            merged = Some(
+                sources.iter().copied().chain((status == AcceptorStatus::Former).then_some(me)).collect(),
+            );
         }
         let merged = merged.ok_or(StateTransferError::TooFewCopies)?;
         // What it has from earlier times may have been deleted and forgotten since.
-        if (!merged.contains(&me) || is_salvaged) && !Rule::Wipe.is_off() {
+        if (!merged.contains(&me) || is_salvaged) && !TopologyRule::DiscardStaleState.is_disabled() {
             registers.drop_range(group, after, until.as_ref(), is_salvaged).await?;
         }
         // Its floor is written anew even without a source: it may be damaged.
         let mut commit =
-            registers.merge_records(group, Vec::new(), Floor::default(), repair.context.now_ms())?;
+            registers.merge_records(group, Vec::new(), GcWatermark::default(), repair.context.now_ms())?;
         for (_, FetchRegistersResponse { page, gc_watermark, .. }) in
             pages.into_iter().filter(|(id, _)| *id != me && merged.contains(id))
         {
@@ -211,7 +212,7 @@ async fn transfer_group(
         // The lost votes may have had any version that was issued. No register changes as often as once per microsecond.
         let version = repair.context.cluster_time.now_ms().saturating_mul(1000);
         registers
-            .raise_versions(group, version, view.placement(group).changed(), repair.context.now_ms())
+            .raise_versions(group, version, view.placement(group).epoch(), repair.context.now_ms())
             .await?;
     }
     Ok(())
@@ -237,12 +238,12 @@ async fn fetch_page(
 /// A page as other nodes see it. A range with lost votes is described as vacant, and an uncertain one as damaged. Nodes of
 /// version 0.1.1 reject both.
 fn to_response(
-    status: Seat,
-    (page, gc_watermark, integrity): (RegisterPage<Record>, Floor, VoteIntegrity),
+    status: AcceptorStatus,
+    (page, gc_watermark, integrity): (RegisterPage<RegisterRecord>, GcWatermark, VoteIntegrity),
 ) -> FetchRegistersResponse {
     let status = match integrity {
         VoteIntegrity::Intact | VoteIntegrity::Uncertain => status,
-        VoteIntegrity::Lost => Seat::Vacant,
+        VoteIntegrity::Lost => AcceptorStatus::NoState,
     };
     FetchRegistersResponse { status, page, gc_watermark }
 }
@@ -252,7 +253,7 @@ async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
     let (cluster, registers) = (&repair.cluster, &repair.replica.registers);
     let groups = registers.tables.groups()?;
     // Nobody waited for a removed node, so it may have the last copy. It asks whether the owners have their own.
-    let is_removed = cluster.view().configuration.role(cluster.me) == Some(Role::Removed);
+    let is_removed = cluster.view().configuration.ring_status(cluster.me) == Some(RingStatus::Removed);
     let primaries = groups
         .iter()
         .filter(|_| is_removed)
@@ -262,12 +263,12 @@ async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
     for group in groups {
         let view = cluster.view();
         let is_replicated =
-            || view.configuration.unseated(to_replica_group(group), &reports).next().is_none();
-        match view.configuration.role(cluster.me) {
+            || view.configuration.catching_up(to_replica_group(group), &reports).next().is_none();
+        match view.configuration.ring_status(cluster.me) {
             None => {}
-            Some(_) if view.placement(group).has(cluster.me) => {}
-            Some(Role::Removed) if !is_replicated() => is_done = false,
-            Some(Role::Active | Role::Leaving | Role::Left | Role::Removed) => {
+            Some(_) if view.placement(group).contains(cluster.me) => {}
+            Some(RingStatus::Removed) if !is_replicated() => is_done = false,
+            Some(RingStatus::Active | RingStatus::Leaving | RingStatus::Left | RingStatus::Removed) => {
                 registers.drop_group(group).await?
             }
         }
@@ -279,7 +280,7 @@ async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
 pub(crate) async fn serve(
     repair: &RepairService,
     group: TreeId,
-    epoch_tag: Fence,
+    epoch_tag: EpochTag,
     after: Option<Bytes>,
 ) -> PeerResponse {
     let fetched = match repair
@@ -293,7 +294,7 @@ pub(crate) async fn serve(
     if fetched.page.is_damaged {
         repair.cluster.notify_possible_corruption();
     }
-    let durable = if Rule::SyncReport.is_off() { Ok(()) } else { repair.store.barrier().await };
+    let durable = if TopologyRule::SyncReport.is_disabled() { Ok(()) } else { repair.store.barrier().await };
     match durable {
         Ok(()) => PeerResponse::RegistersFetched(Box::new(fetched)),
         Err(error) => PeerResponse::Failed(error.to_string()),

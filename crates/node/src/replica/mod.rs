@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Element, TreeId};
-use chinwag_protocol::wire::Refusal;
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{
     Commit, DotSet, HlcSource, HlcTimestamp, KeyState, KeyStateChange, NewVersion, ReadError, StateDelta,
     Store, StoreHintError, StoreKey, StoreMergeResult, StorePutResult, WriteError,
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::Instrument;
 
-use crate::buckets::{Kind, SIBLINGS_MAX, content};
+use crate::buckets::{ConflictPolicy, SIBLINGS_MAX, content};
 use crate::config::VALUE_BYTES_LIMIT;
 use crate::context::NodeContext;
 use crate::counters::{Counter, HighWaterMark};
@@ -246,11 +246,11 @@ impl Replica {
         context: &DotSet,
         value: Option<Bytes>,
         dependencies: Bytes,
-    ) -> Result<StorePutResult, Refusal> {
+    ) -> Result<StorePutResult, ErrorResponse> {
         let now_ms = self.context.cluster_time.now_ms();
         let version =
             NewVersion { content: content(&location.bucket, value, self.context.now_ms()), dependencies };
-        if location.bucket.kind == Kind::Siblings {
+        if location.bucket.kind == ConflictPolicy::Siblings {
             let value_bytes = version.content.value_bytes();
             let check = |state: &KeyState| check_siblings(location, state, context, value_bytes);
             let written = self.store.put_if(&location.key, context, version, now_ms, check);
@@ -319,7 +319,7 @@ fn check_siblings(
     state: &KeyState,
     context: &DotSet,
     value_bytes: usize,
-) -> Result<(), Refusal> {
+) -> Result<(), ErrorResponse> {
     let remaining = state.siblings().iter().filter(|sibling| !context.contains(sibling.dot));
     let (count, bytes) = remaining.fold((0, 0), |(count, bytes), sibling| {
         (
@@ -331,13 +331,13 @@ fn check_siblings(
     if count == 0 || is_below_limit && bytes + value_bytes <= VALUE_BYTES_LIMIT {
         return Ok(());
     }
-    Err(Refusal::invalid(format!(
+    Err(ErrorResponse::invalid(format!(
         "the key already has {count} siblings of {bytes} bytes that this put has not seen: reconcile first, that is get the \
          key and put one value with the context you got"
     )))
 }
 
 /// A store that takes no write has changed nothing.
-fn cannot_write(error: &WriteError) -> Refusal {
-    Refusal::unavailable(format!("the coordinating member cannot write: {error}"))
+fn cannot_write(error: &WriteError) -> ErrorResponse {
+    ErrorResponse::unavailable(format!("the coordinating member cannot write: {error}"))
 }

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use chinwag_consensus::register::{self, Answer, Ask, Floor, Record, Version, is_absent};
+use chinwag_consensus::register::{
+    self, AcceptorRequest, AcceptorResponse, GcWatermark, RegisterRecord, RegisterVersion, is_absent,
+};
 use chinwag_merkle::TreeId;
 use chinwag_storage::{
     Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterStore, VoteIntegrity, WriteError,
@@ -20,7 +22,7 @@ pub(crate) struct RegisterAcceptor {
     /// Records that were dropped since the start because they held nothing.
     pub(crate) collected: Counter,
     /// As they are stored, once they were read.
-    gc_watermarks: Mutex<BTreeMap<TreeId, Floor>>,
+    gc_watermarks: Mutex<BTreeMap<TreeId, GcWatermark>>,
     /// The trees that may have records without a value; `None` for all.
     gc_candidates: Mutex<Option<BTreeSet<TreeId>>>,
 }
@@ -39,12 +41,12 @@ impl RegisterAcceptor {
     pub(crate) fn handle_request(
         &self,
         key: &RegisterKey,
-        request: Ask,
+        request: AcceptorRequest,
         now_ms: u64,
-    ) -> Result<(Answer, Commit), WriteError> {
+    ) -> Result<(AcceptorResponse, Commit), WriteError> {
         let (mut record, mut gc_watermark) = (self.tables.get(key)?, self.gc_watermark(key.group())?);
         let before = record.clone();
-        let effect = register::answer(&mut record, &mut gc_watermark, request);
+        let effect = register::handle_request(&mut record, &mut gc_watermark, request);
         let mut stored = None;
         if effect.is_changed {
             let mut batch = RegisterBatch::default();
@@ -61,7 +63,7 @@ impl RegisterAcceptor {
         } else {
             Commit::resolved(Ok(()))
         };
-        Ok((effect.answer, commit))
+        Ok((effect.response, commit))
     }
 
     /// A page of a replica group's votes for an acceptor to copy, the group's floor, and how far both can be trusted.
@@ -69,7 +71,7 @@ impl RegisterAcceptor {
         &self,
         group: TreeId,
         after: Option<Bytes>,
-    ) -> Result<(RegisterPage<Record>, Floor, VoteIntegrity), ReadError> {
+    ) -> Result<(RegisterPage<RegisterRecord>, GcWatermark, VoteIntegrity), ReadError> {
         // The floor is read first, because reading a corrupt one changes the integrity of the first page.
         let gc_watermark = default_if_corrupt(self.gc_watermark(group))?;
         let (page, integrity) = self.tables.votes(group, after)?;
@@ -80,14 +82,14 @@ impl RegisterAcceptor {
     pub(crate) fn merge_records(
         &self,
         group: TreeId,
-        records: Vec<(RegisterKey, Record)>,
-        mut gc_watermark: Floor,
+        records: Vec<(RegisterKey, RegisterRecord)>,
+        mut gc_watermark: GcWatermark,
         now_ms: u64,
     ) -> Result<Commit, WriteError> {
         let mut batch = RegisterBatch::default();
         for (key, other) in records.into_iter().filter(|(key, _)| key.group() == group) {
-            let own: Option<Record> = default_if_corrupt(self.tables.get(&key))?;
-            if let Some(better) = register::copy(own.as_ref(), other) {
+            let own: Option<RegisterRecord> = default_if_corrupt(self.tables.get(&key))?;
+            if let Some(better) = register::merge_transferred(own.as_ref(), other) {
                 self.set(&mut batch, &key, Some(&better), own.as_ref(), now_ms);
             }
         }
@@ -100,7 +102,7 @@ impl RegisterAcceptor {
     pub(crate) async fn raise_versions(
         &self,
         group: TreeId,
-        version: Version,
+        version: RegisterVersion,
         epoch: u64,
         now_ms: u64,
     ) -> Result<(), WriteError> {
@@ -110,7 +112,7 @@ impl RegisterAcceptor {
             let raise = |(key, record)| Some((key, register::raise_version(&record, version, epoch)?));
             let raised = page.records.into_iter().filter_map(raise).collect();
             // After a failed commit the store rejects every later write, including the one that lets this node vote.
-            self.merge_records(group, raised, Floor::of_version(version), now_ms)?.await.ok();
+            self.merge_records(group, raised, GcWatermark::of_version(version), now_ms)?.await.ok();
             after = page.next;
             if after.is_none() {
                 return Ok(());
@@ -141,7 +143,7 @@ impl RegisterAcceptor {
     pub(crate) async fn drop_group(&self, group: TreeId) -> Result<(), WriteError> {
         self.drop_range(group, None, None, false).await?;
         let mut batch = RegisterBatch::default();
-        batch.set_gc_watermark(group, None::<&Floor>);
+        batch.set_gc_watermark(group, None::<&GcWatermark>);
         self.gc_watermarks.lock().remove(&group);
         self.tables.commit(batch).map(drop)
     }
@@ -164,12 +166,12 @@ impl RegisterAcceptor {
         &self,
         batch: &mut RegisterBatch,
         key: &RegisterKey,
-        record: Option<&Record>,
-        before: Option<&Record>,
+        record: Option<&RegisterRecord>,
+        before: Option<&RegisterRecord>,
         now_ms: u64,
     ) {
         batch.set(key, record);
-        let [old_value, new_value] = [before, record].map(|it| register::value(it?));
+        let [old_value, new_value] = [before, record].map(|it| register::accepted_value(it?));
         if old_value != new_value {
             batch.record_change(key, old_value.is_some(), new_value.is_some());
         }
@@ -181,7 +183,7 @@ impl RegisterAcceptor {
         }
     }
 
-    fn gc_watermark(&self, group: TreeId) -> Result<Floor, ReadError> {
+    fn gc_watermark(&self, group: TreeId) -> Result<GcWatermark, ReadError> {
         let mut gc_watermarks = self.gc_watermarks.lock();
         if let Some(gc_watermark) = gc_watermarks.get(&group) {
             return Ok(*gc_watermark);
@@ -193,7 +195,7 @@ impl RegisterAcceptor {
         &self,
         mut batch: RegisterBatch,
         group: TreeId,
-        gc_watermark: Floor,
+        gc_watermark: GcWatermark,
     ) -> Result<Commit, WriteError> {
         batch.set_gc_watermark(group, Some(&gc_watermark));
         let commit = self.tables.commit(batch)?;
@@ -204,7 +206,7 @@ impl RegisterAcceptor {
 
 /// True if the encoded record of a register holds a value.
 pub(crate) fn has_value(record: &[u8]) -> bool {
-    postcard::from_bytes::<Record>(record).is_ok_and(|record| !is_absent(&record))
+    postcard::from_bytes::<RegisterRecord>(record).is_ok_and(|record| !is_absent(&record))
 }
 
 /// Replaces a corrupt record by the default. The store has marked its replica group as damaged by then.

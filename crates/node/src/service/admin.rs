@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chinwag_membership::chain::{Change, ChangeError, Configuration, Reports};
-use chinwag_membership::{Copies, Name};
-use chinwag_protocol::admin::{BucketKind, BucketSettings, Move, Plan, RingChange};
-use chinwag_protocol::wire::{Refusal, Response};
+use chinwag_membership::topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
+use chinwag_membership::{Name, ReplicationFactor};
+use chinwag_protocol::admin::{BucketKind, BucketSettings, MemberMove, RebalancePlan, RingChange};
+use chinwag_protocol::wire::{ErrorResponse, Response};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, Buckets, Kind, SIBLINGS_MAX};
+use crate::buckets::{Bucket, Buckets, ConflictPolicy, SIBLINGS_MAX};
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
@@ -20,40 +20,43 @@ use crate::key_location::to_tree_id;
 const SAMPLE_SIZE: usize = 8;
 
 impl NodeService {
-    pub(super) async fn change_ring(&self, request: &RingChange) -> Result<Plan, Refusal> {
+    pub(super) async fn change_ring(&self, request: &RingChange) -> Result<RebalancePlan, ErrorResponse> {
         let mut planned = None;
-        let mut proposal_fn = |view: &ClusterView, reports: &Reports| {
+        let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
             view.check_has_cluster()?;
             let (newest, change) = (&view.configuration, to_configuration_change(view, request)?);
-            let next = newest.after(&change, reports).map_err(invalid)?;
-            let endangered = newest.endangered(&change.remove, reports).into_iter().collect();
+            let next = newest.next(&change, reports).map_err(invalid)?;
+            let endangered = newest.partitions_at_risk(&change.remove, reports).into_iter().collect();
             planned = Some((next.as_ref().unwrap_or(newest).clone(), endangered, reports.clone()));
             Ok(next.filter(|_| !request.dry_run))
         };
         self.cluster.decide(&mut proposal_fn).await?;
-        let Some((next, endangered, reports)) = planned else { return Ok(Plan::default()) };
+        let Some((next, endangered, reports)) = planned else { return Ok(RebalancePlan::default()) };
         let usage = reports.into_keys().map(|node| async move {
             if node == self.cluster.me {
                 return Some(self.storage_usage());
             }
             timeout(PEER_TIMEOUT, self.cluster.storage_usage(node)).await.ok()?.ok()
         });
-        Ok(Plan {
-            epoch: next.version().epoch(),
+        Ok(RebalancePlan {
+            epoch: next.id().epoch(),
             moves: plan_moves(&next, join_all(usage).await.into_iter().flatten()),
             endangered,
         })
     }
 
     /// Lets the registers that have lost too many copies go on from what is left; returns their partitions.
-    pub(super) async fn salvage(&self, dry_run: bool) -> Result<Vec<u16>, Refusal> {
+    pub(super) async fn salvage(&self, dry_run: bool) -> Result<Vec<u16>, ErrorResponse> {
         let (view, reports) = self.cluster.collect_all_reports().await;
         let lost = view.configuration.lost_registers(&reports);
         let primaries: BTreeSet<_> =
             lost.iter().flat_map(|&group| view.primaries(to_tree_id(group))).collect();
         for primary in primaries.into_iter().filter(|_| !dry_run) {
             if !matches!(timeout(PEER_TIMEOUT, self.cluster.salvage(primary, &lost)).await, Ok(Ok(()))) {
-                return Err(Refusal::unknown(format!("{} did not answer: ask again", view.name(primary))));
+                return Err(ErrorResponse::unknown(format!(
+                    "{} did not answer: ask again",
+                    view.name(primary)
+                )));
             }
         }
         Ok(lost.iter().map(|it| it.partition).collect::<BTreeSet<_>>().into_iter().collect())
@@ -72,32 +75,32 @@ impl NodeService {
         }
     }
 
-    pub(super) fn buckets(&self) -> Result<Response, Refusal> {
+    pub(super) fn buckets(&self) -> Result<Response, ErrorResponse> {
         let settings = |bucket: Bucket| BucketSettings {
             kind: Some(match bucket.kind {
-                Kind::Siblings => BucketKind::Siblings,
-                Kind::Lww => BucketKind::Lww,
-                Kind::Register => BucketKind::Register,
+                ConflictPolicy::Siblings => BucketKind::Siblings,
+                ConflictPolicy::Lww => BucketKind::Lww,
+                ConflictPolicy::Register => BucketKind::Register,
             }),
-            n: Some(bucket.copies(self.config.parameters.n).get()),
+            n: Some(bucket.replication_factor(self.config.parameters.n).get()),
             ttl: bucket.ttl,
             value_bytes_max: bucket.value_bytes_max.or(Some(self.config.limits.value_bytes)),
             siblings_max: bucket
                 .siblings_max
                 .or(Some(SIBLINGS_MAX))
-                .filter(|_| bucket.kind == Kind::Siblings),
+                .filter(|_| bucket.kind == ConflictPolicy::Siblings),
             name: bucket.name,
         };
         Ok(Response::Buckets(self.cluster.view().buckets()?.to_vec().into_iter().map(settings).collect()))
     }
 
-    pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), Refusal> {
+    pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
         let bucket = with_settings(&Bucket::new(&settings.name), settings)?;
-        let mut proposal_fn = |view: &ClusterView, reports: &Reports| match view
+        let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| match view
             .buckets()?
             .by_name(&bucket.name)
         {
-            Some(known) if **known != bucket => Err(Refusal::invalid(format!(
+            Some(known) if **known != bucket => Err(ErrorResponse::invalid(format!(
                 "the bucket {} is there with other settings: `chinwag bucket list` shows them, `chinwag bucket set` changes limits",
                 bucket.name
             ))),
@@ -106,8 +109,8 @@ impl NodeService {
         self.cluster.decide(&mut proposal_fn).await
     }
 
-    pub(super) async fn set_bucket(&self, settings: &BucketSettings) -> Result<(), Refusal> {
-        let mut proposal_fn = |view: &ClusterView, reports: &Reports| {
+    pub(super) async fn set_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
+        let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
             with_bucket(
                 view,
                 reports,
@@ -118,17 +121,20 @@ impl NodeService {
     }
 }
 
-fn invalid(error: impl ToString) -> Refusal {
-    Refusal::invalid(error.to_string())
+fn invalid(error: impl ToString) -> ErrorResponse {
+    ErrorResponse::invalid(error.to_string())
 }
 
-fn to_configuration_change(view: &ClusterView, request: &RingChange) -> Result<Change, Refusal> {
+fn to_configuration_change(
+    view: &ClusterView,
+    request: &RingChange,
+) -> Result<ConfigurationChange, ErrorResponse> {
     let names =
         |names: &[String]| names.iter().map(Name::new).collect::<Result<Vec<_>, _>>().map_err(invalid);
     if let Some(name) =
         request.join.iter().find(|name| request.leave.contains(name) || request.remove.contains(name))
     {
-        return Err(Refusal::invalid(format!(
+        return Err(ErrorResponse::invalid(format!(
             "{name} cannot replace itself: on an empty data directory it is filled again unasked"
         )));
     }
@@ -139,26 +145,26 @@ fn to_configuration_change(view: &ClusterView, request: &RingChange) -> Result<C
     let remove = names(&request.remove)?;
     let is_survivor = |name: &&Name| view.survivors.contains_key(&name.id());
     if let Some(name) = remove.iter().find(is_survivor).filter(|_| !request.data_is_lost) {
-        return Err(Refusal::invalid(format!(
+        return Err(ErrorResponse::invalid(format!(
             "{name} holds data of an earlier cluster that this one does not have: `chinwag status` says how to return to it. \
              --data-is-lost continues without that data"
         )));
     }
     let (abandon, remove) = remove
         .into_iter()
-        .partition(|name| is_survivor(&name) && view.configuration.role(name.id()).is_none());
-    Ok(Change {
+        .partition(|name| is_survivor(&name) && view.configuration.ring_status(name.id()).is_none());
+    Ok(ConfigurationChange {
         join: names(&request.join)?.into_iter().map(with_tokens).collect::<Result<_, _>>()?,
         leave: names(&request.leave)?,
         remove,
         abandon,
-        data_is_lost: request.data_is_lost,
-        ..Change::default()
+        accept_data_loss: request.data_is_lost,
+        ..ConfigurationChange::default()
     })
 }
 
 /// Who gains and loses what under a configuration. A tree is as large as its largest copy.
-fn plan_moves(next: &Configuration, usage: impl Iterator<Item = StorageUsage>) -> Vec<Move> {
+fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUsage>) -> Vec<MemberMove> {
     let mut largest = BTreeMap::new();
     for StorageUsage { keys, bytes_per_key } in usage {
         for (group, keys) in keys {
@@ -166,31 +172,31 @@ fn plan_moves(next: &Configuration, usage: impl Iterator<Item = StorageUsage>) -
             *size = (keys, keys.saturating_mul(bytes_per_key)).max(*size);
         }
     }
-    let mut moves: BTreeMap<&Name, Move> = BTreeMap::new();
+    let mut moves: BTreeMap<&Name, MemberMove> = BTreeMap::new();
     for (group, placement) in next.placements() {
         let (keys, bytes) = largest.get(&to_tree_id(group)).copied().unwrap_or_default();
-        for (id, member) in placement.owners().filter_map(|id| next.members().get_key_value(&id)) {
+        for (id, member) in placement.write_replicas().filter_map(|id| next.members().get_key_value(&id)) {
             if !placement.replicas().contains(id) {
                 moves.entry(&member.name).or_default().loses += 1;
-            } else if !placement.readers().contains(id) {
+            } else if !placement.read_replicas().contains(id) {
                 let entry = moves.entry(&member.name).or_default();
                 (entry.gains, entry.keys, entry.bytes) =
                     (entry.gains + 1, entry.keys.saturating_add(keys), entry.bytes.saturating_add(bytes));
             }
         }
     }
-    moves.into_iter().map(|(name, entry)| Move { member: name.to_string(), ..entry }).collect()
+    moves.into_iter().map(|(name, entry)| MemberMove { member: name.to_string(), ..entry }).collect()
 }
 
-fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, Refusal> {
+fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, ErrorResponse> {
     Ok(Bucket {
         name: bucket.name.clone(),
         kind: settings.kind.map_or(bucket.kind, |kind| match kind {
-            BucketKind::Siblings => Kind::Siblings,
-            BucketKind::Lww => Kind::Lww,
-            BucketKind::Register => Kind::Register,
+            BucketKind::Siblings => ConflictPolicy::Siblings,
+            BucketKind::Lww => ConflictPolicy::Lww,
+            BucketKind::Register => ConflictPolicy::Register,
         }),
-        n: settings.n.map(Copies::new).transpose().map_err(invalid)?.or(bucket.n),
+        n: settings.n.map(ReplicationFactor::new).transpose().map_err(invalid)?.or(bucket.n),
         ttl: settings.ttl.or(bucket.ttl).filter(|it| !it.is_zero()),
         value_bytes_max: settings.value_bytes_max.or(bucket.value_bytes_max),
         siblings_max: settings.siblings_max.or(bucket.siblings_max),
@@ -200,10 +206,12 @@ fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, R
 /// The next configuration with this bucket, if its table makes sense then.
 fn with_bucket(
     view: &ClusterView,
-    reports: &Reports,
+    reports: &NodeReports,
     bucket: Bucket,
-) -> Result<Option<Configuration>, Refusal> {
+) -> Result<Option<ClusterConfiguration>, ErrorResponse> {
     let others = view.configuration.buckets().iter().filter(|it| it.name != bucket.name);
     Buckets::new(others.chain([&bucket]).cloned()).map_err(invalid)?;
-    view.configuration.after(&Change { bucket: Some(bucket), ..Change::default() }, reports).map_err(invalid)
+    view.configuration
+        .next(&ConfigurationChange { bucket: Some(bucket), ..ConfigurationChange::default() }, reports)
+        .map_err(invalid)
 }

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::chain::{Fence, Placement};
+use chinwag_membership::topology::{EpochTag, Placement};
 use chinwag_membership::{KeySpace, NodeId};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
-use chinwag_protocol::wire::{Consistency, Refusal};
+use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::BucketId;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, Kind};
+use crate::buckets::{Bucket, ConflictPolicy};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ScanRequest, ScanResponse};
 use crate::key_location::{required_replicas, to_tree_id};
@@ -40,7 +40,7 @@ impl CoverageResult {
     }
 
     fn counted_replicas_of(&self, group: TreeId, placement: &Placement) -> impl Iterator<Item = NodeId> {
-        placement.readers().iter().copied().filter(move |primary| match self.responses.get(primary) {
+        placement.read_replicas().iter().copied().filter(move |primary| match self.responses.get(primary) {
             Some(Ok((_, incomplete))) => incomplete.binary_search(&group.partition).is_err(),
             Some(Err(_)) | None => false,
         })
@@ -74,7 +74,7 @@ pub(super) fn placements<'a>(
     view: &'a ClusterView,
     bucket: &Bucket,
 ) -> impl Iterator<Item = (TreeId, &'a Placement)> {
-    let n = bucket.copies(view.configuration.founding().n).get();
+    let n = bucket.replication_factor(view.configuration.parameters().n).get();
     view.configuration
         .placements()
         .filter(move |(group, _)| group.n == n)
@@ -87,15 +87,18 @@ impl NodeService {
         &self,
         coverage: &Coverage,
         scan: impl Fn(NodeId) -> ScanRequest,
-    ) -> Result<CoverageResult, Refusal> {
+    ) -> Result<CoverageResult, ErrorResponse> {
         let view = self.cluster.view();
         let bucket = view.buckets()?.bucket(coverage.bucket.as_deref())?.clone();
         let consistency =
-            if bucket.kind == Kind::Register { Consistency::Quorum } else { coverage.consistency };
-        let required =
-            required_replicas(consistency, bucket.copies(self.config.parameters.n).get(), &bucket.name)?;
+            if bucket.kind == ConflictPolicy::Register { Consistency::Quorum } else { coverage.consistency };
+        let required = required_replicas(
+            consistency,
+            bucket.replication_factor(self.config.parameters.n).get(),
+            &bucket.name,
+        )?;
         let primaries: BTreeSet<NodeId> = placements(&view, &bucket)
-            .flat_map(|(_, placement)| placement.readers().iter().copied())
+            .flat_map(|(_, placement)| placement.read_replicas().iter().copied())
             .collect();
         let scan_timeout = Duration::from_millis(coverage.timeout_ms.into());
         let scans = primaries
@@ -123,7 +126,7 @@ impl NodeService {
         if primary == self.cluster.me {
             self.scan_local(view, bucket, scan).await
         } else if view.is_reachable(primary) && self.cluster.voting_address(view, primary).is_some() {
-            let epoch_tag = view.configuration.version().fence();
+            let epoch_tag = view.configuration.id().epoch_tag();
             self.cluster
                 .scan(primary, epoch_tag, bucket.to_owned(), scan)
                 .await
@@ -135,12 +138,12 @@ impl NodeService {
 
     pub(super) async fn handle_scan(
         &self,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         bucket: &str,
         scan: ScanRequest,
     ) -> PeerResponse {
         let view = self.cluster.view();
-        if epoch_tag != view.configuration.version().fence() {
+        if epoch_tag != view.configuration.id().epoch_tag() {
             return PeerResponse::EpochMismatch;
         }
         match self.scan_local(&view, bucket, scan).await {
@@ -157,14 +160,14 @@ impl NodeService {
     ) -> Result<(ScanResponse, Vec<u16>), String> {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(|it| it.message)?;
         let is_complete = |group| match bucket.kind {
-            Kind::Register => self.cluster.has_all_votes(group, view.epoch_tag(group)),
-            Kind::Siblings | Kind::Lww => {
+            ConflictPolicy::Register => self.cluster.has_all_votes(group, view.epoch_tag(group)),
+            ConflictPolicy::Siblings | ConflictPolicy::Lww => {
                 view.is_primary(group, self.cluster.me)
                     && self.cluster.is_complete(view, group, true) == Ok(true)
             }
         };
         let incomplete = placements(view, bucket).filter(|(group, placement)| {
-            placement.readers().contains(&self.cluster.me) && !is_complete(*group)
+            placement.read_replicas().contains(&self.cluster.me) && !is_complete(*group)
         });
         let (incomplete, id) =
             (incomplete.map(|(group, _)| group.partition).collect(), BucketId::of(&bucket.name));
@@ -188,21 +191,21 @@ impl NodeService {
     }
 
     /// A prefix as it is stored.
-    pub(super) fn stored_prefix(&self, prefix: &Bytes) -> Result<Bytes, Refusal> {
+    pub(super) fn stored_prefix(&self, prefix: &Bytes) -> Result<Bytes, ErrorResponse> {
         if self.config.parameters.key_space == KeySpace::Integers && !prefix.is_empty() {
-            return Err(Refusal::invalid("this cluster's keys are integers, which have no prefix"));
+            return Err(ErrorResponse::invalid("this cluster's keys are integers, which have no prefix"));
         }
         self.stored_key(prefix)
     }
 
     /// A key as it is stored; empty if none is given.
-    pub(super) fn stored_key(&self, key: &Bytes) -> Result<Bytes, Refusal> {
+    pub(super) fn stored_key(&self, key: &Bytes) -> Result<Bytes, ErrorResponse> {
         let stored = if key.is_empty() {
             Ok(Vec::new())
         } else {
             self.config.parameters.key_space.parse(key).map(Vec::from)
         };
-        stored.map(Bytes::from).map_err(|error| Refusal::invalid(error.to_string()))
+        stored.map(Bytes::from).map_err(|error| ErrorResponse::invalid(error.to_string()))
     }
 
     /// A key as clients write it.

@@ -2,21 +2,21 @@
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_protocol::listing::{ListRequest, Listed, PAGE_KEYS_MAX};
-use chinwag_protocol::wire::Refusal;
+use chinwag_protocol::listing::{ListRequest, ListResponse, PAGE_KEYS_MAX};
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::IndexPage;
 
 use super::NodeService;
-use crate::buckets::Kind;
+use crate::buckets::ConflictPolicy;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
 impl NodeService {
     pub(super) async fn list(
         &self,
         ListRequest { coverage, prefix, after, limit }: ListRequest,
-    ) -> Result<Listed, Refusal> {
+    ) -> Result<ListResponse, ErrorResponse> {
         if !(1..=PAGE_KEYS_MAX).contains(&limit) {
-            return Err(Refusal::invalid(format!("a page has 1 to {PAGE_KEYS_MAX} keys")));
+            return Err(ErrorResponse::invalid(format!("a page has 1 to {PAGE_KEYS_MAX} keys")));
         }
         let scan = ScanRequest::Index {
             prefix: self.stored_prefix(&prefix)?,
@@ -29,14 +29,14 @@ impl NodeService {
             Ok(_) | Err(_) => None,
         });
         let (keys, next) = merge(&Vec::from_iter(pages), &result.counted_replicas(), limit);
-        Ok(Listed {
+        Ok(ListResponse {
             keys: keys
                 .into_iter()
                 .map(|(key, is_on_all_replicas)| (self.client_key(key), is_on_all_replicas))
                 .collect(),
             next: next.map(|key| self.client_key(key)),
             incomplete: result.shortfall(None),
-            has_registers: result.bucket.kind == Kind::Register,
+            has_registers: result.bucket.kind == ConflictPolicy::Register,
         })
     }
 }

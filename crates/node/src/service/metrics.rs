@@ -2,8 +2,8 @@
 //! metrics' names, their order and what is said of them.
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::metrics::{Metric, MetricKind, Sample, sample};
-use chinwag_protocol::wire::{ChangeKind, MemberState};
+use chinwag_protocol::metrics::{Metric, MetricKind, MetricSample, sample};
+use chinwag_protocol::wire::{MemberChangeKind, MemberState};
 use chinwag_storage::HintBacklog;
 
 use super::NodeService;
@@ -121,7 +121,7 @@ fn membership(service: &NodeService, metrics: &mut MetricsBuilder) {
         "Members this one knows, itself included, by what it believes of them.",
         members.into(),
     );
-    let events = ChangeKind::ALL
+    let events = MemberChangeKind::ALL
         .map(|kind| sample(&[("event", &kind.to_string())], service.cluster.changes.count(kind)));
     metrics.counters(
         "chinwag_membership_events_total",
@@ -174,12 +174,12 @@ async fn membership_rejections(service: &NodeService, metrics: &mut MetricsBuild
     let rejected = [
         ("malformed", counters.malformed),
         ("oversized", counters.oversized),
-        ("absurd", counters.absurd),
+        ("absurd", counters.out_of_range),
         ("foreign", counters.foreign),
         ("misdirected", counters.misdirected),
         ("unexpected", counters.unexpected),
         ("stale", counters.stale),
-        ("unfit", counters.refused),
+        ("unfit", counters.rejected),
     ];
     metrics.counters(
         "chinwag_membership_refused_total",
@@ -245,17 +245,17 @@ fn ring(service: &NodeService, metrics: &mut MetricsBuilder) {
     metrics.gauge(
         "chinwag_ring_epoch",
         "Of the newest configuration that this member knows.",
-        report.version.epoch(),
+        report.configuration_id.epoch(),
     );
     metrics.gauge(
         "chinwag_ring_partitions_to_fill",
         "Partitions that this member owns and has yet to compare with all their other owners.",
-        report.to_fill.len() as u64,
+        report.incoming.len() as u64,
     );
     metrics.gauge(
         "chinwag_ring_partitions_to_hand_over",
         "Partitions that this member holds and no longer owns.",
-        report.to_hand_over,
+        report.outgoing,
     );
     metrics.counter(
         "chinwag_ring_keys_dropped_total",
@@ -458,15 +458,15 @@ impl MetricsBuilder {
         self.gauges(name, help, vec![sample(&[], value)]);
     }
 
-    fn counters(&mut self, name: &str, help: &str, samples: Vec<Sample>) {
+    fn counters(&mut self, name: &str, help: &str, samples: Vec<MetricSample>) {
         self.add(name, help, MetricKind::Counter, samples);
     }
 
-    fn gauges(&mut self, name: &str, help: &str, samples: Vec<Sample>) {
+    fn gauges(&mut self, name: &str, help: &str, samples: Vec<MetricSample>) {
         self.add(name, help, MetricKind::Gauge, samples);
     }
 
-    fn add(&mut self, name: &str, help: &str, kind: MetricKind, samples: Vec<Sample>) {
+    fn add(&mut self, name: &str, help: &str, kind: MetricKind, samples: Vec<MetricSample>) {
         self.0.push(Metric { name: name.to_owned(), help: help.to_owned(), kind, samples });
     }
 }

@@ -20,12 +20,12 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
-use chinwag_membership::chain::Fence;
+use chinwag_membership::topology::EpochTag;
 use chinwag_merkle::Element;
 use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
-use chinwag_protocol::wire::{Ask, Located, Refusal, Request, Response, RingInfo};
+use chinwag_protocol::wire::{ErrorResponse, LocateResponse, Request, RequestHandler, Response, RingInfo};
 use chinwag_storage::{AdmissionError as StoreRefusal, Store, StoreKey};
 use rand::RngExt;
 use tokio::sync::oneshot;
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use crate::buckets::Kind;
+use crate::buckets::ConflictPolicy;
 use crate::cluster::Cluster;
 use crate::cluster::gossip::PushPullOutcome;
 use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse, ReadOptions};
@@ -118,7 +118,7 @@ impl StreamService for NodeService {
     }
 
     fn reject_overloaded(&self, reply: ReplyHandle) {
-        let error = Refusal::unavailable(
+        let error = ErrorResponse::unavailable(
             "overloaded: as much is under way at this member as its memory allows: try again a little later, or another member",
         );
         ClientReply::from(reply).send(Err(error));
@@ -138,12 +138,12 @@ impl StreamService for NodeService {
     }
 }
 
-impl Ask for NodeService {
-    fn ask(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
+impl RequestHandler for NodeService {
+    fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
         let (sender, receiver) = oneshot::channel();
         let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
         if self.listeners.closing.is_cancelled() {
-            reply.send(Err(Refusal::unavailable("this member is stopping: ask another")));
+            reply.send(Err(ErrorResponse::unavailable("this member is stopping: ask another")));
         } else {
             self.handle_client_request(request, reply);
         }
@@ -167,7 +167,7 @@ impl NodeService {
                 if let Some(reason) = self.write_rejection_reason() {
                     return respond(reply, &PeerResponse::NoSpace(reason));
                 }
-                if hint_for.is_some() && !view.configuration.is_present(me) {
+                if hint_for.is_some() && !view.configuration.is_current_member(me) {
                     return respond(
                         reply,
                         &PeerResponse::Failed("it is no member, and may end at any time".to_owned()),
@@ -226,7 +226,7 @@ impl NodeService {
     fn handle_read(
         &self,
         key: &StoreKey,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         options: ReadOptions,
         known_hash: Option<Element>,
         trace: Option<u64>,
@@ -339,15 +339,7 @@ impl NodeService {
     fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
         self.context.foreground_load.client_requests.increment();
         match request {
-            Request::Get {
-                bucket,
-                key,
-                options,
-                local,
-                evidence: include_metadata,
-                session,
-                accept_loss,
-            } => {
+            Request::Get { bucket, key, options, local, include_metadata, session, accept_loss } => {
                 self.context.foreground_load.record_request(reply.began);
                 let responder = Responder::Get { reply, include_metadata };
                 self.coordinator
@@ -369,7 +361,7 @@ impl NodeService {
                     tokio::select! {
                         biased;
                         () = this.context.stop.cancelled() => {}
-                        changed = this.changes(request) => reply.send(changed.map(Response::Changed)),
+                        changed = this.changes(request) => reply.send(changed.map(Response::Changes)),
                         () = reply.release_and_wait_closed() => {}
                     }
                 });
@@ -389,22 +381,22 @@ impl NodeService {
     }
 
     /// The answer to a client that does not ask for a key's data.
-    async fn handle_admin_request(&self, request: Request) -> Result<Response, Refusal> {
+    async fn handle_admin_request(&self, request: Request) -> Result<Response, ErrorResponse> {
         match request {
             Request::Get { .. } | Request::Put { .. } | Request::Register(_) | Request::Changes(_) => {
-                Err(Refusal::internal("this is no such request"))
+                Err(ErrorResponse::internal("this is no such request"))
             }
             Request::Members => Ok(Response::Members(self.cluster.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => {
                 let view = self.cluster.view();
                 let location = view.locate(bucket.as_deref(), &key)?;
-                Ok(Response::Located(Located {
+                Ok(Response::Locate(LocateResponse {
                     position: location.key.position,
                     partition: location.group.partition,
                     owners: view
                         .placement(location.group)
-                        .readers()
+                        .read_replicas()
                         .iter()
                         .map(|&node| view.name(node))
                         .collect(),
@@ -412,7 +404,7 @@ impl NodeService {
                 }))
             }
             Request::Ready => self.check_ready().map(|()| Response::Ready),
-            Request::List(request) => self.list(request).await.map(Response::Listed),
+            Request::List(request) => self.list(request).await.map(Response::List),
             Request::Status => Ok(self.status().await),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {
@@ -420,10 +412,10 @@ impl NodeService {
                 Ok(self.status().await)
             }
             Request::FirstId => Ok(Response::FirstId(OperationId {
-                born: self.context.cluster_time.now_ms().saturating_mul(1000),
+                created_at_us: self.context.cluster_time.now_ms().saturating_mul(1000),
                 client: self.context.with_rng(|rng| rng.random()),
             })),
-            Request::Salvage { dry_run } => self.salvage(dry_run).await.map(Response::Salvaged),
+            Request::Salvage { dry_run } => self.salvage(dry_run).await.map(Response::Salvage),
             Request::Buckets => self.buckets(),
             Request::CreateBucket(settings) => {
                 self.create_bucket(&settings).await.and_then(|()| self.buckets())
@@ -431,49 +423,49 @@ impl NodeService {
             Request::SetBucket(settings) => self.set_bucket(&settings).await.and_then(|()| self.buckets()),
             Request::Dump { after } => self.dump(after).await.map(Response::Dump),
             Request::Backup { after } => self.backup(after).await,
-            Request::Repair(scope) => {
-                anti_entropy::repair(&self.repair, &scope).await.map(Response::Repaired)
-            }
+            Request::Repair(scope) => anti_entropy::repair(&self.repair, &scope).await.map(Response::Repair),
             Request::AntiEntropy { partition } => {
                 let (view, owned) = (self.cluster.view(), anti_entropy::owned_pairs(&self.repair));
                 let status = self.repair.exchange_status.status(owned, partition, |member| view.name(member));
                 Ok(Response::AntiEntropy(status))
             }
             Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),
-            Request::Watch { after, patience_ms: timeout_ms } => {
+            Request::Watch { after, wait_ms: timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms.into());
                 let watched = self.cluster.watch(after, timeout, &self.listeners.closing).await;
-                Ok(Response::Watched(watched))
+                Ok(Response::Watch(watched))
             }
         }
     }
 
     /// Fails unless this node is a member, knows the newest configuration, and serves requests.
-    fn check_ready(&self) -> Result<(), Refusal> {
+    fn check_ready(&self) -> Result<(), ErrorResponse> {
         let view = self.cluster.view();
         view.check_no_survivors()?;
-        if self.cluster.is_confirmed() && view.configuration.is_present(self.cluster.me) {
+        if self.cluster.is_confirmed() && view.configuration.is_current_member(self.cluster.me) {
             return Ok(());
         }
-        Err(Refusal::unavailable("this member is not admitted, or has not met the voters since its start"))
+        Err(ErrorResponse::unavailable(
+            "this member is not admitted, or has not met the voters since its start",
+        ))
     }
 
     /// Whom reads ask for the keys of a bucket.
-    fn ring_info(&self, bucket: Option<&str>) -> Result<RingInfo, Refusal> {
+    fn ring_info(&self, bucket: Option<&str>) -> Result<RingInfo, ErrorResponse> {
         let (view, parameters) = (self.cluster.view(), &self.config.parameters);
         let bucket = view.buckets()?.bucket(bucket)?;
-        let n = bucket.copies(parameters.n).get();
-        let nodes: Vec<_> = view.configuration.present().collect();
+        let n = bucket.replication_factor(parameters.n).get();
+        let nodes: Vec<_> = view.configuration.current_members().collect();
         let index = |node| u16::try_from(nodes.binary_search(node).ok()?).ok();
         let placements = coverage::placements(&view, bucket);
         Ok(RingInfo {
             partitioner: parameters.partitioner.to_string(),
             n,
             integer_keys: parameters.key_space == KeySpace::Integers,
-            has_registers: bucket.kind == Kind::Register,
+            has_registers: bucket.kind == ConflictPolicy::Register,
             members: nodes.iter().map(|&node| view.name(node)).collect(),
             owners: placements
-                .map(|(_, placement)| placement.readers().iter().filter_map(index).collect())
+                .map(|(_, placement)| placement.read_replicas().iter().filter_map(index).collect())
                 .collect(),
         })
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::{NodeId, Position};
 use chinwag_protocol::codec;
-use chinwag_protocol::wire::{DumpEntry, DumpPage, Refusal, Response, WireDot};
+use chinwag_protocol::wire::{DumpEntry, DumpPage, ErrorResponse, Response, WireDot};
 use chinwag_storage::{KeyState, ReadError, StoreKey, StoredSibling};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ enum DumpCursor {
 
 impl NodeService {
     /// Its records in order, then the hints it keeps.
-    pub(super) async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, Refusal> {
+    pub(super) async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, ErrorResponse> {
         let cursor = read_cursor(after)?;
         after_salvage(|| self.dump_page(cursor.clone())).await
     }
@@ -73,7 +73,7 @@ impl NodeService {
     }
 
     /// Its records as they are on disk.
-    pub(super) async fn backup(&self, after: Option<Bytes>) -> Result<Response, Refusal> {
+    pub(super) async fn backup(&self, after: Option<Bytes>) -> Result<Response, ErrorResponse> {
         let cursor = read_cursor(after)?;
         let page = after_salvage(|| self.store.backup_page(cursor.as_ref())).await?;
         let next = page.next.as_ref().map(codec::encode);
@@ -82,20 +82,21 @@ impl NodeService {
 }
 
 /// Calls `read`, and again while it fails because a corrupt file is being salvaged, for up to [`SALVAGE_TIMEOUT`].
-async fn after_salvage<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, Refusal> {
+async fn after_salvage<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, ErrorResponse> {
     let deadline = Instant::now() + SALVAGE_TIMEOUT;
     loop {
         match read() {
             Err(ReadError::Salvaging { .. }) if Instant::now() < deadline => sleep(SALVAGE_POLL).await,
-            result => return result.map_err(|error| Refusal::internal(error.to_string())),
+            result => return result.map_err(|error| ErrorResponse::internal(error.to_string())),
         }
     }
 }
 
 /// Where a page begins: after what the client was given with the one before, or at the start.
-fn read_cursor<T: DeserializeOwned>(after: Option<Bytes>) -> Result<Option<T>, Refusal> {
+fn read_cursor<T: DeserializeOwned>(after: Option<Bytes>) -> Result<Option<T>, ErrorResponse> {
     let cursor = after.map(|bytes| codec::decode(&bytes)).transpose();
-    cursor.map_err(|error| Refusal::invalid(format!("no page of these ended with this cursor: {error}")))
+    cursor
+        .map_err(|error| ErrorResponse::invalid(format!("no page of these ended with this cursor: {error}")))
 }
 
 fn version(sibling: &StoredSibling, now_ms: u64) -> (WireDot, Option<Bytes>) {

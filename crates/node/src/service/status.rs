@@ -7,9 +7,11 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Change, Configuration, Phase, Placement, Reports, Role, Slot};
-use chinwag_protocol::admin::{Holdings, MemberStatus, Standing, Status};
-use chinwag_protocol::staleness::{StaleReads, Verdicts};
+use chinwag_membership::topology::{
+    ClusterConfiguration, ConfigurationChange, MovePhase, NodeReports, Placement, ReplicaGroup, RingStatus,
+};
+use chinwag_protocol::admin::{ClusterStatus, MemberStatus, NodeStatus, NodeUsage};
+use chinwag_protocol::staleness::{FreshnessCounts, StaleReads};
 use chinwag_protocol::wire::Response;
 use chinwag_storage::Durability;
 use futures_util::future::join_all;
@@ -29,7 +31,7 @@ impl NodeService {
         let (view, reports) = self.cluster.collect_all_reports().await;
         let newest = &*view.configuration;
         let (diverged, reports) =
-            reports.into_iter().partition(|(_, report)| has_diverged(newest.version(), &report.version));
+            reports.into_iter().partition(|(_, report)| has_diverged(newest.id(), &report.configuration_id));
         let (staleness, settings) =
             tokio::join!(biased; self.staleness(&reports), self.settings_of(&reports));
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.cluster.me);
@@ -57,7 +59,7 @@ impl NodeService {
     }
 
     /// The settings of each node in `reports` that tells them in time.
-    async fn settings_of(&self, reports: &Reports) -> BTreeMap<NodeId, NodeSettings> {
+    async fn settings_of(&self, reports: &NodeReports) -> BTreeMap<NodeId, NodeSettings> {
         let requests = reports.keys().map(|&node| async move {
             if node == self.cluster.me {
                 return Some((node, self.settings()));
@@ -68,11 +70,11 @@ impl NodeService {
     }
 
     /// Sums up how stale the answers of these members were.
-    async fn staleness(&self, reports: &Reports) -> Vec<StaleReads> {
+    async fn staleness(&self, reports: &NodeReports) -> Vec<StaleReads> {
         let others = reports.keys().filter(|&&it| it != self.cluster.me);
         let responses =
             join_all(others.map(|&peer| timeout(DETAILS_TIMEOUT, self.cluster.staleness(peer)))).await;
-        let mut sums = BTreeMap::<_, Verdicts>::new();
+        let mut sums = BTreeMap::<_, FreshnessCounts>::new();
         for reads in responses
             .into_iter()
             .flatten()
@@ -88,37 +90,38 @@ impl NodeService {
 
 struct StatusSnapshot<'a> {
     view: &'a ClusterView,
-    newest: &'a Configuration,
-    reports: Reports,
+    newest: &'a ClusterConfiguration,
+    reports: NodeReports,
     /// Of those that follow another chain.
-    diverged: Reports,
+    diverged: NodeReports,
     settings: BTreeMap<NodeId, NodeSettings>,
     /// The nodes whose wall clocks are wrong, and how far each is ahead.
     clock_offsets_ms: BTreeMap<NodeId, i64>,
 }
 
 impl StatusSnapshot<'_> {
-    fn status(&self, me: NodeId, staleness: Vec<StaleReads>) -> Status {
+    fn status(&self, me: NodeId, staleness: Vec<StaleReads>) -> ClusterStatus {
         let responding = self.reports.keys().chain(self.diverged.keys()).copied();
         let all: BTreeSet<NodeId> =
-            self.newest.present().chain(self.unjoined_nodes()).chain(responding).collect();
-        let joining = self.newest.joining();
+            self.newest.current_members().chain(self.unjoined_nodes()).chain(responding).collect();
+        let joining = self.newest.joining_members();
         let mut members: Vec<MemberStatus> =
             all.into_iter().map(|node| self.member(node, joining.contains(&node))).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let (mut moving, mut moved) = (0, 0);
-        for (group, placement) in self.newest.placements().filter(|(_, it)| it.phase() != Phase::Resting) {
-            for new_replica in placement.replicas().iter().filter(|it| !placement.prev().contains(it)) {
+        for (group, placement) in self.newest.placements().filter(|(_, it)| it.phase() != MovePhase::Stable) {
+            for new_replica in placement.replicas().iter().filter(|it| !placement.old_replicas().contains(it))
+            {
                 moving += 1;
                 moved += u64::from(
-                    self.reports.get(new_replica).is_some_and(|it| !it.to_fill.contains_key(&group)),
+                    self.reports.get(new_replica).is_some_and(|it| !it.incoming.contains_key(&group)),
                 );
             }
         }
-        Status {
+        ClusterStatus {
             member: self.view.name(me),
-            cluster: self.newest.version().cluster().map(|it| format!("{it:016x}")),
-            epoch: self.newest.version().epoch(),
+            cluster: self.newest.id().cluster_id().map(|it| format!("{it:016x}")),
+            epoch: self.newest.id().epoch(),
             members,
             moving,
             moved,
@@ -134,17 +137,17 @@ impl StatusSnapshot<'_> {
 
     fn member(&self, id: NodeId, is_joining: bool) -> MemberStatus {
         let (report, member) =
-            (self.reports.get(&id), self.newest.members().get(&id).filter(|it| !it.is_gone()));
-        let n = self.newest.founding().n.get();
+            (self.reports.get(&id), self.newest.members().get(&id).filter(|it| !it.has_departed()));
+        let n = self.newest.parameters().n.get();
         let partitions =
             self.partitions(|group, placement| group.n == n && placement.replicas().contains(&id));
-        let status = match member.map(|it| it.role) {
-            _ if self.diverged.contains_key(&id) => Standing::Foreign,
-            Some(Role::Leaving) => Standing::Leaving,
-            Some(_) if is_joining => Standing::Joining,
-            Some(_) => Standing::Member,
-            None if report.is_some_and(|it| self.newest.has_dismissed(id, it.identity)) => Standing::Gone,
-            None => Standing::Waiting,
+        let status = match member.map(|it| it.status) {
+            _ if self.diverged.contains_key(&id) => NodeStatus::Foreign,
+            Some(RingStatus::Leaving) => NodeStatus::Leaving,
+            Some(_) if is_joining => NodeStatus::Joining,
+            Some(_) => NodeStatus::Member,
+            None if report.is_some_and(|it| self.newest.is_retired(id, it.storage_id)) => NodeStatus::Gone,
+            None => NodeStatus::Waiting,
         };
         MemberStatus {
             name: self.view.name(id),
@@ -157,50 +160,54 @@ impl StatusSnapshot<'_> {
             partitions,
             holds: report
                 .or_else(|| self.diverged.get(&id))
-                .map(|it| Holdings { keys: it.keys, hints: it.hints }),
+                .map(|it| NodeUsage { keys: it.keys, hints: it.hints }),
         }
     }
 
     /// Those that gossip takes for alive, and that never were members.
     fn unjoined_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.view.reachable().filter(|&it| self.newest.role(it).is_none())
+        self.view.reachable().filter(|&it| self.newest.ring_status(it).is_none())
     }
 
     /// How many partitions have such a slot.
-    fn partitions(&self, predicate: impl Fn(Slot, &Placement) -> bool) -> u64 {
+    fn partitions(&self, predicate: impl Fn(ReplicaGroup, &Placement) -> bool) -> u64 {
         let matching = self.newest.placements().filter(|&(group, placement)| predicate(group, placement));
         matching.map(|(group, _)| group.partition).collect::<BTreeSet<_>>().len() as u64
     }
 
     /// Those that would answer a read of a slot now.
-    fn serving_replicas(&self, group: Slot, placement: &Placement) -> impl Iterator<Item = NodeId> {
+    fn serving_replicas(&self, group: ReplicaGroup, placement: &Placement) -> impl Iterator<Item = NodeId> {
         let can_serve = move |id: &NodeId| {
-            self.newest.is_present(*id)
+            self.newest.is_current_member(*id)
                 && self.reports.get(id).is_some_and(|it| self.newest.is_complete(group, it))
         };
-        placement.readers().iter().copied().filter(can_serve)
+        placement.read_replicas().iter().copied().filter(can_serve)
     }
 
     fn in_progress(&self) -> Vec<String> {
         if self.newest.members().is_empty() {
             return vec!["this member waits to hear from a cluster".to_owned()];
         }
-        let phase = Some(self.newest.phase()).filter(|it| *it != Phase::Resting);
+        let phase = Some(self.newest.phase()).filter(|it| *it != MovePhase::Stable);
         let mut in_progress = Vec::from_iter(phase.map(|it| it.to_string()));
-        for id in self.newest.present().filter(|&it| self.newest.role(it) == Some(Role::Leaving)) {
+        for id in self
+            .newest
+            .current_members()
+            .filter(|&it| self.newest.ring_status(it) == Some(RingStatus::Leaving))
+        {
             in_progress.push(format!("{} is leaving", self.view.name(id)));
         }
         for (&id, report) in &self.reports {
             let name = self.view.name(id);
-            if self.newest.awaits_admission(id, report) {
+            if self.newest.joins_automatically(id, report) {
                 in_progress.push(format!("{name} is about to be admitted"));
-            } else if report.to_hand_over > 0 {
-                in_progress.push(format!("{name} hands over {} partitions", report.to_hand_over));
-            } else if phase.is_none() && !report.to_fill.is_empty() {
-                in_progress.push(format!("{name} fills {} partitions", report.to_fill.len()));
+            } else if report.outgoing > 0 {
+                in_progress.push(format!("{name} hands over {} partitions", report.outgoing));
+            } else if phase.is_none() && !report.incoming.is_empty() {
+                in_progress.push(format!("{name} fills {} partitions", report.incoming.len()));
             }
             if let count @ 1.. =
-                self.partitions(|group, _| self.newest.unseated(group, &self.reports).any(|it| it == id))
+                self.partitions(|group, _| self.newest.catching_up(group, &self.reports).any(|it| it == id))
             {
                 in_progress.push(format!(
                     "{name} does not vote on the registers of {count} partitions until it has copied them"
@@ -208,7 +215,7 @@ impl StatusSnapshot<'_> {
             }
         }
         if in_progress.is_empty()
-            && matches!(self.newest.after(&Change::default(), &self.reports), Ok(Some(_)))
+            && matches!(self.newest.next(&ConfigurationChange::default(), &self.reports), Ok(Some(_)))
         {
             in_progress.push("a decision is due".to_owned());
         }
@@ -217,8 +224,8 @@ impl StatusSnapshot<'_> {
 
     fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {
         let mut reasons = Vec::new();
-        let needs_me = |group: Slot, placement: &Placement| {
-            placement.readers().contains(&me)
+        let needs_me = |group: ReplicaGroup, placement: &Placement| {
+            placement.read_replicas().contains(&me)
                 && self.serving_replicas(group, placement).filter(|&it| it != me).count()
                     <= usize::from(group.n / 2)
         };
@@ -230,7 +237,7 @@ impl StatusSnapshot<'_> {
         if self.newest.voters().any(|it| it == me) && !self.newest.has_majority(&others) {
             reasons.push("the voters have no majority without it".to_owned());
         }
-        let takes_part = self.newest.is_present(me) || own.is_some_and(|it| it.to_hand_over > 0);
+        let takes_part = self.newest.is_current_member(me) || own.is_some_and(|it| it.outgoing > 0);
         if takes_part && !self.in_progress().is_empty() {
             reasons.push("a change is under way, and would wait for it".to_owned());
         }

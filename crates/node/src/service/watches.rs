@@ -7,15 +7,17 @@ use std::task::Wake;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::listing::{Changed, ChangesRequest, Excerpt, Keys, Offset};
-use chinwag_protocol::wire::Refusal;
+use chinwag_protocol::listing::{
+    ChangeLogSegment, ChangesRequest, ChangesResponse, KeySelector, WireChangeLogOffset,
+};
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, ChangeLogs, ReadError, WriteError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeService;
-use crate::buckets::Kind;
+use crate::buckets::ConflictPolicy;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
 /// Most requests that wait at one member, and for how long: their clients may have gone.
@@ -75,16 +77,20 @@ impl WatchRegistry {
     pub(super) fn read(
         &self,
         bucket: BucketId,
-        keys: &Keys,
-        after: Option<Offset>,
+        keys: &KeySelector,
+        after: Option<WireChangeLogOffset>,
         reader: Option<NodeId>,
-    ) -> Result<Excerpt, ReadError> {
+    ) -> Result<ChangeLogSegment, ReadError> {
         let read = after
             .map(|offset| self.change_logs.after(bucket, offset, EXCERPT_ENTRIES_MAX))
             .transpose()?
             .flatten();
         let Some((mut end, read)) = after.zip(read) else {
-            return Ok(Excerpt { entries: None, end: self.change_logs.end(bucket)?, has_more: false });
+            return Ok(ChangeLogSegment {
+                entries: None,
+                end: self.change_logs.end(bucket)?,
+                has_more: false,
+            });
         };
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (offset, key) in read {
@@ -100,7 +106,11 @@ impl WatchRegistry {
         if let Some(reader) = reader {
             self.readers.lock().entry((bucket, reader)).or_insert(end.0);
         }
-        Ok(Excerpt { entries: Some(entries), end, has_more: self.change_logs.head(bucket) > Some(end.0) })
+        Ok(ChangeLogSegment {
+            entries: Some(entries),
+            end,
+            has_more: self.change_logs.head(bucket) > Some(end.0),
+        })
     }
 
     /// Takes a call back.
@@ -160,13 +170,16 @@ impl NodeService {
     }
 
     /// Answers once there is something to tell, the client's patience is over, or the member closes.
-    pub(super) async fn changes(&self, mut request: ChangesRequest) -> Result<Changed, Refusal> {
+    pub(super) async fn changes(
+        &self,
+        mut request: ChangesRequest,
+    ) -> Result<ChangesResponse, ErrorResponse> {
         let _permit = self.watches.wait_permits.try_acquire().map_err(|_full| {
-            Refusal::unavailable(format!(
+            ErrorResponse::unavailable(format!(
                 "overloaded: {WAITING_MAX} watches wait at this member: ask another"
             ))
         })?;
-        let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.patience_ms.into()));
+        let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
         let bucket =
             BucketId::of(&self.cluster.view().buckets()?.bucket(request.coverage.bucket.as_deref())?.name);
         let (waiting, mut linger) = (self.watches.waiting.lock().entry(bucket).or_default().clone(), LINGER);
@@ -175,7 +188,7 @@ impl NodeService {
             let notified = waiting.notified();
             let changed = self.read_change_logs(&request).await?;
             let has_changes = changed
-                .journals
+                .change_logs
                 .values()
                 .flatten()
                 .any(|it| it.has_more || it.entries.as_ref().is_some_and(|it| !it.is_empty()));
@@ -184,7 +197,7 @@ impl NodeService {
             }
             request.after.extend(
                 changed
-                    .journals
+                    .change_logs
                     .iter()
                     .filter_map(|(&primary, excerpt)| Some((primary, excerpt.as_ref()?.end))),
             );
@@ -208,12 +221,12 @@ impl NodeService {
     async fn read_change_logs(
         &self,
         ChangesRequest { coverage, keys, after, .. }: &ChangesRequest,
-    ) -> Result<Changed, Refusal> {
+    ) -> Result<ChangesResponse, ErrorResponse> {
         let (keys, only) = match keys {
-            Keys::Prefix(prefix) => (Keys::Prefix(self.stored_prefix(prefix)?), None),
-            Keys::One(key) => {
+            KeySelector::Prefix(prefix) => (KeySelector::Prefix(self.stored_prefix(prefix)?), None),
+            KeySelector::One(key) => {
                 let location = self.cluster.view().locate(coverage.bucket.as_deref(), key)?;
-                (Keys::One(location.key.key), Some(location.group.partition))
+                (KeySelector::One(location.key.key), Some(location.group.partition))
             }
         };
         let scan = |primary: NodeId| ScanRequest::ChangeLog {
@@ -223,13 +236,16 @@ impl NodeService {
         };
         let result = self.coverage_query(coverage, scan).await?;
         if let Some(reason) = result.shortfall(only) {
-            return Err(Refusal::unavailable(reason));
+            return Err(ErrorResponse::unavailable(reason));
         }
         let change_logs = result.responses.into_iter().map(|(primary, response)| {
             let Ok((ScanResponse::ChangeLog(mut excerpt), _)) = response else { return (primary.0, None) };
             excerpt.entries.iter_mut().flatten().for_each(|(_, key)| *key = self.client_key(key));
             (primary.0, Some(excerpt))
         });
-        Ok(Changed { journals: change_logs.collect(), has_registers: result.bucket.kind == Kind::Register })
+        Ok(ChangesResponse {
+            change_logs: change_logs.collect(),
+            has_registers: result.bucket.kind == ConflictPolicy::Register,
+        })
     }
 }

@@ -6,8 +6,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::credential::{DialError, refused_certificate};
-use chinwag_protocol::frame::{CallError, Caller, Frame, FrameReader, FrameSender, Listener, frame_writer};
+use chinwag_protocol::credential::{DialError, certificate_rejection};
+use chinwag_protocol::frame::{
+    CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, frame_writer,
+};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -56,8 +58,8 @@ struct ConnectionHandler {
     handler: Arc<dyn RawResponseHandler>,
 }
 
-impl Listener for ConnectionHandler {
-    fn answered(&self, tag: u64, result: Result<Bytes, CallError>) {
+impl ResponseListener for ConnectionHandler {
+    fn on_response(&self, tag: u64, result: Result<Bytes, CallError>) {
         self.handler.on_response(
             tag,
             result.map_err(|error| from_call_error(self.address, &self.connection, &error)),
@@ -156,7 +158,7 @@ impl ConnectionPool {
     pub(crate) fn send(&self, address: SocketAddr, tag: u64, deadline: Instant, body: &Bytes) {
         let enqueue = |open: &mut OpenConnection| {
             let caller = open.next();
-            caller.ask(tag, deadline, body).map(|()| caller.queued())
+            caller.send_tagged(tag, deadline, body).map(|()| caller.queued())
         };
         if let Some(Ok(queued)) = self.if_open(address, enqueue) {
             self.queues.request_frames.record(queued);
@@ -166,7 +168,7 @@ impl ConnectionPool {
         let sending = async move {
             let sent = match pool.open(address).await {
                 Ok((connection, caller)) => {
-                    let sent = caller.ask(tag, deadline, &body);
+                    let sent = caller.send_tagged(tag, deadline, &body);
                     sent.map_err(|error| from_call_error(address, &connection, &error))
                 }
                 Err(error) => Err(error),
@@ -314,7 +316,8 @@ impl ConnectionPool {
         let handler = self.handler.get().cloned();
         let connection_handler =
             |handler| ConnectionHandler { address, connection: connection.clone(), handler };
-        let listener = handler.map(|handler| Arc::new(connection_handler(handler)) as Arc<dyn Listener>);
+        let listener =
+            handler.map(|handler| Arc::new(connection_handler(handler)) as Arc<dyn ResponseListener>);
         let mut callers = Vec::with_capacity(STREAMS);
         for _ in 0..STREAMS {
             let (send, recv) = connection.open_bi().await?;
@@ -330,7 +333,7 @@ fn from_dial_error(address: SocketAddr, error: &DialError) -> PeerConnectionErro
     let reason = error.to_string();
     match error {
         DialError::Failed(_) => PeerConnectionError::NotSent { address, reason },
-        DialError::Refused(..) => PeerConnectionError::Rejected { address, reason },
+        DialError::Rejected(..) => PeerConnectionError::Rejected { address, reason },
     }
 }
 
@@ -340,7 +343,7 @@ fn from_call_error(
     connection: &quinn::Connection,
     error: &CallError,
 ) -> PeerConnectionError {
-    if let Some(rejection) = refused_certificate(connection) {
+    if let Some(rejection) = certificate_rejection(connection) {
         return from_dial_error(address, &rejection);
     }
     let reason = error.to_string();

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chinwag_protocol::credential::{DialError, VALIDITY};
-use chinwag_protocol::ids::{SeededIds, first_ids};
-use chinwag_protocol::socket::{take_jumbos, try_jumbos};
-use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, Tls};
+use chinwag_protocol::ids::{SeededIds, initial_id_provider};
+use chinwag_protocol::socket::{accept_jumbo_datagrams, enable_jumbo_discovery};
+use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, TlsEnvironment};
 use parking_lot::Mutex;
 use quinn::{AckFrequencyConfig, IdleTimeout, TimeSource, VarInt};
 use rand::RngExt;
@@ -33,7 +33,7 @@ impl EndpointKind {
     fn credential(
         self,
         secret: &ClusterSecret,
-        tls: &Tls,
+        tls: &TlsEnvironment,
         now: Duration,
         rng: &mut StdRng,
     ) -> Result<Credential, CredentialError> {
@@ -87,7 +87,7 @@ pub(crate) struct Endpoint {
 #[derive(Debug)]
 struct HandshakeConfig {
     secret: ClusterSecret,
-    tls: Tls,
+    tls: TlsEnvironment,
     server: quinn::ServerConfig,
     client: quinn::ClientConfig,
     /// When the certificate in these was minted, since 1970.
@@ -118,7 +118,7 @@ impl Endpoint {
         server.transport_config(Arc::new(transport(channel, has_jumbos)));
         let client = client_config(&credential, &server, rng)?;
         let mut config = endpoint_config(channel, name, secret, rng);
-        let socket = if has_jumbos { take_jumbos(&mut config, socket) } else { socket };
+        let socket = if has_jumbos { accept_jumbo_datagrams(&mut config, socket) } else { socket };
         let runtime = match channel {
             EndpointKind::Gossip => environment.gossip_runtime.clone(),
             EndpointKind::Data => environment.runtime.clone(),
@@ -187,7 +187,7 @@ fn client_config(
     rng: &mut StdRng,
 ) -> Result<quinn::ClientConfig, CredentialError> {
     let mut client = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
-    client.initial_dst_cid_provider(first_ids(rng)).transport_config(server.transport.clone());
+    client.initial_dst_cid_provider(initial_id_provider(rng)).transport_config(server.transport.clone());
     Ok(client)
 }
 
@@ -218,7 +218,7 @@ impl TimeSource for TokenTime {
 fn transport(channel: EndpointKind, has_jumbos: bool) -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
     if has_jumbos {
-        try_jumbos(&mut transport);
+        enable_jumbo_discovery(&mut transport);
     }
     // The first packets are repeated after three times this, if they are lost: the default of 333 ms would make a dial
     // across a lossy or just healed link take seconds.

@@ -66,7 +66,7 @@ pub(crate) trait StreamService: Send + Sync + 'static {
 pub(crate) fn role_of(connection: &quinn::Connection) -> Role {
     let identity = connection.peer_identity();
     let chain = identity.as_ref().and_then(|it| it.downcast_ref::<Vec<CertificateDer<'static>>>());
-    chain.and_then(|chain| chain.first()).map_or(Role::Client, Role::of)
+    chain.and_then(|chain| chain.first()).map_or(Role::Client, Role::from_certificate)
 }
 
 /// Accepts connections on `endpoint` until it is closed, handing each to `handle` with its role. After `stop` it refuses them.
@@ -211,7 +211,7 @@ async fn read_requests<S: StreamService>(
     loop {
         let batch_limit = permits.available_permits().clamp(1, BATCH_MAX);
         // What is wrong with a frame is told when it is the next.
-        batch.extend(once(next).chain(from_fn(|| reader.arrived().ok()?)).take(batch_limit));
+        batch.extend(once(next).chain(from_fn(|| reader.next_buffered().ok()?)).take(batch_limit));
         let frames = batch.drain(..);
         let acquired = permits.clone().acquire_many_owned(frames.len().try_into().ok()?).await.ok()?;
         stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::metrics::Sample;
+use chinwag_client::metrics::MetricSample;
 use chinwag_client::wire::DumpEntry;
 use chinwag_client::{Client, Consistency, RequestError};
-use chinwag_node::membership::Copies;
+use chinwag_node::membership::ReplicationFactor;
 use chinwag_node::storage::MemoryEngine;
-use chinwag_node::{Bucket, Buckets, Config, Kind, Node, SIBLINGS_MAX, StartError};
+use chinwag_node::{Bucket, Buckets, Config, ConflictPolicy, Node, SIBLINGS_MAX, StartError};
 
 use super::support::{
     ManualClock, client, environment_with, quiet_config, secret, start, start_with_clock, until_converged,
@@ -36,11 +36,11 @@ fn with_buckets(buckets: &Buckets, mut config: Config) -> Config {
 }
 
 fn bucket_with_n(name: &str, n: u8) -> Bucket {
-    Bucket { n: Some(Copies::new(n).unwrap()), ..Bucket::new(name) }
+    Bucket { n: Some(ReplicationFactor::new(n).unwrap()), ..Bucket::new(name) }
 }
 
 fn lww() -> Bucket {
-    Bucket { kind: Kind::Lww, ..Bucket::new("seen") }
+    Bucket { kind: ConflictPolicy::Lww, ..Bucket::new("seen") }
 }
 
 fn at_least(count: u8) -> Consistency {
@@ -184,7 +184,7 @@ async fn lww_converges_despite_clock_skew() {
 }
 
 /// Waits until a metric of a member is as it should be.
-async fn until_metric(node: &Node, name: &str, predicate: impl Fn(&Sample) -> bool) {
+async fn until_metric(node: &Node, name: &str, predicate: impl Fn(&MetricSample) -> bool) {
     let client = client(node);
     loop {
         let metrics = client.metrics().await.unwrap();
@@ -222,7 +222,7 @@ async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
         assert_eq!(got.unwrap().siblings[0].value, "now");
     }
     // It is said whose clock is off. Those of the tests stand still, so that all fall behind a little.
-    let is_reported = |sample: &Sample| {
+    let is_reported = |sample: &MetricSample| {
         let labels: Vec<&str> = sample.labels.iter().map(|(_, value)| value.as_str()).collect();
         labels == ["c", "ahead"] && sample.value.abs_diff(3_600_000) < 600_000
     };
@@ -377,12 +377,15 @@ async fn node_settings_cannot_change_existing_buckets() {
     put_and_stop(&first, "carts").await;
     for (buckets, expected_message) in [
         (
-            bucket_table([Bucket { kind: Kind::Lww, ..bucket_with_n("carts", 2) }]),
+            bucket_table([Bucket { kind: ConflictPolicy::Lww, ..bucket_with_n("carts", 2) }]),
             "started with kind lww and n 2",
         ),
         (bucket_table([bucket_with_n("carts", 5)]), "started with kind siblings and n 5"),
         (
-            bucket_table([bucket_with_n("carts", 2), Bucket { kind: Kind::Lww, ..Bucket::new("default") }]),
+            bucket_table([
+                bucket_with_n("carts", 2),
+                Bucket { kind: ConflictPolicy::Lww, ..Bucket::new("default") },
+            ]),
             "bucket default",
         ),
     ] {

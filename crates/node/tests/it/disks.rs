@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chinwag_client::admin::RingChange;
-use chinwag_client::wire::{ChangeKind, MemberInfo};
+use chinwag_client::wire::{MemberChangeKind, MemberInfo};
 use chinwag_client::{Consistency, RequestError};
-use chinwag_node::membership::chain::Rule;
+use chinwag_node::membership::topology::TopologyRule;
 use chinwag_node::storage::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
     RecordPage, WriteBatch,
@@ -218,7 +218,7 @@ async fn stalled_or_broken_disk_fails_the_node_with_the_reason() {
         let kinds: Vec<_> = other.membership_changes().into_iter().map(|(_, it)| it.kind).collect();
         assert_eq!(
             kinds,
-            [ChangeKind::Up, ChangeKind::Down],
+            [MemberChangeKind::Up, MemberChangeKind::Down],
             "it has not left, and nobody had to suspect it"
         );
     }
@@ -245,7 +245,7 @@ async fn node_with_full_disk_can_start_vote_and_be_decommissioned() {
             .any(|it| it.starts_with("b holds moves up: the disk of /full is full"))
     );
     full.change_ring(RingChange { leave: vec!["b".to_owned()], ..RingChange::default() }).await.unwrap();
-    until("it has left", || nodes[3].configuration().present().count() == 3).await;
+    until("it has left", || nodes[3].configuration().current_members().count() == 3).await;
 }
 
 #[test]
@@ -257,5 +257,5 @@ fn node_reports_only_durable_state() {
             client(&nodes[0]).status().await.unwrap().members[3].holds.is_some()
         })
     };
-    assert!(!reports() && Rule::SyncReport.switched_off(reports));
+    assert!(!reports() && TopologyRule::SyncReport.with_disabled(reports));
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::{Client, ClusterSecret, Consistency, Credential, Role, metrics::Metric};
 use chinwag_node::Node;
-use chinwag_node::membership::chain::Slot;
+use chinwag_node::membership::topology::ReplicaGroup;
 use chinwag_node::membership::{
-    self, Generation, Input, Member, MemberRecord, Membership, Name, Output, Time, Tokens,
+    self, Generation, Member, MemberRecord, Membership, MonotonicTime, Name, SwimInput, SwimOutput, Tokens,
 };
 use chinwag_node::storage::{BucketId, MemoryEngine, StoreKey};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
 use chinwag_protocol::frame::{Caller, FrameReader, frame_writer};
-use chinwag_protocol::wire::{Located, Request, RequestOptions};
+use chinwag_protocol::wire::{LocateResponse, Request, RequestOptions};
 
 use super::support::{
     ManualClock, client, quiet_config, secret, start, start_with_clock, tls, until_converged, wall_time,
@@ -248,10 +248,10 @@ async fn large_responses_are_subject_to_backpressure() {
     const CALLS: u64 = 40;
     let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     client(&a).put("key", vec![7; 1 << 20]).await.unwrap();
-    let Located { position, partition, .. } = client(&a).locate("key").await.unwrap();
+    let LocateResponse { position, partition, .. } = client(&a).locate("key").await.unwrap();
     let (key, epoch_tag) = (
         StoreKey::new(BucketId::DEFAULT, position, "key"),
-        a.configuration().fence(Slot { partition, n: 1 }),
+        a.configuration().epoch_tag(ReplicaGroup { partition, n: 1 }),
     );
     let read = codec::encode(&(READ, key, epoch_tag, [false; 3], None::<()>, None::<()>));
     let get = codec::encode(&Request::Get {
@@ -265,7 +265,7 @@ async fn large_responses_are_subject_to_backpressure() {
             staleness: false,
         },
         local: true,
-        evidence: false,
+        include_metadata: false,
         session: None,
         accept_loss: false,
     });
@@ -309,7 +309,7 @@ fn messages_of_earlier_generation(a: &Node, b: &Node) -> (Vec<u8>, Vec<u8>) {
     let state_machine = |name: &str, node: &Node, others: Vec<Member>| {
         let record = MemberRecord {
             name: Name::new(name).unwrap(),
-            directory: 1,
+            directory_id: 1,
             generation: Generation::new(0).unwrap(),
             revision: 0,
             address: node.address(),
@@ -318,15 +318,17 @@ fn messages_of_earlier_generation(a: &Node, b: &Node) -> (Vec<u8>, Vec<u8>) {
             version: "0.0.0".to_owned(),
         };
         let settings = membership::Config::default().validate().unwrap();
-        Membership::settled(settings, record, parameters.clone(), others, 1, Time::ORIGIN).unwrap()
+        Membership::converged(settings, record, parameters.clone(), others, 1, MonotonicTime::ORIGIN).unwrap()
     };
     let mut joining = state_machine("b", b, vec![]);
-    joining.handle(Time::ORIGIN, Input::Join { seeds: vec![a.address()] }).unwrap();
-    joining.handle_deadline(Time::ORIGIN);
-    let Some(Output::Open { bytes: request, .. }) = joining.poll() else { unreachable!("it asks its seed") };
+    joining.handle(MonotonicTime::ORIGIN, SwimInput::Join { seeds: vec![a.address()] }).unwrap();
+    joining.handle_deadline(MonotonicTime::ORIGIN);
+    let Some(SwimOutput::Open { bytes: request, .. }) = joining.poll() else {
+        unreachable!("it asks its seed")
+    };
     let mut leaving = state_machine("b", b, vec![state_machine("a", a, vec![]).me().clone()]);
-    leaving.handle(Time::ORIGIN, Input::Leave).unwrap();
-    let Some(Output::Datagram { bytes: goodbye, .. }) = leaving.poll() else {
+    leaving.handle(MonotonicTime::ORIGIN, SwimInput::Leave).unwrap();
+    let Some(SwimOutput::Datagram { bytes: goodbye, .. }) = leaving.poll() else {
         unreachable!("it says goodbye")
     };
     (request, goodbye)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use chinwag_client::Consistency;
 use chinwag_client::wire::MemberState;
 use chinwag_merkle::TreeKey;
-use chinwag_node::membership::{Copies, Partitions, Preset};
+use chinwag_node::membership::{Partitions, Preset, ReplicationFactor};
 use chinwag_node::storage::{
     BucketId, ColumnFamily, Content, DotSet, Engine, MemoryEngine, Store, StoreKey, StoreOptions,
 };
@@ -102,7 +102,7 @@ async fn failed_start_leaves_the_data_directory_unchanged() {
         metadata
     };
     let before = metadata(&engine);
-    config.parameters.n = Copies::new(2).unwrap();
+    config.parameters.n = ReplicationFactor::new(2).unwrap();
     let result = Node::start(config, &secret(), environment_with(Arc::new(engine.reopen()))).await;
     assert!(matches!(result, Err(StartError::ParameterMismatch(_))));
     assert_eq!(metadata(&engine), before);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use chinwag_client::client::quic_config;
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, ClusterSecret, Credential, Role, Tls};
-use chinwag_node::membership::{Copies, Name, Tokens};
+use chinwag_client::{Client, ClusterSecret, Credential, Role, TlsEnvironment};
+use chinwag_node::membership::{Name, ReplicationFactor, Tokens};
 use chinwag_node::storage::Engine;
 use chinwag_node::{Config, Environment, Node, UdpSockets, WallClock};
 use rustls::pki_types::UnixTime;
@@ -56,8 +56,8 @@ impl TimeProvider for FixedClock {
     }
 }
 
-pub(crate) fn tls() -> Tls {
-    Tls { time: Arc::new(FixedClock), ..Tls::default() }
+pub(crate) fn tls() -> TlsEnvironment {
+    TlsEnvironment { time: Arc::new(FixedClock), ..TlsEnvironment::default() }
 }
 
 pub(crate) fn wall_time() -> Duration {
@@ -71,7 +71,7 @@ pub(crate) fn secret() -> ClusterSecret {
 /// A member's settings with nothing going on in the background.
 pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     let mut config = Config::new(Name::new(name).unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    config.parameters.n = Copies::new(n).unwrap();
+    config.parameters.n = ReplicationFactor::new(n).unwrap();
     config.seeds = seeds.iter().map(|it| it.address()).collect();
     config.repair.anti_entropy = None;
     config
@@ -140,9 +140,9 @@ pub(crate) async fn until_converged(nodes: &[&Node]) {
         let configuration = node.configuration();
         // Too few of a list of founders decide nothing.
         let can_decide = 2 * nodes.len() > configuration.voters().count();
-        let is_decided = configuration.version().epoch() > 0 && node.is_stable();
+        let is_decided = configuration.id().epoch() > 0 && node.is_stable();
         configuration == nodes[0].configuration()
-            && configuration.active().count() >= nodes.len()
+            && configuration.active_members().count() >= nodes.len()
             && (is_decided || !can_decide)
     };
     until("the ring is settled", || nodes.iter().all(is_stable)).await;

@@ -2,7 +2,7 @@
 
 use super::{Measurement, Part, Unit, measurements};
 use crate::summary::Summary;
-use chinwag_client::metrics::{Metric, MetricKind, Sample, prometheus_text};
+use chinwag_client::metrics::{Metric, MetricKind, MetricSample, prometheus_text};
 
 /// The text exposition of a run: times in seconds, the 95 % interval in metrics named `…_low_…` and `…_high_…`, and how many
 /// each was measured of in `…_n`. What was not measured is left out.
@@ -38,7 +38,7 @@ pub fn prometheus(summary: &Summary) -> String {
                 &mut metrics,
                 format!("chinwag_experiment_{name}{suffix}"),
                 help,
-                Sample { labels: labels(&it), value },
+                MetricSample { labels: labels(&it), value },
             );
         }
     }
@@ -55,7 +55,7 @@ fn about(summary: &Summary) -> Metric<f64> {
         name: "chinwag_experiment_info".to_owned(),
         help: "What was run.".to_owned(),
         kind: MetricKind::Gauge,
-        samples: vec![Sample { labels: labels.collect(), value: 1.0 }],
+        samples: vec![MetricSample { labels: labels.collect(), value: 1.0 }],
     }
 }
 
@@ -70,7 +70,7 @@ fn labels(measurement: &Measurement) -> Vec<(String, String)> {
 }
 
 /// Adds a sample to its metric: all of a name stand together.
-fn add(metrics: &mut Vec<Metric<f64>>, name: String, help: String, sample: Sample<f64>) {
+fn add(metrics: &mut Vec<Metric<f64>>, name: String, help: String, sample: MetricSample<f64>) {
     match metrics.iter_mut().find(|it| it.name == name) {
         Some(metric) => metric.samples.push(sample),
         None => metrics.push(Metric { name, help, kind: MetricKind::Gauge, samples: vec![sample] }),

@@ -12,11 +12,11 @@ use std::time::Duration;
 use chinwag_client::wire::{MemberChange, MemberState};
 use chinwag_client::{Client, ClusterSecret, CredentialError, SetupError, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, Host, RingChange};
-use chinwag_node::membership::chain::{Configuration, Slot};
-use chinwag_node::membership::{Copies, KeySpace, Name, NodeId, Preset, Tokens};
+use chinwag_node::membership::topology::{ClusterConfiguration, ReplicaGroup};
+use chinwag_node::membership::{KeySpace, Name, NodeId, Preset, ReplicationFactor, Tokens};
 use chinwag_node::{
-    Bucket, Buckets, Config, CrashReport, Kind, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry,
-    StartError, buckets,
+    Bucket, Buckets, Config, ConflictPolicy, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig,
+    RepairLogEntry, StartError, buckets,
 };
 use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
@@ -50,7 +50,7 @@ pub struct ClusterPlan {
     /// Whether writes for unreachable replicas are kept for them.
     pub hinted_handoff: bool,
     /// What becomes of concurrent writes.
-    pub kind: Kind,
+    pub kind: ConflictPolicy,
 }
 
 impl ClusterPlan {
@@ -60,7 +60,7 @@ impl ClusterPlan {
     /// Members that repair themselves in every way and keep concurrent writes side by side.
     pub const fn new(shape: Shape) -> Self {
         let anti_entropy = Some(Self::ANTI_ENTROPY);
-        Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: Kind::Siblings }
+        Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: ConflictPolicy::Siblings }
     }
 
     /// The table of buckets of its members.
@@ -84,7 +84,7 @@ pub enum Shape {
         /// What their names begin with, before their numbers.
         named: &'static str,
         /// How many of them own each key.
-        n: Copies,
+        n: ReplicationFactor,
     },
 }
 
@@ -99,10 +99,10 @@ impl Shape {
     }
 
     /// How many members own each key.
-    pub(super) fn n(self) -> Copies {
+    pub(super) fn n(self) -> ReplicationFactor {
         match self {
             Self::Preset(preset) => preset.n(),
-            Self::Members(_) => Copies::default(),
+            Self::Members(_) => ReplicationFactor::default(),
             Self::Copies { n, .. } => n,
         }
     }
@@ -122,12 +122,12 @@ impl Shape {
         else {
             return Vec::new();
         };
-        let ring = Configuration::listed(founding.clone(), Vec::new(), listed);
+        let ring = ClusterConfiguration::from_member_list(founding.clone(), Vec::new(), listed);
         let mut lists: BTreeMap<&[NodeId], Vec<String>> = BTreeMap::new();
         for key in keys {
             if let Ok(bytes) = founding.key_space.parse(key.as_bytes()) {
                 let partition = founding.partitions.of(founding.partitioner.position(&bytes));
-                let slot = Slot { partition: partition.0, n: founding.n.get() };
+                let slot = ReplicaGroup { partition: partition.0, n: founding.n.get() };
                 lists.entry(ring.placement(slot).replicas()).or_default().push(key.clone());
             }
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
 use chinwag_node::Node;
-use chinwag_node::membership::chain::{Configuration, Epoch, Role, Slot};
+use chinwag_node::membership::topology::{ClusterConfiguration, Epoch, ReplicaGroup, RingStatus};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ struct Looked {
     homes: BTreeMap<String, Home>,
     members: BTreeMap<String, Replica>,
     /// All that any member was seen to go by.
-    configurations: BTreeMap<Epoch, Arc<Configuration>>,
+    configurations: BTreeMap<Epoch, Arc<ClusterConfiguration>>,
     /// Epochs of which two were seen.
     forks: BTreeSet<Epoch>,
     /// The number of times that any node was started.
@@ -49,10 +49,11 @@ impl Looked {
     fn follow_ring(&mut self) {
         for (_, node) in self.running() {
             let seen = node.configuration();
-            let (epoch, n) = (seen.version().epoch(), seen.founding().n.get());
+            let (epoch, n) = (seen.id().epoch(), seen.parameters().n.get());
             if self.configurations.last_key_value().is_some_and(|(newest, _)| *newest < epoch) {
                 for home in self.homes.values_mut() {
-                    let owners = seen.placement(Slot { partition: home.partition, n }).readers();
+                    let owners =
+                        seen.placement(ReplicaGroup { partition: home.partition, n }).read_replicas();
                     home.owners = owners.iter().map(|it| seen.members()[it].name.to_string()).collect();
                 }
             }
@@ -99,7 +100,7 @@ impl Replicas {
 
     pub(super) fn fingerprint(&self) -> Fingerprint {
         let running = self.0.lock().running().into_iter();
-        running.map(|(name, it)| (name, it.configuration().version().epoch(), it.fingerprint())).collect()
+        running.map(|(name, it)| (name, it.configuration().id().epoch(), it.fingerprint())).collect()
     }
 
     /// The epochs under which members went by different configurations: none, unless something is broken.
@@ -110,12 +111,14 @@ impl Replicas {
     /// The running members that are behind, have something to fill or to hand over, or wait for others that have.
     pub(super) fn unsettled(&self) -> Vec<String> {
         let running = self.0.lock().running();
-        let newest = running.iter().map(|(_, it)| it.configuration().version().epoch()).max();
+        let newest = running.iter().map(|(_, it)| it.configuration().id().epoch()).max();
         let is_settled = |node: &Node| {
             let it = node.configuration();
-            let is_decided = Some(it.version().epoch()) == newest
-                && it.present().all(|id| it.members()[&id].identity.is_some());
-            is_decided && it.present().all(|id| it.role(id) == Some(Role::Active)) && node.is_stable()
+            let is_decided = Some(it.id().epoch()) == newest
+                && it.current_members().all(|id| it.members()[&id].storage_id.is_some());
+            is_decided
+                && it.current_members().all(|id| it.ring_status(id) == Some(RingStatus::Active))
+                && node.is_stable()
         };
         running.into_iter().filter(|(_, it)| !is_settled(it)).map(|(name, _)| name).collect()
     }
@@ -125,7 +128,7 @@ impl Replicas {
     pub(super) fn settled_without(&self, removed: &[String]) -> Option<(Epoch, u64)> {
         let is_rest_running =
             self.members().iter().all(|(name, is_running)| *is_running || removed == [name.clone()]);
-        let epoch = self.0.lock().running().first()?.1.configuration().version().epoch();
+        let epoch = self.0.lock().running().first()?.1.configuration().id().epoch();
         let starts = self.0.lock().starts;
         (removed.len() == 1 && is_rest_running && self.unsettled().is_empty()).then_some((epoch, starts))
     }

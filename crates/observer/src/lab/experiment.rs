@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{Action, DiskFault, FaultTable, LinkReport, Scenario};
-use chinwag_node::{Kind, NodeActivity, WallClock};
-use chinwag_protocol::staleness::Verdicts;
+use chinwag_node::{ConflictPolicy, NodeActivity, WallClock};
+use chinwag_protocol::staleness::FreshnessCounts;
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -215,8 +215,8 @@ pub struct Findings {
 
 impl Findings {
     /// What the members themselves found of the staleness of their answers.
-    pub fn verdicts(&self) -> Verdicts {
-        let mut sum = Verdicts::default();
+    pub fn verdicts(&self) -> FreshnessCounts {
+        let mut sum = FreshnessCounts::default();
         self.activity.values().for_each(|it| sum += it.verdicts);
         sum
     }
@@ -278,7 +278,7 @@ impl Experiment {
         let recorder = Recorder::new(keep, header).map_err(ExperimentError::History)?;
         keys.extend(plan.inserted(scenario.duration()));
         // The acceptors of a register need never agree: none is compared.
-        let compared = if kind == Kind::Register { &[] } else { &keys[..] };
+        let compared = if kind == ConflictPolicy::Register { &[] } else { &keys[..] };
         let mut cluster = Cluster::start(cluster, ground, seed).await?;
         let clients = cluster.clients().clone();
         let client = clients.values().next().expect("a cluster has members");
@@ -310,7 +310,7 @@ impl Experiment {
         let (history, ledger) = recorder.finish().map_err(ExperimentError::History)?;
         let mut violations = violations(&history, &ledger, &state, &cluster.replicas().homes(), disks_lost);
         let linearizability =
-            (kind == Kind::Register).then(|| Linearizability::judge(&ledger, &mut violations));
+            (kind == ConflictPolicy::Register).then(|| Linearizability::judge(&ledger, &mut violations));
         let sessions = guarantees.map(|it| Sessions::judge(&ledger, it, told, &mut violations));
         violations.extend(violations_of_ring(&cluster).chain(violations_of_members(&cluster)));
         violations.extend(violations_of_operation(&mut cluster));
@@ -320,7 +320,7 @@ impl Experiment {
             violations.extend(missed_by_quorums(&ledger, whole_until));
         }
         if let Some(watchers) = watchers {
-            let strict_until = if primaries || kind == Kind::Register { whole_until } else { 0 };
+            let strict_until = if primaries || kind == ConflictPolicy::Register { whole_until } else { 0 };
             violations.extend(watchers.judge(&keys, &ledger, strict_until).await);
         }
         let inside = findings_inside(&cluster, &scenario, zero, start);
@@ -378,13 +378,13 @@ pub(super) fn header(
     configuration: serde_json::Value,
     cluster: &ClusterPlan,
 ) -> Header {
-    let model = if cluster.kind == Kind::Siblings { Model::Siblings } else { Model::Register };
+    let model = if cluster.kind == ConflictPolicy::Siblings { Model::Siblings } else { Model::Register };
     Header {
         seed: Some(seed),
         scenario: Some(scenario.name.clone()),
         configuration,
         model,
-        compare_and_set: cluster.kind == Kind::Register,
+        compare_and_set: cluster.kind == ConflictPolicy::Register,
     }
 }
 
@@ -406,11 +406,11 @@ async fn take(
     course: Course<'_, Client>,
     plan: Plan,
     seats: &[Seat<Client>],
-    kind: Kind,
+    kind: ConflictPolicy,
     cluster: &mut Cluster,
     tell: impl FnMut(&Drive, &Timeline<'_>),
 ) -> Result<Observed, ExperimentError> {
-    if kind != Kind::Register {
+    if kind != ConflictPolicy::Register {
         return course.take(plan, seats, cluster, tell).await;
     }
     let seats: Vec<_> =

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
-use chinwag_client::{Client, ClusterSecret, Credential, Role, Tls, client};
+use chinwag_client::{Client, ClusterSecret, Credential, Role, TlsEnvironment, client};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, FaultySocket, SimNet, SimRuntime, SimSocket};
 use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
 use chinwag_node::{Environment, SocketFactory, UdpSockets, WallClock};
-use chinwag_protocol::ids::{SeededIds, first_ids};
+use chinwag_protocol::ids::{SeededIds, initial_id_provider};
 use chinwag_protocol::pinned;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -153,7 +153,7 @@ impl Ground {
                             .map_err(|source| ClusterError::Store { member: member.to_owned(), source })?,
                     );
                     let sockets = LiveSockets { member: member.to_owned(), table: self.table.clone() };
-                    (Arc::new(sockets), Arc::new(quinn::TokioRuntime), Tls::default(), engine)
+                    (Arc::new(sockets), Arc::new(quinn::TokioRuntime), TlsEnvironment::default(), engine)
                 }
                 Kind::Simulated { net, runtime, disks, .. } => {
                     let runtime = runtime.for_node(member);
@@ -205,7 +205,7 @@ impl Ground {
         };
         let client = |(name, address): (&String, SocketAddr)| {
             let mut config = client::quic_config(&credential)?;
-            config.initial_dst_cid_provider(first_ids(rng));
+            config.initial_dst_cid_provider(initial_id_provider(rng));
             Ok((name.clone(), Client::with_quic(endpoint.clone(), config, &[address])?))
         };
         addresses.map(client).collect()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_client::{Client, Expect, RegisterError, Versioned};
+use chinwag_client::{Client, Expectation, RegisterError, VersionedValue};
 
 use super::target::{Guaranteed, Holdings, Target, outcome};
 use crate::history::{Dot, Kind, Operation, Outcome, Version};
@@ -13,14 +13,14 @@ use crate::workload::name_of;
 pub struct Registers(pub Client);
 
 impl Target for Registers {
-    type Context = Expect;
+    type Context = Expectation;
 
     async fn get(
         &self,
         operation: &mut Operation,
         timeout: Duration,
         _: Option<&mut Guaranteed>,
-    ) -> Result<Expect, Outcome> {
+    ) -> Result<Expectation, Outcome> {
         let found =
             self.0.clone().with_timeout(timeout).read(operation.key.clone()).await.map_err(outcome)?;
         Ok(note_found(operation, found))
@@ -30,10 +30,10 @@ impl Target for Registers {
         &self,
         operation: &mut Operation,
         value: Option<Vec<u8>>,
-        basis: Option<(u64, Expect)>,
+        basis: Option<(u64, Expectation)>,
         timeout: Duration,
         _: Option<&mut Guaranteed>,
-    ) -> Result<Expect, Outcome> {
+    ) -> Result<Expectation, Outcome> {
         let (client, key, deletes) =
             (self.0.clone().with_timeout(timeout), operation.key.clone(), value.is_none());
         let mut change = match value {
@@ -46,7 +46,7 @@ impl Target for Registers {
         match change.await {
             Ok(version) => {
                 (operation.outcome, operation.dot) = (Outcome::Ok, Some(Dot::from((0, version))));
-                Ok(if deletes { Expect::Absent } else { Expect::Version(version) })
+                Ok(if deletes { Expectation::Absent } else { Expectation::Version(version) })
             }
             // It was a read, then. Should its value ever be seen, nobody wrote it.
             Err(RegisterError::Mismatch { current }) => {
@@ -69,12 +69,12 @@ impl Target for Registers {
 }
 
 /// Returns what a write is to expect that builds on it: by turns the version and the value.
-fn note_found(operation: &mut Operation, found: Option<Versioned>) -> Expect {
-    let Some(Versioned { value, version }) = found else {
+fn note_found(operation: &mut Operation, found: Option<VersionedValue>) -> Expectation {
+    let Some(VersionedValue { value, version }) = found else {
         operation.outcome = Outcome::NotFound;
-        return Expect::Absent;
+        return Expectation::Absent;
     };
     operation.outcome = Outcome::Ok;
     operation.returned = vec![Version { value: Some(name_of(&value)), dot: Dot::from((0, version)) }];
-    if version % 2 == 0 { Expect::Version(version) } else { Expect::Value(value) }
+    if version % 2 == 0 { Expectation::Version(version) } else { Expectation::Value(value) }
 }

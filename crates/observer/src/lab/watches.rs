@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Cursor, Keys, RequestError};
-use chinwag_node::Kind as BucketKind;
+use chinwag_client::{Client, Consistency, Cursor, KeySelector, RequestError};
+use chinwag_node::ConflictPolicy as BucketKind;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -192,7 +192,7 @@ fn violation(invariant: Invariant, key: &str, what: String) -> Violation {
 async fn watch(clients: Vec<Client>, observed: Arc<Mutex<Observed>>) {
     let mut cursor = Cursor::default();
     for client in clients.iter().cycle() {
-        let mut watch = client.watch(Keys::Prefix(Bytes::new())).after(cursor.clone());
+        let mut watch = client.watch(KeySelector::Prefix(Bytes::new())).after(cursor.clone());
         while let Ok(changes) = watch.poll(TIMEOUT).await {
             let mirror = &mut observed.lock().mirror;
             if changes.is_reset {

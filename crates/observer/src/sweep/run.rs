@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::{LinkFaults, Scenario};
-use chinwag_node::membership::Copies;
+use chinwag_node::membership::ReplicationFactor;
 use serde::{Deserialize, Serialize};
 
 use super::sums::average;
@@ -96,7 +96,7 @@ impl Sweep {
 
 impl Configuration {
     fn shape(&self) -> Shape {
-        let n = Copies::new(self.n).expect("a sweep has no other n");
+        let n = ReplicationFactor::new(self.n).expect("a sweep has no other n");
         Shape::Copies { members: self.nodes, named: "node", n }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, Consistency, Keys, Watch};
+use chinwag_client::{Client, Consistency, KeySelector, Watch};
 use tokio::time::{Instant, sleep};
 
 use crate::stage::{ALL, Stage};
@@ -128,7 +128,7 @@ async fn a_watch_reports_the_expiry_of_each_sibling_within_two_seconds_while_a_r
         client.put("key", value).await.unwrap();
         sleep(Duration::from_secs(2)).await;
     }
-    let mut watch = client.watch(Keys::Prefix("".into()));
+    let mut watch = client.watch(KeySelector::Prefix("".into()));
     time_when_values_are(&mut watch, 2).await;
     for (expiry, left) in expiries.into_iter().zip([1, 0]) {
         let reported = time_when_values_are(&mut watch, left).await;
@@ -141,7 +141,7 @@ async fn a_watch_reports_an_expiry_that_happened_while_all_replicas_were_down() 
     let mut s = Stage::new(false).await;
     s.create_bucket(BucketKind::Lww, Some(TTL)).await;
     let client = s.client('1').bucket("bucket");
-    let mut watch = client.watch(Keys::One("key".into()));
+    let mut watch = client.watch(KeySelector::One("key".into()));
     watch.next().await.unwrap();
     client.put("key", "value").await.unwrap();
     time_when_values_are(&mut watch, 1).await;

@@ -11,20 +11,22 @@ mod stage;
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::BucketSettings;
-use chinwag_node::membership::chain::Rule;
+use chinwag_node::membership::topology::TopologyRule;
 
 use stage::{ALL, Stage};
 
 /// `goes_wrong` does without any one of the rules, and not with all of them.
-fn needs(rules: &[Rule], goes_wrong: impl AsyncFn(&mut Stage) -> bool) {
+fn needs(rules: &[TopologyRule], goes_wrong: impl AsyncFn(&mut Stage) -> bool) {
     let play = || {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(async { goes_wrong(&mut Stage::new(rules == [Rule::Reroute]).await).await })
+        runtime.block_on(async {
+            goes_wrong(&mut Stage::new(rules == [TopologyRule::RerouteHints]).await).await
+        })
     };
     assert!(!play(), "it goes wrong with all rules");
     for rule in rules {
-        assert!(rule.switched_off(play), "nothing goes wrong without {rule:?}");
+        assert!(rule.with_disabled(play), "nothing goes wrong without {rule:?}");
     }
 }
 
@@ -41,7 +43,7 @@ async fn is_purged_without(s: &Stage, owner: &str) -> bool {
 
 #[test]
 fn who_has_not_heard_of_a_move_is_refused() {
-    needs(&[Rule::Refuse], async |s| {
+    needs(&[TopologyRule::CheckEpochTag], async |s| {
         s.keep_ignorant("f");
         s.leave("ab").await;
         assert!(s.put('d', All).await);
@@ -52,7 +54,7 @@ fn who_has_not_heard_of_a_move_is_refused() {
 
 #[test]
 fn who_was_removed_while_down_does_not_answer_from_the_past() {
-    needs(&[Rule::Confirm], async |s| {
+    needs(&[TopologyRule::ConfirmOnStartup], async |s| {
         s.crash("a").await;
         s.change("", "", "a").await;
         assert!(s.put('b', All).await);
@@ -64,7 +66,7 @@ fn who_was_removed_while_down_does_not_answer_from_the_past() {
 
 #[test]
 fn no_read_waits_for_a_move() {
-    needs(&[Rule::ReadOld], async |s| {
+    needs(&[TopologyRule::ReadOld], async |s| {
         assert!(s.put('a', All).await);
         s.cut("a", "de");
         s.leave("ab").await;
@@ -74,7 +76,7 @@ fn no_read_waits_for_a_move() {
 
 #[test]
 fn a_write_needs_the_former_owners() {
-    needs(&[Rule::AckOld], async |s| {
+    needs(&[TopologyRule::AckOld], async |s| {
         s.begin_to_leave("ab").await;
         s.cut("ab", "cde");
         s.put('d', Quorum).await && s.misses('a', Quorum).await
@@ -83,7 +85,7 @@ fn a_write_needs_the_former_owners() {
 
 #[test]
 fn a_write_needs_the_new_owners() {
-    needs(&[Rule::AckNew], async |s| {
+    needs(&[TopologyRule::AckNew], async |s| {
         s.begin_to_leave("ab").await;
         s.cut("ab", "cde");
         let is_acknowledged = s.put('a', Quorum).await;
@@ -94,7 +96,7 @@ fn a_write_needs_the_new_owners() {
 
 #[test]
 fn a_lost_disk_counts_again_once_it_has_met_every_owner() {
-    needs(&[Rule::Filled, Rule::Wait], async |s| {
+    needs(&[TopologyRule::CountSyncedOnly, TopologyRule::WaitForDownReplicas], async |s| {
         s.cut("ab", "c");
         assert!(s.put('a', Quorum).await);
         s.crash("a").await;
@@ -106,7 +108,7 @@ fn a_lost_disk_counts_again_once_it_has_met_every_owner() {
 
 #[test]
 fn a_newcomer_copies_from_every_owner() {
-    needs(&[Rule::FillAll], async |s| {
+    needs(&[TopologyRule::SyncWithAll], async |s| {
         s.cut("c", "abd");
         assert!(s.put('c', One).await);
         s.leave("c").await;
@@ -116,7 +118,7 @@ fn a_newcomer_copies_from_every_owner() {
 
 #[test]
 fn a_newcomer_copies_only_from_who_knows_of_it() {
-    needs(&[Rule::FillSealed], async |s| {
+    needs(&[TopologyRule::SyncInSameEpoch], async |s| {
         s.keep_ignorant("ab");
         s.leave("ab").await;
         s.cut_only("ab", "cdef12345").await;
@@ -128,7 +130,7 @@ fn a_newcomer_copies_only_from_who_knows_of_it() {
 
 #[test]
 fn a_newcomer_copies_the_latest_writes_too() {
-    needs(&[Rule::FillWhole], async |s| {
+    needs(&[TopologyRule::SyncWithoutCutoff], async |s| {
         assert!(s.put('a', All).await);
         s.leave("ab").await;
         s.cut("c", "d");
@@ -138,7 +140,7 @@ fn a_newcomer_copies_the_latest_writes_too() {
 
 #[test]
 fn who_owns_again_is_filled_again() {
-    needs(&[Rule::FillAnew], async |s| {
+    needs(&[TopologyRule::ResyncRetained], async |s| {
         s.client('a').put("another", "to hand over").consistency(All).await.unwrap();
         s.begin_to_leave("a").await;
         s.cut_only("d", "abc").await;
@@ -150,7 +152,7 @@ fn who_owns_again_is_filled_again() {
 
 #[test]
 fn reads_stay_with_the_former_owners_until_others_have_copied_from_them() {
-    needs(&[Rule::Active, Rule::KeepPrev], async |s| {
+    needs(&[TopologyRule::SyncBeforeSwitch, TopologyRule::KeepOldReplicas], async |s| {
         s.cut("ab", "cdef");
         assert!(s.put('a', Quorum).await);
         s.leave("ab").await;
@@ -161,7 +163,7 @@ fn reads_stay_with_the_former_owners_until_others_have_copied_from_them() {
 
 #[test]
 fn removed_members_that_return_hand_over_to_every_owner() {
-    needs(&[Rule::Handover, Rule::HandAll], async |s| {
+    needs(&[TopologyRule::HandoffBeforeDrop, TopologyRule::HandoffToAll], async |s| {
         s.cut("ab", "c");
         assert!(s.put('a', Quorum).await);
         s.crash("ab").await;
@@ -175,14 +177,14 @@ fn removed_members_that_return_hand_over_to_every_owner() {
 
 #[test]
 fn a_tombstone_waits_for_the_former_owners() {
-    needs(&[Rule::PurgeOld], async |s| {
+    needs(&[TopologyRule::PurgeOld], async |s| {
         is_purged_without(s, "a").await && s.finds('a', One).await == Some(true)
     });
 }
 
 #[test]
 fn a_tombstone_waits_for_the_new_owners() {
-    needs(&[Rule::PurgeNew], async |s| {
+    needs(&[TopologyRule::PurgeNew], async |s| {
         let is_purged = is_purged_without(s, "d").await;
         s.cut_only("d", "abc").await;
         is_purged && s.finds('d', One).await == Some(true)
@@ -191,7 +193,7 @@ fn a_tombstone_waits_for_the_new_owners() {
 
 #[test]
 fn no_hint_waits_for_who_will_not_come_back() {
-    needs(&[Rule::Reroute], async |s| {
+    needs(&[TopologyRule::RerouteHints], async |s| {
         s.crash("c").await;
         assert!(s.put('a', Quorum).await);
         s.change("", "", "c").await;
@@ -202,7 +204,7 @@ fn no_hint_waits_for_who_will_not_come_back() {
 /// As when a member is started once before its volume is mounted.
 #[test]
 fn a_directory_that_another_has_stood_in_for_is_filled_again() {
-    needs(&[Rule::Filled], async |s| {
+    needs(&[TopologyRule::CountSyncedOnly], async |s| {
         let real = s.disks[&'b'].clone();
         s.wipe("b").await;
         s.cut("ab", "c");
@@ -217,7 +219,7 @@ fn a_directory_that_another_has_stood_in_for_is_filled_again() {
 
 #[test]
 fn former_owners_keep_their_copies_while_reads_ask_them() {
-    needs(&[Rule::DropLate], async |s| {
+    needs(&[TopologyRule::DropLate], async |s| {
         assert!(s.put('a', All).await);
         s.begin_to_leave("ab").await;
         s.finds('c', Quorum).await != Some(true)
@@ -226,7 +228,7 @@ fn former_owners_keep_their_copies_while_reads_ask_them() {
 
 #[test]
 fn of_several_changes_at_once_none_is_lost() {
-    needs(&[Rule::Reevaluate], async |s| {
+    needs(&[TopologyRule::Reevaluate], async |s| {
         let create = async |member: char| {
             s.client(member)
                 .create_bucket(BucketSettings { name: member.into(), ..BucketSettings::default() })

@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, Consistency, Expect, Guarantees, OperationId, RegisterError, RequestError};
-use chinwag_node::membership::chain::{Phase, Rule, Slot};
+use chinwag_client::{
+    Client, Consistency, Expectation, Guarantees, OperationId, RegisterError, RequestError,
+};
+use chinwag_node::membership::topology::{MovePhase, ReplicaGroup, TopologyRule};
 use chinwag_node::storage::{ColumnFamily, Engine, WriteBatch};
 use tokio::time::sleep;
 
@@ -15,7 +17,7 @@ use crate::stage::{ALL, Stage};
 const SWEPT: Duration = Duration::from_secs(120);
 
 /// As [`crate::needs`], with a bucket of registers.
-fn needs(rules: &[Rule], goes_wrong: impl AsyncFn(&mut Stage) -> bool) {
+fn needs(rules: &[TopologyRule], goes_wrong: impl AsyncFn(&mut Stage) -> bool) {
     crate::needs(rules, async |s| {
         let bucket = BucketSettings {
             name: "r".to_owned(),
@@ -61,7 +63,7 @@ impl Stage {
     /// Has members leave; `then` happens once reads have turned, before any owner knows.
     async fn leave_and_at_the_turn(&self, members: &str, then: impl FnOnce()) {
         let watching = async {
-            while self.nodes.values().all(|it| it.configuration().phase() != Phase::Turned) {
+            while self.nodes.values().all(|it| it.configuration().phase() != MovePhase::ReadsSwitched) {
                 sleep(Duration::from_millis(1)).await;
             }
             then();
@@ -95,13 +97,13 @@ impl Stage {
     }
 
     fn epoch(&self) -> u64 {
-        self.nodes[&'1'].configuration().placement(Slot { partition: 0, n: 3 }).changed()
+        self.nodes[&'1'].configuration().placement(ReplicaGroup { partition: 0, n: 3 }).epoch()
     }
 }
 
 #[test]
 fn every_new_acceptor_copies_before_it_votes_also_one_that_stays() {
-    needs(&[Rule::Newcomer, Rule::Retained], async |s| {
+    needs(&[TopologyRule::NewAcceptorTransfers, TopologyRule::RetainedAcceptorTransfers], async |s| {
         s.write_without("c").await;
         s.leave("ab").await;
         s.cut("c", "d");
@@ -111,7 +113,7 @@ fn every_new_acceptor_copies_before_it_votes_also_one_that_stays() {
 
 #[test]
 fn it_copies_so_many_that_every_majority_is_met() {
-    needs(&[Rule::FetchMost], async |s| {
+    needs(&[TopologyRule::TransferFromQuorum], async |s| {
         s.write_without("a").await;
         s.leave("abc").await;
         assert_eq!(s.disks[&'b'].all(ColumnFamily::Registers), [], "a former acceptor drops its copy");
@@ -121,7 +123,7 @@ fn it_copies_so_many_that_every_majority_is_met() {
 
 #[test]
 fn it_copies_only_those_that_vote_no_more() {
-    needs(&[Rule::Seal], async |s| {
+    needs(&[TopologyRule::TransferFromSealed], async |s| {
         s.leave_and_at_the_turn("abc", || s.keep_ignorant("abc")).await;
         s.cut_only("abc", "def12345").await;
         s.keep_ignorant("");
@@ -132,7 +134,7 @@ fn it_copies_only_those_that_vote_no_more() {
 
 #[test]
 fn an_acceptor_that_stays_makes_no_majority_with_a_former_one() {
-    needs(&[Rule::Fenced], async |s| {
+    needs(&[TopologyRule::AcceptorChecksEpoch], async |s| {
         s.leave_and_at_the_turn("bc", || s.keep_ignorant("b")).await;
         s.write_without("a").await;
         s.holds('b').await == Some(false)
@@ -141,7 +143,7 @@ fn an_acceptor_that_stays_makes_no_majority_with_a_former_one() {
 
 #[test]
 fn former_acceptors_keep_their_copies_until_the_new_ones_vote() {
-    needs(&[Rule::Seated], async |s| {
+    needs(&[TopologyRule::TransferBeforeEnd], async |s| {
         s.write_without("").await;
         s.leave_and_at_the_turn("abc", || s.cut("abc", "def")).await;
         s.cut_only("", "").await;
@@ -151,7 +153,7 @@ fn former_acceptors_keep_their_copies_until_the_new_ones_vote() {
 
 #[test]
 fn who_owns_again_does_not_bring_back_what_was_forgotten() {
-    needs(&[Rule::Wipe, Rule::Skipped], async |s| {
+    needs(&[TopologyRule::DiscardStaleState, TopologyRule::StatusEndsWithOwnership], async |s| {
         s.write_without("").await;
         s.leave_and_at_the_turn("a", || s.cut("a", ALL)).await;
         s.delete_and_forget().await;
@@ -163,7 +165,7 @@ fn who_owns_again_does_not_bring_back_what_was_forgotten() {
 
 #[test]
 fn a_seal_is_durable_before_anybody_copies() {
-    needs(&[Rule::SyncReport], async |s| {
+    needs(&[TopologyRule::SyncReport], async |s| {
         s.leave_and_at_the_turn("abc", || s.stall("abc", "ledger")).await;
         s.holds('d').await.is_some()
     });
@@ -171,11 +173,11 @@ fn a_seal_is_durable_before_anybody_copies() {
 
 #[test]
 fn a_seat_is_durable_before_the_move_ends() {
-    needs(&[Rule::SyncReport], async |s| {
+    needs(&[TopologyRule::SyncReport], async |s| {
         s.leave_and_at_the_turn("abc", || s.cut("abc", "def")).await;
         s.stall("def", "seats");
         s.cut_only("", "").await;
-        s.nodes[&'1'].configuration().phase() == Phase::Resting
+        s.nodes[&'1'].configuration().phase() == MovePhase::Stable
     });
 }
 
@@ -191,7 +193,7 @@ fn a_vote_is_synced_before_it_counts_or_is_shown() {
 
 #[test]
 fn a_disk_that_was_rolled_back_is_refilled_before_it_votes() {
-    needs(&[Rule::Rollback], async |s| {
+    needs(&[TopologyRule::DetectRollback], async |s| {
         let earlier = s.disks[&'b'].snapshot();
         s.write_without("c").await;
         s.crash("b").await;
@@ -271,7 +273,7 @@ fn a_change_in_doubt_is_applied_once_however_often_it_is_repeated() {
         let (id, b) = (s.write_in_doubt().await, s.registers('b'));
         assert!(matches!(s.registers('a').write("key", "hopeless").await, Err(RegisterError::NotApplied(_))));
         assert_eq!(b.write("key", "second").repeating(id).await.unwrap(), 2);
-        assert_eq!(b.cas("key", Expect::Version(2), "third").await.unwrap(), 3);
+        assert_eq!(b.cas("key", Expectation::Version(2), "third").await.unwrap(), 3);
         assert_eq!(b.write("key", "second").repeating(id).await.unwrap(), 2);
         assert_eq!(b.resolve("key", id).await.unwrap(), Some(2));
         assert_eq!(b.read("key").await.unwrap().unwrap().value, "third");
@@ -298,7 +300,7 @@ fn deletes_and_mismatches_leave_only_a_floor_once_all_owners_are_back() {
     play(async |s| {
         s.write_without("").await;
         s.crash("c").await;
-        s.registers('f').cas("never written", Expect::Version(1), "").await.unwrap_err();
+        s.registers('f').cas("never written", Expectation::Version(1), "").await.unwrap_err();
         s.delete_and_forget().await;
         assert_eq!(s.disks[&'a'].all(ColumnFamily::RegisterTombstones).len(), 2);
         s.start("c").await;
@@ -310,7 +312,7 @@ fn deletes_and_mismatches_leave_only_a_floor_once_all_owners_are_back() {
             );
         }
         s.leave("abc").await;
-        assert_eq!(s.registers('e').cas("key", Expect::Absent, "again").await.unwrap(), 3);
+        assert_eq!(s.registers('e').cas("key", Expectation::Absent, "again").await.unwrap(), 3);
     });
 }
 
@@ -387,7 +389,7 @@ fn many_pages_of_sources_that_differ_arrive_whole() {
 fn an_id_from_a_clock_that_is_far_ahead_holds_nobody_up() {
     play(async |s| {
         let a = s.registers('a');
-        let resolve = async |born| a.resolve("key", OperationId { born, client: 1 }).await;
+        let resolve = async |born| a.resolve("key", OperationId { created_at_us: born, client: 1 }).await;
         assert!(matches!(resolve(u64::MAX).await, Err(RequestError::Invalid(_))));
         assert_eq!(resolve(1 << 53).await.unwrap(), None);
         sleep(SWEPT).await;

@@ -13,7 +13,7 @@ use chinwag_client::admin::RingChange;
 use chinwag_client::client::quic_config;
 use chinwag_client::{Client, ClusterSecret, Consistency, Credential, Role};
 use chinwag_fuzz_net::{FaultTable, Selector, SimNet, SimRuntime};
-use chinwag_node::membership::chain::Phase;
+use chinwag_node::membership::topology::MovePhase;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
 use chinwag_node::storage::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
@@ -153,7 +153,7 @@ impl Stage {
         Client::with_quic(self.endpoint.clone(), config, &[address(member)]).unwrap().primaries(true)
     }
 
-    pub(crate) async fn status(&self) -> chinwag_client::admin::Status {
+    pub(crate) async fn status(&self) -> chinwag_client::admin::ClusterStatus {
         self.client('1').status().await.unwrap()
     }
 
@@ -174,7 +174,7 @@ impl Stage {
     /// The same, but the voters are cut from each other before reads can turn.
     pub(crate) async fn begin_to_leave(&self, members: &str) {
         let cutting = async {
-            while self.nodes[&'1'].configuration().phase() == Phase::Resting {
+            while self.nodes[&'1'].configuration().phase() == MovePhase::Stable {
                 sleep(Duration::from_millis(1)).await;
             }
             self.cut(VOTERS, VOTERS);

@@ -13,21 +13,21 @@ use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Frame, FrameReader, FrameSender, GOODBYE, NUDGE, Sender, Unsent, frame_writer};
+use super::{EnqueueError, Frame, FrameReader, FrameSender, GOODBYE, KEEPALIVE, SenderHandle, frame_writer};
 use crate::codec::MESSAGE_BYTES_MAX;
 
 /// With so many bytes waiting, whoever cannot wait is refused.
-const WAITING_BYTES_MAX: usize = 32 << 20;
+const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// How often a connection with calls under way is listened to, beyond four round trips: one on which nothing came while
 /// a call waited is nudged, and given up if nothing comes for as long again. QUIC itself would wait for its backed-off
 /// probe timer, which after a partition is as long as the partition was.
-const SILENCE_MAX: Duration = Duration::from_millis(200);
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often nothing may have come before a connection is given up, and how often while it takes no more of what is to be
 /// sent: then the nudge waits, too, and the other end may be busy with what it has.
-const SILENT_LOOKS: u32 = 2;
-const SILENT_LOOKS_FULL: u32 = 8;
+const SILENT_CHECKS_MAX: u32 = 2;
+const SILENT_CHECKS_MAX_BLOCKED: u32 = 8;
 /// Who looks so much later than planned has not listened all the time: the machine is busy, or stood still.
-const LATE: Duration = Duration::from_millis(10);
+const CHECK_DELAY_MAX: Duration = Duration::from_millis(10);
 /// No round trip is believed to be longer: a member that stood still for a while has measured its own absence.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
@@ -48,53 +48,53 @@ pub enum CallError {
     TooLong,
 }
 
-impl From<Unsent> for CallError {
-    fn from(unsent: Unsent) -> Self {
-        match unsent {
-            Unsent::Closed => Self::NotSent,
-            Unsent::TooLong => Self::TooLong,
+impl From<EnqueueError> for CallError {
+    fn from(error: EnqueueError) -> Self {
+        match error {
+            EnqueueError::Closed => Self::NotSent,
+            EnqueueError::TooLong => Self::TooLong,
         }
     }
 }
 
 /// Is told the answers to calls that nobody waits for in a task of their own.
-pub trait Listener: fmt::Debug + Send + Sync {
+pub trait ResponseListener: fmt::Debug + Send + Sync {
     /// What came of the call with this tag.
-    fn answered(&self, tag: u64, answer: Result<Bytes, CallError>);
+    fn on_response(&self, tag: u64, response: Result<Bytes, CallError>);
 }
 
 /// The caller's half of a stream: any number of calls at once, answered in any order.
 #[derive(Debug, Clone)]
 pub struct Caller {
     frames: FrameSender,
-    calls: Arc<Calls>,
+    calls: Arc<CallState>,
 }
 
 /// The calls of one stream.
 #[derive(Debug)]
-struct Calls {
-    pending: Mutex<Pending>,
+struct CallState {
+    pending: Mutex<PendingCalls>,
     /// The stream has ended. It is set under the lock of `pending`.
     is_closed: AtomicBool,
     /// A call was made when there was none.
     busy: Notify,
-    listener: Option<Arc<dyn Listener>>,
+    listener: Option<Arc<dyn ResponseListener>>,
 }
 
 #[derive(Debug, Default)]
-struct Pending {
+struct PendingCalls {
     last_call: u64,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, ResponseTarget>,
 }
 
 /// Who is told the answer of a call.
 #[derive(Debug)]
-enum Waiting {
+enum ResponseTarget {
     Task(oneshot::Sender<Result<Bytes, CallError>>),
     /// The listener, if the answer comes before it no longer listens.
     Listener {
         tag: u64,
-        until: Instant,
+        deadline: Instant,
     },
 }
 
@@ -109,25 +109,25 @@ impl Caller {
         connection: quinn::Connection,
         send: quinn::SendStream,
         recv: quinn::RecvStream,
-        listener: Option<Arc<dyn Listener>>,
+        listener: Option<Arc<dyn ResponseListener>>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (frames, writer) = frame_writer(send);
-        let calls = Arc::new(Calls {
+        let calls = Arc::new(CallState {
             pending: Mutex::default(),
             is_closed: false.into(),
             busy: Notify::new(),
             listener,
         });
         // Weak, as the writer ends when the last caller is dropped.
-        let nudges = Arc::downgrade(&frames.0);
+        let keepalive_sender = Arc::downgrade(&frames.0);
         let driven = calls.clone();
         let driver = async move {
             // The writer's end alone (all callers gone) also ends the reader: nobody is left to wait.
             let error = tokio::select! {
                 biased;
                 () = writer => CallError::Lost,
-                error = read_answers(recv, &driven) => error,
-                () = silence(&connection, &driven, &nudges) => {
+                error = read_responses(recv, &driven) => error,
+                () = detect_silence(&connection, &driven, &keepalive_sender) => {
                     connection.close(0u32.into(), b"silent");
                     CallError::Lost
                 }
@@ -142,7 +142,7 @@ impl Caller {
     /// # Errors
     /// [`CallError`] says whether the request may have been carried out.
     pub async fn call(&self, body: &[u8]) -> Result<Bytes, CallError> {
-        self.call_by(|call| self.frames.push_bytes(call, body)).await
+        self.call_with(|call| self.frames.push_bytes(call, body)).await
     }
 
     /// The same with a request that is not encoded yet.
@@ -150,34 +150,37 @@ impl Caller {
     /// # Errors
     /// Likewise.
     pub async fn request<T: Serialize>(&self, request: &T) -> Result<Bytes, CallError> {
-        self.call_by(|call| self.frames.push(call, request)).await
+        self.call_with(|call| self.frames.push(call, request)).await
     }
 
-    async fn call_by(&self, push: impl FnOnce(u64) -> Result<usize, Unsent>) -> Result<Bytes, CallError> {
-        self.frames.room().await;
-        let (sender, answer) = oneshot::channel();
-        let call = self.calls.add(Waiting::Task(sender))?;
-        let forget = Forget { caller: self, call };
+    async fn call_with(
+        &self,
+        push: impl FnOnce(u64) -> Result<usize, EnqueueError>,
+    ) -> Result<Bytes, CallError> {
+        self.frames.wait_for_capacity().await;
+        let (sender, response) = oneshot::channel();
+        let call = self.calls.register(ResponseTarget::Task(sender))?;
+        let guard = CancelGuard { caller: self, call };
         push(call)?;
-        let answer = answer.await;
+        let response = response.await;
         // Whoever has answered has removed it.
-        std::mem::forget(forget);
-        answer.unwrap_or(Err(CallError::Lost))
+        std::mem::forget(guard);
+        response.unwrap_or(Err(CallError::Lost))
     }
 
-    /// Sends one request at once; the listener is told what came of it, if that is known before `until`. If this fails it is
+    /// Sends one request at once; the listener is told what came of it, if that is known before `deadline`. If this fails it is
     /// told nothing.
     ///
     /// # Errors
     /// [`CallError`]; nothing was sent.
-    pub fn ask(&self, tag: u64, until: Instant, body: &Bytes) -> Result<(), CallError> {
-        if self.frames.0.0.bytes.load(Relaxed) > WAITING_BYTES_MAX {
+    pub fn send_tagged(&self, tag: u64, deadline: Instant, body: &Bytes) -> Result<(), CallError> {
+        if self.frames.0.0.bytes.load(Relaxed) > QUEUED_BYTES_MAX {
             return Err(CallError::Busy);
         }
-        let call = self.calls.add(Waiting::Listener { tag, until })?;
-        self.frames.push_shared(call, body).map(drop).map_err(|unsent| {
+        let call = self.calls.register(ResponseTarget::Listener { tag, deadline })?;
+        self.frames.push_shared(call, body).map(drop).map_err(|error| {
             self.calls.pending.lock().waiting.remove(&call);
-            CallError::from(unsent)
+            CallError::from(error)
         })
     }
 
@@ -197,9 +200,9 @@ impl Caller {
     }
 }
 
-impl Calls {
+impl CallState {
     /// A number for a call.
-    fn add(&self, waiting: Waiting) -> Result<u64, CallError> {
+    fn register(&self, waiting: ResponseTarget) -> Result<u64, CallError> {
         let mut pending = self.pending.lock();
         if self.is_closed.load(Relaxed) {
             return Err(CallError::NotSent);
@@ -214,18 +217,18 @@ impl Calls {
     }
 
     /// Hands an answer to whoever waits for it. Nobody does for that of a call that timed out.
-    fn answer(&self, Frame { call, body }: Frame) {
+    fn dispatch(&self, Frame { call, body }: Frame) {
         let waiting = self.pending.lock().waiting.remove(&call);
         if let Some(waiting) = waiting {
-            self.tell(waiting, Ok(body));
+            self.deliver(waiting, Ok(body));
         }
     }
 
-    fn tell(&self, waiting: Waiting, answer: Result<Bytes, CallError>) {
+    fn deliver(&self, waiting: ResponseTarget, response: Result<Bytes, CallError>) {
         match (waiting, &self.listener) {
-            (Waiting::Task(sender), _) => drop(sender.send(answer)),
-            (Waiting::Listener { tag, .. }, Some(listener)) => listener.answered(tag, answer),
-            (Waiting::Listener { .. }, None) => {}
+            (ResponseTarget::Task(sender), _) => drop(sender.send(response)),
+            (ResponseTarget::Listener { tag, .. }, Some(listener)) => listener.on_response(tag, response),
+            (ResponseTarget::Listener { .. }, None) => {}
         }
     }
 
@@ -236,30 +239,30 @@ impl Calls {
         let waiting = std::mem::take(&mut pending.waiting);
         drop(pending);
         for waiting in waiting.into_values() {
-            self.tell(waiting, Err(error));
+            self.deliver(waiting, Err(error));
         }
     }
 }
 
 /// Removes a call that nobody waits for any more.
-struct Forget<'a> {
+struct CancelGuard<'a> {
     caller: &'a Caller,
     call: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
         self.caller.calls.pending.lock().waiting.remove(&self.call);
     }
 }
 
 /// Returns what has become of the calls that are left.
-async fn read_answers(stream: quinn::RecvStream, calls: &Calls) -> CallError {
+async fn read_responses(stream: quinn::RecvStream, calls: &CallState) -> CallError {
     let mut reader = FrameReader::new(stream);
     loop {
         match reader.next().await {
             Ok(Some(Frame { call: GOODBYE, .. })) => return CallError::NotSent,
-            Ok(Some(frame)) => calls.answer(frame),
+            Ok(Some(frame)) => calls.dispatch(frame),
             Ok(None) => return CallError::Lost,
             Err(error) => {
                 tracing::debug!(%error, "stream cannot be read");
@@ -270,35 +273,42 @@ async fn read_answers(stream: quinn::RecvStream, calls: &Calls) -> CallError {
 }
 
 /// Returns once nothing has come on `connection` for a while, although a call waited all the time and it was nudged.
-async fn silence(connection: &quinn::Connection, calls: &Calls, nudges: &Weak<Sender>) {
-    let heard = || connection.stats().udp_rx.datagrams;
-    let mut silent = 0;
+async fn detect_silence(
+    connection: &quinn::Connection,
+    calls: &CallState,
+    keepalive_sender: &Weak<SenderHandle>,
+) {
+    let datagrams_received = || connection.stats().udp_rx.datagrams;
+    let mut silent_checks = 0;
     loop {
         while calls.pending.lock().waiting.is_empty() {
-            silent = 0;
+            silent_checks = 0;
             calls.busy.notified().await;
         }
-        let (before, last_call) = (heard(), calls.pending.lock().last_call);
-        let due = Instant::now() + SILENCE_MAX + 4 * connection.rtt().min(ROUND_TRIP_MAX);
+        let (before, last_call) = (datagrams_received(), calls.pending.lock().last_call);
+        let due = Instant::now() + LIVENESS_CHECK_INTERVAL + 4 * connection.rtt().min(ROUND_TRIP_MAX);
         sleep_until(due).await;
-        let is_late = due.elapsed() > LATE;
+        let is_late = due.elapsed() > CHECK_DELAY_MAX;
         let mut pending = calls.pending.lock();
         let now = Instant::now();
-        pending.waiting.retain(|_, it| !matches!(it, Waiting::Listener { until, .. } if *until <= now));
+        pending.waiting.retain(
+            |_, target| !matches!(target, ResponseTarget::Listener { deadline, .. } if *deadline <= now),
+        );
         let waited = pending.waiting.first_key_value().is_some_and(|(&call, _)| call <= last_call);
         drop(pending);
-        if !waited || is_late || heard() != before {
-            silent = 0;
+        if !waited || is_late || datagrams_received() != before {
+            silent_checks = 0;
             continue;
         }
-        silent += 1;
-        let Some(sender) = nudges.upgrade().map(FrameSender) else { return };
-        let most = if sender.0.0.queue.lock().is_writing { SILENT_LOOKS_FULL } else { SILENT_LOOKS };
-        if silent >= most {
+        silent_checks += 1;
+        let Some(sender) = keepalive_sender.upgrade().map(FrameSender) else { return };
+        let limit =
+            if sender.0.0.queue.lock().is_writing { SILENT_CHECKS_MAX_BLOCKED } else { SILENT_CHECKS_MAX };
+        if silent_checks >= limit {
             return;
         }
-        if silent == 1 {
-            sender.push_bytes(NUDGE, &[]).ok();
+        if silent_checks == 1 {
+            sender.push_bytes(KEEPALIVE, &[]).ok();
         }
     }
 }

@@ -17,7 +17,7 @@ fn framed(call: u64, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn frames_are_split_wherever_the_stream_was_cut() {
+fn frames_are_reassembled_at_any_split_point() {
     let bytes = [framed(7, b"first"), framed(8, b""), framed(9, b"third")].concat();
     for cut in 0..bytes.len() {
         let mut buffer = BytesMut::new();
@@ -35,7 +35,7 @@ fn frames_are_split_wherever_the_stream_was_cut() {
 }
 
 #[test]
-fn a_reader_keeps_nothing_of_a_long_frame() {
+fn reader_releases_allocation_of_large_frame() {
     let next = framed(8, b"next");
     let mut buffer = BytesMut::from(&[&framed(7, &vec![0; 1 << 20]), &next[..5]].concat()[..]);
     assert!(split_frame(&mut buffer).unwrap().unwrap().body.is_unique());
@@ -43,12 +43,13 @@ fn a_reader_keeps_nothing_of_a_long_frame() {
 }
 
 #[test]
-fn a_long_frame_is_not_moved_for_the_one_that_follows() {
+fn large_frame_is_not_reallocated_for_next_frame() {
     let bytes = framed(7, &vec![0; 1 << 20]).repeat(3);
-    for most in [1200, PACKET_BYTES, usize::MAX] {
+    for chunk_max in [1200, PACKET_BYTES, usize::MAX] {
         let (mut rest, mut buffer, mut frames) = (&bytes[..], BytesMut::new(), 0);
-        while let Some(chunk) =
-            rest.split_off(..wanted(&buffer).min(most).min(rest.len())).filter(|it| !it.is_empty())
+        while let Some(chunk) = rest
+            .split_off(..next_read_size(&buffer).min(chunk_max).min(rest.len()))
+            .filter(|it| !it.is_empty())
         {
             let (held, capacity) = (buffer.len(), buffer.capacity());
             append(&mut buffer, chunk);
@@ -60,31 +61,32 @@ fn a_long_frame_is_not_moved_for_the_one_that_follows() {
 }
 
 #[test]
-fn a_reader_lets_go_of_what_a_burst_has_grown() {
+fn reader_shrinks_buffer_after_burst() {
     let mut buffer = BytesMut::with_capacity(4 * SPARE_BYTES_MAX);
     append(&mut buffer, &framed(7, b"short"));
     assert!(buffer.capacity() <= SPARE_BYTES_MAX);
 }
 
 #[tokio::test]
-async fn there_is_room_again_once_frames_are_taken_or_nobody_takes_any() {
+async fn capacity_returns_when_queue_is_drained_or_closed() {
     let (sender, mut queue) = frame_queue();
-    let has_room = || pin!(sender.room()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
+    let has_capacity =
+        || pin!(sender.wait_for_capacity()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
     for (frames, bytes) in [(QUEUE_MAX, 0), (1, QUEUE_BYTES_MAX)] {
         for _ in 0..frames {
-            assert!(has_room());
+            assert!(has_capacity());
             sender.push_bytes(1, &vec![0; bytes]).unwrap();
         }
-        assert_eq!((has_room(), sender.queued()), (false, frames));
+        assert_eq!((has_capacity(), sender.queued()), (false, frames));
         queue.next().await.unwrap();
     }
     sender.push_bytes(1, &vec![0; QUEUE_BYTES_MAX]).unwrap();
     drop(queue);
-    assert_eq!((has_room(), sender.push_bytes(1, &[])), (true, Err(Unsent::Closed)));
+    assert_eq!((has_capacity(), sender.push_bytes(1, &[])), (true, Err(EnqueueError::Closed)));
 }
 
 #[test]
-fn announced_giants_are_refused_before_they_are_buffered() {
+fn oversized_frame_is_rejected_before_buffering() {
     let mut buffer = BytesMut::new();
     buffer.put_u32_le(u32::MAX);
     buffer.put_u64_le(1);

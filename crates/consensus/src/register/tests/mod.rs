@@ -1,7 +1,7 @@
 //! Random schedules are linearizable; without any one rule, one of them or a directed one is not.
 
 mod history;
-mod world;
+mod simulation;
 
 use std::time::Duration;
 
@@ -10,121 +10,132 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::rule::Rule;
-use world::{Fault, MEMBERS, Message, World};
+use crate::rule::PaxosRule;
+use simulation::{Fault, MEMBERS, Message, Simulation};
 
 const CALLS_MAX: usize = 24;
 
 /// Loss, repetition, delay, a member out of reach, crashes, changes of acceptors; how much of each is drawn too.
-fn random_schedule(seed: u64, fault: Option<Fault>) -> World {
-    let (mut world, rng) = (World::new(fault), &mut StdRng::seed_from_u64(seed));
+fn random_schedule(seed: u64, fault: Option<Fault>) -> Simulation {
+    let (mut sim, rng) = (Simulation::new(fault), &mut StdRng::seed_from_u64(seed));
     let [loss, crashes, moves, deletes, delays] = [(); 5].map(|()| [0.0, 0.1, 0.5][rng.random_range(0..3)]);
-    let (mut away, proposers) = (MEMBERS, rng.random_range(2..=MEMBERS));
-    while world.history.calls.len() < CALLS_MAX {
+    let (mut unreachable_node, proposers) = (MEMBERS, rng.random_range(2..=MEMBERS));
+    while sim.history.calls.len() < CALLS_MAX {
         let member = rng.random_range(0..proposers);
-        let open = (0..world.history.calls.len()).rfind(|&it| world.history.calls[it].outcome.is_none());
-        match (rng.random_range(0..100), open) {
-            (0..3, _) => drop(world.begin(member, random_operation(&world, deletes, rng))),
-            (3, Some(number)) => world.repeat(member, number, rng.random_bool(0.2)),
-            (4, _) if rng.random_bool(crashes) => world.crash(member),
-            (5, _) if rng.random_bool(moves) => world.reconfigure(&random_acceptors(&world, rng)),
-            (6, _) if rng.random_bool(0.3) => world.time_out(),
-            (7, _) => away = rng.random_range(0..MEMBERS + 2),
-            (8..10, _) => world.wait(Duration::from_millis(50)),
-            (10..40, _) => world.sync(rng.random_range(0..MEMBERS)),
-            (40.., _) if !world.network.is_empty() => {
-                let newest = if rng.random_bool(delays) { 0 } else { world.network.len().saturating_sub(4) };
-                let message = world.network.remove(rng.random_range(newest..world.network.len()));
-                let is_held = message.acceptor == away || message.proposer == away;
+        let pending =
+            (0..sim.history.calls.len()).rfind(|&number| sim.history.calls[number].outcome.is_none());
+        match (rng.random_range(0..100), pending) {
+            (0..3, _) => drop(sim.begin(member, random_operation(&sim, deletes, rng))),
+            (3, Some(number)) => sim.retry(member, number, rng.random_bool(0.2)),
+            (4, _) if rng.random_bool(crashes) => sim.crash(member),
+            (5, _) if rng.random_bool(moves) => sim.reconfigure(&random_acceptors(&sim, rng)),
+            (6, _) if rng.random_bool(0.3) => sim.time_out(),
+            (7, _) => unreachable_node = rng.random_range(0..MEMBERS + 2),
+            (8..10, _) => sim.wait(Duration::from_millis(50)),
+            (10..40, _) => sim.sync(rng.random_range(0..MEMBERS)),
+            (40.., _) if !sim.network.is_empty() => {
+                let newest = if rng.random_bool(delays) { 0 } else { sim.network.len().saturating_sub(4) };
+                let message = sim.network.remove(rng.random_range(newest..sim.network.len()));
+                let is_held = message.acceptor == unreachable_node || message.proposer == unreachable_node;
                 if is_held || rng.random_bool(0.05) {
-                    world.network.insert(0, message.clone());
+                    sim.network.insert(0, message.clone());
                 }
                 if !is_held && !rng.random_bool(loss / 3.0) {
-                    world.deliver(message);
+                    sim.deliver(message);
                 }
             }
             _ => {}
         }
     }
-    world.time_out();
-    world.deliver_all(|_| true);
+    sim.time_out();
+    sim.deliver_all(|_| true);
     assert!(
-        matches!(world.read(0, &[0, 1, 2, 3, 4]), Some(Outcome::Found(_))) || fault.is_some(),
+        matches!(sim.read(0, &[0, 1, 2, 3, 4]), Some(RegisterOutcome::Found(_))) || fault.is_some(),
         "seed {seed} is stuck"
     );
-    world
+    sim
 }
 
-fn random_operation(world: &World, deletes: f64, rng: &mut StdRng) -> Operation {
-    let expect = match (rng.random_range(0..8), world.history.seen.clone()) {
-        (0..2, _) if rng.random_bool(2.0 * deletes) => return Operation::Sweep,
-        (0..4, _) => return Operation::Read,
+fn random_operation(sim: &Simulation, deletes: f64, rng: &mut StdRng) -> RegisterOperation {
+    let expect = match (rng.random_range(0..8), sim.history.seen.clone()) {
+        (0..2, _) if rng.random_bool(2.0 * deletes) => return RegisterOperation::GarbageCollect,
+        (0..4, _) => return RegisterOperation::Read,
         (4..6, _) => None,
-        (_, None) => Some(Expect::Absent),
-        (6, Some(seen)) => Some(Expect::Value(seen.value)),
-        (_, Some(seen)) => Some(Expect::Version(seen.version)),
+        (_, None) => Some(Expectation::Absent),
+        (6, Some(seen)) => Some(Expectation::Value(seen.value)),
+        (_, Some(seen)) => Some(Expectation::Version(seen.version)),
     };
-    world.change(rng.random_range(0..4), expect, rng.random_bool(deletes))
+    sim.change(rng.random_range(0..4), expect, rng.random_bool(deletes))
 }
 
-fn random_acceptors(world: &World, rng: &mut StdRng) -> Vec<(usize, Vec<usize>)> {
-    let (former, count) = (world.acceptors(), [2, 3, 3, 3, 4, 5][rng.random_range(0..6)]);
+fn random_acceptors(sim: &Simulation, rng: &mut StdRng) -> Vec<(usize, Vec<usize>)> {
+    let (former, count) = (sim.acceptors(), [2, 3, 3, 3, 4, 5][rng.random_range(0..6)]);
     let members = rand::seq::index::sample(rng, MEMBERS, count);
-    members.iter().map(|it| (it, former.sample(rng, former.len().div_ceil(2)).copied().collect())).collect()
+    members
+        .iter()
+        .map(|member| (member, former.sample(rng, former.len().div_ceil(2)).copied().collect()))
+        .collect()
 }
 
 fn is_accept(message: &Message) -> bool {
-    matches!(message.ask, Ask::Vote(crate::Ask::Accept(..)))
+    matches!(message.request, AcceptorRequest::Paxos(crate::PaxosRequest::Accept(..)))
 }
 
 /// Steps of directed schedules.
-impl World {
+impl Simulation {
     /// Lets a member go as far as it can with these acceptors. What it sends to others is lost.
-    fn go_on(&mut self, member: usize, through: &[usize]) {
+    fn advance(&mut self, member: usize, reachable: &[usize]) {
         for _ in 0..4 {
-            self.deliver_all(|it| it.proposer == member && through.contains(&it.acceptor));
+            self.deliver_all(|message| message.proposer == member && reachable.contains(&message.acceptor));
             self.wait(Duration::from_millis(20));
         }
         self.network.retain(|it| it.proposer != member);
     }
 
-    fn run(&mut self, member: usize, through: &[usize], operation: Operation) -> Option<Outcome> {
+    fn run(
+        &mut self,
+        member: usize,
+        reachable: &[usize],
+        operation: RegisterOperation,
+    ) -> Option<RegisterOutcome> {
         let number = self.begin(member, operation);
-        self.go_on(member, through);
+        self.advance(member, reachable);
         self.history.calls[number].outcome.clone()
     }
 
-    fn read(&mut self, member: usize, through: &[usize]) -> Option<Outcome> {
-        self.run(member, through, Operation::Read)
+    fn read(&mut self, member: usize, reachable: &[usize]) -> Option<RegisterOutcome> {
+        self.run(member, reachable, RegisterOperation::Read)
     }
 
-    fn write(&mut self, member: usize, through: &[usize]) -> Option<Outcome> {
-        self.run(member, through, self.change(member as u64, None, false))
+    fn write(&mut self, member: usize, reachable: &[usize]) -> Option<RegisterOutcome> {
+        self.run(member, reachable, self.change(member as u64, None, false))
     }
 
     /// Begins a write and has it promised; its accept stays on its way.
-    fn prepare(&mut self, member: usize, through: &[usize]) -> usize {
+    fn prepare(&mut self, member: usize, reachable: &[usize]) -> usize {
         let number = self.begin(member, self.change(member as u64, None, false));
-        self.deliver_all(|it| it.proposer == member && through.contains(&it.acceptor) && !is_accept(it));
-        self.network.retain(|it| it.proposer != member || is_accept(it));
+        self.deliver_all(|message| {
+            message.proposer == member && reachable.contains(&message.acceptor) && !is_accept(message)
+        });
+        self.network.retain(|message| message.proposer != member || is_accept(message));
         number
     }
 
     /// A write that one acceptor gets, and that then runs out of time.
-    fn half_write(&mut self, member: usize, promised: &[usize], accepted: usize) -> usize {
+    fn partial_write(&mut self, member: usize, promised: &[usize], accepted: usize) -> usize {
         let number = self.prepare(member, promised);
-        self.go_on(member, &[accepted]);
+        self.advance(member, &[accepted]);
         self.time_out();
         number
     }
 
     /// Acceptor 2 alone has a write under a high ballot; then 3 and 4, which know nothing of it, join it.
-    fn move_past_a_half_write(&mut self) {
+    fn reconfigure_after_partial_write(&mut self) {
         for _ in 0..8 {
-            self.run(1, &[], Operation::Sweep);
+            self.run(1, &[], RegisterOperation::GarbageCollect);
             self.time_out();
         }
-        self.half_write(1, &[1, 2], 2);
+        self.partial_write(1, &[1, 2], 2);
         // Promises need not be copied: the epoch outbids them.
         self.members[1].written = self.members[0].written.clone();
         self.reconfigure(&[(2, vec![1, 2]), (3, vec![0, 1]), (4, vec![0, 1])]);
@@ -132,11 +143,11 @@ impl World {
 }
 
 /// A schedule is linearizable, and is not with the fault.
-fn goes_wrong(fault: Fault, schedule: impl Fn(&mut World)) {
+fn assert_fault_is_caught(fault: Fault, schedule: impl Fn(&mut Simulation)) {
     for fault in [None, Some(fault)] {
-        let mut world = World::new(fault);
-        schedule(&mut world);
-        assert_eq!(world.history.is_linearizable(), fault.is_none(), "{fault:?}: {:#?}", world.history);
+        let mut sim = Simulation::new(fault);
+        schedule(&mut sim);
+        assert_eq!(sim.history.is_linearizable(), fault.is_none(), "{fault:?}: {:#?}", sim.history);
     }
 }
 
@@ -147,7 +158,8 @@ fn random_schedules_are_linearizable() {
     for seed in 0..seeds {
         let history = random_schedule(seed, None).history;
         assert!(history.is_linearizable(), "seed {seed}: {history:#?}");
-        applied += history.calls.iter().filter(|it| matches!(it.outcome, Some(Outcome::Applied(_)))).count();
+        applied +=
+            history.calls.iter().filter(|it| matches!(it.outcome, Some(RegisterOutcome::Applied(_)))).count();
     }
     assert!(applied as u64 > 2 * seeds, "{applied} writes prove little");
 }
@@ -155,19 +167,18 @@ fn random_schedules_are_linearizable() {
 #[test]
 fn random_schedules_catch_these_faults() {
     let rules = [
-        Rule::SyncAccept,
-        Rule::ReadSame,
-        Rule::Sent,
-        Rule::Dedup,
-        Rule::Evicted,
-        Rule::Settled,
-        Rule::RecordMiss,
-        Rule::ForgetAll,
-        Rule::Floor,
-        Rule::FreshFloor,
+        PaxosRule::SyncAccept,
+        PaxosRule::ReadSameBallot,
+        PaxosRule::SentMayBeApplied,
+        PaxosRule::Dedup,
+        PaxosRule::RejectEvicted,
+        PaxosRule::RejectAcked,
+        PaxosRule::RecordMismatch,
+        PaxosRule::PurgeNeedsAll,
+        PaxosRule::WatermarkRejects,
+        PaxosRule::StartAboveWatermark,
     ];
-    let shortcuts =
-        [Fault::BallotNotSpent, Fault::BallotRaised, Fault::MismatchAtOnce, Fault::RefusalTrusted];
+    let shortcuts = [Fault::BallotNotSpent, Fault::BallotRaised, Fault::EarlyMismatch, Fault::NackTrusted];
     let is_missed =
         |&fault: &Fault| (0..20_000).all(|seed| random_schedule(seed, Some(fault)).history.is_linearizable());
     let missed: Vec<_> = rules.map(Fault::Without).into_iter().chain(shortcuts).filter(is_missed).collect();
@@ -175,164 +186,165 @@ fn random_schedules_catch_these_faults() {
 }
 
 #[test]
-fn a_ballot_is_kept_only_once_a_majority_has_promised_it() {
-    goes_wrong(Fault::KeptByMinority, |w| {
-        w.half_write(3, &[0, 1], 0);
-        w.write(4, &[1, 2]);
+fn ballot_is_cached_only_after_majority_promised_it() {
+    assert_fault_is_caught(Fault::PreparedByMinority, |sim| {
+        sim.partial_write(3, &[0, 1], 0);
+        sim.write(4, &[1, 2]);
         // Two rounds that change nothing take its ballot past that of the write.
-        w.run(3, &[0], Operation::Sweep);
-        w.time_out();
-        w.run(3, &[0, 1], Operation::Sweep);
-        w.read(4, &[0, 1]);
+        sim.run(3, &[0], RegisterOperation::GarbageCollect);
+        sim.time_out();
+        sim.run(3, &[0, 1], RegisterOperation::GarbageCollect);
+        sim.read(4, &[0, 1]);
     });
 }
 
 #[test]
-fn a_kept_ballot_ends_with_its_epoch() {
-    goes_wrong(Fault::Without(Rule::KeptEpoch), |w| {
-        w.write(0, &[0, 1]);
-        w.move_past_a_half_write();
-        w.write(0, &[3, 4]);
-        w.read(3, &[2, 3]);
+fn prepared_ballot_is_invalid_in_later_epoch() {
+    assert_fault_is_caught(Fault::Without(PaxosRule::PreparedInSameEpoch), |sim| {
+        sim.write(0, &[0, 1]);
+        sim.reconfigure_after_partial_write();
+        sim.write(0, &[3, 4]);
+        sim.read(3, &[2, 3]);
     });
 }
 
 #[test]
-fn a_low_round_of_a_new_epoch_outbids_a_high_one_of_the_old() {
-    goes_wrong(Fault::Without(Rule::EpochBallot), |w| {
-        w.move_past_a_half_write();
-        w.write(4, &[3, 4]);
-        w.read(3, &[2, 3]);
+fn low_round_of_new_epoch_beats_high_round_of_old_epoch() {
+    assert_fault_is_caught(Fault::Without(PaxosRule::EpochBallot), |sim| {
+        sim.reconfigure_after_partial_write();
+        sim.write(4, &[3, 4]);
+        sim.read(3, &[2, 3]);
     });
 }
 
 #[test]
-fn equal_ballots_that_were_copied_are_no_majority() {
-    goes_wrong(Fault::Without(Rule::ReadOld), |w| {
-        w.half_write(0, &[0, 1], 0);
-        w.move_past_a_half_write();
-        w.read(4, &[3, 4]);
-        w.read(3, &[2, 3]);
+fn transferred_ballots_do_not_count_as_read_quorum() {
+    assert_fault_is_caught(Fault::Without(PaxosRule::ReadCurrentEpoch), |sim| {
+        sim.partial_write(0, &[0, 1], 0);
+        sim.reconfigure_after_partial_write();
+        sim.read(4, &[3, 4]);
+        sim.read(3, &[2, 3]);
     });
 }
 
 #[test]
-fn a_proposer_that_restarts_uses_no_ballot_again() {
-    goes_wrong(Fault::Without(Rule::Strict), |w| {
-        w.half_write(3, &[0, 1], 2);
-        w.crash(3);
-        w.write(3, &[0, 1]);
-        w.read(4, &[1, 2]);
+fn restarted_proposer_does_not_reuse_ballots() {
+    assert_fault_is_caught(Fault::Without(PaxosRule::PromiseOnce), |sim| {
+        sim.partial_write(3, &[0, 1], 2);
+        sim.crash(3);
+        sim.write(3, &[0, 1]);
+        sim.read(4, &[1, 2]);
     });
 }
 
 #[test]
 fn a_promise_survives_a_crash() {
-    goes_wrong(Fault::Without(Rule::SyncPromise), |w| {
-        w.prepare(3, &[0, 1]);
-        w.prepare(4, &[1, 2]);
-        w.crash(1);
-        w.go_on(3, &[0, 1]);
-        w.go_on(4, &[1, 2]);
+    assert_fault_is_caught(Fault::Without(PaxosRule::SyncPromise), |sim| {
+        sim.prepare(3, &[0, 1]);
+        sim.prepare(4, &[1, 2]);
+        sim.crash(1);
+        sim.advance(3, &[0, 1]);
+        sim.advance(4, &[1, 2]);
     });
 }
 
 #[test]
-fn a_read_is_shown_only_what_survives_a_crash() {
-    goes_wrong(Fault::Without(Rule::SyncRead), |w| {
-        w.prepare(3, &[0, 1]);
-        w.begin(4, Operation::Read);
-        while !w.network.is_empty() {
-            let message = w.network.remove(0);
-            w.deliver(message);
+fn read_sees_only_durable_state() {
+    assert_fault_is_caught(Fault::Without(PaxosRule::SyncRead), |sim| {
+        sim.prepare(3, &[0, 1]);
+        sim.begin(4, RegisterOperation::Read);
+        while !sim.network.is_empty() {
+            let message = sim.network.remove(0);
+            sim.deliver(message);
         }
-        (0..MEMBERS).for_each(|it| w.crash(it));
-        w.read(4, &[0, 1]);
+        (0..MEMBERS).for_each(|it| sim.crash(it));
+        sim.read(4, &[0, 1]);
     });
 }
 
 #[test]
-fn a_promise_outlasts_the_record_that_is_forgotten() {
-    goes_wrong(Fault::Without(Rule::FloorTop), |w| {
-        w.begin(0, Operation::Sweep);
-        w.deliver_all(|it| !matches!(it.ask, Ask::Forget(_)));
-        w.prepare(3, &[0, 1]);
-        w.prepare(4, &[1, 2]);
-        w.go_on(0, &[0, 1, 2]);
-        w.go_on(3, &[0, 1]);
-        w.go_on(4, &[1, 2]);
+fn promise_survives_garbage_collection() {
+    assert_fault_is_caught(Fault::Without(PaxosRule::WatermarkKeepsPromises), |sim| {
+        sim.begin(0, RegisterOperation::GarbageCollect);
+        sim.deliver_all(|it| !matches!(it.request, AcceptorRequest::Purge(_)));
+        sim.prepare(3, &[0, 1]);
+        sim.prepare(4, &[1, 2]);
+        sim.advance(0, &[0, 1, 2]);
+        sim.advance(3, &[0, 1]);
+        sim.advance(4, &[1, 2]);
     });
 }
 
 #[test]
-fn a_change_that_was_finished_deleted_and_forgotten_is_not_applied_again() {
-    goes_wrong(Fault::Without(Rule::Evicted), |w| {
-        let change = w.half_write(3, &[0, 1], 0);
-        w.read(4, &[0, 1]);
-        w.run(4, &[0, 1], w.change(4, None, true));
-        w.run(4, &[0, 1, 2], Operation::Sweep);
-        assert!(w.members.iter().all(|it| it.written.record.is_none()));
-        w.repeat(3, change, false);
-        w.go_on(3, &[0, 1]);
+fn change_is_not_reapplied_after_delete_and_garbage_collection() {
+    assert_fault_is_caught(Fault::Without(PaxosRule::RejectEvicted), |sim| {
+        let change = sim.partial_write(3, &[0, 1], 0);
+        sim.read(4, &[0, 1]);
+        sim.run(4, &[0, 1], sim.change(4, None, true));
+        sim.run(4, &[0, 1, 2], RegisterOperation::GarbageCollect);
+        assert!(sim.members.iter().all(|it| it.written.record.is_none()));
+        sim.retry(3, change, false);
+        sim.advance(3, &[0, 1]);
     });
 }
 
 #[test]
-fn five_acceptors_become_three_only_by_copying_three() {
+fn shrinking_from_five_acceptors_needs_transfer_from_three() {
     for sources in [vec![2, 3, 4], vec![3, 4]] {
-        let mut w = World::new(None);
-        w.reconfigure(&[0, 1, 2, 3, 4].map(|it| (it, vec![0, 1])));
-        w.write(0, &[0, 1, 2]);
-        w.reconfigure(&[2, 3, 4].map(|it| (it, sources.clone())));
-        w.read(4, &[3, 4]);
-        assert_eq!(w.history.is_linearizable(), sources.len() == 3);
+        let mut sim = Simulation::new(None);
+        sim.reconfigure(&[0, 1, 2, 3, 4].map(|it| (it, vec![0, 1])));
+        sim.write(0, &[0, 1, 2]);
+        sim.reconfigure(&[2, 3, 4].map(|it| (it, sources.clone())));
+        sim.read(4, &[3, 4]);
+        assert_eq!(sim.history.is_linearizable(), sources.len() == 3);
     }
 }
 
 #[test]
-fn a_proposer_that_wakes_two_epochs_later_builds_on_what_it_missed() {
-    let mut w = World::new(None);
-    let late = w.prepare(3, &[0, 1]);
-    w.reconfigure(&[2, 3, 4].map(|it| (it, vec![0, 1])));
-    assert_eq!(w.write(4, &[3, 4]), Some(Outcome::Applied(1)));
-    w.reconfigure(&[0, 1, 2].map(|it| (it, vec![2, 3])));
-    w.go_on(3, &[0, 1]);
-    assert_eq!(w.history.calls[late].outcome, Some(Outcome::Applied(2)));
+fn proposer_delayed_by_two_epochs_sees_intervening_writes() {
+    let mut sim = Simulation::new(None);
+    let late = sim.prepare(3, &[0, 1]);
+    sim.reconfigure(&[2, 3, 4].map(|it| (it, vec![0, 1])));
+    assert_eq!(sim.write(4, &[3, 4]), Some(RegisterOutcome::Applied(1)));
+    sim.reconfigure(&[0, 1, 2].map(|it| (it, vec![2, 3])));
+    sim.advance(3, &[0, 1]);
+    assert_eq!(sim.history.calls[late].outcome, Some(RegisterOutcome::Applied(2)));
 }
 
 #[test]
-fn reads_and_further_writes_take_one_round_and_what_waits_shares_one() {
-    let (mut w, all) = (World::new(None), &[0, 1, 2]);
-    assert_eq!((w.read(0, all), w.rounds), (Some(Outcome::Found(None)), 1));
-    assert!(w.members.iter().all(|it| it.written.record.is_none()));
-    assert_eq!((w.write(0, all), w.rounds), (Some(Outcome::Applied(1)), 3));
-    assert_eq!((w.read(1, all).is_some(), w.rounds), (true, 4));
-    assert_eq!((w.write(0, all), w.rounds), (Some(Outcome::Applied(2)), 5));
+fn reads_and_repeated_writes_take_one_round_and_are_batched() {
+    let (mut sim, all) = (Simulation::new(None), &[0, 1, 2]);
+    assert_eq!((sim.read(0, all), sim.rounds), (Some(RegisterOutcome::Found(None)), 1));
+    assert!(sim.members.iter().all(|it| it.written.record.is_none()));
+    assert_eq!((sim.write(0, all), sim.rounds), (Some(RegisterOutcome::Applied(1)), 3));
+    assert_eq!((sim.read(1, all).is_some(), sim.rounds), (true, 4));
+    assert_eq!((sim.write(0, all), sim.rounds), (Some(RegisterOutcome::Applied(2)), 5));
     for client in 0..9 {
-        w.begin(0, w.change(client, None, false));
+        sim.begin(0, sim.change(client, None, false));
     }
-    assert_eq!((w.write(0, all), w.rounds), (Some(Outcome::Applied(12)), 7));
+    assert_eq!((sim.write(0, all), sim.rounds), (Some(RegisterOutcome::Applied(12)), 7));
 }
 
 #[test]
-fn an_id_survives_its_text_and_a_wrong_digit_is_noticed() {
-    let id = OperationId { born: 0x6_5432_10ab_cdef, client: u64::MAX };
+fn operation_id_round_trips_and_check_digits_detect_typos() {
+    let id = OperationId { created_at_us: 0x6_5432_10ab_cdef, client: u64::MAX };
     assert_eq!(id.to_string().parse(), Ok(id));
     for wrong in [id.to_string().replacen('6', "7", 1), id.to_string()[1..].to_owned(), String::new()] {
-        assert_eq!(wrong.parse::<OperationId>(), Err(IdError));
+        assert_eq!(wrong.parse::<OperationId>(), Err(OperationIdError));
     }
 }
 
 #[test]
-fn the_bytes_on_disk_stay_as_they_are() {
-    let mut w = World::new(None);
-    w.write(3, &[0, 1]);
-    let (promised, accepted, born) = ([1, 2, 3, 0], [1, 1, 1, 3, 0], [128, 142, 206, 28]);
+fn disk_format_is_stable() {
+    let mut sim = Simulation::new(None);
+    sim.write(3, &[0, 1]);
+    let (promised, accepted, created_at) = ([1, 2, 3, 0], [1, 1, 1, 3, 0], [128, 142, 206, 28]);
     let expected =
-        [&promised[..], &accepted, &[1, 1, b'1', 1, 0, 1], &born, &[3], &born, &[1, 1, 0]].concat();
-    assert_eq!(postcard::to_stdvec(w.members[0].written.record.as_ref().unwrap()).unwrap(), expected);
+        [&promised[..], &accepted, &[1, 1, b'1', 1, 0, 1], &created_at, &[3], &created_at, &[1, 1, 0]]
+            .concat();
+    assert_eq!(postcard::to_stdvec(sim.members[0].written.record.as_ref().unwrap()).unwrap(), expected);
     assert_eq!(
-        postcard::to_stdvec(&Floor { version: 5, born: 6, ..Floor::default() }).unwrap(),
+        postcard::to_stdvec(&GcWatermark { version: 5, created_at_us: 6, ..GcWatermark::default() }).unwrap(),
         [0, 0, 0, 0, 5, 6]
     );
 }

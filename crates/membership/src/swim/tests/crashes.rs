@@ -2,21 +2,23 @@
 
 use std::time::Duration;
 
-use crate::swim::tests::sim::{Cluster, SECOND};
-use crate::swim::{Event, State};
+use crate::swim::tests::sim::{SECOND, SimCluster};
+use crate::swim::{LivenessState, MembershipEvent};
 
 #[test]
-fn a_killed_member_is_down_in_about_ten_seconds() {
+fn crashed_node_is_declared_down_in_about_ten_seconds() {
     for (members, loss) in [(4, 0.0), (4, 0.2), (20, 0.05)] {
         let mut sum = Duration::ZERO;
         for seed in 0..10 {
-            let mut cluster = Cluster::settled(members, loss, seed);
+            let mut cluster = SimCluster::converged(members, loss, seed);
             cluster.crash(1);
-            let taken = cluster.run_until(SECOND * 20, |cluster| cluster.all_see(1, State::Down));
-            assert!(taken > SECOND * 4 && taken < SECOND * 14, "seed {seed}: {taken:?}");
-            sum += taken;
+            let elapsed = cluster.run_until(SECOND * 20, |cluster| cluster.all_see(1, LivenessState::Down));
+            assert!(elapsed > SECOND * 4 && elapsed < SECOND * 14, "seed {seed}: {elapsed:?}");
+            sum += elapsed;
             assert_eq!(
-                cluster.reported(|event| matches!(event, Event::Down(life) if life.name.as_str() != "m1")),
+                cluster.count_events(
+                    |event| matches!(event, MembershipEvent::Down(member) if member.name.as_str() != "m1")
+                ),
                 0
             );
         }
@@ -25,37 +27,38 @@ fn a_killed_member_is_down_in_about_ten_seconds() {
 }
 
 #[test]
-fn the_only_other_member_is_missed_as_well() {
-    let mut cluster = Cluster::settled(2, 0.0, 1);
+fn crash_is_detected_in_two_node_cluster() {
+    let mut cluster = SimCluster::converged(2, 0.0, 1);
     cluster.crash(1);
-    let taken = cluster.run_until(SECOND * 20, |cluster| cluster.all_see(1, State::Down));
-    assert!(taken < SECOND * 8, "{taken:?}");
+    let elapsed = cluster.run_until(SECOND * 20, |cluster| cluster.all_see(1, LivenessState::Down));
+    assert!(elapsed < SECOND * 8, "{elapsed:?}");
 }
 
 /// How long it takes until all that run know that the last `crashed` of the members do not, while clients ask those that do.
-fn noticed(members: usize, crashed: usize, seed: u64) -> Duration {
-    let mut cluster = Cluster::settled(members, 0.0, seed);
-    let gone = members - crashed..members;
-    gone.clone().for_each(|host| cluster.crash(host));
+fn detection_time(members: usize, crashed: usize, seed: u64) -> Duration {
+    let mut cluster = SimCluster::converged(members, 0.0, seed);
+    let crashed_hosts = members - crashed..members;
+    crashed_hosts.clone().for_each(|host| cluster.crash(host));
     let begin = cluster.now;
-    while !gone.clone().all(|host| cluster.all_see(host, State::Down)) {
+    while !crashed_hosts.clone().all(|host| cluster.all_see(host, LivenessState::Down)) {
         cluster.run(SECOND / 2);
         cluster.serve_clients();
         assert!(
             cluster.now.since(begin) < SECOND * 60,
             "{crashed} of {members}, seed {seed}: {}",
-            cluster.views()
+            cluster.describe_views()
         );
     }
     cluster.now.since(begin)
 }
 
 #[test]
-fn several_crashes_at_once_are_noticed_nearly_as_soon_as_one() {
+fn simultaneous_crashes_are_detected_almost_as_fast_as_one() {
     const SEEDS: u32 = 20;
     for members in 3..=5 {
-        let mean =
-            |crashed| (0..SEEDS).map(|seed| noticed(members, crashed, seed.into())).sum::<Duration>() / SEEDS;
+        let mean = |crashed| {
+            (0..SEEDS).map(|seed| detection_time(members, crashed, seed.into())).sum::<Duration>() / SEEDS
+        };
         let one = mean(1);
         for crashed in 2..members {
             let several = mean(crashed);
@@ -65,28 +68,28 @@ fn several_crashes_at_once_are_noticed_nearly_as_soon_as_one() {
 }
 
 #[test]
-fn a_member_of_few_that_is_cut_off_with_its_clients_takes_nobody_down() {
+fn isolated_node_in_small_cluster_causes_no_false_positives() {
     for (members, seed) in (3..=6).flat_map(|members| (0..10).map(move |seed| (members, seed))) {
-        let mut cluster = Cluster::settled(members, 0.0, seed);
+        let mut cluster = SimCluster::converged(members, 0.0, seed);
         cluster.serve_clients();
         cluster.hold(1, SECOND * 12);
         cluster.run(SECOND * 12);
         // What waited arrives in any order.
         cluster.serve_clients();
         cluster.run(SECOND * 30);
-        let healthy = |event: &Event| matches!(event, Event::Down(life) if life.name.as_str() != "m1");
-        assert_eq!(cluster.reported(healthy), 0, "{members} members, seed {seed}");
-        assert!(cluster.agrees(), "{members} members, seed {seed}: {}", cluster.views());
+        let is_false_positive = |event: &MembershipEvent| matches!(event, MembershipEvent::Down(member) if member.name.as_str() != "m1");
+        assert_eq!(cluster.count_events(is_false_positive), 0, "{members} members, seed {seed}");
+        assert!(cluster.has_converged(), "{members} members, seed {seed}: {}", cluster.describe_views());
     }
 }
 
 #[test]
-fn loss_alone_takes_nobody_down() {
+fn packet_loss_causes_no_false_positives() {
     for seed in 0..3 {
-        let mut cluster = Cluster::settled(20, 0.2, seed);
+        let mut cluster = SimCluster::converged(20, 0.2, seed);
         cluster.run(SECOND * 120);
-        assert_eq!(cluster.reported(|event| matches!(event, Event::Down(_))), 0, "seed {seed}");
-        assert!(cluster.agrees());
+        assert_eq!(cluster.count_events(|event| matches!(event, MembershipEvent::Down(_))), 0, "seed {seed}");
+        assert!(cluster.has_converged());
     }
 }
 
@@ -94,111 +97,112 @@ fn loss_alone_takes_nobody_down() {
 fn a_short_stall_is_refuted() {
     let mut refuted = 0;
     for seed in 0..10 {
-        let mut cluster = Cluster::settled(6, 0.0, seed);
+        let mut cluster = SimCluster::converged(6, 0.0, seed);
         cluster.pause(2, Duration::from_millis(3_500));
         cluster.run(SECOND * 15);
-        assert_eq!(cluster.reported(|event| matches!(event, Event::Down(_))), 0, "seed {seed}");
-        assert!(cluster.agrees(), "seed {seed}: {}", cluster.views());
-        let suspected =
-            cluster.reported(|event| matches!(event, Event::Suspect(life) if life.name.as_str() == "m2"));
-        let cleared =
-            cluster.reported(|event| matches!(event, Event::Refuted(life) if life.name.as_str() == "m2"));
+        assert_eq!(cluster.count_events(|event| matches!(event, MembershipEvent::Down(_))), 0, "seed {seed}");
+        assert!(cluster.has_converged(), "seed {seed}: {}", cluster.describe_views());
+        let suspected = cluster.count_events(
+            |event| matches!(event, MembershipEvent::Suspect(member) if member.name.as_str() == "m2"),
+        );
+        let cleared = cluster.count_events(
+            |event| matches!(event, MembershipEvent::Refuted(member) if member.name.as_str() == "m2"),
+        );
         assert_eq!(suspected, cleared, "seed {seed}");
         if suspected > 0 {
             refuted += 1;
-            assert!(cluster.reported(|event| matches!(event, Event::SelfAccused { .. })) > 0);
-            assert!(cluster.runs(2).me().incarnation().get() > 0);
+            assert!(cluster.count_events(|event| matches!(event, MembershipEvent::SelfAccused { .. })) > 0);
+            assert!(cluster.node(2).me().incarnation().get() > 0);
         }
     }
     assert!(refuted >= 5, "a stall of 3.5 s is noticed more often than in {refuted} runs of 10");
 }
 
 #[test]
-fn a_member_that_stalls_does_not_take_the_others_down() {
+fn stalled_node_does_not_declare_peers_down() {
     for seed in 0..10 {
-        let mut cluster = Cluster::settled(6, 0.0, seed);
+        let mut cluster = SimCluster::converged(6, 0.0, seed);
         cluster.pause(2, SECOND * 20);
         cluster.run(SECOND * 40);
-        let healthy = |event: &Event| matches!(event, Event::Down(life) if life.name.as_str() != "m2");
-        assert_eq!(cluster.reported(healthy), 0, "seed {seed}");
-        assert!(cluster.agrees(), "seed {seed}: {}", cluster.views());
+        let is_false_positive = |event: &MembershipEvent| matches!(event, MembershipEvent::Down(member) if member.name.as_str() != "m2");
+        assert_eq!(cluster.count_events(is_false_positive), 0, "seed {seed}");
+        assert!(cluster.has_converged(), "seed {seed}: {}", cluster.describe_views());
     }
 }
 
 #[test]
-fn a_member_that_stalls_hears_refutations_before_it_gives_anybody_up() {
-    let mut stalled_in_doubt = 0;
+fn stalled_node_reads_refutations_before_suspicions_expire() {
+    let mut stalled_while_suspecting = 0;
     for seed in 0..20 {
-        let mut cluster = Cluster::settled(6, 0.0, seed);
+        let mut cluster = SimCluster::converged(6, 0.0, seed);
         cluster.pause(1, Duration::from_millis(3_500));
         cluster.run(SECOND * 3);
-        stalled_in_doubt += usize::from(cluster.state(2, 1) == Some(State::Suspect));
+        stalled_while_suspecting += usize::from(cluster.state(2, 1) == Some(LivenessState::Suspect));
         cluster.pause(2, SECOND * 40);
         cluster.run(SECOND * 60);
-        let given_up = |event: &Event| matches!(event, Event::Down(life) if life.name.as_str() == "m1");
-        assert_eq!(cluster.reported(given_up), 0, "seed {seed}");
+        let is_declared_down = |event: &MembershipEvent| matches!(event, MembershipEvent::Down(member) if member.name.as_str() == "m1");
+        assert_eq!(cluster.count_events(is_declared_down), 0, "seed {seed}");
     }
-    assert!(stalled_in_doubt >= 5, "only {stalled_in_doubt} runs of 20 show anything");
+    assert!(stalled_while_suspecting >= 5, "only {stalled_while_suspecting} runs of 20 show anything");
 }
 
 #[test]
-fn members_whose_messages_are_held_up_do_not_take_the_others_down() {
+fn nodes_with_delayed_messages_do_not_declare_peers_down() {
     for seed in 0..3 {
-        let mut cluster = Cluster::settled(20, 0.05, seed);
+        let mut cluster = SimCluster::converged(20, 0.05, seed);
         for _ in 0..2 {
             [3, 11].into_iter().for_each(|host| cluster.hold(host, SECOND * 12));
             cluster.run(SECOND * 40);
         }
-        let healthy = |event: &Event| matches!(event, Event::Down(life) if life.name.as_str() != "m3" && life.name.as_str() != "m11");
-        assert_eq!(cluster.reported(healthy), 0, "seed {seed}");
-        assert!(cluster.agrees(), "seed {seed}: {}", cluster.views());
+        let is_false_positive = |event: &MembershipEvent| matches!(event, MembershipEvent::Down(member) if member.name.as_str() != "m3" && member.name.as_str() != "m11");
+        assert_eq!(cluster.count_events(is_false_positive), 0, "seed {seed}");
+        assert!(cluster.has_converged(), "seed {seed}: {}", cluster.describe_views());
     }
 }
 
 #[test]
-fn a_link_that_fails_one_way_takes_nobody_down() {
+fn one_way_link_failure_causes_no_false_positives() {
     for seed in 0..5 {
-        let mut cluster = Cluster::settled(6, 0.0, seed);
+        let mut cluster = SimCluster::converged(6, 0.0, seed);
         cluster.block(1, 2);
         cluster.run(SECOND * 60);
-        assert_eq!(cluster.reported(|event| matches!(event, Event::Down(_))), 0, "seed {seed}");
+        assert_eq!(cluster.count_events(|event| matches!(event, MembershipEvent::Down(_))), 0, "seed {seed}");
     }
 }
 
 #[test]
-fn a_quick_restart_on_another_gossip_port_replaces_the_old_life() {
+fn quick_restart_on_new_gossip_port_supersedes_old_generation() {
     for seed in 0..10 {
-        let mut cluster = Cluster::settled(5, 0.05, seed);
+        let mut cluster = SimCluster::converged(5, 0.05, seed);
         cluster.crash(3);
         cluster.run(SECOND / 2);
         cluster.restart(3, &[]);
-        let taken = cluster.run_until(SECOND * 5, Cluster::agrees);
-        assert!(taken < SECOND * 2, "seed {seed}: {taken:?}");
+        let elapsed = cluster.run_until(SECOND * 5, SimCluster::has_converged);
+        assert!(elapsed < SECOND * 2, "seed {seed}: {elapsed:?}");
         cluster.run(SECOND * 30);
-        assert_eq!(cluster.reported(|event| matches!(event, Event::Down(_))), 0, "seed {seed}");
-        let changed =
-            |event: &Event| matches!(event, Event::MetaChanged { record } if record.name.as_str() == "m3");
-        assert_eq!(cluster.reported(changed), 4, "seed {seed}");
-        let up = |event: &Event| matches!(event, Event::Up { record, .. } if record.name.as_str() == "m3");
-        assert_eq!(cluster.reported(up), 4, "seed {seed}");
+        assert_eq!(cluster.count_events(|event| matches!(event, MembershipEvent::Down(_))), 0, "seed {seed}");
+        let changed = |event: &MembershipEvent| matches!(event, MembershipEvent::MetadataChanged { record } if record.name.as_str() == "m3");
+        assert_eq!(cluster.count_events(changed), 4, "seed {seed}");
+        let up = |event: &MembershipEvent| matches!(event, MembershipEvent::Up { record, .. } if record.name.as_str() == "m3");
+        assert_eq!(cluster.count_events(up), 4, "seed {seed}");
     }
 }
 
 #[test]
-fn a_cluster_that_is_started_again_finds_itself_without_seeds() {
+fn restarted_cluster_converges_without_seeds() {
     for seed in 0..5 {
-        let mut cluster = Cluster::settled(6, 0.05, seed);
+        let mut cluster = SimCluster::converged(6, 0.05, seed);
         (0..6).for_each(|host| cluster.crash(host));
         cluster.run(SECOND * 10);
         (0..6).for_each(|host| cluster.restart(host, &[]));
-        let taken = cluster.run_until(SECOND * 10, Cluster::agrees);
-        assert!(taken < SECOND * 3, "seed {seed}: {taken:?}");
+        let elapsed = cluster.run_until(SECOND * 10, SimCluster::has_converged);
+        assert!(elapsed < SECOND * 3, "seed {seed}: {elapsed:?}");
     }
 }
 
 #[test]
-fn members_that_are_down_are_told_to_newcomers() {
-    let mut cluster = Cluster::settled(4, 0.0, 2);
+fn joining_node_learns_of_down_members() {
+    let mut cluster = SimCluster::converged(4, 0.0, 2);
     cluster.crash(3);
     cluster.run(SECOND * 20);
     // m2 forgets all, m1 and m0 remember.
@@ -206,19 +210,19 @@ fn members_that_are_down_are_told_to_newcomers() {
     cluster.hosts[2].disk.clear();
     cluster.restart(2, &[0]);
     cluster.run(SECOND * 2);
-    assert_eq!(cluster.state(2, 3), Some(State::Down));
+    assert_eq!(cluster.state(2, 3), Some(LivenessState::Down));
     // Also if nobody is left who saw it alive.
     (0..3).for_each(|host| cluster.crash(host));
     cluster.hosts[1].disk.clear();
     cluster.hosts[2].disk.clear();
     (0..3).for_each(|host| cluster.restart(host, &[0]));
     cluster.run(SECOND * 3);
-    assert!(cluster.all_see(3, State::Down), "{}", cluster.views());
+    assert!(cluster.all_see(3, LivenessState::Down), "{}", cluster.describe_views());
 }
 
 #[test]
-fn a_quiet_cluster_says_little() {
-    let mut cluster = Cluster::settled(20, 0.0, 1);
+fn idle_cluster_sends_only_probes() {
+    let mut cluster = SimCluster::converged(20, 0.0, 1);
     cluster.run(SECOND * 20);
     let before = cluster.datagrams;
     cluster.run(SECOND * 60);
@@ -228,8 +232,8 @@ fn a_quiet_cluster_says_little() {
 }
 
 #[test]
-fn views_that_agree_are_compared_in_a_few_bytes() {
-    let mut cluster = Cluster::settled(20, 0.0, 1);
+fn equal_member_lists_are_compared_by_digest() {
+    let mut cluster = SimCluster::converged(20, 0.0, 1);
     cluster.run(SECOND * 60);
     let before = (cluster.exchanges, cluster.exchange_bytes);
     cluster.run(SECOND * 120);
@@ -240,8 +244,8 @@ fn views_that_agree_are_compared_in_a_few_bytes() {
 }
 
 #[test]
-fn helpers_spare_most_streams_where_datagrams_are_lost() {
-    let mut cluster = Cluster::settled(20, 0.2, 1);
+fn indirect_probes_avoid_most_stream_pings_under_loss() {
+    let mut cluster = SimCluster::converged(20, 0.2, 1);
     cluster.run(SECOND * 60);
     let before = cluster.exchanges;
     cluster.run(SECOND * 120);

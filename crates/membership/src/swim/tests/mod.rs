@@ -2,13 +2,13 @@
 
 mod crashes;
 mod fetching;
-mod garbage;
+mod invalid_input;
 mod joins;
-mod learning;
-mod lone;
-mod meta;
+mod metadata;
 mod names;
 mod partitions;
 mod probing;
 mod replays;
 mod sim;
+mod single_node;
+mod updates;

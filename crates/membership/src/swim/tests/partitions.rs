@@ -1,54 +1,56 @@
 //! Clusters cut in two, and made whole again.
 
-use crate::swim::tests::sim::{Cluster, SECOND};
-use crate::swim::{Event, State};
+use crate::swim::tests::sim::{SECOND, SimCluster};
+use crate::swim::{LivenessState, MembershipEvent};
 
 #[test]
-fn a_healed_partition_merges_within_seconds() {
+fn cluster_merges_within_seconds_after_network_partition_heals() {
     for (members, loss) in [(4, 0.0), (6, 0.05), (20, 0.05)] {
         for seed in 0..5 {
-            let mut cluster = Cluster::settled(members, loss, seed);
+            let mut cluster = SimCluster::converged(members, loss, seed);
             let (one, other): (Vec<usize>, Vec<usize>) = (0..members).partition(|host| *host < members / 2);
             cluster.partition(&one, &other);
             cluster.run(SECOND * 30);
             for (here, there) in [(&one, &other), (&other, &one)] {
-                assert!(
-                    here.iter()
-                        .all(|host| there.iter().all(|it| cluster.state(*host, *it) == Some(State::Down)))
-                );
-                assert!(
-                    here.iter()
-                        .all(|host| here.iter().all(|it| cluster.state(*host, *it) == Some(State::Alive)))
-                );
+                assert!(here.iter().all(|host| {
+                    there.iter().all(|peer| cluster.state(*host, *peer) == Some(LivenessState::Down))
+                }));
+                assert!(here.iter().all(|host| {
+                    here.iter().all(|peer| cluster.state(*host, *peer) == Some(LivenessState::Alive))
+                }));
             }
             cluster.heal();
             cluster.events.clear();
-            let taken = cluster.run_until(SECOND * 30, Cluster::agrees);
-            assert!(taken < SECOND * 6, "seed {seed}, {members} members: {taken:?}");
+            let elapsed = cluster.run_until(SECOND * 30, SimCluster::has_converged);
+            assert!(elapsed < SECOND * 6, "seed {seed}, {members} members: {elapsed:?}");
             // It stays merged, and at no time did one side take the other's word that its own members are down.
             cluster.run(SECOND * 30);
-            assert_eq!(cluster.reported(|event| matches!(event, Event::Down(_))), 0, "seed {seed}");
+            assert_eq!(
+                cluster.count_events(|event| matches!(event, MembershipEvent::Down(_))),
+                0,
+                "seed {seed}"
+            );
         }
     }
 }
 
 #[test]
-fn a_long_partition_heals_without_seeds() {
-    let mut cluster = Cluster::settled(5, 0.0, 4);
+fn long_network_partition_heals_without_seeds() {
+    let mut cluster = SimCluster::converged(5, 0.0, 4);
     cluster.partition(&[4], &[0, 1, 2, 3]);
     cluster.run(SECOND * 600);
     cluster.heal();
-    let taken = cluster.run_until(SECOND * 30, Cluster::agrees);
-    assert!(taken < SECOND * 6, "{taken:?}");
+    let elapsed = cluster.run_until(SECOND * 30, SimCluster::has_converged);
+    assert!(elapsed < SECOND * 6, "{elapsed:?}");
 }
 
 #[test]
-fn a_member_that_was_given_up_by_mistake_comes_back() {
-    let mut cluster = Cluster::settled(5, 0.0, 4);
+fn node_wrongly_declared_down_rejoins() {
+    let mut cluster = SimCluster::converged(5, 0.0, 4);
     // Nobody hears it, while it hears everybody.
     (0..4).for_each(|host| cluster.block(4, host));
-    cluster.run_until(SECOND * 20, |cluster| cluster.all_see(4, State::Down));
+    cluster.run_until(SECOND * 20, |cluster| cluster.all_see(4, LivenessState::Down));
     cluster.heal();
-    let taken = cluster.run_until(SECOND * 10, Cluster::agrees);
-    assert!(taken < SECOND * 5, "{taken:?}");
+    let elapsed = cluster.run_until(SECOND * 10, SimCluster::has_converged);
+    assert!(elapsed < SECOND * 5, "{elapsed:?}");
 }

@@ -4,50 +4,52 @@ use std::time::Duration;
 
 use crate::identity::NodeId;
 use crate::swim::record::Generation;
-use crate::swim::tests::lone::{Lone, MILLISECOND};
 use crate::swim::tests::sim::SECOND;
-use crate::swim::update::{Claim, Update};
-use crate::swim::wire::{Datagram, Identification, Message, ProbeNumber, Request, Response};
-use crate::swim::{Event, ExchangeId, Input, Output, State, Time};
+use crate::swim::tests::single_node::{MILLISECOND, SingleNode};
+use crate::swim::update::{ClaimedState, Update};
+use crate::swim::wire::{Datagram, Message, ProbeNumber, ProcessId, StreamRequest, StreamResponse};
+use crate::swim::{ExchangeId, LivenessState, MembershipEvent, MonotonicTime, SwimInput, SwimOutput};
 
 /// Something the machine said that is about probes.
 #[derive(Debug, PartialEq)]
-enum Said {
+enum ProbeOutput {
     /// To whom, and what.
     Datagram(usize, Message),
     /// A ping over a stream.
-    Stream(ExchangeId, NodeId),
+    StreamPing(ExchangeId, NodeId),
     Suspects(String),
 }
 
 /// What of it is about probes.
-fn said(lone: &Lone, output: Output) -> Option<Said> {
+fn probe_output(node: &SingleNode, output: SwimOutput) -> Option<ProbeOutput> {
     match output {
-        Output::Datagram { to, bytes } => {
-            let message = Datagram::read(&bytes, lone.founding()).unwrap().message;
-            (message != Message::Gossip).then(|| Said::Datagram(lone.number(to), message))
+        SwimOutput::Datagram { to, bytes } => {
+            let message = Datagram::decode(&bytes, node.parameters_digest()).unwrap().message;
+            (message != Message::Gossip).then(|| ProbeOutput::Datagram(node.index_of(to), message))
         }
-        Output::Open { exchange, bytes, .. } => match Request::read(&bytes).unwrap() {
-            Request::Ping { target, .. } => Some(Said::Stream(exchange, target)),
+        SwimOutput::Open { exchange, bytes, .. } => match StreamRequest::decode(&bytes).unwrap() {
+            StreamRequest::Ping { target, .. } => Some(ProbeOutput::StreamPing(exchange, target)),
             _ => None,
         },
-        Output::Event(Event::Suspect(life)) => Some(Said::Suspects(life.name.to_string())),
-        Output::Event(_) | Output::Reply { .. } => None,
+        SwimOutput::Event(MembershipEvent::Suspect(member)) => {
+            Some(ProbeOutput::Suspects(member.name.to_string()))
+        }
+        SwimOutput::Event(_) | SwimOutput::Reply { .. } => None,
     }
 }
 
 /// Lets time pass without any answer.
-fn run(lone: &mut Lone, span: Duration) -> Vec<(Time, Said)> {
+fn run(node: &mut SingleNode, span: Duration) -> Vec<(MonotonicTime, ProbeOutput)> {
     let mut all = Vec::new();
-    lone.run(span, |lone, output| all.extend(said(lone, output).map(|said| (lone.now, said))));
+    node.run(span, |node, output| all.extend(probe_output(node, output).map(|probe| (node.now, probe))));
     all
 }
 
 /// Lets time pass until the next probe; returns when it was, its number and its target.
-fn next_probe(lone: &mut Lone) -> (Time, ProbeNumber, usize) {
+fn next_probe(node: &mut SingleNode) -> (MonotonicTime, ProbeNumber, usize) {
     for _ in 0..20_000 {
-        for (at, said) in run(lone, MILLISECOND) {
-            if let Said::Datagram(target, Message::Ping { seq, .. }) = said {
+        for (at, output) in run(node, MILLISECOND) {
+            if let ProbeOutput::Datagram(target, Message::Ping { seq, .. }) = output {
                 return (at, seq, target);
             }
         }
@@ -56,194 +58,203 @@ fn next_probe(lone: &mut Lone) -> (Time, ProbeNumber, usize) {
 }
 
 #[test]
-fn an_answer_ends_the_round() {
-    let mut lone = Lone::new(5, 6);
-    let (_, seq, target) = next_probe(&mut lone);
-    lone.hear(target, Message::Ack { seq }, &[]);
-    assert_eq!(run(&mut lone, MILLISECOND * 950), [], "nobody is asked for help, and no stream is opened");
-    assert_eq!((lone.state(target), lone.machine.health()), (Some(State::Alive), 0));
+fn ack_ends_probe_round() {
+    let mut node = SingleNode::new(5, 6);
+    let (_, seq, target) = next_probe(&mut node);
+    node.receive(target, Message::Ack { seq }, &[]);
+    assert_eq!(run(&mut node, MILLISECOND * 950), [], "nobody is asked for help, and no stream is opened");
+    assert_eq!((node.state(target), node.membership.health()), (Some(LivenessState::Alive), 0));
 }
 
 #[test]
-fn a_round_asks_three_helpers_then_the_target_over_a_stream_and_then_suspects() {
-    let mut lone = Lone::new(9, 10);
-    let (begin, seq, target) = next_probe(&mut lone);
+fn failed_probe_tries_indirect_probes_then_stream_ping_then_suspects() {
+    let mut node = SingleNode::new(9, 10);
+    let (begin, seq, target) = next_probe(&mut node);
     // A suspect is of no help.
     let suspect = target % 9 + 1;
-    let claim = Claim::Suspect { by: NodeId(1) };
-    lone.hear(target, Message::Gossip, &[Update { claim, ..lone.members[suspect].update }]);
-    let mut round = run(&mut lone, SECOND).into_iter().filter(|(at, _)| *at > begin + MILLISECOND);
-    let target_id = lone.members[target].id();
+    let claim = ClaimedState::Suspect { by: NodeId(1) };
+    node.receive(target, Message::Gossip, &[Update { claim, ..node.members[suspect].update }]);
+    let mut round = run(&mut node, SECOND).into_iter().filter(|(at, _)| *at > begin + MILLISECOND);
+    let target_id = node.members[target].id();
     for _ in 0..3 {
-        let (at, said) = round.next().unwrap();
+        let (at, output) = round.next().unwrap();
         assert_eq!(at, begin + MILLISECOND * 500);
-        let Said::Datagram(helper, message) = said else { panic!("{said:?}") };
+        let ProbeOutput::Datagram(helper, message) = output else { panic!("{output:?}") };
         assert_eq!(message, Message::IndirectPing { seq, target: target_id });
         assert!(helper != target && helper != suspect, "{helper}");
     }
-    let (at, said) = round.next().unwrap();
-    assert!(matches!(said, Said::Stream(_, id) if id == target_id), "{said:?}");
+    let (at, output) = round.next().unwrap();
+    assert!(matches!(output, ProbeOutput::StreamPing(_, id) if id == target_id), "{output:?}");
     assert_eq!(at, begin + MILLISECOND * 550);
-    let (at, said) = round.next().unwrap();
-    assert_eq!((at, said), (begin + SECOND, Said::Suspects(format!("m{target}"))));
+    let (at, output) = round.next().unwrap();
+    assert_eq!((at, output), (begin + SECOND, ProbeOutput::Suspects(format!("m{target}"))));
 }
 
 #[test]
-fn only_the_target_itself_answers_over_a_stream() {
-    for right in [true, false] {
-        let mut lone = Lone::new(5, 6);
-        let (_, _, target) = next_probe(&mut lone);
-        let (exchange, id) = run(&mut lone, MILLISECOND * 600)
+fn stream_ping_counts_only_response_from_target() {
+    for is_target in [true, false] {
+        let mut node = SingleNode::new(5, 6);
+        let (_, _, target) = next_probe(&mut node);
+        let (exchange, id) = run(&mut node, MILLISECOND * 600)
             .into_iter()
-            .find_map(
-                |(_, said)| if let Said::Stream(exchange, id) = said { Some((exchange, id)) } else { None },
-            )
+            .find_map(|(_, output)| {
+                if let ProbeOutput::StreamPing(exchange, id) = output { Some((exchange, id)) } else { None }
+            })
             .expect("a stream is opened");
         let generation = Generation::new(1).unwrap();
-        let id = if right { id } else { NodeId(7) };
-        lone.answer(exchange, &Response::Pong(Identification { id, directory: 1, generation }));
-        run(&mut lone, SECOND / 2);
-        let expected = if right { State::Alive } else { State::Suspect };
-        assert_eq!(lone.state(target), Some(expected));
+        let id = if is_target { id } else { NodeId(7) };
+        node.respond(exchange, &StreamResponse::Pong(ProcessId { id, directory_id: 1, generation }));
+        run(&mut node, SECOND / 2);
+        let expected = if is_target { LivenessState::Alive } else { LivenessState::Suspect };
+        assert_eq!(node.state(target), Some(expected));
     }
 }
 
 #[test]
-fn silent_helpers_cast_doubt_on_the_member_itself_and_nacks_do_not() {
+fn missing_nacks_degrade_local_health() {
     // Of a few, a single nack excuses the others.
     let few = [(0, 3), (1, 0), (3, 0)].map(|(nacks, health)| (5, nacks, health));
     let many = [(0, 3), (1, 2), (2, 1), (3, 0)].map(|(nacks, health)| (10, nacks, health));
     for (members, nacks, health) in few.into_iter().chain(many) {
-        let mut lone = Lone::new(members - 1, members);
-        let (begin, seq, _) = next_probe(&mut lone);
-        let helpers: Vec<usize> = run(&mut lone, MILLISECOND * 900)
+        let mut node = SingleNode::new(members - 1, members);
+        let (begin, seq, _) = next_probe(&mut node);
+        let helpers: Vec<usize> = run(&mut node, MILLISECOND * 900)
             .into_iter()
-            .filter_map(|(_, said)| match said {
-                Said::Datagram(helper, Message::IndirectPing { .. }) => Some(helper),
+            .filter_map(|(_, output)| match output {
+                ProbeOutput::Datagram(helper, Message::IndirectPing { .. }) => Some(helper),
                 _ => None,
             })
             .collect();
         assert_eq!(helpers.len(), 3);
         for helper in &helpers[..nacks] {
-            lone.hear(*helper, Message::Nack { seq }, &[]);
+            node.receive(*helper, Message::Nack { seq }, &[]);
         }
-        let (next, ..) = next_probe(&mut lone);
-        assert_eq!((lone.machine.health(), next), (health, begin + SECOND), "{nacks} nacks");
+        let (next, ..) = next_probe(&mut node);
+        assert_eq!((node.membership.health(), next), (health, begin + SECOND), "{nacks} nacks");
     }
 }
 
 #[test]
-fn who_doubts_itself_waits_longer_before_it_suspects_until_it_is_answered_again() {
-    let mut lone = Lone::new(9, 10);
-    let (mut gaps, mut last) = (Vec::new(), next_probe(&mut lone).0);
+fn poor_health_lengthens_rounds_until_acks_restore_it() {
+    let mut node = SingleNode::new(9, 10);
+    let (mut gaps, mut last) = (Vec::new(), next_probe(&mut node).0);
     for _ in 0..4 {
-        let (at, ..) = next_probe(&mut lone);
+        let (at, ..) = next_probe(&mut node);
         gaps.push(at.since(last));
         last = at;
     }
     // Three silent helpers each time, and never worse than seven.
     assert_eq!(gaps, [1, 4, 7, 8].map(|intervals| SECOND * intervals));
-    assert_eq!(lone.machine.health(), 7);
+    assert_eq!(node.membership.health(), 7);
     for health in (0..7).rev() {
-        let (_, seq, target) = next_probe(&mut lone);
-        lone.hear(target, Message::Ack { seq }, &[]);
-        assert_eq!(lone.machine.health(), health);
+        let (_, seq, target) = next_probe(&mut node);
+        node.receive(target, Message::Ack { seq }, &[]);
+        assert_eq!(node.membership.health(), health);
     }
 }
 
 #[test]
-fn with_nobody_to_ask_a_failed_round_counts_as_one_doubt() {
-    let mut lone = Lone::new(1, 2);
-    next_probe(&mut lone);
-    run(&mut lone, SECOND);
-    assert_eq!((lone.machine.health(), lone.state(1)), (1, Some(State::Suspect)));
+fn failed_round_without_helpers_degrades_health_by_one() {
+    let mut node = SingleNode::new(1, 2);
+    next_probe(&mut node);
+    run(&mut node, SECOND);
+    assert_eq!((node.membership.health(), node.state(1)), (1, Some(LivenessState::Suspect)));
 }
 
-const THEIRS: ProbeNumber = ProbeNumber(7);
+const PEER_SEQ: ProbeNumber = ProbeNumber(7);
 
 /// Asks the member to probe the second of the others for the first; returns the number of the probe it sends.
-fn relay(lone: &mut Lone) -> ProbeNumber {
-    lone.hear(1, Message::IndirectPing { seq: THEIRS, target: lone.members[2].id() }, &[]);
-    let said = run(lone, Duration::ZERO);
-    let [(_, Said::Datagram(2, Message::Ping { seq, .. }))] = said[..] else { panic!("{said:?}") };
+fn relay(node: &mut SingleNode) -> ProbeNumber {
+    node.receive(1, Message::IndirectPing { seq: PEER_SEQ, target: node.members[2].id() }, &[]);
+    let outputs = run(node, Duration::ZERO);
+    let [(_, ProbeOutput::Datagram(2, Message::Ping { seq, .. }))] = outputs[..] else {
+        panic!("{outputs:?}")
+    };
     seq
 }
 
 /// Found by seed 123 of the scenario `churn`.
 #[test]
-fn who_was_dismissed_and_runs_after_all_is_told_so_when_it_probes() {
-    let mut lone = Lone::new(5, 6);
-    let down = Update { claim: Claim::Down, ..lone.members[3].update };
-    lone.hear(1, Message::Gossip, &[down]);
-    lone.machine.handle(lone.now, Input::Dismiss(down.subject)).unwrap();
+fn removed_node_that_still_probes_learns_it_has_left() {
+    let mut node = SingleNode::new(5, 6);
+    let down = Update { claim: ClaimedState::Down, ..node.members[3].update };
+    node.receive(1, Message::Gossip, &[down]);
+    node.membership.handle(node.now, SwimInput::MemberRemoved(down.subject)).unwrap();
 
     // Also when it is news no more.
     for _ in 0..100 {
-        while lone.machine.poll().is_some() {}
-        lone.hear(3, Message::Ping { seq: THEIRS, target: lone.machine.id().into() }, &[]);
-        let Some(Output::Datagram { bytes, .. }) = lone.machine.poll() else { panic!("no answer") };
-        let told = Datagram::read(&bytes, lone.founding()).unwrap().updates;
-        assert!(told.contains(&Update { claim: Claim::Left, ..down }), "{told:?}");
+        while node.membership.poll().is_some() {}
+        node.receive(3, Message::Ping { seq: PEER_SEQ, target: node.membership.id().into() }, &[]);
+        let Some(SwimOutput::Datagram { bytes, .. }) = node.membership.poll() else { panic!("no answer") };
+        let updates = Datagram::decode(&bytes, node.parameters_digest()).unwrap().updates;
+        assert!(updates.contains(&Update { claim: ClaimedState::Left, ..down }), "{updates:?}");
     }
 }
 
 #[test]
 fn a_node_that_suspects_an_earlier_generation_is_told_of_the_current_one() {
-    let mut lone = Lone::new(5, 6);
-    let earlier = lone.members[0].update;
-    lone.hear(1, Message::Gossip, &[Update { claim: Claim::Left, ..earlier }]);
-    let suspicion = Update { claim: Claim::Suspect { by: lone.members[3].id() }, ..earlier };
+    let mut node = SingleNode::new(5, 6);
+    let earlier = node.members[0].update;
+    node.receive(1, Message::Gossip, &[Update { claim: ClaimedState::Left, ..earlier }]);
+    let suspicion = Update { claim: ClaimedState::Suspect { by: node.members[3].id() }, ..earlier };
 
     // There are more probes than retransmissions of the new generation's first announcement.
     for _ in 0..100 {
-        while lone.machine.poll().is_some() {}
-        lone.hear(3, Message::Ping { seq: THEIRS, target: lone.machine.id().into() }, &[suspicion]);
-        let Some(Output::Datagram { bytes, .. }) = lone.machine.poll() else { panic!("no response") };
-        let told = Datagram::read(&bytes, lone.founding()).unwrap().updates;
-        let is_current = |it: &Update| it.subject == earlier.subject && it.edition > earlier.edition;
-        assert!(told.iter().any(is_current), "{told:?}");
+        while node.membership.poll().is_some() {}
+        node.receive(3, Message::Ping { seq: PEER_SEQ, target: node.membership.id().into() }, &[suspicion]);
+        let Some(SwimOutput::Datagram { bytes, .. }) = node.membership.poll() else { panic!("no response") };
+        let updates = Datagram::decode(&bytes, node.parameters_digest()).unwrap().updates;
+        let is_current = |update: &Update| {
+            update.subject == earlier.subject && update.record_version > earlier.record_version
+        };
+        assert!(updates.iter().any(is_current), "{updates:?}");
     }
 }
 
 #[test]
-fn a_helper_passes_the_answer_on() {
-    let mut lone = Lone::new(5, 6);
-    let seq = relay(&mut lone);
-    lone.hear(2, Message::Ack { seq }, &[]);
-    assert_eq!(run(&mut lone, Duration::ZERO), [(lone.now, Said::Datagram(1, Message::Ack { seq: THEIRS }))]);
-    let later = run(&mut lone, MILLISECOND * 450);
-    let nack = |(_, said): &(Time, Said)| matches!(said, Said::Datagram(_, Message::Nack { .. }));
+fn helper_relays_ack() {
+    let mut node = SingleNode::new(5, 6);
+    let seq = relay(&mut node);
+    node.receive(2, Message::Ack { seq }, &[]);
+    assert_eq!(
+        run(&mut node, Duration::ZERO),
+        [(node.now, ProbeOutput::Datagram(1, Message::Ack { seq: PEER_SEQ }))]
+    );
+    let later = run(&mut node, MILLISECOND * 450);
+    let nack = |(_, output): &(MonotonicTime, ProbeOutput)| {
+        matches!(output, ProbeOutput::Datagram(_, Message::Nack { .. }))
+    };
     assert!(!later.iter().any(nack), "{later:?}");
 }
 
 #[test]
-fn a_helper_without_an_answer_says_so_before_the_round_is_over() {
-    let mut lone = Lone::new(5, 6);
-    relay(&mut lone);
-    let begin = lone.now;
-    let nacks: Vec<(Time, Said)> = run(&mut lone, SECOND / 2)
+fn helper_sends_nack_before_round_ends() {
+    let mut node = SingleNode::new(5, 6);
+    relay(&mut node);
+    let begin = node.now;
+    let nacks: Vec<(MonotonicTime, ProbeOutput)> = run(&mut node, SECOND / 2)
         .into_iter()
-        .filter(|(_, said)| matches!(said, Said::Datagram(_, Message::Nack { .. })))
+        .filter(|(_, output)| matches!(output, ProbeOutput::Datagram(_, Message::Nack { .. })))
         .collect();
-    let nack = Said::Datagram(1, Message::Nack { seq: THEIRS });
+    let nack = ProbeOutput::Datagram(1, Message::Nack { seq: PEER_SEQ });
     assert_eq!(nacks, [(begin + MILLISECOND * 400, nack)]);
 }
 
 #[test]
-fn a_helper_that_does_not_know_the_target_says_so_at_once() {
-    let mut lone = Lone::new(5, 7);
-    lone.hear(1, Message::IndirectPing { seq: THEIRS, target: lone.members[6].id() }, &[]);
-    let nack = Said::Datagram(1, Message::Nack { seq: THEIRS });
-    assert_eq!(run(&mut lone, Duration::ZERO), [(lone.now, nack)]);
+fn helper_nacks_unknown_target_immediately() {
+    let mut node = SingleNode::new(5, 7);
+    node.receive(1, Message::IndirectPing { seq: PEER_SEQ, target: node.members[6].id() }, &[]);
+    let nack = ProbeOutput::Datagram(1, Message::Nack { seq: PEER_SEQ });
+    assert_eq!(run(&mut node, Duration::ZERO), [(node.now, nack)]);
 }
 
 #[test]
-fn a_flood_of_requests_for_help_is_cut_off() {
-    let mut lone = Lone::new(5, 6);
+fn indirect_probes_in_flight_are_limited() {
+    let mut node = SingleNode::new(5, 6);
     let mut probes = 0;
     for seq in (0..1_000).map(ProbeNumber) {
-        lone.hear(1, Message::IndirectPing { seq, target: lone.members[2].id() }, &[]);
-        probes += run(&mut lone, Duration::ZERO).len();
+        node.receive(1, Message::IndirectPing { seq, target: node.members[2].id() }, &[]);
+        probes += run(&mut node, Duration::ZERO).len();
     }
     assert_eq!(probes, 256);
 }

@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 use crate::ring::{Position, Tokens};
-use crate::swim::tests::sim::{Cluster, SECOND};
-use crate::swim::{Event, Meta, State};
+use crate::swim::tests::sim::{SECOND, SimCluster};
+use crate::swim::{LivenessState, MemberMetadata, MembershipEvent};
 
 /// A minute in which five members meet, one is suspected and refutes, one changes its tokens, one is killed and comes
 /// back, one leaves and comes back; all of it recorded.
-fn eventful(seed: u64) -> Cluster {
-    let mut cluster = Cluster::new(6, 0.05, seed);
-    cluster.record();
+fn recorded_cluster(seed: u64) -> SimCluster {
+    let mut cluster = SimCluster::new(6, 0.05, seed);
+    cluster.start_recording();
     for host in 0..6 {
         cluster.start(host, &[0]);
     }
     cluster.run(SECOND * 5);
     cluster.pause(1, Duration::from_millis(3_500));
     cluster.run(SECOND * 10);
-    cluster.with(2, |it, now| {
-        let record = it.me().record();
+    cluster.with_node(2, |membership, now| {
+        let record = membership.me().record();
         let (address, gossip, version) = (record.address, record.gossip, "other".to_owned());
         let tokens = Tokens::Explicit(vec![Position(7)]);
-        it.set_meta(now, Meta { address, gossip, tokens, version }).unwrap();
+        membership.set_metadata(now, MemberMetadata { address, gossip, tokens, version }).unwrap();
     });
     cluster.crash(3);
     cluster.run(SECOND * 15);
@@ -30,42 +30,46 @@ fn eventful(seed: u64) -> Cluster {
     cluster.run(SECOND * 10);
     cluster.restart(4, &[0]);
     cluster.run(SECOND * 20);
-    assert!(cluster.agrees(), "seed {seed}: {}", cluster.views());
-    let happened = |condition: fn(&Event) -> bool| cluster.reported(condition) > 0;
+    assert!(cluster.has_converged(), "seed {seed}: {}", cluster.describe_views());
+    let happened = |condition: fn(&MembershipEvent) -> bool| cluster.count_events(condition) > 0;
     assert!(
-        happened(|event| matches!(event, Event::Down(_)))
-            && happened(|event| matches!(event, Event::Left(_)))
+        happened(|event| matches!(event, MembershipEvent::Down(_)))
+            && happened(|event| matches!(event, MembershipEvent::Left(_)))
     );
-    assert!(happened(|event| matches!(event, Event::Refuted(_))), "seed {seed}");
+    assert!(happened(|event| matches!(event, MembershipEvent::Refuted(_))), "seed {seed}");
     cluster.events.clear();
     cluster
 }
 
 #[test]
-fn all_that_was_ever_said_may_be_said_again() {
+fn replaying_all_messages_has_no_effect() {
     for seed in 0..3 {
-        let mut cluster = eventful(seed);
-        let stale: u64 = (0..6).map(|host| cluster.runs(host).counters().stale).sum();
-        let said = cluster.replay(SECOND * 3);
-        assert!(said > 1_000, "{said}");
+        let mut cluster = recorded_cluster(seed);
+        let stale: u64 = (0..6).map(|host| cluster.node(host).counters().stale).sum();
+        let replayed = cluster.replay(SECOND * 3);
+        assert!(replayed > 1_000, "{replayed}");
         cluster.run(SECOND * 60);
-        assert!(cluster.agrees(), "seed {seed}: {}", cluster.views());
+        assert!(cluster.has_converged(), "seed {seed}: {}", cluster.describe_views());
         assert_eq!(cluster.events, [], "seed {seed}");
-        let now_stale: u64 = (0..6).map(|host| cluster.runs(host).counters().stale).sum();
+        let now_stale: u64 = (0..6).map(|host| cluster.node(host).counters().stale).sum();
         assert!(now_stale > stale + 100, "{stale} became {now_stale}");
     }
 }
 
 #[test]
-fn what_was_said_by_members_that_are_gone_does_not_bring_them_back() {
-    let mut cluster = eventful(7);
+fn replay_does_not_resurrect_down_or_left_members() {
+    let mut cluster = recorded_cluster(7);
     cluster.crash(3);
     cluster.leave(4);
     cluster.run(SECOND * 30);
     cluster.events.clear();
     cluster.replay(SECOND * 3);
     cluster.run(SECOND * 60);
-    assert!(cluster.all_see(3, State::Down) && cluster.all_see(4, State::Left), "{}", cluster.views());
-    let about_others = |event: &Event| !matches!(event, Event::SeedUnreachable { .. });
-    assert_eq!(cluster.reported(about_others), 0, "{:?}", cluster.events);
+    assert!(
+        cluster.all_see(3, LivenessState::Down) && cluster.all_see(4, LivenessState::Left),
+        "{}",
+        cluster.describe_views()
+    );
+    let about_others = |event: &MembershipEvent| !matches!(event, MembershipEvent::SeedUnreachable { .. });
+    assert_eq!(cluster.count_events(about_others), 0, "{:?}", cluster.events);
 }

@@ -8,10 +8,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::identity::Name;
-use crate::ring::{Copies, KeySpace, Partitioner, Partitions, Tokens};
+use crate::ring::{KeySpace, Partitioner, Partitions, ReplicationFactor, Tokens};
 use crate::swim::{
-    Config, DATAGRAM_BYTES_MAX, Event, ExchangeId, Founding, Generation, Input, MemberRecord, Membership,
-    Output, Remembered, State, Time,
+    ClusterParameters, Config, DATAGRAM_BYTES_MAX, ExchangeId, Generation, LivenessState, MemberRecord,
+    Membership, MembershipEvent, MonotonicTime, PersistedMember, SwimInput, SwimOutput,
 };
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -22,12 +22,12 @@ const RETRANSMISSION: Duration = Duration::from_millis(50);
 /// When the shell gives up dialling somebody who does not answer.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) fn founding() -> Founding {
-    Founding {
+pub(super) fn parameters() -> ClusterParameters {
+    ClusterParameters {
         partitions: Partitions::default(),
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
-        n: Copies::default(),
+        n: ReplicationFactor::default(),
     }
 }
 
@@ -35,14 +35,14 @@ pub(super) fn founding() -> Founding {
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) record: MemberRecord,
-    pub(super) founding: Founding,
+    pub(super) parameters: ClusterParameters,
     pub(super) membership: Option<Membership>,
     /// What the shell keeps across restarts.
-    pub(super) disk: Vec<Remembered>,
+    pub(super) disk: Vec<PersistedMember>,
     /// Counts starts, so that answers to a former process are not delivered to the next.
     starts: u64,
-    paused_until: Time,
-    held_until: Time,
+    paused_until: MonotonicTime,
+    held_until: MonotonicTime,
 }
 
 #[derive(Clone, Debug)]
@@ -54,11 +54,11 @@ enum Delivery {
 }
 
 #[derive(Debug)]
-pub(super) struct Cluster {
-    pub(super) now: Time,
+pub(super) struct SimCluster {
+    pub(super) now: MonotonicTime,
     pub(super) hosts: Vec<Host>,
     /// Everything that any member reported, in order.
-    pub(super) events: Vec<(Time, usize, Event)>,
+    pub(super) events: Vec<(MonotonicTime, usize, MembershipEvent)>,
     pub(super) datagrams: u64,
     pub(super) exchanges: u64,
     /// What was asked in them, in bytes.
@@ -66,20 +66,20 @@ pub(super) struct Cluster {
     loss: f64,
     /// Directed links that carry nothing.
     blocked: BTreeSet<(usize, usize)>,
-    wire: BTreeMap<(Time, u64), Delivery>,
+    in_flight: BTreeMap<(MonotonicTime, u64), Delivery>,
     /// All messages so far, if they are recorded.
     recorded: Option<Vec<Delivery>>,
     /// Requests that were delivered and not answered yet: who asked.
-    asked: BTreeMap<ExchangeId, (usize, u64, ExchangeId)>,
-    numbers: u64,
+    pending_requests: BTreeMap<ExchangeId, (usize, u64, ExchangeId)>,
+    last_id: u64,
     rng: StdRng,
 }
 
-impl Cluster {
+impl SimCluster {
     /// Hosts `m0`, `m1`, ... on which nothing runs yet.
     pub(super) fn new(hosts: usize, loss: f64, seed: u64) -> Self {
         Self {
-            now: Time::ORIGIN,
+            now: MonotonicTime::ORIGIN,
             hosts: (0..hosts).map(host).collect(),
             events: Vec::new(),
             datagrams: 0,
@@ -87,16 +87,16 @@ impl Cluster {
             exchange_bytes: 0,
             loss,
             blocked: BTreeSet::new(),
-            wire: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             recorded: None,
-            asked: BTreeMap::new(),
-            numbers: 0,
+            pending_requests: BTreeMap::new(),
+            last_id: 0,
             rng: StdRng::seed_from_u64(seed),
         }
     }
 
-    /// Keeps what is said from now on, for [`Cluster::replay`].
-    pub(super) fn record(&mut self) {
+    /// Keeps what is said from now on, for [`SimCluster::replay`].
+    pub(super) fn start_recording(&mut self) {
         self.recorded = Some(Vec::new());
     }
 
@@ -114,37 +114,37 @@ impl Cluster {
                 Delivery::Datagram { .. } => {}
             }
             let share = f64::from(number) / count as f64;
-            self.put(self.now + span.mul_f64(share), delivery);
+            self.schedule(self.now + span.mul_f64(share), delivery);
         }
         count
     }
 
     /// All hosts run and have joined through the first.
-    pub(super) fn settled(hosts: usize, loss: f64, seed: u64) -> Self {
+    pub(super) fn converged(hosts: usize, loss: f64, seed: u64) -> Self {
         let mut cluster = Self::new(hosts, loss, seed);
         for host in 0..hosts {
             cluster.start(host, &[0]);
         }
         cluster.run(SECOND * 5);
-        assert!(cluster.agrees(), "seed {seed}: {}", cluster.views());
+        assert!(cluster.has_converged(), "seed {seed}: {}", cluster.describe_views());
         cluster.events.clear();
         cluster
     }
 
     pub(super) fn start(&mut self, host: usize, seeds: &[usize]) {
         let seeds = seeds.iter().map(|seed| self.hosts[*seed].record.address).collect();
-        let Host { record, founding, disk, .. } = &self.hosts[host];
+        let Host { record, parameters, disk, .. } = &self.hosts[host];
         let config = Config::default().validate().unwrap();
         let mut membership = Membership::new(
             config,
             record.clone(),
-            founding.clone(),
+            parameters.clone(),
             disk.clone(),
             self.rng.random(),
             self.now,
         )
         .unwrap();
-        membership.handle(self.now, Input::Join { seeds }).unwrap();
+        membership.handle(self.now, SwimInput::Join { seeds }).unwrap();
         self.hosts[host].starts += 1;
         self.hosts[host].membership = Some(membership);
         self.drain(host);
@@ -154,7 +154,7 @@ impl Cluster {
     pub(super) fn crash(&mut self, host: usize) {
         let membership = self.hosts[host].membership.take().expect("it runs");
         let others = membership.members().filter(|member| member.id() != membership.id());
-        self.hosts[host].disk = others.map(crate::swim::Member::remember).collect();
+        self.hosts[host].disk = others.map(crate::swim::Member::to_persisted).collect();
     }
 
     /// Starts again with the disk, on another gossip port.
@@ -166,13 +166,13 @@ impl Cluster {
     }
 
     pub(super) fn leave(&mut self, host: usize) {
-        self.with(host, |membership, now| membership.handle(now, Input::Leave).unwrap());
+        self.with_node(host, |membership, now| membership.handle(now, SwimInput::Leave).unwrap());
         self.crash(host);
     }
 
     /// Says that it cannot go on, and stops.
     pub(super) fn fail(&mut self, host: usize) {
-        self.with(host, |membership, now| membership.handle(now, Input::Fail).unwrap());
+        self.with_node(host, |membership, now| membership.handle(now, SwimInput::Fail).unwrap());
         self.crash(host);
     }
 
@@ -189,7 +189,9 @@ impl Cluster {
     /// Each member that runs is asked something by a client.
     pub(super) fn serve_clients(&mut self) {
         for host in self.running().collect::<Vec<_>>() {
-            self.with(host, |it, now| it.handle(now, Input::Reached { at: now }).unwrap());
+            self.with_node(host, |membership, now| {
+                membership.handle(now, SwimInput::ClientActivity { at: now }).unwrap()
+            });
         }
     }
 
@@ -221,34 +223,34 @@ impl Cluster {
     pub(super) fn run_until(&mut self, limit: Duration, condition: impl Fn(&Self) -> bool) -> Duration {
         let begin = self.now;
         while !condition(self) {
-            assert!(self.step(begin + limit), "not within {limit:?}: {}", self.views());
+            assert!(self.step(begin + limit), "not within {limit:?}: {}", self.describe_views());
         }
         self.now.since(begin)
     }
 
-    pub(super) fn runs(&self, host: usize) -> &Membership {
+    pub(super) fn node(&self, host: usize) -> &Membership {
         self.hosts[host].membership.as_ref().expect("it runs")
     }
 
     /// What the member on `host` believes of the one on `other`.
-    pub(super) fn state(&self, host: usize, other: usize) -> Option<State> {
-        let member = self.runs(host).member(self.hosts[other].record.id())?;
+    pub(super) fn state(&self, host: usize, other: usize) -> Option<LivenessState> {
+        let member = self.node(host).member(self.hosts[other].record.id())?;
         Some(member.state())
     }
 
     /// Whether every running member believes every running member alive, under its present record.
-    pub(super) fn agrees(&self) -> bool {
+    pub(super) fn has_converged(&self) -> bool {
         self.running().all(|host| {
             self.running().all(|other| {
-                let known = self.runs(host).member(self.hosts[other].record.id());
+                let known = self.node(host).member(self.hosts[other].record.id());
                 known.is_some_and(|known| {
-                    known.state() == State::Alive && known.record() == self.runs(other).me().record()
+                    known.state() == LivenessState::Alive && known.record() == self.node(other).me().record()
                 })
             })
         })
     }
 
-    pub(super) fn all_see(&self, subject: usize, state: State) -> bool {
+    pub(super) fn all_see(&self, subject: usize, state: LivenessState) -> bool {
         self.running().filter(|host| *host != subject).all(|host| self.state(host, subject) == Some(state))
     }
 
@@ -256,39 +258,43 @@ impl Cluster {
         (0..self.hosts.len()).filter(|host| self.hosts[*host].membership.is_some())
     }
 
-    pub(super) fn reported(&self, condition: impl Fn(&Event) -> bool) -> usize {
+    pub(super) fn count_events(&self, condition: impl Fn(&MembershipEvent) -> bool) -> usize {
         self.events.iter().filter(|(_, _, event)| condition(event)).count()
     }
 
     /// Gives a running member something, and takes its outputs.
-    pub(super) fn with<T>(&mut self, host: usize, act: impl FnOnce(&mut Membership, Time) -> T) -> T {
+    pub(super) fn with_node<T>(
+        &mut self,
+        host: usize,
+        act: impl FnOnce(&mut Membership, MonotonicTime) -> T,
+    ) -> T {
         let result = act(self.hosts[host].membership.as_mut().expect("it runs"), self.now);
         self.drain(host);
         result
     }
 
-    pub(super) fn views(&self) -> String {
+    pub(super) fn describe_views(&self) -> String {
         let mut views = format!("at {}", self.now);
         for host in self.running() {
             let view: Vec<String> = self
-                .runs(host)
+                .node(host)
                 .members()
-                .filter(|member| member.state() != State::Alive)
+                .filter(|member| member.state() != LivenessState::Alive)
                 .map(|member| format!("{}={} {}", member.name(), member.state(), member.incarnation()))
                 .collect();
-            let known = self.runs(host).members().count();
+            let known = self.node(host).members().count();
             views.push_str(&format!("\nm{host} knows {known}: {}", view.join(", ")));
         }
         views
     }
 
     /// Does the next thing that is due by `end`.
-    fn step(&mut self, end: Time) -> bool {
-        let delivery = self.wire.first_key_value().map(|((at, _), _)| *at);
+    fn step(&mut self, end: MonotonicTime) -> bool {
+        let delivery = self.in_flight.first_key_value().map(|((at, _), _)| *at);
         let deadline = self
             .running()
             .filter_map(|host| {
-                let deadline = self.runs(host).deadline()?;
+                let deadline = self.node(host).deadline()?;
                 Some((deadline.max(self.hosts[host].paused_until), host))
             })
             .min();
@@ -297,10 +303,10 @@ impl Cluster {
         self.now = self.now.max(next);
         match deadline {
             Some((at, host)) if delivery.is_none_or(|delivery| at <= delivery) => {
-                self.with(host, Membership::handle_deadline);
+                self.with_node(host, Membership::handle_deadline);
             }
             _ => {
-                let (_, delivery) = self.wire.pop_first().expect("a delivery is due");
+                let (_, delivery) = self.in_flight.pop_first().expect("a delivery is due");
                 self.deliver(delivery);
             }
         }
@@ -319,32 +325,38 @@ impl Cluster {
         let target = target.filter(|host| self.hosts[*host].membership.is_some());
         let wait = target.map(|host| self.hosts[host].paused_until.max(self.hosts[host].held_until));
         if let Some(until) = wait.filter(|until| *until > self.now) {
-            return self.put(until, delivery);
+            return self.schedule(until, delivery);
         }
         match (delivery, target) {
             (Delivery::Datagram { from, bytes, .. }, Some(host)) => {
                 let from = self.hosts[from].record.gossip;
-                self.with(host, |it, now| it.handle(now, Input::Datagram { from, bytes: &bytes }).ok());
+                self.with_node(host, |membership, now| {
+                    membership.handle(now, SwimInput::Datagram { from, bytes: &bytes }).ok()
+                });
             }
             (Delivery::Request { from, starts, exchange, bytes, .. }, Some(host)) => {
-                self.numbers += 1;
-                let number = ExchangeId(self.numbers);
-                self.asked.insert(number, (from, starts, exchange));
-                self.with(host, |it, now| {
-                    it.handle(now, Input::Request { exchange: number, bytes: &bytes }).ok()
+                self.last_id += 1;
+                let number = ExchangeId(self.last_id);
+                self.pending_requests.insert(number, (from, starts, exchange));
+                self.with_node(host, |membership, now| {
+                    membership.handle(now, SwimInput::Request { exchange: number, bytes: &bytes }).ok()
                 });
-                if let Some((to, starts, exchange)) = self.asked.remove(&number) {
-                    self.put(self.now, Delivery::Failed { to, starts, exchange });
+                if let Some((to, starts, exchange)) = self.pending_requests.remove(&number) {
+                    self.schedule(self.now, Delivery::Failed { to, starts, exchange });
                 }
             }
             (Delivery::Response { exchange, bytes, .. }, Some(host)) => {
-                self.with(host, |it, now| it.handle(now, Input::Response { exchange, bytes: &bytes }).ok());
+                self.with_node(host, |membership, now| {
+                    membership.handle(now, SwimInput::Response { exchange, bytes: &bytes }).ok()
+                });
             }
             (Delivery::Failed { exchange, .. }, Some(host)) => {
-                self.with(host, |it, now| it.handle(now, Input::Failed { exchange }).unwrap());
+                self.with_node(host, |membership, now| {
+                    membership.handle(now, SwimInput::Failed { exchange }).unwrap()
+                });
             }
             (Delivery::Request { from, starts, exchange, .. }, None) => {
-                self.put(self.now + DIAL_TIMEOUT, Delivery::Failed { to: from, starts, exchange });
+                self.schedule(self.now + DIAL_TIMEOUT, Delivery::Failed { to: from, starts, exchange });
             }
             (Delivery::Datagram { .. } | Delivery::Response { .. } | Delivery::Failed { .. }, None) => {}
         }
@@ -353,42 +365,43 @@ impl Cluster {
     fn drain(&mut self, host: usize) {
         while let Some(output) = self.hosts[host].membership.as_mut().and_then(Membership::poll) {
             match output {
-                Output::Datagram { to, bytes } => {
+                SwimOutput::Datagram { to, bytes } => {
                     assert!(bytes.len() <= DATAGRAM_BYTES_MAX);
                     self.datagrams += 1;
                     if !self.rng.random_bool(self.loss) {
-                        let at = self.sent(host) + self.latency();
-                        self.put(at, Delivery::Datagram { from: host, to, bytes });
+                        let at = self.departure_time(host) + self.latency();
+                        self.schedule(at, Delivery::Datagram { from: host, to, bytes });
                     }
                 }
-                Output::Open { exchange, to, bytes } => {
+                SwimOutput::Open { exchange, to, bytes } => {
                     self.exchanges += 1;
                     self.exchange_bytes += bytes.len() as u64;
-                    let at = self.sent(host) + self.stream_latency();
+                    let at = self.departure_time(host) + self.stream_latency();
                     let starts = self.hosts[host].starts;
-                    self.put(at, Delivery::Request { from: host, starts, exchange, to, bytes });
+                    self.schedule(at, Delivery::Request { from: host, starts, exchange, to, bytes });
                 }
-                Output::Reply { exchange, bytes } => {
-                    let (to, starts, exchange) = self.asked.remove(&exchange).expect("it was asked, once");
-                    let at = self.sent(host) + self.stream_latency();
-                    self.put(at, Delivery::Response { from: host, to, starts, exchange, bytes });
+                SwimOutput::Reply { exchange, bytes } => {
+                    let (to, starts, exchange) =
+                        self.pending_requests.remove(&exchange).expect("it was asked, once");
+                    let at = self.departure_time(host) + self.stream_latency();
+                    self.schedule(at, Delivery::Response { from: host, to, starts, exchange, bytes });
                 }
-                Output::Event(event) => self.events.push((self.now, host, event)),
+                SwimOutput::Event(event) => self.events.push((self.now, host, event)),
             }
         }
     }
 
     /// When what the host sends now gets onto the wire.
-    fn sent(&self, host: usize) -> Time {
+    fn departure_time(&self, host: usize) -> MonotonicTime {
         self.now.max(self.hosts[host].held_until)
     }
 
-    fn put(&mut self, at: Time, delivery: Delivery) {
-        self.numbers += 1;
+    fn schedule(&mut self, at: MonotonicTime, delivery: Delivery) {
+        self.last_id += 1;
         if let Some(recorded) = &mut self.recorded {
             recorded.push(delivery.clone());
         }
-        self.wire.insert((at, self.numbers), delivery);
+        self.in_flight.insert((at, self.last_id), delivery);
     }
 
     fn listening(&self, from: usize, to: SocketAddr) -> Option<usize> {
@@ -417,7 +430,7 @@ fn host(number: usize) -> Host {
         |port: u16| SocketAddr::from(([10, u8::try_from(number / 250).unwrap(), 0, octet + 1], port));
     let record = MemberRecord {
         name: Name::new(format!("m{number}")).unwrap(),
-        directory: number as u64,
+        directory_id: number as u64,
         generation: Generation::new(1).unwrap(),
         revision: 0,
         address: address(7_000),
@@ -427,11 +440,11 @@ fn host(number: usize) -> Host {
     };
     Host {
         record,
-        founding: founding(),
+        parameters: parameters(),
         membership: None,
         disk: Vec::new(),
         starts: 0,
-        paused_until: Time::ORIGIN,
-        held_until: Time::ORIGIN,
+        paused_until: MonotonicTime::ORIGIN,
+        held_until: MonotonicTime::ORIGIN,
     }
 }

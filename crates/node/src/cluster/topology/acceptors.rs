@@ -3,9 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_membership::chain::{Change, Fence, Reports, Rule, Seat, Seats, Slot};
+use chinwag_membership::topology::{
+    AcceptorStatus, AcceptorStatuses, ConfigurationChange, EpochTag, NodeReports, ReplicaGroup, TopologyRule,
+};
 use chinwag_merkle::TreeId;
-use chinwag_protocol::wire::Refusal;
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{LossRecovery, RegisterStore, Store, WriteError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -25,11 +27,11 @@ pub(super) struct AcceptorTracker {
     /// There may be some, or others than before.
     pub(super) due: Notify,
     /// Those that a proposer has asked for.
-    requested: Mutex<BTreeSet<Slot>>,
+    requested: Mutex<BTreeSet<ReplicaGroup>>,
     /// Those whose loss an operator has accepted.
-    salvaged: Mutex<BTreeSet<Slot>>,
+    salvaged: Mutex<BTreeSet<ReplicaGroup>>,
     /// Vacant ones that have got a new epoch since they were lost.
-    pub(super) renewed: Mutex<BTreeSet<Slot>>,
+    pub(super) renewed: Mutex<BTreeSet<ReplicaGroup>>,
 }
 
 impl AcceptorTracker {
@@ -43,10 +45,14 @@ impl AcceptorTracker {
         }
     }
 
-    /// The seat that the ledger gives this node, or [`Seat::Vacant`] if the disk may have lost votes that it rests on.
-    fn status(&self, voter_state: &VoterState, group: Slot) -> Seat {
-        match voter_state.acceptor_statuses.of(&voter_state.configuration, group) {
-            Seat::Voting | Seat::Former if self.registers.is_damaged(to_tree_id(group)) => Seat::Vacant,
+    /// The seat that the ledger gives this node, or [`AcceptorStatus::NoState`] if the disk may have lost votes that it rests on.
+    fn status(&self, voter_state: &VoterState, group: ReplicaGroup) -> AcceptorStatus {
+        match voter_state.acceptor_statuses.status(&voter_state.configuration, group) {
+            AcceptorStatus::Voting | AcceptorStatus::Former
+                if self.registers.is_damaged(to_tree_id(group)) =>
+            {
+                AcceptorStatus::NoState
+            }
             status => status,
         }
     }
@@ -56,9 +62,9 @@ impl AcceptorTracker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PendingAcceptor {
     pub(crate) group: TreeId,
-    pub(crate) epoch_tag: Fence,
+    pub(crate) epoch_tag: EpochTag,
     /// The seat in the ledger, which disregards disk damage.
-    pub(crate) status: Seat,
+    pub(crate) status: AcceptorStatus,
     /// See [`RegisterStore::damage_count`].
     corruption_count: u64,
     /// Whether [`Cluster::renew_epoch`] must come first.
@@ -85,18 +91,19 @@ impl From<VoteRejection> for PeerResponse {
 
 impl Cluster {
     /// Its seats, once it is sure to be the directory that the cluster knows.
-    fn verified_statuses<'a>(&self, voter_state: &'a VoterState) -> Option<&'a Seats> {
-        let is_verified = voter_state.configuration.names(self.me, voter_state.storage_id)
-            && self.topology.rollback.is_ruled_out();
+    fn verified_statuses<'a>(&self, voter_state: &'a VoterState) -> Option<&'a AcceptorStatuses> {
+        let is_verified =
+            voter_state.configuration.is_member_with_storage_id(self.me, voter_state.storage_id)
+                && self.topology.rollback.is_ruled_out();
         is_verified.then_some(&voter_state.acceptor_statuses)
     }
 
     /// The seats that this node reports to others. A replica group with damaged votes is reported as vacant.
-    pub(super) fn reported_statuses(&self, voter_state: &VoterState) -> Option<Seats> {
+    pub(super) fn reported_statuses(&self, voter_state: &VoterState) -> Option<AcceptorStatuses> {
         let mut statuses = self.verified_statuses(voter_state)?.clone();
         for (group, _) in voter_state.configuration.register_placements() {
-            if self.topology.acceptors.status(voter_state, group) == Seat::Vacant {
-                statuses.vacate(group);
+            if self.topology.acceptors.status(voter_state, group) == AcceptorStatus::NoState {
+                statuses.demote(group);
             }
         }
         Some(statuses)
@@ -106,20 +113,20 @@ impl Cluster {
     pub(crate) fn as_acceptor<T>(
         &self,
         group: TreeId,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         vote: impl FnOnce() -> T,
     ) -> Result<(u8, T), VoteRejection> {
         let (voter_state, group) = (self.topology.voter_state.lock(), to_replica_group(group));
         let newest = &voter_state.configuration;
-        if newest.fence(group) != epoch_tag && !Rule::Fenced.is_off() {
+        if newest.epoch_tag(group) != epoch_tag && !TopologyRule::AcceptorChecksEpoch.is_disabled() {
             return Err(VoteRejection::EpochMismatch);
         }
         let (index, _) = (0..)
-            .zip(newest.placement(group).readers().iter())
+            .zip(newest.placement(group).read_replicas().iter())
             .find(|(_, node)| **node == self.me)
             .ok_or(VoteRejection::NotAcceptor)?;
         self.verified_statuses(&voter_state).ok_or(VoteRejection::NotAcceptor)?;
-        if self.topology.acceptors.status(&voter_state, group) != Seat::Voting {
+        if self.topology.acceptors.status(&voter_state, group) != AcceptorStatus::Voting {
             self.topology.acceptors.requested.lock().insert(group);
             return Err(VoteRejection::NotAcceptor);
         }
@@ -131,28 +138,30 @@ impl Cluster {
     pub(crate) fn as_transfer_source<T>(
         &self,
         group: TreeId,
-        epoch_tag: Fence,
+        epoch_tag: EpochTag,
         read: impl FnOnce() -> T,
-    ) -> Result<(Seat, T), VoteRejection> {
+    ) -> Result<(AcceptorStatus, T), VoteRejection> {
         let (voter_state, group) = (self.topology.voter_state.lock(), to_replica_group(group));
-        if voter_state.configuration.fence(group) != epoch_tag && !Rule::Seal.is_off() {
+        if voter_state.configuration.epoch_tag(group) != epoch_tag
+            && !TopologyRule::TransferFromSealed.is_disabled()
+        {
             return Err(VoteRejection::EpochMismatch);
         }
         Ok((
             self.verified_statuses(&voter_state)
                 .ok_or(VoteRejection::NotAcceptor)?
-                .of(&voter_state.configuration, group),
+                .status(&voter_state.configuration, group),
             read(),
         ))
     }
 
     /// True if this node votes on `group` under `epoch_tag`, and its disk has lost none of the votes.
-    pub(crate) fn has_all_votes(&self, group: TreeId, epoch_tag: Fence) -> bool {
+    pub(crate) fn has_all_votes(&self, group: TreeId, epoch_tag: EpochTag) -> bool {
         let voter_state = self.topology.voter_state.lock();
         let group = to_replica_group(group);
-        voter_state.configuration.fence(group) == epoch_tag
+        voter_state.configuration.epoch_tag(group) == epoch_tag
             && self.verified_statuses(&voter_state).is_some()
-            && self.topology.acceptors.status(&voter_state, group) == Seat::Voting
+            && self.topology.acceptors.status(&voter_state, group) == AcceptorStatus::Voting
     }
 
     /// Waits until there may be seats to take.
@@ -170,18 +179,18 @@ impl Cluster {
             .collect()
     }
 
-    fn pending_acceptor(&self, voter_state: &VoterState, group: Slot) -> Option<PendingAcceptor> {
+    fn pending_acceptor(&self, voter_state: &VoterState, group: ReplicaGroup) -> Option<PendingAcceptor> {
         let VoterState { configuration, acceptor_statuses, .. } = voter_state;
         let tracker = &self.topology.acceptors;
         let status = tracker.status(voter_state, group);
-        let is_acceptor =
-            configuration.is_present(self.me) && configuration.placement(group).readers().contains(&self.me);
-        (is_acceptor && status != Seat::Voting).then(|| PendingAcceptor {
+        let is_acceptor = configuration.is_current_member(self.me)
+            && configuration.placement(group).read_replicas().contains(&self.me);
+        (is_acceptor && status != AcceptorStatus::Voting).then(|| PendingAcceptor {
             group: to_tree_id(group),
-            epoch_tag: configuration.fence(group),
-            status: acceptor_statuses.of(configuration, group),
+            epoch_tag: configuration.epoch_tag(group),
+            status: acceptor_statuses.status(configuration, group),
             corruption_count: tracker.registers.damage_count(),
-            needs_epoch: status == Seat::Vacant && !tracker.renewed.lock().contains(&group),
+            needs_epoch: status == AcceptorStatus::NoState && !tracker.renewed.lock().contains(&group),
             is_salvaged: tracker.salvaged.lock().contains(&group),
         })
     }
@@ -192,19 +201,21 @@ impl Cluster {
     }
 
     /// Has a new epoch decided for all that this member owns. Ballots that it promised and has lost are then of no use to anybody.
-    pub(crate) async fn renew_epoch(&self) -> Result<(), Refusal> {
+    pub(crate) async fn renew_epoch(&self) -> Result<(), ErrorResponse> {
         let without_state = self
             .pending_acceptors()
             .into_iter()
             .filter(|it| it.needs_epoch)
             .map(|it| to_replica_group(it.group));
-        let change = Change { renew: Some(self.me), ..Change::default() };
-        let mut proposal_fn = |view: &ClusterView, reports: &Reports| {
-            view.configuration.after(&change, reports).map_err(|error| Refusal::invalid(error.to_string()))
+        let change = ConfigurationChange { bump_epoch_for: Some(self.me), ..ConfigurationChange::default() };
+        let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
+            view.configuration
+                .next(&change, reports)
+                .map_err(|error| ErrorResponse::invalid(error.to_string()))
         };
         let storage_id = self.topology.voter_state.lock().storage_id;
         self.decide(&mut proposal_fn).await?;
-        if self.topology.voter_state.lock().configuration.names(self.me, storage_id) {
+        if self.topology.voter_state.lock().configuration.is_member_with_storage_id(self.me, storage_id) {
             self.topology.acceptors.renewed.lock().extend(without_state);
         }
         Ok(())
@@ -218,8 +229,8 @@ impl Cluster {
         let groups = transferred.iter().filter(|pending| {
             self.pending_acceptor(voter_state, to_replica_group(pending.group)) == Some(**pending)
         });
-        let groups: Vec<Slot> = groups.map(|pending| to_replica_group(pending.group)).collect();
-        groups.iter().for_each(|&group| statuses.take(&voter_state.configuration, group));
+        let groups: Vec<ReplicaGroup> = groups.map(|pending| to_replica_group(pending.group)).collect();
+        groups.iter().for_each(|&group| statuses.promote(&voter_state.configuration, group));
         if !groups.is_empty()
             && self.store.put_metadata(metadata::ACCEPTOR_STATUSES, &metadata::encode(&statuses)).is_ok()
         {
@@ -247,7 +258,7 @@ impl Cluster {
     }
 
     /// Takes in that an operator lets these slots go on from whatever is left of them.
-    pub(crate) fn accept_loss(&self, groups: &[Slot]) {
+    pub(crate) fn accept_loss(&self, groups: &[ReplicaGroup]) {
         let voter_state = self.topology.voter_state.lock();
         let own = groups
             .iter()

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chinwag_membership::chain::{Change, Reports, Role};
+use chinwag_membership::topology::{ConfigurationChange, NodeReports, RingStatus};
 use chinwag_membership::{Name, NodeId, Tokens};
 use tokio::time::Instant;
 
@@ -37,12 +37,13 @@ impl TopologyController {
         let is_done = awaited.is_empty();
         let mut reports = cluster.collect_reports(awaited.into_iter().chain(newest.voters()).collect()).await;
 
-        reports.retain(|_, report| report.version == *newest.version());
-        if !newest.has_majority(&reports) || cluster.view().configuration.version() != newest.version() {
+        reports.retain(|_, report| report.configuration_id == *newest.id());
+        if !newest.has_majority(&reports) || cluster.view().configuration.id() != newest.id() {
             return false;
         }
-        let change = Change { join: self.due_joins(&view, &reports), ..Change::default() };
-        if let Ok(Some(wanted)) = newest.after(&change, &reports) {
+        let change =
+            ConfigurationChange { join: self.due_joins(&view, &reports), ..ConfigurationChange::default() };
+        if let Ok(Some(wanted)) = newest.next(&change, &reports) {
             cluster.propose(newest, wanted).await;
             return false;
         }
@@ -58,25 +59,27 @@ impl TopologyController {
         let is_new =
             |it: &NodeId| self.reconciled.get(it) != view.members.get(it).map(|it| &it.info.generation);
         let mut awaited: BTreeSet<NodeId> = view.reachable().filter(is_new).collect();
-        if newest.wants_other_voters() || awaited.iter().any(|&node| !newest.is_present(node)) {
-            awaited.extend(newest.present());
+        if newest.needs_voter_change() || awaited.iter().any(|&node| !newest.is_current_member(node)) {
+            awaited.extend(newest.current_members());
         }
-        awaited.extend(newest.present().filter(|&node| newest.role(node) == Some(Role::Leaving)));
-        awaited.extend(newest.movers());
+        awaited.extend(
+            newest.current_members().filter(|&node| newest.ring_status(node) == Some(RingStatus::Leaving)),
+        );
+        awaited.extend(newest.moving_members());
         awaited
     }
 
     /// The newcomers that have stayed; all of them while there is nothing to move, or too few to hold it.
-    fn due_joins(&mut self, view: &ClusterView, reports: &Reports) -> Vec<(Name, Tokens)> {
+    fn due_joins(&mut self, view: &ClusterView, reports: &NodeReports) -> Vec<(Name, Tokens)> {
         let newest = &view.configuration;
-        let candidates = reports.iter().filter(|(id, report)| newest.awaits_admission(**id, report));
+        let candidates = reports.iter().filter(|(id, report)| newest.joins_automatically(**id, report));
         self.waiting = candidates
             .map(|(id, _)| (*id, self.waiting.get(id).copied().unwrap_or_else(Instant::now)))
             .collect();
-        let is_empty = newest.present().all(|it| reports.get(&it).is_some_and(|it| it.keys == 0));
-        let at_once = is_empty || newest.active().count() < usize::from(newest.founding().n.get());
+        let is_empty = newest.current_members().all(|it| reports.get(&it).is_some_and(|it| it.keys == 0));
+        let at_once = is_empty || newest.active_members().count() < usize::from(newest.parameters().n.get());
         let is_due = |(id, since): &(&NodeId, &Instant)| {
-            (at_once || since.elapsed() >= JOIN_DELAY) && newest.may_admit(**id, reports[id].identity)
+            (at_once || since.elapsed() >= JOIN_DELAY) && newest.may_join(**id, reports[id].storage_id)
         };
         let due = self.waiting.iter().filter(is_due).filter_map(|(id, _)| view.members.get(id));
         due.map(|member| (member.record.name.clone(), member.record.tokens.clone())).collect()

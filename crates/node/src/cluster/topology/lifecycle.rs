@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use chinwag_membership::chain::{Reports, Rumor};
+use chinwag_membership::topology::{NodeReports, RumorSchedule};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout};
@@ -31,10 +31,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 }
 
 async fn disseminate(cluster: &Arc<Cluster>) {
-    let mut rumor = Rumor::default();
+    let mut rumor = RumorSchedule::default();
     loop {
         let others: Vec<_> = cluster.view().reachable().filter(|&node| node != cluster.me).collect();
-        let (peers, pause) = cluster.context.with_rng(|rng| rumor.round(&others, rng));
+        let (peers, pause) = cluster.context.with_rng(|rng| rumor.next_round(&others, rng));
         for peer in peers {
             let this = cluster.clone();
             cluster.context.tasks.spawn(async move {
@@ -42,13 +42,13 @@ async fn disseminate(cluster: &Arc<Cluster>) {
             });
         }
         if timeout(pause, cluster.topology.dissemination_due.notified()).await.is_ok() {
-            rumor.news();
+            rumor.activate();
         }
     }
 }
 
 async fn run_lifecycle(cluster: &Cluster) {
-    if cluster.view().configuration.role(cluster.me).is_none() {
+    if cluster.view().configuration.ring_status(cluster.me).is_none() {
         let by = if cluster.config.placement.joins_manually { " with `chinwag join`" } else { "" };
         tracing::info!("waits to be admitted{by}, and owns nothing until then");
     }
@@ -103,22 +103,22 @@ async fn confirm(cluster: &Cluster) -> bool {
 /// Whether a majority of the voters has this member's configuration and nothing after it. Where they lost their votes, all members
 /// together can say so too.
 async fn is_newest(cluster: &Cluster) -> bool {
-    let (view, mut reports) = (cluster.view(), Reports::new());
+    let (view, mut reports) = (cluster.view(), NodeReports::new());
     let newest = &view.configuration;
-    for nodes in [Vec::from_iter(newest.voters()), Vec::from_iter(newest.present())] {
+    for nodes in [Vec::from_iter(newest.voters()), Vec::from_iter(newest.current_members())] {
         let nodes = nodes.into_iter().filter(|node| view.is_reachable(*node) && !reports.contains_key(node));
         let mut syncs: FuturesUnordered<_> =
             nodes.map(|node| async move { (node, cluster.sync_configuration(node).await) }).collect();
         while let Some((member, report)) = syncs.next().await {
             reports.extend(
                 report
-                    .filter(|candidate| candidate.version == *newest.version() && !candidate.has_accepted)
+                    .filter(|candidate| candidate.configuration_id == *newest.id() && !candidate.has_accepted)
                     .map(|current| (member, current)),
             );
-            if newest.has_majority(&reports) || newest.present().all(|it| reports.contains_key(&it)) {
+            if newest.has_majority(&reports) || newest.current_members().all(|it| reports.contains_key(&it)) {
                 return true;
             }
-            if cluster.view().configuration.version() != newest.version() {
+            if cluster.view().configuration.id() != newest.id() {
                 return false;
             }
         }
@@ -132,14 +132,13 @@ async fn is_newest(cluster: &Cluster) -> bool {
 /// Lets a member that is gone end, once it holds no keys, hints or registers; false while it waits for that.
 fn finish_decommission(cluster: &Cluster) -> bool {
     let identity = cluster.topology.voter_state.lock().storage_id;
-    if cluster.decommissioned.is_cancelled()
-        || !cluster.view().configuration.has_dismissed(cluster.me, identity)
+    if cluster.decommissioned.is_cancelled() || !cluster.view().configuration.is_retired(cluster.me, identity)
     {
         return true;
     }
     let report = cluster.own_report();
     let has_no_registers = cluster.store.registers().groups().is_ok_and(|groups| groups.is_empty());
-    if report.to_hand_over == 0 && report.hints == 0 && has_no_registers {
+    if report.outgoing == 0 && report.hints == 0 && has_no_registers {
         cluster.decommissioned.cancel();
     }
     cluster.decommissioned.is_cancelled()
@@ -159,7 +158,9 @@ fn warn_if_unreachable(cluster: &Cluster) {
 
 fn warn_of_zone_mismatch(cluster: &Cluster) {
     let configuration = &cluster.view().configuration;
-    if configuration.role(cluster.me).is_none() && configuration.has_zone_mismatch(&cluster.own_report()) {
+    if configuration.ring_status(cluster.me).is_none()
+        && configuration.has_zone_mismatch(&cluster.own_report())
+    {
         tracing::warn!(
             "this node is not admitted automatically, because either all nodes or none should have a --zone: see `chinwag status`"
         );

@@ -29,7 +29,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Report, Reports, Role, Rule, Slot, Version};
+use chinwag_membership::topology::{
+    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, TopologyRule,
+};
 use chinwag_merkle::TreeId;
 use chinwag_storage::{Store, WriteError};
 use futures_util::future::join_all;
@@ -60,7 +62,7 @@ pub(super) struct TopologyState {
     catching_up: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<bool>>>>,
     /// Those that follow another chain, so that each is spoken of once.
     diverged_peers: Mutex<BTreeSet<NodeId>>,
-    /// See [`Report::trouble`].
+    /// See [`NodeReport::problem`].
     trouble: Mutex<Option<String>>,
     acceptors: AcceptorTracker,
     rollback: RollbackDetector,
@@ -72,7 +74,7 @@ pub(super) struct TopologyState {
 
 impl TopologyState {
     pub(super) fn new(voter_state: VoterState, me: NodeId, store: &Store) -> Self {
-        let is_confirmed = AtomicBool::new(voter_state.configuration.present().eq([me]));
+        let is_confirmed = AtomicBool::new(voter_state.configuration.current_members().eq([me]));
         Self {
             voter_state: Mutex::new(voter_state),
             is_confirmed,
@@ -115,23 +117,24 @@ impl Cluster {
         is_strict: bool,
     ) -> Result<bool, String> {
         view.check_no_survivors().map_err(|error| error.message)?;
-        if is_strict && !self.is_confirmed() && !Rule::Confirm.is_off() {
+        if is_strict && !self.is_confirmed() && !TopologyRule::ConfirmOnStartup.is_disabled() {
             return Err("it has not reached a majority of the voters since its start".to_owned());
         }
         Ok(self.store.synced_epoch(group).is_some()
             || !view.is_primary(group, self.me)
-            || Rule::Filled.is_off())
+            || TopologyRule::CountSyncedOnly.is_disabled())
     }
 
     /// What this member owns and has yet to compare with all other owners, each with whether its copy was complete before.
-    pub(crate) fn incoming_groups(&self, view: &ClusterView) -> BTreeMap<Slot, bool> {
+    pub(crate) fn incoming_groups(&self, view: &ClusterView) -> BTreeMap<ReplicaGroup, bool> {
         let mut incoming = BTreeMap::new();
         for (group, placement) in
             view.configuration.placements().filter(|(group, _)| view.must_keep(to_tree_id(*group), self.me))
         {
-            let stays = placement.replicas().contains(&self.me) && !Rule::FillAnew.is_off();
+            let stays =
+                placement.replicas().contains(&self.me) && !TopologyRule::ResyncRetained.is_disabled();
             let synced_epoch = self.store.synced_epoch(to_tree_id(group));
-            if synced_epoch.is_none_or(|epoch| stays && epoch < placement.named()) {
+            if synced_epoch.is_none_or(|epoch| stays && epoch < placement.move_epoch()) {
                 incoming.insert(group, synced_epoch.is_some());
             }
         }
@@ -144,26 +147,26 @@ impl Cluster {
     }
 
     /// How this member stands. Not all of it may be durable yet.
-    pub(crate) fn own_report(&self) -> Report {
+    pub(crate) fn own_report(&self) -> NodeReport {
         let (voter_state, view, placement) =
             (self.topology.voter_state.lock(), self.view(), &self.config.placement);
-        Report {
-            identity: voter_state.storage_id,
-            version: view.configuration.version().clone(),
+        NodeReport {
+            storage_id: voter_state.storage_id,
+            configuration_id: view.configuration.id().clone(),
             has_accepted: voter_state.accepted().is_some(),
             zone: placement.zone.clone(),
             weight: placement.weight,
             joins_manually: placement.joins_manually,
-            to_fill: self.incoming_groups(&view),
-            seats: self.reported_statuses(&voter_state),
-            to_hand_over: self.outgoing_groups(&view).len() as u64,
+            incoming: self.incoming_groups(&view),
+            acceptor_statuses: self.reported_statuses(&voter_state),
+            outgoing: self.outgoing_groups(&view).len() as u64,
             keys: self.store.len(),
             hints: self.store.backlogs().iter().map(|it| it.hints).sum(),
-            trouble: self.trouble(),
+            problem: self.trouble(),
         }
     }
 
-    /// See [`Report::trouble`].
+    /// See [`NodeReport::problem`].
     fn trouble(&self) -> Option<String> {
         let corruption = self.store.last_corruption().map(|last| {
             let count = self.store.counters().corrupt_records;
@@ -188,16 +191,16 @@ impl Cluster {
     }
 
     /// Goes by a decided configuration from now on, if it is news.
-    fn learn(&self, decided: &Arc<Configuration>) -> Result<(), WriteError> {
+    fn learn(&self, decided: &Arc<ClusterConfiguration>) -> Result<(), WriteError> {
         let mut voter_state = self.topology.voter_state.lock();
         let Some(learned) = voter_state.after_learning(decided, self.me) else { return Ok(()) };
-        let (before, version) = (voter_state.configuration.clone(), decided.version());
-        if version.cluster() != before.version().cluster() {
+        let (before, version) = (voter_state.configuration.clone(), decided.id());
+        if version.cluster_id() != before.id().cluster_id() {
             if let Err(reason) = check_buckets(&self.config, &self.store, &before, decided) {
                 self.context.fail(NodeFailure::Rejected(reason));
                 return Ok(());
             }
-            tracing::info!("follows the cluster {:016x}", version.cluster().unwrap_or_default());
+            tracing::info!("follows the cluster {:016x}", version.cluster_id().unwrap_or_default());
         }
         persist_configuration(&self.store, self.me, &before, &learned)?;
         *voter_state = learned;
@@ -210,16 +213,17 @@ impl Cluster {
     /// Answers a greeting, once all that it says is durable.
     pub(crate) async fn handle_sync_configuration(
         &self,
-        theirs: &Version,
-        configuration: Option<Arc<Configuration>>,
+        theirs: &ConfigurationId,
+        configuration: Option<Arc<ClusterConfiguration>>,
     ) -> PeerResponse {
         if let Some(Err(error)) = configuration.map(|it| self.learn(&it)) {
             return PeerResponse::Failed(error.to_string());
         }
         self.notice_other_cluster(theirs);
         let (report, own) = (Box::new(self.own_report()), self.view().configuration.clone());
-        let configuration = Some(own).filter(|own| may_be_newer(own.version(), theirs));
-        let durable = if Rule::SyncReport.is_off() { Ok(()) } else { self.store.barrier().await };
+        let configuration = Some(own).filter(|own| may_be_newer(own.id(), theirs));
+        let durable =
+            if TopologyRule::SyncReport.is_disabled() { Ok(()) } else { self.store.barrier().await };
         match durable {
             Ok(()) => PeerResponse::ConfigurationSynced { member: self.me, report, configuration },
             Err(error) => PeerResponse::Failed(error.to_string()),
@@ -227,10 +231,10 @@ impl Cluster {
     }
 
     /// Compares configurations with whoever is at `address`, so that both have the newer; who it is, and how it stands then.
-    async fn sync_configuration_at(&self, address: SocketAddr) -> Option<(NodeId, Report)> {
+    async fn sync_configuration_at(&self, address: SocketAddr) -> Option<(NodeId, NodeReport)> {
         let mut offer = None;
         loop {
-            let (version, is_last) = (self.view().configuration.version().clone(), offer.is_some());
+            let (version, is_last) = (self.view().configuration.id().clone(), offer.is_some());
             let response = self
                 .call(address, &PeerRequest::SyncConfiguration { version, configuration: offer })
                 .await
@@ -241,8 +245,8 @@ impl Cluster {
             configuration.as_ref().map(|it| self.learn(it)).transpose().ok()?;
             self.check_for_survivor(node, &report, configuration.as_deref());
             let own = self.view().configuration.clone();
-            if is_last || !may_be_newer(own.version(), &report.version) {
-                if has_diverged(own.version(), &report.version)
+            if is_last || !may_be_newer(own.id(), &report.configuration_id) {
+                if has_diverged(own.id(), &report.configuration_id)
                     && self.topology.diverged_peers.lock().insert(node)
                 {
                     tracing::warn!(%address, "a member follows another cluster: see `chinwag status`");
@@ -255,7 +259,7 @@ impl Cluster {
     }
 
     /// The same with a member, which may be this one; `None` if it does not answer in time.
-    async fn sync_configuration(&self, node: NodeId) -> Option<Report> {
+    async fn sync_configuration(&self, node: NodeId) -> Option<NodeReport> {
         let sync = async {
             if node == self.me {
                 let report = self.own_report();
@@ -268,7 +272,7 @@ impl Cluster {
     }
 
     /// Greets those of `members` that can be reached, all at once.
-    pub(crate) async fn collect_reports(&self, members: BTreeSet<NodeId>) -> Reports {
+    pub(crate) async fn collect_reports(&self, members: BTreeSet<NodeId>) -> NodeReports {
         let view = self.view();
         let reachable = members.into_iter().filter(|&it| view.is_reachable(it));
         let syncs = reachable.map(|node| async move { Some((node, self.sync_configuration(node).await?)) });
@@ -276,11 +280,11 @@ impl Cluster {
     }
 
     /// Greets everybody who can be reached, until all have answered under one configuration; that one, and what they said.
-    pub(crate) async fn collect_all_reports(&self) -> (Arc<ClusterView>, Reports) {
+    pub(crate) async fn collect_all_reports(&self) -> (Arc<ClusterView>, NodeReports) {
         loop {
             let view = self.view();
             let reports = self.collect_reports(view.reachable().collect()).await;
-            if self.view().configuration.version() == view.configuration.version() {
+            if self.view().configuration.id() == view.configuration.id() {
                 return (view, reports);
             }
         }
@@ -293,32 +297,34 @@ impl Cluster {
         *agree = self
             .sync_configuration(node)
             .await
-            .is_some_and(|report| report.version == *self.view().configuration.version());
+            .is_some_and(|report| report.configuration_id == *self.view().configuration.id());
         *agree
     }
 }
 
 /// Whether a member at `theirs` could have use for the configuration at `own`.
-fn may_be_newer(own: &Version, theirs: &Version) -> bool {
-    own.epoch() > 0 && own != theirs && !theirs.follows(own)
+fn may_be_newer(own: &ConfigurationId, theirs: &ConfigurationId) -> bool {
+    own.epoch() > 0 && own != theirs && !theirs.descends_from(own)
 }
 
 /// Whether both know of a cluster, and neither will ever follow the other.
-pub(crate) fn has_diverged(own: &Version, theirs: &Version) -> bool {
-    let both_know = *own != Version::default() && *theirs != Version::default();
-    both_know && own != theirs && !own.follows(theirs) && !theirs.follows(own)
+pub(crate) fn has_diverged(own: &ConfigurationId, theirs: &ConfigurationId) -> bool {
+    let both_know = *own != ConfigurationId::default() && *theirs != ConfigurationId::default();
+    both_know && own != theirs && !own.descends_from(theirs) && !theirs.descends_from(own)
 }
 
 /// Tells the operator what was decided.
-fn log_changes(before: &Configuration, after: &Configuration) {
-    let epoch = after.version().epoch();
-    for (_, node) in after.members().iter().filter(|(id, entry)| before.role(**id) != Some(entry.role)) {
-        let what = match node.role {
-            Role::Active => "is a member",
-            Role::Leaving => "is leaving",
-            Role::Left | Role::Removed if before.members().is_empty() => continue,
-            Role::Left => "has handed over and is no member any more",
-            Role::Removed => "was removed",
+fn log_changes(before: &ClusterConfiguration, after: &ClusterConfiguration) {
+    let epoch = after.id().epoch();
+    for (_, node) in
+        after.members().iter().filter(|(id, entry)| before.ring_status(**id) != Some(entry.status))
+    {
+        let what = match node.status {
+            RingStatus::Active => "is a member",
+            RingStatus::Leaving => "is leaving",
+            RingStatus::Left | RingStatus::Removed if before.members().is_empty() => continue,
+            RingStatus::Left => "has handed over and is no member any more",
+            RingStatus::Removed => "was removed",
         };
         tracing::info!(epoch, "{} {what}", node.name);
     }

@@ -1,7 +1,7 @@
 //! What going from one configuration to another means for the data directory, and when it cannot be done.
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::Configuration;
+use chinwag_membership::topology::ClusterConfiguration;
 use chinwag_storage::{Store, WriteError};
 
 use super::VoterState;
@@ -15,18 +15,18 @@ use crate::metadata;
 pub(crate) fn persist_configuration(
     store: &Store,
     me: NodeId,
-    before: &Configuration,
+    before: &ClusterConfiguration,
     voter_state: &VoterState,
 ) -> Result<(), WriteError> {
     let after = &voter_state.configuration;
-    let lists_this_directory = |configuration: &Configuration| {
+    let lists_this_directory = |configuration: &ClusterConfiguration| {
         configuration
             .members()
             .get(&me)
-            .is_some_and(|it| it.identity.is_none_or(|it| it == voter_state.storage_id))
+            .is_some_and(|it| it.storage_id.is_none_or(|it| it == voter_state.storage_id))
     };
     let is_mine = lists_this_directory(after);
-    let is_continuation = after.version() == before.version() || after.version().follows(before.version());
+    let is_continuation = after.id() == before.id() || after.id().descends_from(before.id());
     // Its claims were about another cluster, or another directory has acknowledged writes in its name.
     let is_reset = !is_continuation || lists_this_directory(before) && !is_mine;
     if is_reset {
@@ -45,9 +45,9 @@ pub(crate) fn persist_configuration(
     // A slot's first owners have nothing to copy, unless they have lost a disk since.
     let is_new = |group| is_reset || before.placement(group).replicas().is_empty();
     let was_member =
-        !is_reset && before.is_present(me) || after.version().epoch() == 0 || after.members().len() == 1;
+        !is_reset && before.is_current_member(me) || after.id().epoch() == 0 || after.members().len() == 1;
     let first = after.placements().filter(|&(group, placement)| {
-        is_mine && was_member && is_new(group) && placement.named() == 0 && placement.has(me)
+        is_mine && was_member && is_new(group) && placement.move_epoch() == 0 && placement.contains(me)
     });
     store.set_synced_epoch(&first.map(|(group, _)| (to_tree_id(group), Some(0))).collect::<Vec<_>>())
 }
@@ -56,17 +56,17 @@ pub(crate) fn persist_configuration(
 pub(crate) fn check_buckets(
     config: &Config,
     store: &Store,
-    before: &Configuration,
-    after: &Configuration,
+    before: &ClusterConfiguration,
+    after: &ClusterConfiguration,
 ) -> Result<(), String> {
     if after.members().is_empty() {
         return Ok(());
     }
     let (n, written, buckets) = (config.parameters.n, buckets_of(before), buckets_of(after));
-    let describe = |bucket: &Bucket| format!("kind {} and n {}", bucket.kind, bucket.copies(n));
-    let is_continuation = after.version() == before.version() || after.version().follows(before.version());
+    let describe = |bucket: &Bucket| format!("kind {} and n {}", bucket.kind, bucket.replication_factor(n));
+    let is_continuation = after.id() == before.id() || after.id().descends_from(before.id());
     if !is_continuation
-        && before.version().epoch() > 0
+        && before.id().epoch() > 0
         && !store.registers().groups().map_err(|error| error.to_string())?.is_empty()
     {
         return Err("the data directory has registers of another cluster, which cannot be merged: use another directory".to_owned());
@@ -75,7 +75,10 @@ pub(crate) fn check_buckets(
     for stored in
         with_keys.iter().filter_map(|&it| written.by_id(it)).filter(|_| !before.members().is_empty())
     {
-        if buckets.by_name(&stored.name).is_none_or(|current| current.fixed(n) != stored.fixed(n)) {
+        if buckets
+            .by_name(&stored.name)
+            .is_none_or(|current| current.immutable_settings(n) != stored.immutable_settings(n))
+        {
             return Err(format!(
                 "the data directory has keys of the bucket {}, written with {}, and the cluster \
                  has no such bucket: use another directory",
@@ -87,7 +90,7 @@ pub(crate) fn check_buckets(
     for configured in config.buckets.to_vec().iter().filter(|bucket| **bucket != Bucket::new(DEFAULT)) {
         match buckets.by_name(&configured.name) {
             Some(current) if **current == *configured => {}
-            Some(current) if current.fixed(n) != configured.fixed(n) => {
+            Some(current) if current.immutable_settings(n) != configured.immutable_settings(n) => {
                 let setting = if configured.name == DEFAULT { " and --last-write-wins" } else { "" };
                 return Err(format!(
                     "the cluster has the bucket {name} with {}, and this member is started with {}: these never change, so leave \

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_consensus::{Answer, Ask, Ballot, Reply};
+use chinwag_consensus::{AcceptorReply, Ballot, PaxosRequest, PaxosResponse};
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Reports, Role, Rule, Version};
-use chinwag_protocol::wire::Refusal;
+use chinwag_membership::topology::{
+    ClusterConfiguration, ConfigurationId, NodeReports, RingStatus, TopologyRule,
+};
+use chinwag_protocol::wire::ErrorResponse;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,11 +26,16 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// What is to follow a view's configuration; `None` if there is nothing left to decide.
-type ProposalFn<'a> = dyn FnMut(&ClusterView, &Reports) -> Result<Option<Configuration>, Refusal> + Send + 'a;
+type ProposalFn<'a> =
+    dyn FnMut(&ClusterView, &NodeReports) -> Result<Option<ClusterConfiguration>, ErrorResponse> + Send + 'a;
 
 impl Cluster {
     /// Answers a proposer, once the vote is durable.
-    pub(crate) async fn vote(&self, after: &Version, request: Ask<ProposedConfiguration>) -> PeerResponse {
+    pub(crate) async fn vote(
+        &self,
+        after: &ConfigurationId,
+        request: PaxosRequest<ProposedConfiguration>,
+    ) -> PeerResponse {
         let (response, commit) = {
             let mut voter_state = self.topology.voter_state.lock();
             if voter_state.configuration.voters().count() > 1 && !self.topology.rollback.is_ruled_out() {
@@ -39,8 +46,8 @@ impl Cluster {
             self.topology.rollback.due.notify_one();
             match voter_state.vote(self.me, after, request) {
                 None => return PeerResponse::EpochMismatch,
-                Some(Reply::AtOnce(response)) => return PeerResponse::Voted(response),
-                Some(Reply::Synced(response)) => (
+                Some(AcceptorReply::Immediate(response)) => return PeerResponse::Voted(response),
+                Some(AcceptorReply::AfterSync(response)) => (
                     response,
                     self.store.put_metadata(metadata::VOTER_STATE, &metadata::encode(&*voter_state)),
                 ),
@@ -55,41 +62,45 @@ impl Cluster {
 
     /// Has what `proposal_fn` makes of the newest configuration decided, and tells everybody. If another's is decided first, `proposal_fn` is
     /// asked again about that one.
-    pub(crate) async fn decide(&self, proposal_fn: &mut ProposalFn<'_>) -> Result<(), Refusal> {
+    pub(crate) async fn decide(&self, proposal_fn: &mut ProposalFn<'_>) -> Result<(), ErrorResponse> {
         let decided = self.context.run_until_cancelled(self.propose_until_decided(proposal_fn)).await;
         decided.unwrap_or_else(|| {
-            Err(Refusal::unknown("the node stopped before the voters decided: ask another"))
+            Err(ErrorResponse::unknown("the node stopped before the voters decided: ask another"))
         })
     }
 
-    async fn propose_until_decided(&self, proposal_fn: &mut ProposalFn<'_>) -> Result<(), Refusal> {
+    async fn propose_until_decided(&self, proposal_fn: &mut ProposalFn<'_>) -> Result<(), ErrorResponse> {
         let (deadline, mut proposed) = (Instant::now() + DECISION_TIMEOUT, None);
         while Instant::now() < deadline {
             let (view, reports) = self.collect_all_reports().await;
             let wanted = proposal_fn(&view, &reports)?;
             // Also if all seems to be so already: a minority may have missed the decision that undid it.
             if let Some(reason) = explain_no_majority(&view, &reports).filter(|_| proposed.is_none()) {
-                return Err(Refusal::unavailable(reason));
+                return Err(ErrorResponse::unavailable(reason));
             }
             let Some(wanted) = wanted else { return Ok(()) };
-            let wanted =
-                proposed.replace(wanted.clone()).filter(|_| Rule::Reevaluate.is_off()).unwrap_or(wanted);
+            let wanted = proposed
+                .replace(wanted.clone())
+                .filter(|_| TopologyRule::Reevaluate.is_disabled())
+                .unwrap_or(wanted);
             if self.propose(&view.configuration, wanted).await {
                 self.collect_reports(reports.into_keys().collect()).await;
                 return Ok(());
             }
             sleep(self.context.with_rng(|rng| BACKOFF_MAX.mul_f64(rng.random()))).await;
         }
-        Err(Refusal::unknown("the voters did not decide in time, and may yet: ask again"))
+        Err(ErrorResponse::unknown("the voters did not decide in time, and may yet: ask again"))
     }
 
     /// Runs one ballot; whether it decided `wanted`.
-    pub(super) async fn propose(&self, newest: &Configuration, wanted: Configuration) -> bool {
+    pub(super) async fn propose(&self, newest: &ClusterConfiguration, wanted: ClusterConfiguration) -> bool {
         let mut round = self.topology.round.lock().await;
         *round = round.saturating_add(1);
         let (member, boot) = (self.topology.voter_state.lock().storage_id, self.store.identity().generation);
-        let (ballot, wanted) =
-            (Ballot { epoch: newest.version().epoch(), round: *round, member, boot }, Arc::new(wanted));
+        let (ballot, wanted) = (
+            Ballot { epoch: newest.id().epoch(), round: *round, member, generation: boot },
+            Arc::new(wanted),
+        );
         let (mut attempt, request) = ReconfigurationBallot::begin(newest, wanted.clone(), ballot);
         let (mut votes, mut action) = (FuturesUnordered::new(), Some(BallotAction::Broadcast(request)));
         loop {
@@ -99,7 +110,7 @@ impl Cluster {
                         attempt
                             .voters
                             .iter()
-                            .map(|&voter| self.request_vote(voter, newest.version(), request.clone())),
+                            .map(|&voter| self.request_vote(voter, newest.id(), request.clone())),
                     );
                 }
                 Some(BallotAction::Decided(decided)) => {
@@ -119,9 +130,9 @@ impl Cluster {
     async fn request_vote(
         &self,
         voter: NodeId,
-        after: &Version,
-        request: Ask<ProposedConfiguration>,
-    ) -> Option<(NodeId, Answer<ProposedConfiguration>)> {
+        after: &ConfigurationId,
+        request: PaxosRequest<ProposedConfiguration>,
+    ) -> Option<(NodeId, PaxosResponse<ProposedConfiguration>)> {
         let rpc = async {
             if voter == self.me {
                 return Ok(self.vote(after, request).await);
@@ -134,34 +145,38 @@ impl Cluster {
 
     /// Makes this member the only voter, on top of the newest configuration that anybody within reach knows. If nobody knows one,
     /// it founds a cluster.
-    pub(crate) async fn recover(&self, dry_run: bool) -> Result<(), Refusal> {
+    pub(crate) async fn recover(&self, dry_run: bool) -> Result<(), ErrorResponse> {
         let (view, reports) = self.collect_all_reports().await;
         let (newest, identity) = (&view.configuration, self.topology.voter_state.lock().storage_id);
         if newest.has_majority(&reports) {
-            return Err(Refusal::invalid("a majority of the voters answers: there is nothing to recover"));
+            return Err(ErrorResponse::invalid(
+                "a majority of the voters answers: there is nothing to recover",
+            ));
         }
-        let recovered = match newest.role(self.me) {
+        let recovered = match newest.ring_status(self.me) {
             _ if newest.members().is_empty() => self.config.bootstrap_configuration(identity),
-            Some(Role::Active | Role::Leaving) => {
+            Some(RingStatus::Active | RingStatus::Leaving) => {
                 newest.recovered(self.me, identity, self.context.with_rng(|rng| rng.random()))
             }
-            Some(Role::Left | Role::Removed) | None => {
-                return Err(Refusal::invalid("this is not a member of the cluster: recover on one that is"));
+            Some(RingStatus::Left | RingStatus::Removed) | None => {
+                return Err(ErrorResponse::invalid(
+                    "this is not a member of the cluster: recover on one that is",
+                ));
             }
         };
         if dry_run {
             return Ok(());
         }
-        self.learn(&Arc::new(recovered)).map_err(|error| Refusal::internal(error.to_string()))
+        self.learn(&Arc::new(recovered)).map_err(|error| ErrorResponse::internal(error.to_string()))
     }
 }
 
 /// Why nothing can be decided, and what to do about it; `None` if something can.
-pub(crate) fn explain_no_majority(view: &ClusterView, reports: &Reports) -> Option<String> {
+pub(crate) fn explain_no_majority(view: &ClusterView, reports: &NodeReports) -> Option<String> {
     let configuration = &view.configuration;
     let missing = configuration.voters().filter_map(|voter| match reports.get(&voter) {
         None => Some(format!("{} does not answer", view.name(voter))),
-        Some(report) if !configuration.is_voter(voter, report.identity) => {
+        Some(report) if !configuration.is_voter(voter, report.storage_id) => {
             Some(format!("{} has lost its vote with its disk", view.name(voter)))
         }
         Some(_) => None,

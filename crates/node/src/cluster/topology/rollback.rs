@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Identity, Rule, Seats};
+use chinwag_membership::topology::{AcceptorStatuses, ClusterConfiguration, StorageId, TopologyRule};
 use chinwag_storage::{Store, WriteError};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ pub(super) struct RollbackDetector {
     /// This member has voted, or its view is another.
     pub(super) due: Notify,
     /// The last mark of each member's directory, this one's too.
-    watermarks: Mutex<BTreeMap<NodeId, (Identity, VoteWatermark)>>,
+    watermarks: Mutex<BTreeMap<NodeId, (StorageId, VoteWatermark)>>,
     is_ruled_out: AtomicBool,
 }
 
@@ -61,9 +61,9 @@ impl RollbackDetector {
 }
 
 /// The nodes that vote on anything, and so remember each other's marks: all if there are registers, else the voters.
-fn voting_nodes(configuration: &Configuration) -> Vec<NodeId> {
+fn voting_nodes(configuration: &ClusterConfiguration) -> Vec<NodeId> {
     match configuration.register_placements().next() {
-        Some(_) => configuration.present().collect(),
+        Some(_) => configuration.current_members().collect(),
         None => configuration.voters().collect(),
     }
 }
@@ -107,7 +107,7 @@ async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, water
     let mut has_response = others.is_empty();
     while let Some(response) = timeout(CONNECT_TIMEOUT, responses.next()).await.transpose() {
         match response {
-            Ok(Ok(Ok(PeerResponse::RolledBack(true)))) if !Rule::Rollback.is_off() => {
+            Ok(Ok(Ok(PeerResponse::RolledBack(true)))) if !TopologyRule::DetectRollback.is_disabled() => {
                 if let Err(error) = cluster.reset_storage_id() {
                     cluster.context.fail(NodeFailure::Store(error.to_string()));
                 }
@@ -135,7 +135,7 @@ impl Cluster {
     pub(crate) fn handle_watermark(
         &self,
         node: NodeId,
-        storage_id: Identity,
+        storage_id: StorageId,
         at_startup: VoteWatermark,
         watermark: VoteWatermark,
     ) -> bool {
@@ -154,7 +154,7 @@ impl Cluster {
     fn record_watermark(
         &self,
         node: NodeId,
-        storage_id: Identity,
+        storage_id: StorageId,
         watermark: VoteWatermark,
     ) -> Result<(), WriteError> {
         let mut watermarks = self.topology.rollback.watermarks.lock();
@@ -175,7 +175,7 @@ impl Cluster {
         );
         let mut voter_state = self.topology.voter_state.lock();
         (voter_state.storage_id, voter_state.acceptor_statuses) =
-            (self.context.with_rng(|rng| rng.random()), Seats::default());
+            (self.context.with_rng(|rng| rng.random()), AcceptorStatuses::default());
         self.topology.acceptors.renewed.lock().clear();
         self.topology.wake();
         self.store.set_synced_epoch(

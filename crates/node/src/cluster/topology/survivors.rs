@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Report, Version};
+use chinwag_membership::topology::{ClusterConfiguration, ConfigurationId, NodeReport};
 use chinwag_storage::Store;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -42,10 +42,10 @@ pub(crate) fn load(store: &Store) -> Survivors {
 }
 
 /// The `survivors` that still count under `configuration`.
-pub(crate) fn remaining(mut survivors: Survivors, configuration: &Configuration) -> Survivors {
+pub(crate) fn remaining(mut survivors: Survivors, configuration: &ClusterConfiguration) -> Survivors {
     survivors.retain(|id, survivor| {
-        let is_removed = configuration.members().get(id).is_some_and(|member| member.is_gone());
-        !is_removed && configuration.version().cluster() != Some(survivor.cluster)
+        let is_removed = configuration.members().get(id).is_some_and(|member| member.has_departed());
+        !is_removed && configuration.id().cluster_id() != Some(survivor.cluster)
     });
     survivors
 }
@@ -74,24 +74,29 @@ pub(super) async fn watch(cluster: &Cluster) {
 
 impl Cluster {
     /// Starts a poll of all nodes if `theirs`, a peer's version, belongs to another cluster.
-    pub(super) fn notice_other_cluster(&self, theirs: &Version) {
-        let own = self.view().configuration.version().cluster();
-        if own.zip(theirs.cluster()).is_some_and(|(own, theirs)| own != theirs) {
+    pub(super) fn notice_other_cluster(&self, theirs: &ConfigurationId) {
+        let own = self.view().configuration.id().cluster_id();
+        if own.zip(theirs.cluster_id()).is_some_and(|(own, theirs)| own != theirs) {
             self.topology.other_cluster_seen.notify_one();
         }
     }
 
     /// Records whether `peer` is a survivor, from its response to a greeting. A peer in another cluster always sends its
     /// configuration.
-    pub(super) fn check_for_survivor(&self, peer: NodeId, report: &Report, theirs: Option<&Configuration>) {
-        self.notice_other_cluster(&report.version);
+    pub(super) fn check_for_survivor(
+        &self,
+        peer: NodeId,
+        report: &NodeReport,
+        theirs: Option<&ClusterConfiguration>,
+    ) {
+        self.notice_other_cluster(&report.configuration_id);
         let storage_id = self.topology.voter_state.lock().storage_id;
         let view = self.view();
         let earlier = theirs.filter(|theirs| {
             let may_have_data = report.keys > 0 || theirs.register_placements().next().is_some();
-            may_have_data && theirs.has_other_directory(self.me, storage_id)
+            may_have_data && theirs.has_other_storage_id(self.me, storage_id)
         });
-        let cluster = earlier.and_then(|earlier| earlier.version().cluster());
+        let cluster = earlier.and_then(|earlier| earlier.id().cluster_id());
         let survivor = cluster.map(|cluster| Survivor { name: view.name(peer), cluster, keys: report.keys });
         let with_peer = |view: &ClusterView| {
             let mut survivors = Survivors::clone(&view.survivors);

@@ -2,44 +2,52 @@
 
 use std::sync::Arc;
 
-use chinwag_consensus::{Answer, Ask, Ballot, Next, Proposal, Reply, Vote};
+use chinwag_consensus::{
+    AcceptorReply, AcceptorState, Ballot, PaxosRequest, PaxosResponse, Proposal, ProposalEvent,
+};
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Configuration, Identity, Rule, Seats, Version};
+use chinwag_membership::topology::{
+    AcceptorStatuses, ClusterConfiguration, ConfigurationId, StorageId, TopologyRule,
+};
 use serde::{Deserialize, Serialize};
 
 /// What is voted on.
-pub(super) type ProposedConfiguration = Arc<Configuration>;
+pub(super) type ProposedConfiguration = Arc<ClusterConfiguration>;
 
 /// The newest configuration and the vote on the next: one record, so that neither is ever found with another's other half.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct VoterState {
     pub(crate) configuration: ProposedConfiguration,
-    acceptor: Vote<ProposedConfiguration>,
+    acceptor: AcceptorState<ProposedConfiguration>,
     /// Who keeps it. Noted apart: a backup has the ledger, and not the right to vote.
     #[serde(skip)]
-    pub(crate) storage_id: Identity,
+    pub(crate) storage_id: StorageId,
     /// On which registers it votes under this configuration. Noted apart likewise.
     #[serde(skip)]
-    pub(crate) acceptor_statuses: Seats,
+    pub(crate) acceptor_statuses: AcceptorStatuses,
 }
 
 impl VoterState {
-    pub(crate) fn new(configuration: Configuration) -> Self {
+    pub(crate) fn new(configuration: ClusterConfiguration) -> Self {
         Self {
             configuration: Arc::new(configuration),
-            acceptor: Vote::default(),
+            acceptor: AcceptorState::default(),
             storage_id: 0,
-            acceptor_statuses: Seats::default(),
+            acceptor_statuses: AcceptorStatuses::default(),
         }
     }
 
     /// The same once a configuration is known to be decided; `None` if that is no news, or none for `me`.
     pub(super) fn after_learning(&self, decided: &ProposedConfiguration, me: NodeId) -> Option<Self> {
-        let acceptor = if Rule::Slot.is_off() { self.acceptor.clone() } else { Vote::default() };
+        let acceptor = if TopologyRule::ResetAcceptorState.is_disabled() {
+            self.acceptor.clone()
+        } else {
+            AcceptorState::default()
+        };
         let (storage_id, before) = (self.storage_id, &self.configuration);
         let acceptor_statuses = decided
             .supersedes(before, me)
-            .then(|| self.acceptor_statuses.following(before, decided, me, storage_id))?;
+            .then(|| self.acceptor_statuses.after_reconfiguration(before, decided, me, storage_id))?;
         Some(Self { configuration: decided.clone(), acceptor, storage_id, acceptor_statuses })
     }
 
@@ -47,12 +55,13 @@ impl VoterState {
     pub(super) fn vote(
         &mut self,
         me: NodeId,
-        after: &Version,
-        request: Ask<ProposedConfiguration>,
-    ) -> Option<Reply<ProposedConfiguration>> {
-        let is_current = after == self.configuration.version() || Rule::Past.is_off();
-        let may_vote = self.configuration.is_voter(me, self.storage_id) || Rule::OldVoters.is_off();
-        (is_current && may_vote).then(|| self.acceptor.answer(request))
+        after: &ConfigurationId,
+        request: PaxosRequest<ProposedConfiguration>,
+    ) -> Option<AcceptorReply<ProposedConfiguration>> {
+        let is_current = after == self.configuration.id() || TopologyRule::VoteOnNextEpochOnly.is_disabled();
+        let may_vote =
+            self.configuration.is_voter(me, self.storage_id) || TopologyRule::OldVoters.is_disabled();
+        (is_current && may_vote).then(|| self.acceptor.handle_request(request))
     }
 
     /// What it has accepted as the next configuration, which may or may not have been decided.
@@ -73,7 +82,7 @@ pub(super) struct ReconfigurationBallot {
 #[derive(Debug)]
 pub(super) enum BallotAction {
     /// Ask all voters this.
-    Broadcast(Ask<ProposedConfiguration>),
+    Broadcast(PaxosRequest<ProposedConfiguration>),
     /// What was wanted, or what somebody else had begun.
     Decided(ProposedConfiguration),
     /// By a ballot of this round.
@@ -83,11 +92,12 @@ pub(super) enum BallotAction {
 impl ReconfigurationBallot {
     /// Begins to propose `wanted` as what follows `newest`; all voters are to be asked what is returned.
     pub(super) fn begin(
-        newest: &Configuration,
+        newest: &ClusterConfiguration,
         wanted: ProposedConfiguration,
         ballot: Ballot,
-    ) -> (Self, Ask<ProposedConfiguration>) {
-        let voters: Vec<NodeId> = if Rule::OldVoters.is_off() { &wanted } else { newest }.voters().collect();
+    ) -> (Self, PaxosRequest<ProposedConfiguration>) {
+        let voters: Vec<NodeId> =
+            if TopologyRule::OldVoters.is_disabled() { &wanted } else { newest }.voters().collect();
         let (proposal, request) = Proposal::prepare(voters.iter().map(|it| it.0).collect(), ballot);
         (Self { voters, proposal, wanted }, request)
     }
@@ -95,16 +105,18 @@ impl ReconfigurationBallot {
     pub(super) fn handle(
         &mut self,
         from: NodeId,
-        response: Answer<ProposedConfiguration>,
+        response: PaxosResponse<ProposedConfiguration>,
     ) -> Option<BallotAction> {
         match self.proposal.handle(from.0, response) {
-            Next::Wait => None,
-            Next::Choose { found } => {
-                let value = found.filter(|_| !Rule::Finish.is_off()).unwrap_or_else(|| self.wanted.clone());
+            ProposalEvent::Wait => None,
+            ProposalEvent::Prepared { found } => {
+                let value = found
+                    .filter(|_| !TopologyRule::AdoptAcceptedValue.is_disabled())
+                    .unwrap_or_else(|| self.wanted.clone());
                 Some(BallotAction::Broadcast(self.proposal.propose(value)))
             }
-            Next::Chosen(decided) => Some(BallotAction::Decided(decided)),
-            Next::Outbid(highest) => Some(BallotAction::Preempted(highest.round)),
+            ProposalEvent::Chosen(decided) => Some(BallotAction::Decided(decided)),
+            ProposalEvent::Preempted(highest) => Some(BallotAction::Preempted(highest.round)),
         }
     }
 }

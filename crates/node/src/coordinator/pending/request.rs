@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chinwag_protocol::wire::Refusal;
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{Actor, Dot};
 
 use super::{
@@ -110,7 +110,7 @@ impl<A> PendingRequest<A> {
             {
                 // A member that cannot store what it coordinates has no say in whether others have it.
                 let reason = result.err().unwrap_or_default();
-                let error = Refusal::internal(reason);
+                let error = ErrorResponse::internal(reason);
                 actions.extend(
                     client.responder.take().map(|responder| CoordinatorAction::Reject { responder, error }),
                 );
@@ -136,7 +136,7 @@ impl<A> PendingRequest<A> {
             if let RequestKind::Put { client, local_replica, .. } = &mut self.request.kind
                 && Some(target.replica) == *local_replica
             {
-                let error = Refusal::unknown("this member's disk did not store it in time");
+                let error = ErrorResponse::unknown("this member's disk did not store it in time");
                 actions.extend(
                     client.responder.take().map(|responder| CoordinatorAction::Reject { responder, error }),
                 );
@@ -176,7 +176,7 @@ impl<A> PendingRequest<A> {
                     if state.siblings().is_empty() && read_quorum.has_only_fallbacks() {
                         actions.push(CoordinatorAction::Reject {
                             responder,
-                            error: Refusal::unavailable(NO_PRIMARY_RESPONDED),
+                            error: ErrorResponse::unavailable(NO_PRIMARY_RESPONDED),
                         });
                         return true;
                     }
@@ -296,7 +296,7 @@ impl<A> PendingRequest<A> {
                 location.group,
                 &state,
                 &read_quorum.clock,
-                view.configuration.version().epoch(),
+                view.configuration.id().epoch(),
                 max_timestamp,
             )
         };
@@ -340,7 +340,7 @@ impl<A> PendingRequest<A> {
                 (client, format!("{have} of {needed} replicas stored it in time ({replicas}){reasons}"))
             }
         };
-        let error = Refusal::unknown(error);
+        let error = ErrorResponse::unknown(error);
         actions
             .extend(client.responder.take().map(|responder| CoordinatorAction::Reject { responder, error }));
     }

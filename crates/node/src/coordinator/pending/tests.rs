@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_protocol::wire::{Consistency, MemberState, RefusalCode};
+use chinwag_protocol::wire::{Consistency, ErrorCode, MemberState};
 use chinwag_storage::{Actor, Content, Dot, DotSet};
 use proptest::prelude::*;
 
@@ -143,7 +143,7 @@ fn state(seq: u64) -> Arc<KeyState> {
     Arc::new(state)
 }
 
-fn rejection(actions: &[CoordinatorAction<()>]) -> (RefusalCode, &str) {
+fn rejection(actions: &[CoordinatorAction<()>]) -> (ErrorCode, &str) {
     let [CoordinatorAction::Reject { error, .. }] = actions else { panic!("{actions:?}") };
     (error.code, &error.message)
 }
@@ -220,7 +220,7 @@ fn put_is_acknowledged_only_once_durable_at_the_coordinator() {
 fn put_that_coordinator_cannot_store_fails_without_hints() {
     let mut put = Fixture::put(1);
     put.respond(0, Err("the disk is gone"));
-    assert_eq!(rejection(&put.take_actions()), (RefusalCode::Internal, "the disk is gone"));
+    assert_eq!(rejection(&put.take_actions()), (ErrorCode::Internal, "the disk is gone"));
     put.respond(1, Ok(ReplicaResponse::Stored));
     put.respond(2, Err("no"));
     assert!(put.take_actions().is_empty());
@@ -261,7 +261,7 @@ fn fallbacks_are_tried_once_before_the_write_quorum_fails() {
     else {
         panic!("{actions:?}")
     };
-    assert_eq!((error.code, hinted), (RefusalCode::Unknown, &missed));
+    assert_eq!((error.code, hinted), (ErrorCode::Unknown, &missed));
     assert!(error.message.starts_with("2 of 3 replicas stored it in time"), "{}", error.message);
 }
 
@@ -270,7 +270,7 @@ fn fallbacks_alone_cannot_report_a_key_as_missing() {
     let mut get = Fixture::get(1);
     (0..3).for_each(|primary| get.respond(primary, Err("no")));
     get.respond(3, Ok(ReplicaResponse::State(Arc::default())));
-    assert_eq!(rejection(&get.take_actions()).0, RefusalCode::Unavailable);
+    assert_eq!(rejection(&get.take_actions()).0, ErrorCode::Unavailable);
     assert_eq!(get.pending.next_deadline(), None, "nothing is left");
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::NodeId;
-use chinwag_membership::chain::{Report, Reports};
+use chinwag_membership::topology::{NodeReport, NodeReports};
 
 use super::StatusSnapshot;
 use crate::cluster::topology::explain_no_majority;
@@ -47,7 +47,7 @@ impl StatusSnapshot<'_> {
         let troubles = self
             .reports
             .iter()
-            .filter_map(|(&id, report)| Some((self.view.name(id), report.trouble.as_ref()?)));
+            .filter_map(|(&id, report)| Some((self.view.name(id), report.problem.as_ref()?)));
         warnings.extend(troubles.map(|(name, trouble)| format!("{name} {trouble}")));
         for name in self.unjoined_nodes().filter(|&id| self.is_unresponsive(id)).map(|id| self.view.name(id))
         {
@@ -73,9 +73,9 @@ impl StatusSnapshot<'_> {
 
     /// Suggests a removal only if the nodes that respond have every write that a quorum acknowledged.
     fn unresponsive_members(&self) -> Vec<String> {
-        let unresponsive = self.newest.present().filter(|&id| self.is_unresponsive(id));
+        let unresponsive = self.newest.current_members().filter(|&id| self.is_unresponsive(id));
         let unresponsive: Vec<_> = unresponsive.map(|id| self.newest.members()[&id].name.clone()).collect();
-        let endangered = self.newest.endangered(&unresponsive, &self.reports).len();
+        let endangered = self.newest.partitions_at_risk(&unresponsive, &self.reports).len();
         let warning = |name| {
             let remedy = match endangered {
                 0 => format!("start it, or `chinwag remove {name}`"),
@@ -91,7 +91,7 @@ impl StatusSnapshot<'_> {
 
     /// Compares this cluster with the nodes that follow another, and says how to reunite them.
     fn split_cluster(&self) -> Vec<String> {
-        let side = |reports: &Reports| {
+        let side = |reports: &NodeReports| {
             ClusterSide(reports.iter().map(|(&id, report)| (self.view.name(id), report.keys)).collect())
         };
         let here = side(&self.reports);
@@ -138,13 +138,13 @@ impl StatusSnapshot<'_> {
         here: &'s ClusterSide,
         there: &'s ClusterSide,
     ) -> Option<(&'s ClusterSide, &'s ClusterSide)> {
-        let has_lost_directory = |(&id, report): (&NodeId, &Report)| {
-            report.version.cluster() != self.newest.version().cluster()
-                && self.newest.has_other_directory(id, report.identity)
+        let has_lost_directory = |(&id, report): (&NodeId, &NodeReport)| {
+            report.configuration_id.cluster_id() != self.newest.id().cluster_id()
+                && self.newest.has_other_storage_id(id, report.storage_id)
         };
         let may_have_data = here.has_keys()
             || self.newest.register_placements().next().is_some()
-            || self.newest.present().any(|id| self.is_unresponsive(id));
+            || self.newest.current_members().any(|id| self.is_unresponsive(id));
         let is_here_earlier = may_have_data && self.diverged.iter().any(has_lost_directory);
         let is_there_earlier = !self.view.survivors.is_empty();
         match (is_here_earlier, is_there_earlier) {
@@ -159,7 +159,7 @@ impl StatusSnapshot<'_> {
     fn zone_mismatches(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (&id, report) in &self.reports {
-            if self.newest.may_admit(id, report.identity) && self.newest.has_zone_mismatch(report) {
+            if self.newest.may_join(id, report.storage_id) && self.newest.has_zone_mismatch(report) {
                 let name = self.view.name(id);
                 let (difference, remedy) = match report.zone {
                     None => ("has no zone, unlike the members", "with"),
@@ -172,7 +172,7 @@ impl StatusSnapshot<'_> {
             }
         }
         let (zoned, unzoned): (Vec<_>, Vec<_>) =
-            self.newest.active().partition(|(_, member)| member.zone.is_some());
+            self.newest.active_members().partition(|(_, member)| member.zone.is_some());
         if !zoned.is_empty() && !unzoned.is_empty() {
             warnings.push(format!(
                 "some members have a zone, and these do not: {}. They count as one further zone: restart them with --zone",
@@ -184,8 +184,9 @@ impl StatusSnapshot<'_> {
 
     /// Names the members to which their zone gives over 1.5 times the partitions that their weight would, as a misspelt zone does.
     fn unbalanced_zones(&self) -> Option<String> {
-        let zones: BTreeSet<_> = self.newest.active().map(|(_, member)| &member.zone).collect();
-        let loads: Vec<_> = self.newest.active().map(|(id, _)| (id, self.member(id, false))).collect();
+        let zones: BTreeSet<_> = self.newest.active_members().map(|(_, member)| &member.zone).collect();
+        let loads: Vec<_> =
+            self.newest.active_members().map(|(id, _)| (id, self.member(id, false))).collect();
         let all_partitions: u64 = loads.iter().map(|(_, load)| load.partitions).sum();
         let all_weights: u64 = loads.iter().map(|(_, load)| u64::from(load.weight)).sum();
         let overloaded = loads.iter().filter(|(_, load)| {

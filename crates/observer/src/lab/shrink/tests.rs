@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use chinwag_fuzz_net::{Action, Scenario};
-use chinwag_node::Kind as BucketKind;
+use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_node::membership::Preset;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::{any, proptest};

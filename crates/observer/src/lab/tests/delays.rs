@@ -6,7 +6,7 @@ use super::{Shape, run_on};
 use crate::history::{Level, Operation};
 use crate::lab::{ClusterPlan, LAST_READ_MS, Ladder, Validation};
 use crate::predict::{Bins, Settings, Witnessed};
-use chinwag_node::Kind as BucketKind;
+use chinwag_node::ConflictPolicy as BucketKind;
 
 const MS: u64 = 1_000_000;
 

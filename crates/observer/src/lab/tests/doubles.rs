@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, Scenario};
-use chinwag_node::Kind as BucketKind;
+use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_node::{Environment, WallClock};
 
 use super::super::cluster::{ClusterPlan, Shape};

@@ -8,7 +8,7 @@ use crate::history::{History, RepairedBy};
 use crate::lab::{ClusterPlan, Shape};
 use crate::ledger::Ledger;
 use crate::metrics::{Evidence, Judge, Order};
-use chinwag_node::Kind as BucketKind;
+use chinwag_node::ConflictPolicy as BucketKind;
 
 fn simulate(step: &str) -> History {
     let scenario = format!(

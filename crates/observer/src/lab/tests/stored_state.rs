@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::admin::{BucketKind, BucketSettings, RingChange as AdminChange, Standing};
+use chinwag_client::admin::{BucketKind, BucketSettings, NodeStatus, RingChange as AdminChange};
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, Keys, Watch};
+use chinwag_client::{Client, KeySelector, Watch};
 use chinwag_fuzz_net::{
     DiskFault, DiskFile, DiskSettings, FaultTable, FileDamage, Host as _, IoProblem, RingChange,
 };
@@ -142,7 +142,7 @@ impl Fixture {
         self.settle().await;
         self.write_all(COORDINATOR, "old").await;
         for kind in KINDS {
-            let mut watch = self.client(COORDINATOR, kind).watch(Keys::Prefix(Bytes::new()));
+            let mut watch = self.client(COORDINATOR, kind).watch(KeySelector::Prefix(Bytes::new()));
             let listed = watch.next().await.unwrap().entries;
             self.watches.push((watch, listed.into_iter().map(|entry| (entry.key, entry.values)).collect()));
         }
@@ -267,11 +267,11 @@ impl Fixture {
     async fn join_again(&mut self) {
         let change = RingChange { join: vec![SUBJECT.to_owned()], ..RingChange::default() };
         self.cluster.change_ring(&change).await.unwrap();
-        let is_member = async |it: &Self| it.standing().await == Some(Standing::Member);
+        let is_member = async |it: &Self| it.standing().await == Some(NodeStatus::Member);
         self.until("the subject owns partitions again", is_member).await;
     }
 
-    async fn standing(&self) -> Option<Standing> {
+    async fn standing(&self) -> Option<NodeStatus> {
         let members = self.admin().status().await.ok()?.members;
         members.into_iter().find(|member| member.name == SUBJECT).map(|member| member.standing)
     }

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use chinwag_membership::chain::{Bucket, Change, Report};
-use chinwag_membership::{Copies, Name, Partitions, Tokens};
+use chinwag_membership::topology::{Bucket, ConfigurationChange, NodeReport};
+use chinwag_membership::{Name, Partitions, ReplicationFactor, Tokens};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -16,8 +16,8 @@ const SEEDS: u64 = 2_000;
 
 #[derive(Clone)]
 enum Message {
-    Request(Ask<ProposedConfiguration>),
-    Response(Answer<ProposedConfiguration>),
+    Request(PaxosRequest<ProposedConfiguration>),
+    Response(PaxosResponse<ProposedConfiguration>),
 }
 
 struct Simulation {
@@ -26,7 +26,7 @@ struct Simulation {
     memory: Vec<VoterState>,
     disks: Vec<VoterState>,
     /// Each with its proposer and what it builds on.
-    attempts: Vec<(usize, Version, ReconfigurationBallot)>,
+    attempts: Vec<(usize, ConfigurationId, ReconfigurationBallot)>,
     /// Of an attempt, to or from a member.
     network: Vec<(usize, usize, Message)>,
     decided: BTreeMap<u64, ProposedConfiguration>,
@@ -37,7 +37,7 @@ impl Simulation {
         let names: Vec<Name> = (0..MEMBERS).map(|index| Name::new(format!("m{index}")).unwrap()).collect();
         let mut config = Config::new(names[0].clone(), ([127, 0, 0, 1], 1).into());
         (config.parameters.partitions, config.parameters.n) =
-            (Partitions::new(1).unwrap(), Copies::new(1).unwrap());
+            (Partitions::new(1).unwrap(), ReplicationFactor::new(1).unwrap());
         config.placement.tokens = Tokens::Derived { count: 1 };
         let initial = VoterState::new(config.bootstrap_configuration(0));
         let memory: Vec<VoterState> =
@@ -58,24 +58,31 @@ impl Simulation {
     }
 
     /// What follows `newest` with these members, a bit each, and unlike what anybody else wishes.
-    fn next_configuration(&mut self, newest: &Configuration, members: u8) -> Option<ProposedConfiguration> {
+    fn next_configuration(
+        &mut self,
+        newest: &ClusterConfiguration,
+        members: u8,
+    ) -> Option<ProposedConfiguration> {
         let bucket = Some(Bucket { siblings_max: Some(self.attempts.len()), ..Bucket::new("b") });
-        let (mut change, mut reports) = (Change { bucket, ..Change::default() }, BTreeMap::new());
+        let (mut change, mut reports) =
+            (ConfigurationChange { bucket, ..ConfigurationChange::default() }, BTreeMap::new());
         for (index, name) in self.names.iter().enumerate() {
-            let (storage_id, version) = (self.memory[index].storage_id, newest.version().clone());
-            reports
-                .insert(name.id(), Report { identity: storage_id, version, hints: 1, ..Report::default() });
+            let (storage_id, version) = (self.memory[index].storage_id, newest.id().clone());
+            reports.insert(
+                name.id(),
+                NodeReport { storage_id, configuration_id: version, hints: 1, ..NodeReport::default() },
+            );
             if members >> index & 1 == 1 {
                 change.join.push((name.clone(), Tokens::Derived { count: 1 }));
-            } else if newest.is_present(name.id()) {
+            } else if newest.is_current_member(name.id()) {
                 change.leave.push(name.clone());
             }
         }
-        newest.after(&change, &reports).ok()?.map(Arc::new)
+        newest.next(&change, &reports).ok()?.map(Arc::new)
     }
 
     fn learn(&mut self, member: usize, decided: &ProposedConfiguration) -> Result<(), &'static str> {
-        if self.decided.entry(decided.version().epoch()).or_insert_with(|| decided.clone()) != decided {
+        if self.decided.entry(decided.id().epoch()).or_insert_with(|| decided.clone()) != decided {
             return Err("an epoch has two configurations");
         }
         if let Some(learned) = self.memory[member].after_learning(decided, self.names[member].id()) {
@@ -84,7 +91,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn broadcast(&mut self, attempt: usize, request: &Ask<ProposedConfiguration>) {
+    fn broadcast(&mut self, attempt: usize, request: &PaxosRequest<ProposedConfiguration>) {
         let voters =
             (0..MEMBERS).filter(|&index| self.attempts[attempt].2.voters.contains(&self.names[index].id()));
         self.network.extend(voters.map(|to| (attempt, to, Message::Request(request.clone()))));
@@ -99,13 +106,16 @@ impl Simulation {
                 let Some(wanted) = self.next_configuration(&newest, members) else { return Ok(()) };
                 let number = self.attempts.len();
                 let ballot =
-                    Ballot { epoch: newest.version().epoch(), round: number as u64 + 1, member: 0, boot: 0 };
+                    Ballot { epoch: newest.id().epoch(), round: number as u64 + 1, member: 0, generation: 0 };
                 let (attempt, request) = ReconfigurationBallot::begin(&newest, wanted, ballot);
-                self.attempts.push((member, newest.version().clone(), attempt));
+                self.attempts.push((member, newest.id().clone(), attempt));
                 self.broadcast(number, &request);
             }
             7..17 => {
-                let accepted = self.memory[member].accepted().filter(|_| Rule::DecidedOnly.is_off()).cloned();
+                let accepted = self.memory[member]
+                    .accepted()
+                    .filter(|_| TopologyRule::DecidedOnly.is_disabled())
+                    .cloned();
                 let learner = self.rng.random_range(0..MEMBERS);
                 self.learn(learner, &accepted.unwrap_or(newest))?;
             }
@@ -113,7 +123,7 @@ impl Simulation {
             27 => {
                 self.disks[member] = VoterState {
                     storage_id: self.rng.random(),
-                    ..VoterState::new(Configuration::clone(&newest))
+                    ..VoterState::new(ClusterConfiguration::clone(&newest))
                 };
                 self.memory[member] = self.disks[member].clone();
             }
@@ -135,18 +145,21 @@ impl Simulation {
             (self.names[voter].id(), &mut self.attempts[number]);
         match message {
             Message::Request(request) => {
-                let sync =
-                    if matches!(request, Ask::Prepare(_)) { Rule::SyncPromise } else { Rule::SyncAccept };
+                let sync = if matches!(request, PaxosRequest::Prepare(_)) {
+                    TopologyRule::SyncPromise
+                } else {
+                    TopologyRule::SyncAccept
+                };
                 let Some(reply) = self.memory[voter].vote(id, after, request) else { return Ok(()) };
-                if matches!(reply, Reply::Synced(_)) && !sync.is_off() {
+                if matches!(reply, AcceptorReply::AfterSync(_)) && !sync.is_disabled() {
                     self.disks[voter] = self.memory[voter].clone();
                 }
-                let (Reply::AtOnce(response) | Reply::Synced(response)) = reply;
+                let (AcceptorReply::Immediate(response) | AcceptorReply::AfterSync(response)) = reply;
                 self.network.push((number, voter, Message::Response(response)));
             }
             Message::Response(response) => match attempt.handle(id, response) {
                 Some(BallotAction::Broadcast(request)) => self.broadcast(number, &request),
-                Some(BallotAction::Decided(decided)) if !decided.version().follows(after) => {
+                Some(BallotAction::Decided(decided)) if !decided.id().descends_from(after) => {
                     return Err("the past is decided again");
                 }
                 Some(BallotAction::Decided(decided)) => self.learn(proposer, &decided)?,
@@ -172,9 +185,21 @@ fn each_epoch_decides_one_configuration() {
 
 #[test]
 fn disabling_any_paxos_rule_violates_safety() {
-    use Rule::{DecidedOnly, Finish, Identity, OldVoters, Past, Slot, SyncAccept, SyncPromise};
-    for rule in [Finish, OldVoters, Slot, Past, DecidedOnly, Identity, SyncPromise, SyncAccept] {
-        let caught = rule.switched_off(|| (0..SEEDS).find_map(|seed| Some((seed, run(seed).err()?))));
+    use TopologyRule::{
+        AdoptAcceptedValue, CheckStorageId, DecidedOnly, OldVoters, ResetAcceptorState, SyncAccept,
+        SyncPromise, VoteOnNextEpochOnly,
+    };
+    for rule in [
+        AdoptAcceptedValue,
+        OldVoters,
+        ResetAcceptorState,
+        VoteOnNextEpochOnly,
+        DecidedOnly,
+        CheckStorageId,
+        SyncPromise,
+        SyncAccept,
+    ] {
+        let caught = rule.with_disabled(|| (0..SEEDS).find_map(|seed| Some((seed, run(seed).err()?))));
         println!("{rule:?}: {caught:?}");
         assert!(caught.is_some(), "nothing goes wrong without {rule:?}");
     }

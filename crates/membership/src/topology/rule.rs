@@ -3,21 +3,21 @@
 
 /// One rule. `docs/ring.md` and `docs/registers.md` have the shortest failure without each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rule {
+pub enum TopologyRule {
     /// A proposer that finds an accepted value proposes that one.
-    Finish,
+    AdoptAcceptedValue,
     /// Its own wish is worked out anew on the configuration that won.
     Reevaluate,
     /// The voters of a configuration decide the next, whomever that names.
     OldVoters,
     /// Learning a configuration empties the vote.
-    Slot,
+    ResetAcceptorState,
     /// A voter votes on what follows its newest configuration, and on nothing else.
-    Past,
+    VoteOnNextEpochOnly,
     /// Only what was decided is gone by, and spread.
     DecidedOnly,
     /// A voter that lost its disk is no voter.
-    Identity,
+    CheckStorageId,
     /// A promise is durable before it is sent.
     SyncPromise,
     /// So is an acceptance.
@@ -25,25 +25,25 @@ pub enum Rule {
     /// So is all that a member reports of itself, or lets another copy.
     SyncReport,
     /// Another cluster's configurations are not followed.
-    Foreign,
+    IgnoreOtherClusters,
     /// Generations are drawn, not counted.
-    Stamp,
+    RandomGeneration,
     /// Who knows more than a recovery did does not follow it.
-    Fork,
+    RejectStaleRecovery,
     /// Only who follows this chain is admitted.
-    Asked,
+    JoinNeedsCurrentReport,
     /// A directory that was dismissed is never admitted again.
-    Readmit,
+    NoRejoin,
     /// That a voter has left is decided by its successors.
-    Farewell,
+    ReplaceVoterFirst,
     /// Once reads have turned, owners do not change until the move has ended.
-    Unsettled,
+    FreezeAfterSwitch,
     /// Reads turn once all new owners are filled.
-    Active,
+    SyncBeforeSwitch,
     /// A replica serves only requests that go by the same owners as it does.
-    Refuse,
+    CheckEpochTag,
     /// A member that starts asks the voters before it answers a strict read.
-    Confirm,
+    ConfirmOnStartup,
     /// Reads ask the former owners until they turn.
     ReadOld,
     /// A write needs W of the former owners.
@@ -51,77 +51,77 @@ pub enum Rule {
     /// And W of the new ones.
     AckNew,
     /// An owner's answer counts once it is filled.
-    Filled,
+    CountSyncedOnly,
     /// It is filled after a whole exchange with every other owner.
-    FillAll,
+    SyncWithAll,
     /// Both knew the owners when that exchange began.
-    FillSealed,
+    SyncInSameEpoch,
     /// That exchange had no cut.
-    FillWhole,
+    SyncWithoutCutoff,
     /// Owners that stay, or return, are filled anew.
-    FillAnew,
+    ResyncRetained,
     /// No owner is left out for being down.
-    Wait,
+    WaitForDownReplicas,
     /// A move ends once all former owners know that reads have turned.
-    TurnFirst,
+    SwitchBeforeEnd,
     /// A move that is changed keeps its former owners.
-    KeepPrev,
+    KeepOldReplicas,
     /// A former owner keeps its copy until the move has ended.
     DropLate,
     /// A former owner drops its copy after a whole exchange with the owners.
-    Handover,
+    HandoffBeforeDrop,
     /// With every one of them.
-    HandAll,
+    HandoffToAll,
     /// A tombstone stays until all former owners have seen it.
     PurgeOld,
     /// And all new ones.
     PurgeNew,
     /// A hint for a member that is no owner goes to those that are.
-    Reroute,
+    RerouteHints,
     /// An acceptor of registers answers only those that go by the same acceptors.
-    Fenced,
+    AcceptorChecksEpoch,
     /// Registers are copied only from who goes by the new acceptors, and so votes with the former ones no more.
-    Seal,
+    TransferFromSealed,
     /// From so many that every majority is met.
-    FetchMost,
+    TransferFromQuorum,
     /// A new acceptor copies before it votes.
-    Newcomer,
+    NewAcceptorTransfers,
     /// So does one that stays.
-    Retained,
+    RetainedAcceptorTransfers,
     /// It first drops what it has from earlier times.
-    Wipe,
+    DiscardStaleState,
     /// A seat goes with the partition: who owns it again later has none.
-    Skipped,
+    StatusEndsWithOwnership,
     /// A move ends once all new acceptors have copied.
-    Seated,
+    TransferBeforeEnd,
     /// A directory that is older than the others remember it does not vote.
-    Rollback,
+    DetectRollback,
 }
 
 #[cfg(not(any(test, feature = "switches")))]
-impl Rule {
+impl TopologyRule {
     /// Whether a test has taken the rule away: never, in this build.
     #[inline]
-    pub const fn is_off(self) -> bool {
+    pub const fn is_disabled(self) -> bool {
         false
     }
 }
 
 #[cfg(any(test, feature = "switches"))]
-thread_local!(static OFF: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) });
+thread_local!(static DISABLED: std::cell::Cell<Option<TopologyRule>> = const { std::cell::Cell::new(None) });
 
 #[cfg(any(test, feature = "switches"))]
-impl Rule {
+impl TopologyRule {
     /// Whether a test has taken the rule away.
-    pub fn is_off(self) -> bool {
-        OFF.get() == Some(self)
+    pub fn is_disabled(self) -> bool {
+        DISABLED.get() == Some(self)
     }
 
     /// Runs `test` without the rule, on this thread.
-    pub fn switched_off<T>(self, test: impl FnOnce() -> T) -> T {
-        OFF.set(Some(self));
+    pub fn with_disabled<T>(self, test: impl FnOnce() -> T) -> T {
+        DISABLED.set(Some(self));
         let outcome = test();
-        OFF.set(None);
+        DISABLED.set(None);
         outcome
     }
 }

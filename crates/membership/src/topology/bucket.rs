@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Copies;
+use crate::ReplicationFactor;
 
 /// What becomes of concurrent writes. Fixed for a bucket for ever.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum ConflictPolicy {
     /// They stay side by side until somebody who has seen them writes.
     #[default]
     Siblings,
@@ -20,7 +20,7 @@ pub enum Kind {
     Register,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for ConflictPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Siblings => "siblings",
@@ -36,9 +36,9 @@ pub struct Bucket {
     /// 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
     /// What becomes of concurrent writes.
-    pub kind: Kind,
+    pub kind: ConflictPolicy,
     /// How many members own each key; the cluster's N if `None`.
-    pub n: Option<Copies>,
+    pub n: Option<ReplicationFactor>,
     /// How long a value lives; for ever if `None`.
     pub ttl: Option<Duration>,
     /// Longest value in bytes; the member's own limit if `None`.
@@ -52,7 +52,7 @@ impl Bucket {
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
-            kind: Kind::default(),
+            kind: ConflictPolicy::default(),
             n: None,
             ttl: None,
             value_bytes_max: None,
@@ -61,12 +61,12 @@ impl Bucket {
     }
 
     /// How many members own each key, in a cluster with this N.
-    pub fn copies(&self, n: Copies) -> Copies {
+    pub fn replication_factor(&self, n: ReplicationFactor) -> ReplicationFactor {
         self.n.unwrap_or(n)
     }
 
     /// What is fixed once the bucket exists, as its records are made for it, in a cluster with this N.
-    pub fn fixed(&self, n: Copies) -> (Kind, Copies) {
-        (self.kind, self.copies(n))
+    pub fn immutable_settings(&self, n: ReplicationFactor) -> (ConflictPolicy, ReplicationFactor) {
+        (self.kind, self.replication_factor(n))
     }
 }

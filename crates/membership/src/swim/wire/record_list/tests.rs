@@ -9,12 +9,12 @@ use proptest::prop_oneof;
 use super::*;
 use crate::identity::NodeId;
 use crate::ring::Position;
-use crate::swim::wire::{Knowledge, Response};
+use crate::swim::wire::{MemberListDelta, StreamResponse};
 
-fn introduction(name: &str, address: &str, gossip: &str) -> Introduction {
+fn full_update(name: &str, address: &str, gossip: &str) -> FullUpdate {
     let record = MemberRecord {
         name: Name::new(name).unwrap(),
-        directory: 0xd1d2_d3d4_d5d6_d7d8,
+        directory_id: 0xd1d2_d3d4_d5d6_d7d8,
         generation: Generation::new(1).unwrap(),
         revision: 0,
         address: address.parse().unwrap(),
@@ -22,79 +22,79 @@ fn introduction(name: &str, address: &str, gossip: &str) -> Introduction {
         tokens: Tokens::Derived { count: 64 },
         version: "1.2".to_owned(),
     };
-    Introduction { record: Arc::new(record), incarnation: Incarnation::default(), claim: Claim::Alive }
+    FullUpdate { record: Arc::new(record), incarnation: Incarnation::default(), claim: ClaimedState::Alive }
 }
 
-fn changed(introduction: &Introduction, change: impl FnOnce(&mut MemberRecord)) -> Introduction {
-    let mut record = MemberRecord::clone(&introduction.record);
+fn changed(original: &FullUpdate, change: impl FnOnce(&mut MemberRecord)) -> FullUpdate {
+    let mut record = MemberRecord::clone(&original.record);
     change(&mut record);
-    Introduction { record: Arc::new(record), ..introduction.clone() }
+    FullUpdate { record: Arc::new(record), ..original.clone() }
 }
 
 #[test]
-fn the_layout_of_a_roll_is_fixed() {
-    let first = introduction("db-1", "10.0.0.1:7001", "10.0.0.1:7101");
-    let alike = introduction("db-2", "10.0.0.2:7001", "10.0.0.2:7101");
-    let other = introduction("db-10", "10.0.9.3:7002", "[::1]:7102");
-    let other = changed(&other, |it| {
-        it.generation = Generation::new(300).unwrap();
-        it.revision = 1;
+fn record_list_layout_is_stable() {
+    let first = full_update("db-1", "10.0.0.1:7001", "10.0.0.1:7101");
+    let similar = full_update("db-2", "10.0.0.2:7001", "10.0.0.2:7101");
+    let other = full_update("db-10", "10.0.9.3:7002", "[::1]:7102");
+    let other = changed(&other, |record| {
+        record.generation = Generation::new(300).unwrap();
+        record.revision = 1;
     });
-    let claim = Claim::Suspect { by: NodeId(5) };
-    let other = Introduction { incarnation: Incarnation::new(2).unwrap(), claim, ..other };
-    let directory = [0xd1, 0xd2, 0xd3, 0xd4, 0xd5, 0xd6, 0xd7, 0xd8];
+    let claim = ClaimedState::Suspect { by: NodeId(5) };
+    let other = FullUpdate { incarnation: Incarnation::new(2).unwrap(), claim, ..other };
+    let directory_id = [0xd1, 0xd2, 0xd3, 0xd4, 0xd5, 0xd6, 0xd7, 0xd8];
     let expected = [
         &[0b1011_0111][..],               // all but gossip host and claim
         &[0, 4, b'd', b'b', b'-', b'1'],  // name
-        &directory,                       // directory
+        &directory_id,                    // directory
         &[0, 10, 0, 0, 1, 0x1b, 0x59],    // host, port
         &[0x1b, 0xbd, 2],                 // gossip port, generation + 1
         &[0, 0, 64, 3, b'1', b'.', b'2'], // revision, tokens, version
         &[0, b'2'],                       // nothing but a last byte
-        &directory,                       //
+        &directory_id,                    //
         &[2],                             // and another
         &[0xff, 3, 2, b'1', b'0'],        // all, and of the name "db-" is as before
-        &directory,                       //
+        &directory_id,                    //
         &[0, 10, 0, 9, 3, 0x1b, 0x5a],    // host, port
         &[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0x1b, 0xbe], // gossip host, gossip port
         &[0xd6, 0x04],                    // generation + 299
         &[2, 2, 0, 0, 0, 0, 0, 0, 0, 5],  // incarnation, suspect, by
         &[1, 0, 64, 3, b'1', b'.', b'2'], // revision, tokens, version
     ];
-    let roll = [first, alike, other];
-    assert_eq!(write(&roll), expected.concat());
-    assert_eq!(read(&write(&roll)).unwrap(), roll);
+    let list = [first, similar, other];
+    assert_eq!(write(&list), expected.concat());
+    assert_eq!(read(&write(&list)).unwrap(), list);
 }
 
 #[test]
-fn a_hundred_members_take_two_packets() {
+fn hundred_members_fit_in_two_packets() {
     let scattered = |i: u64| i.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let mut roll: Vec<Introduction> = (0..100_u16)
+    let mut list: Vec<FullUpdate> = (0..100_u16)
         .map(|i| {
             let host = format!("10.0.0.{i}");
             let gossip = format!("{host}:{}", 32_768 + scattered(i.into()) % 28_000);
-            let it = introduction(&format!("m{i}"), &format!("{host}:7000"), &gossip);
-            changed(&it, |record| {
-                record.directory = scattered(i.into());
+            let entry = full_update(&format!("m{i}"), &format!("{host}:7000"), &gossip);
+            changed(&entry, |record| {
+                record.directory_id = scattered(i.into());
                 // A second of the last day.
                 let started = 1_800_000_000 + scattered(u64::from(i) + 100) % 86_400;
                 record.generation = Generation::new(started).unwrap();
             })
         })
         .collect();
-    roll.sort_by(|one, other| one.record.name.cmp(&other.record.name));
-    let alone: usize = roll.iter().map(|it| encode(&*it.record).len()).sum();
-    let together = write(&roll).len();
-    assert!(together < 1_750 && alone > 4_000, "{together} bytes in place of {alone}");
-    assert_eq!(read(&write(&roll)).unwrap(), roll);
+    list.sort_by(|one, other| one.record.name.cmp(&other.record.name));
+    let plain_size: usize = list.iter().map(|it| encode(&*it.record).len()).sum();
+    let compact_size = write(&list).len();
+    assert!(compact_size < 1_750 && plain_size > 4_000, "{compact_size} bytes in place of {plain_size}");
+    assert_eq!(read(&write(&list)).unwrap(), list);
 }
 
 #[test]
-fn a_list_of_tokens_is_never_said_in_a_bit() {
-    let list = |it: &mut MemberRecord| it.tokens = Tokens::Explicit(vec![Position(7); 100]);
-    let roll = ["a", "b"].map(|name| changed(&introduction(name, "10.0.0.1:1", "10.0.0.1:2"), list));
-    let mut bytes = write(&roll);
-    assert_eq!(read(&bytes).unwrap(), roll);
+fn explicit_tokens_are_never_elided() {
+    let set_tokens = |record: &mut MemberRecord| record.tokens = Tokens::Explicit(vec![Position(7); 100]);
+    let list = ["a", "b"].map(|name| changed(&full_update(name, "10.0.0.1:1", "10.0.0.1:2"), set_tokens));
+    let mut bytes = write(&list);
+    assert_eq!(read(&bytes).unwrap(), list);
     // The second entry, without its list: given, name, directory, host.
     let at = bytes.len() / 2;
     let at = at + bytes[at..].iter().position(|byte| *byte == b'b').unwrap() - 1;
@@ -106,15 +106,14 @@ fn a_list_of_tokens_is_never_said_in_a_bit() {
 }
 
 #[test]
-fn too_many_and_impossible_members_are_refused() {
-    let roll =
-        [introduction("a1", "10.0.0.1:1", "10.0.0.1:2"), introduction("a2", "10.0.0.2:1", "10.0.0.2:2")];
-    let bytes = write(&roll);
+fn oversized_and_invalid_lists_are_rejected() {
+    let list = [full_update("a1", "10.0.0.1:1", "10.0.0.1:2"), full_update("a2", "10.0.0.2:1", "10.0.0.2:2")];
+    let bytes = write(&list);
     let (first, second) = bytes.split_at(bytes.len() - 11);
     let most = [first, &second.repeat(MEMBERS_MAX - 1)].concat();
     assert_eq!(read(&most).unwrap().len(), MEMBERS_MAX);
     let error = read(&[&most, second].concat()).unwrap_err();
-    assert!(matches!(error, WireError::Absurd(_)), "{error}");
+    assert!(matches!(error, WireError::OutOfRange(_)), "{error}");
     // A name that starts with nothing, a letter that is none, a port that is none.
     for (at, byte) in [(2, 0), (3, b'/'), (bytes.len() - 10, 0xe4), (19, 0)] {
         let mut bytes = bytes.clone();
@@ -127,30 +126,30 @@ fn too_many_and_impossible_members_are_refused() {
 }
 
 #[test]
-fn who_does_not_fit_is_spoken_of_without_a_record() {
-    let list = Tokens::Explicit(vec![Position(u128::MAX); 1_024]);
+fn members_that_do_not_fit_are_sent_without_record() {
+    let tokens = Tokens::Explicit(vec![Position(u128::MAX); 1_024]);
     let members: Vec<Member> = (0..100)
         .map(|i| {
-            let it = introduction(&format!("m{i}"), "10.0.0.1:1", "10.0.0.1:2");
-            let it = changed(&it, |record| record.tokens = list.clone());
-            Member::new(crate::swim::Time::ORIGIN, it.record, Claim::Alive)
+            let entry = full_update(&format!("m{i}"), "10.0.0.1:1", "10.0.0.1:2");
+            let entry = changed(&entry, |record| record.tokens = tokens.clone());
+            Member::new(crate::swim::MonotonicTime::ORIGIN, entry.record, ClaimedState::Alive)
         })
         .collect();
-    let knowledge = Knowledge::new(NodeId(1), members[..10].iter(), members[10..].iter().collect());
-    let (introduced, updates) = (knowledge.introduced.len(), knowledge.updates.len());
-    assert_eq!(introduced + updates, 100);
-    assert!((60..64).contains(&introduced), "{introduced} lists of 16 KiB");
-    let read = Response::read(&Response::Knowledge(knowledge.clone()).write());
-    assert_eq!(read, Ok(Response::Knowledge(knowledge)));
+    let delta = MemberListDelta::new(NodeId(1), members[..10].iter(), members[10..].iter().collect());
+    let (with_records, updates) = (delta.full_updates.len(), delta.updates.len());
+    assert_eq!(with_records + updates, 100);
+    assert!((60..64).contains(&with_records), "{with_records} lists of 16 KiB");
+    let read = StreamResponse::decode(&StreamResponse::Delta(delta.clone()).encode());
+    assert_eq!(read, Ok(StreamResponse::Delta(delta)));
 }
 
-fn introductions() -> impl Strategy<Value = Introduction> {
+fn full_updates() -> impl Strategy<Value = FullUpdate> {
     let claim = prop_oneof![
-        Just(Claim::Alive),
-        Just(Claim::Remembered),
-        any::<u64>().prop_map(|by| Claim::Suspect { by: NodeId(by) }),
-        Just(Claim::Down),
-        Just(Claim::Left),
+        Just(ClaimedState::Alive),
+        Just(ClaimedState::Restored),
+        any::<u64>().prop_map(|by| ClaimedState::Suspect { by: NodeId(by) }),
+        Just(ClaimedState::Down),
+        Just(ClaimedState::Left),
     ];
     let host = || {
         prop_oneof![
@@ -168,26 +167,30 @@ fn introductions() -> impl Strategy<Value = Introduction> {
         .prop_map(
             |(
                 name,
-                directory,
+                directory_id,
                 (generation, revision, refuted),
                 address,
                 gossip,
-                apart,
+                has_own_gossip_host,
                 tokens,
                 version,
                 claim,
             )| {
                 let record = MemberRecord {
                     name: Name::new(name).unwrap(),
-                    directory,
+                    directory_id,
                     generation: Generation::new(generation).unwrap(),
                     revision,
                     address,
-                    gossip: if apart { gossip } else { SocketAddr::new(address.ip(), gossip.port()) },
+                    gossip: if has_own_gossip_host {
+                        gossip
+                    } else {
+                        SocketAddr::new(address.ip(), gossip.port())
+                    },
                     tokens,
                     version,
                 };
-                Introduction {
+                FullUpdate {
                     record: Arc::new(record),
                     incarnation: Incarnation::new(refuted).unwrap(),
                     claim,
@@ -198,22 +201,22 @@ fn introductions() -> impl Strategy<Value = Introduction> {
 
 proptest! {
     #[test]
-    fn rolls_round_trip(roll in vec(introductions(), 0..30), room in 0..2_000_usize) {
-        let bytes = write(&roll);
-        let fits = fitting(&roll, room);
-        prop_assert!(write(&roll[..fits]).len() <= room);
-        prop_assert!(fits == roll.len() || write(&roll[..=fits]).len() > room);
-        prop_assert_eq!(read(&bytes), Ok(roll));
+    fn record_lists_round_trip(list in vec(full_updates(), 0..30), capacity in 0..2_000_usize) {
+        let bytes = write(&list);
+        let fits = count_fitting(&list, capacity);
+        prop_assert!(write(&list[..fits]).len() <= capacity);
+        prop_assert!(fits == list.len() || write(&list[..=fits]).len() > capacity);
+        prop_assert_eq!(read(&bytes), Ok(list));
     }
 
     #[test]
-    fn a_damaged_roll_never_panics(
-        roll in vec(introductions(), 1..9),
-        damages in vec((any::<proptest::sample::Index>(), any::<u8>()), 1..5),
+    fn corrupt_record_list_never_panics(
+        list in vec(full_updates(), 1..9),
+        corruptions in vec((any::<proptest::sample::Index>(), any::<u8>()), 1..5),
         cut in any::<proptest::sample::Index>(),
     ) {
-        let mut bytes = write(&roll);
-        for (at, byte) in damages {
+        let mut bytes = write(&list);
+        for (at, byte) in corruptions {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }

@@ -10,12 +10,12 @@ use crate::identity::NodeId;
 const DRAWS_MAX: usize = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Rotation {
+pub(super) struct ProbeOrder {
     order: Vec<NodeId>,
     cursor: usize,
 }
 
-impl Rotation {
+impl ProbeOrder {
     /// These members, in random order.
     pub(super) fn new(rng: &mut StdRng, mut order: Vec<NodeId>) -> Self {
         order.shuffle(rng);
@@ -32,34 +32,34 @@ impl Rotation {
         }
     }
 
-    /// The next member that is `wanted`. After each turn those not `kept` are forgotten, and the rest is shuffled.
+    /// The next member that is `is_eligible`. After each turn those not `should_keep` are forgotten, and the rest is shuffled.
     pub(super) fn next(
         &mut self,
         rng: &mut StdRng,
-        wanted: impl Fn(NodeId) -> bool,
-        kept: impl Fn(NodeId) -> bool,
+        is_eligible: impl Fn(NodeId) -> bool,
+        should_keep: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         // Once through what is left of this turn and once through the next is enough to meet everybody.
         for _ in 0..2 {
             while let Some(&id) = self.order.get(self.cursor) {
                 self.cursor += 1;
-                if wanted(id) {
+                if is_eligible(id) {
                     return Some(id);
                 }
             }
             self.cursor = 0;
-            self.order.retain(|id| kept(*id));
+            self.order.retain(|id| should_keep(*id));
             self.order.shuffle(rng);
         }
         None
     }
 
-    /// Up to `count` different members that are `wanted`, at random.
+    /// Up to `count` different members that are `is_eligible`, at random.
     pub(super) fn pick(
         &self,
         rng: &mut StdRng,
         count: usize,
-        wanted: impl Fn(NodeId) -> bool,
+        is_eligible: impl Fn(NodeId) -> bool,
     ) -> Vec<NodeId> {
         let mut picked = Vec::with_capacity(count);
         if self.order.is_empty() {
@@ -67,7 +67,7 @@ impl Rotation {
         }
         for _ in 0..count * DRAWS_MAX {
             let id = self.order[rng.random_range(0..self.order.len())];
-            if !picked.contains(&id) && wanted(id) {
+            if !picked.contains(&id) && is_eligible(id) {
                 picked.push(id);
                 if picked.len() == count {
                     break;
@@ -87,27 +87,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_turn_meets_every_wanted_member_once() {
+    fn each_pass_visits_every_eligible_member_once() {
         let mut rng = StdRng::seed_from_u64(1);
-        let mut rotation = Rotation::default();
-        assert_eq!(rotation.next(&mut rng, |_| true, |_| true), None);
-        (0..10).for_each(|id| rotation.insert(&mut rng, NodeId(id)));
-        rotation.insert(&mut rng, NodeId(3));
+        let mut probe_order = ProbeOrder::default();
+        assert_eq!(probe_order.next(&mut rng, |_| true, |_| true), None);
+        (0..10).for_each(|id| probe_order.insert(&mut rng, NodeId(id)));
+        probe_order.insert(&mut rng, NodeId(3));
         for _ in 0..5 {
-            let met: BTreeSet<_> =
-                (0..9).filter_map(|_| rotation.next(&mut rng, |id| id.0 != 7, |_| true)).collect();
-            assert_eq!(met.len(), 9);
+            let visited: BTreeSet<_> =
+                (0..9).filter_map(|_| probe_order.next(&mut rng, |id| id.0 != 7, |_| true)).collect();
+            assert_eq!(visited.len(), 9);
         }
-        assert_eq!(rotation.next(&mut rng, |_| false, |id| id.0 < 5), None);
-        assert_eq!(rotation.order.len(), 5);
+        assert_eq!(probe_order.next(&mut rng, |_| false, |id| id.0 < 5), None);
+        assert_eq!(probe_order.order.len(), 5);
     }
 
     #[test]
-    fn a_pick_has_different_members() {
+    fn pick_returns_distinct_members() {
         let mut rng = StdRng::seed_from_u64(1);
-        let mut rotation = Rotation::default();
-        (0..4).for_each(|id| rotation.insert(&mut rng, NodeId(id)));
-        let picked: BTreeSet<_> = rotation.pick(&mut rng, 3, |id| id.0 != 2).into_iter().collect();
+        let mut probe_order = ProbeOrder::default();
+        (0..4).for_each(|id| probe_order.insert(&mut rng, NodeId(id)));
+        let picked: BTreeSet<_> = probe_order.pick(&mut rng, 3, |id| id.0 != 2).into_iter().collect();
         assert_eq!(picked, BTreeSet::from([NodeId(0), NodeId(1), NodeId(3)]));
     }
 }

@@ -1,0 +1,50 @@
+//! The ballots that a proposer was promised ahead, for the registers it wrote last. To lose one costs a round, and nothing else.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::RegisterState;
+use crate::Ballot;
+
+/// What an entry takes besides its key and state, in bytes.
+const ENTRY_BYTES: usize = 160;
+
+/// A majority has accepted `state` and promised `ballot`. Using it spends it.
+#[derive(Debug)]
+pub(super) struct PreparedBallot {
+    pub(super) ballot: Ballot,
+    pub(super) state: Arc<RegisterState>,
+}
+
+/// Two generations: when the young one has half of the memory, the old one goes.
+#[derive(Debug)]
+pub(super) struct PreparedBallots<K> {
+    young: BTreeMap<K, PreparedBallot>,
+    old: BTreeMap<K, PreparedBallot>,
+    young_bytes: usize,
+    bytes_max: usize,
+}
+
+impl<K: Ord + AsRef<[u8]>> PreparedBallots<K> {
+    pub(super) const fn new(bytes_max: usize) -> Self {
+        Self { young: BTreeMap::new(), old: BTreeMap::new(), young_bytes: 0, bytes_max }
+    }
+
+    /// Keeps a ballot for a key that has none.
+    pub(super) fn insert(&mut self, key: K, prepared: PreparedBallot) {
+        self.young_bytes += entry_size(&key, &prepared);
+        self.young.insert(key, prepared);
+        if self.young_bytes > self.bytes_max / 2 {
+            (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
+        }
+    }
+
+    pub(super) fn take(&mut self, key: &K) -> Option<PreparedBallot> {
+        let young = self.young.remove(key).inspect(|prepared| self.young_bytes -= entry_size(key, prepared));
+        young.or_else(|| self.old.remove(key))
+    }
+}
+
+fn entry_size(key: &impl AsRef<[u8]>, prepared: &PreparedBallot) -> usize {
+    ENTRY_BYTES + key.as_ref().len() + prepared.state.memory_size()
+}

@@ -1,0 +1,325 @@
+//! Exchanges over reliable streams: who waits for which answer, and the comparison of views.
+
+use std::collections::BTreeMap;
+use std::iter;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Membership;
+use super::updates::UpdateSource;
+use crate::identity::{NodeId, md5_prefix};
+use crate::swim::event::{ExchangeId, JoinRejection, MembershipEvent, SwimOutput};
+use crate::swim::member::{LivenessState, Member};
+use crate::swim::record::{MemberRecord, RecordVersion};
+use crate::swim::time::MonotonicTime;
+use crate::swim::timers::Timer;
+use crate::swim::update::Update;
+use crate::swim::wire::{
+    MemberListDelta, ProbeNumber, ProcessId, StreamRequest, StreamResponse, SyncRejection, SyncRequest,
+    WireError,
+};
+
+/// Most exchanges that wait for an answer; further ones fail at once.
+const EXCHANGES_MAX: usize = 256;
+
+/// The pause after the first comparison of views; it doubles up to [`Config::sync_interval`](crate::swim::Config).
+const INITIAL_SYNC_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How many times a member that has just met others tells all it knows, without asking first whether that differs.
+const INITIAL_FULL_SYNCS: u32 = 4;
+
+/// What an exchange was opened for.
+#[derive(Clone, Debug)]
+pub(super) enum ExchangePurpose {
+    /// To reach a seed or a down member at this address.
+    Contact(SocketAddr),
+    /// To find out, as every so often, whether views differ.
+    Compare,
+    /// To make views equal that do.
+    Sync,
+    /// To find a member whose datagrams do not come.
+    Probe { seq: ProbeNumber, target: NodeId },
+    /// To get the records of these members.
+    Fetch(Vec<NodeId>),
+    /// To see whether the member whose name this process claims still answers.
+    CheckNameHolder(ProcessId),
+    /// To see whether the one that has this member's own name answers, and which edition of it was heard of.
+    CheckConflictingNode(RecordVersion),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PendingExchanges {
+    last_id: u64,
+    in_flight: BTreeMap<ExchangeId, (ExchangePurpose, SocketAddr)>,
+}
+
+impl PendingExchanges {
+    pub(super) fn any(&self, condition: impl Fn(&ExchangePurpose) -> bool) -> bool {
+        self.in_flight.values().any(|(purpose, _)| condition(purpose))
+    }
+}
+
+impl Membership {
+    /// Opens an exchange; it comes to nothing at once if too many are open.
+    pub(super) fn open_exchange(
+        &mut self,
+        now: MonotonicTime,
+        to: SocketAddr,
+        purpose: ExchangePurpose,
+        request: &StreamRequest,
+        timeout: Duration,
+    ) {
+        if self.exchanges.in_flight.len() >= EXCHANGES_MAX {
+            return self.on_exchange_failed(now, purpose);
+        }
+        self.exchanges.last_id += 1;
+        let exchange = ExchangeId(self.exchanges.last_id);
+        self.exchanges.in_flight.insert(exchange, (purpose, to));
+        self.timers.set(Timer::Exchange(exchange), now + timeout);
+        self.outputs.push_back(SwimOutput::Open { exchange, to, bytes: request.encode() });
+    }
+
+    /// Gives up an exchange that failed or took too long.
+    pub(super) fn fail_exchange(&mut self, now: MonotonicTime, exchange: ExchangeId) {
+        self.timers.clear(Timer::Exchange(exchange));
+        if let Some((purpose, _)) = self.exchanges.in_flight.remove(&exchange) {
+            self.on_exchange_failed(now, purpose);
+        }
+    }
+
+    pub(super) fn handle_request(
+        &mut self,
+        now: MonotonicTime,
+        exchange: ExchangeId,
+        request: StreamRequest,
+    ) -> Result<(), WireError> {
+        let response = match request {
+            StreamRequest::Sync(sync) => match self.check_sync_request(now, &sync) {
+                Some(rejection) => StreamResponse::Rejected(rejection),
+                None => StreamResponse::Delta(self.merge_and_diff(now, sync)),
+            },
+            StreamRequest::Compare { parameters_digest, .. }
+            | StreamRequest::Fetch { parameters_digest, .. }
+            | StreamRequest::Ping { parameters_digest, .. }
+                if parameters_digest != self.parameters_digest =>
+            {
+                return Err(WireError::ParameterMismatch);
+            }
+            StreamRequest::Compare { digest, .. } => {
+                StreamResponse::Compared { same: digest == self.member_list_digest() }
+            }
+            StreamRequest::Fetch { members, .. } => {
+                let known = members.iter().filter_map(|id| self.member(*id)).collect();
+                StreamResponse::Delta(MemberListDelta::new(self.me.id(), iter::empty(), known))
+            }
+            StreamRequest::Ping { .. } => StreamResponse::Pong(self.me.record.process_id()),
+        };
+        self.reply(exchange, &response);
+        Ok(())
+    }
+
+    pub(super) fn handle_response(
+        &mut self,
+        now: MonotonicTime,
+        exchange: ExchangeId,
+        response: Result<StreamResponse, WireError>,
+    ) -> Result<(), WireError> {
+        self.timers.clear(Timer::Exchange(exchange));
+        let Some((purpose, from)) = self.exchanges.in_flight.remove(&exchange) else {
+            self.counters.unexpected += 1;
+            return Ok(());
+        };
+        match (purpose, response) {
+            (ExchangePurpose::Contact(address), Ok(StreamResponse::Delta(delta))) => {
+                self.on_contact_succeeded(now, address, delta.from);
+                self.apply_delta(now, from, delta);
+            }
+            (ExchangePurpose::Compare, Ok(StreamResponse::Compared { same: true })) => {}
+            (ExchangePurpose::Compare, Ok(StreamResponse::Compared { same: false })) => {
+                let request = self.sync_request();
+                self.open_exchange(now, from, ExchangePurpose::Sync, &request, self.config.exchange_timeout);
+            }
+            (ExchangePurpose::Sync, Ok(StreamResponse::Delta(delta))) => self.apply_delta(now, from, delta),
+            (ExchangePurpose::Fetch(members), Ok(StreamResponse::Delta(delta))) => {
+                self.apply_delta(now, from, delta);
+                self.on_fetch_completed(now, members);
+            }
+            (ExchangePurpose::Probe { seq, target }, Ok(StreamResponse::Pong(pong))) if pong.id == target => {
+                self.handle_ack(now, seq)
+            }
+            (ExchangePurpose::CheckNameHolder(claimant), Ok(StreamResponse::Pong(pong))) => {
+                self.on_name_holder_responded(now, claimant, pong)
+            }
+            (ExchangePurpose::CheckConflictingNode(record_version), Ok(StreamResponse::Pong(pong))) => {
+                self.on_conflicting_node_responded(now, record_version, from, pong);
+            }
+            (purpose, Ok(StreamResponse::Rejected(rejection))) => {
+                self.on_rejected(now, from, purpose, rejection)
+            }
+            (
+                purpose,
+                Ok(StreamResponse::Delta(_) | StreamResponse::Pong(_) | StreamResponse::Compared { .. }),
+            ) => {
+                self.counters.unexpected += 1;
+                self.on_exchange_failed(now, purpose);
+            }
+            (purpose, Err(error)) => {
+                self.on_exchange_failed(now, purpose);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares views with a random member, so that what gossip missed is not missed for long. A digest tells whether
+    /// there is anything to compare: mostly there is not.
+    ///
+    /// Often at first: members that start together know little of each other when they ask, and gossip about a few
+    /// members is sent a few times only.
+    pub(super) fn push_pull(&mut self, now: MonotonicTime) {
+        let initial_interval = INITIAL_SYNC_INTERVAL.saturating_mul(1 << self.push_pull_rounds.min(16));
+        let delay = initial_interval.min(self.config.push_pull_interval(self.live_count()));
+        // Members that began together must not go on together.
+        let delay = delay / 2 + self.random_delay(delay);
+        self.timers.set(Timer::PushPull, now + delay);
+        self.push_pull_rounds = self.push_pull_rounds.saturating_add(1);
+        let alive = |id| self.peers.member(id).is_some_and(|member| member.state() == LivenessState::Alive);
+        for id in self.probe_order.pick(&mut self.rng, 1, alive) {
+            if let Some(address) = self.peers.member(id).map(|member| member.record.address) {
+                let (purpose, request) = if self.push_pull_rounds <= INITIAL_FULL_SYNCS {
+                    (ExchangePurpose::Sync, self.sync_request())
+                } else {
+                    let (parameters_digest, digest) = (self.parameters_digest, self.member_list_digest());
+                    (ExchangePurpose::Compare, StreamRequest::Compare { parameters_digest, digest })
+                };
+                self.open_exchange(now, address, purpose, &request, self.config.exchange_timeout);
+            }
+        }
+    }
+
+    /// Begins to compare views: this member is no longer alone.
+    pub(super) fn start_push_pull(&mut self, now: MonotonicTime) {
+        self.push_pull_rounds = 0;
+        let delay = self.random_delay(INITIAL_SYNC_INTERVAL);
+        self.timers.set(Timer::PushPull, now + delay);
+    }
+
+    pub(super) fn sync_request(&self) -> StreamRequest {
+        StreamRequest::Sync(SyncRequest {
+            parameters: self.parameters.clone(),
+            cluster_size: self.cluster_size(),
+            joined: self.peers.live_count() > 0,
+            record: MemberRecord::clone(&self.me.record),
+            updates: self.all_members().map(|member| member.update).collect(),
+        })
+    }
+
+    /// A hash of what is believed of everybody: equal where an exchange of views would find no news.
+    fn member_list_digest(&self) -> u64 {
+        let mut updates: Vec<&Update> = self.all_members().map(|member| &member.update).collect();
+        updates.sort_unstable_by_key(|update| update.subject);
+        md5_prefix(&updates.into_iter().flat_map(Update::canonical_bytes).collect::<Vec<u8>>())
+    }
+
+    /// How many members, this one included, belong to the cluster as far as this one knows.
+    fn cluster_size(&self) -> u32 {
+        u32::try_from(self.peers.len() + 1).unwrap_or(u32::MAX)
+    }
+
+    fn all_members(&self) -> impl Iterator<Item = &Member> {
+        iter::once(&self.me).chain(self.peers.iter())
+    }
+
+    /// Whether a member with this founding and this name may be talked to.
+    fn check_sync_request(&mut self, now: MonotonicTime, sync: &SyncRequest) -> Option<SyncRejection> {
+        if self.parameters.compare(&sync.parameters).is_err() {
+            self.counters.foreign += 1;
+            return Some(SyncRejection::ParameterMismatch {
+                parameters: self.parameters.clone(),
+                cluster_size: self.cluster_size(),
+            });
+        }
+        self.check_name(now, sync)
+    }
+
+    /// Takes in the other side's view and returns what it lacks.
+    fn merge_and_diff(&mut self, now: MonotonicTime, sync: SyncRequest) -> MemberListDelta {
+        let (sender, fetch_from, record_version) =
+            (sync.record.id(), sync.record.address, sync.record.record_version());
+        let record = Arc::new(sync.record);
+        let source = UpdateSource::Exchange { sender, fetch_from, rebroadcast: true };
+        let mut theirs = BTreeMap::new();
+        for update in sync.updates {
+            let own = update.subject == sender && update.record_version == record_version;
+            self.apply_update(now, update, own.then(|| Arc::clone(&record)), source);
+            theirs.insert(update.subject, update);
+        }
+        let is_newer =
+            |member: &&Member| theirs.get(&member.id()).is_none_or(|update| member.update.overrides(update));
+        let known = |member: &&Member| {
+            theirs.get(&member.id()).is_some_and(|update| update.record_version == member.record_version())
+        };
+        let (known, unknown): (Vec<&Member>, Vec<&Member>) =
+            self.all_members().filter(is_newer).partition(known);
+        MemberListDelta::new(self.me.id(), known.into_iter(), unknown)
+    }
+
+    fn apply_delta(&mut self, now: MonotonicTime, fetch_from: SocketAddr, delta: MemberListDelta) {
+        // What the others tell a newcomer is news to it alone.
+        let rebroadcast = self.peers.live_count() > 0;
+        let source = UpdateSource::Exchange { sender: delta.from, fetch_from, rebroadcast };
+        for full_update in delta.full_updates {
+            self.apply_update(now, full_update.update(), Some(full_update.record), source);
+        }
+        for update in delta.updates {
+            self.apply_update(now, update, None, source);
+        }
+    }
+
+    fn on_exchange_failed(&mut self, now: MonotonicTime, purpose: ExchangePurpose) {
+        match purpose {
+            ExchangePurpose::Contact(address) => self.on_contact_failed(now, address),
+            ExchangePurpose::Fetch(members) => self.on_fetch_failed(now, members),
+            ExchangePurpose::CheckConflictingNode(record_version) => {
+                self.bump_generation(now, record_version, LivenessState::Alive)
+            }
+            ExchangePurpose::CheckNameHolder(claimant) => self.on_name_holder_unreachable(now, claimant),
+            ExchangePurpose::Compare | ExchangePurpose::Sync | ExchangePurpose::Probe { .. } => {}
+        }
+    }
+
+    /// Somebody does not take this member in.
+    fn on_rejected(
+        &mut self,
+        now: MonotonicTime,
+        by: SocketAddr,
+        purpose: ExchangePurpose,
+        rejection: SyncRejection,
+    ) {
+        match rejection {
+            SyncRejection::ParameterMismatch { parameters, cluster_size } => match self
+                .parameters
+                .compare(&parameters)
+            {
+                // The smaller side gives in, and of two equal ones the one that asked: one newcomer with a wrong
+                // setting must not turn away a cluster that asks it.
+                Err(mismatch) if cluster_size >= self.cluster_size() => {
+                    self.emit(MembershipEvent::Rejected(JoinRejection::ParameterMismatch { by, mismatch }));
+                }
+                Ok(()) | Err(_) => self.counters.foreign += 1,
+            },
+            SyncRejection::NameInUse { address } => {
+                let name = self.me.name().clone();
+                self.emit(MembershipEvent::Rejected(JoinRejection::NameInUse { name, address }));
+            }
+            SyncRejection::NameCheckPending => {}
+            SyncRejection::SelfConnection => self.contacts.forget(by),
+        }
+        match purpose {
+            // It was reached, after all; the next attempt may find it of another mind.
+            ExchangePurpose::Contact(address) => self.finish_contact(now, address),
+            other => self.on_exchange_failed(now, other),
+        }
+    }
+}

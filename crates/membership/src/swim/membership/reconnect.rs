@@ -1,0 +1,191 @@
+//! Seeds and down members: tried for ever, with jittered pauses, so that a healed partition merges and a restarted
+//! seed is found again.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use super::Membership;
+use super::push_pull::ExchangePurpose;
+use crate::identity::NodeId;
+use crate::swim::event::MembershipEvent;
+use crate::swim::member::{LivenessState, Member};
+use crate::swim::time::MonotonicTime;
+use crate::swim::timers::Timer;
+
+/// Most seeds that are kept; further ones are passed over. A handful is enough to find a cluster of any size.
+pub const SEEDS_MAX: usize = 128;
+
+/// Most attempts under way at a time. The others wait their turn.
+const CONTACTS_IN_FLIGHT_MAX: usize = 16;
+
+/// Bounded by [`SEEDS_MAX`] and the number of members.
+#[derive(Debug, Default)]
+pub(super) struct Contacts {
+    /// The seeds, and who was met there last.
+    seeds: BTreeMap<SocketAddr, Option<NodeId>>,
+    /// The addresses where nobody alive is known to be.
+    pending: BTreeMap<SocketAddr, Contact>,
+}
+
+#[derive(Debug)]
+struct Contact {
+    /// Since it was last reached.
+    attempts: u32,
+    due: MonotonicTime,
+    in_flight: bool,
+}
+
+impl Contacts {
+    /// Stops trying an address, for good.
+    pub(super) fn forget(&mut self, address: SocketAddr) {
+        self.seeds.remove(&address);
+        self.pending.remove(&address);
+    }
+
+    /// The seeds at which `member` would be met.
+    fn seeds_of(&self, member: &Member) -> Vec<SocketAddr> {
+        let met = |(address, met): (&SocketAddr, &Option<NodeId>)| {
+            (*address == member.record.address || *met == Some(member.id())).then_some(*address)
+        };
+        self.seeds.iter().filter_map(met).collect()
+    }
+
+    fn in_flight(&self) -> usize {
+        self.pending.values().filter(|contact| contact.in_flight).count()
+    }
+
+    /// The address that has been due for longest, and since when; or that will be due first.
+    fn next(&self) -> Option<(MonotonicTime, SocketAddr)> {
+        let idle = self.pending.iter().filter(|(_, contact)| !contact.in_flight);
+        idle.map(|(address, contact)| (contact.due, *address)).min()
+    }
+}
+
+impl Membership {
+    pub(super) fn join(&mut self, now: MonotonicTime, seeds: Vec<SocketAddr>) {
+        for seed in seeds {
+            if seed != self.me.record.address && self.contacts.seeds.len() < SEEDS_MAX {
+                self.contacts.seeds.entry(seed).or_insert(None);
+                self.schedule_contact(seed, now);
+            }
+        }
+    }
+
+    /// Begins to try an address, unless it is being tried.
+    pub(super) fn schedule_contact(&mut self, address: SocketAddr, due: MonotonicTime) {
+        if address == self.me.record.address {
+            return;
+        }
+        self.contacts.pending.entry(address).or_insert(Contact { attempts: 0, due, in_flight: false });
+        self.timers.set_no_later_than(Timer::Contact, due);
+    }
+
+    /// Tries the addresses that are due.
+    pub(super) fn contact_due_addresses(&mut self, now: MonotonicTime) {
+        let mut in_flight = self.contacts.in_flight();
+        while in_flight < CONTACTS_IN_FLIGHT_MAX
+            && let Some((due, address)) = self.contacts.next()
+        {
+            if due > now {
+                self.timers.set_no_later_than(Timer::Contact, due);
+                break;
+            }
+            if self.should_contact(address) {
+                self.start_contact(now, address);
+                in_flight += 1;
+            } else {
+                self.contacts.pending.remove(&address);
+            }
+        }
+    }
+
+    /// Somebody answered at that address.
+    pub(super) fn on_contact_succeeded(&mut self, now: MonotonicTime, address: SocketAddr, by: NodeId) {
+        if let Some(last_responder) = self.contacts.seeds.get_mut(&address) {
+            *last_responder = Some(by);
+        }
+        if let Some(contact) = self.contacts.pending.get_mut(&address) {
+            contact.attempts = 1;
+        }
+        self.finish_contact(now, address);
+    }
+
+    pub(super) fn on_contact_failed(&mut self, now: MonotonicTime, address: SocketAddr) {
+        self.finish_contact(now, address);
+        if let (Some(contact), true) =
+            (self.contacts.pending.get(&address), self.contacts.seeds.contains_key(&address))
+        {
+            let attempts = contact.attempts;
+            self.emit(MembershipEvent::SeedUnreachable { address, attempts });
+        }
+    }
+
+    /// An attempt has ended, one way or another: another may begin.
+    pub(super) fn finish_contact(&mut self, now: MonotonicTime, address: SocketAddr) {
+        if let Some(contact) = self.contacts.pending.get_mut(&address) {
+            contact.in_flight = false;
+            let due = contact.due.max(now);
+            self.timers.set_no_later_than(Timer::Contact, due);
+        }
+    }
+
+    /// Adapts to what became of a member: who is there need not be searched for.
+    pub(super) fn update_contacts(&mut self, now: MonotonicTime, member: &Member, previous: Option<&Member>) {
+        if let Some(moved) = previous.filter(|previous| previous.record.address != member.record.address) {
+            self.contacts.pending.remove(&moved.record.address);
+            for seed in self.contacts.seeds_of(moved) {
+                self.schedule_contact(seed, now);
+            }
+        }
+        if member.is_live() {
+            self.contacts.pending.remove(&member.record.address);
+            for seed in self.contacts.seeds_of(member) {
+                self.contacts.pending.remove(&seed);
+            }
+            return;
+        }
+        let backoff = self.config.contact_backoff(0, self.live_count());
+        let due = now + self.jitter(backoff);
+        match member.state() {
+            LivenessState::Down => self.schedule_contact(member.record.address, due),
+            LivenessState::Alive | LivenessState::Suspect | LivenessState::Left => {
+                self.contacts.pending.remove(&member.record.address);
+            }
+        }
+        for seed in self.contacts.seeds_of(member) {
+            self.schedule_contact(seed, due);
+        }
+    }
+
+    fn start_contact(&mut self, now: MonotonicTime, address: SocketAddr) {
+        let live = self.live_count();
+        let attempts = self.contacts.pending.get(&address).map_or(0, |contact| contact.attempts);
+        let backoff = self.config.contact_backoff(attempts, live);
+        let backoff = self.jitter(backoff);
+        if let Some(contact) = self.contacts.pending.get_mut(&address) {
+            contact.attempts = contact.attempts.saturating_add(1);
+            contact.due = now + backoff;
+            contact.in_flight = true;
+        }
+        // The next attempt does not wait for this one: the first after a start often meets a member that is not
+        // listening yet.
+        let timeout = backoff.min(self.config.exchange_timeout);
+        let request = self.sync_request();
+        self.open_exchange(now, address, ExchangePurpose::Contact(address), &request, timeout);
+    }
+
+    /// Whether the address is a seed's or a down member's, and nobody alive is known to be there.
+    fn should_contact(&self, address: SocketAddr) -> bool {
+        let seed = self.contacts.seeds.get(&address);
+        let responder_is_live =
+            seed.copied().flatten().is_some_and(|responder| self.peers.is_live(responder));
+        let mut down = false;
+        for member in self.peers.iter().filter(|member| member.record.address == address) {
+            if member.is_live() {
+                return false;
+            }
+            down |= member.state() == LivenessState::Down;
+        }
+        !responder_is_live && (seed.is_some() || down)
+    }
+}

@@ -1,0 +1,343 @@
+//! Who may vote on the registers of a slot, and whom it must copy before.
+//!
+//! The acceptors of a slot are its [readers](Placement::read_replicas), under the epoch that last [changed](Placement::epoch) it. So they
+//! change when reads turn. From then on no former acceptor votes that has heard of it, and no new one before it has copied
+//! such former ones: two majorities never vote side by side.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ClusterConfiguration, ConflictPolicy, Epoch, MovePhase, NodeReport, NodeReports, Placement, ReplicaGroup,
+    StorageId, TopologyRule,
+};
+use crate::NodeId;
+
+/// What one data directory is to the registers of each slot. Durable before it votes or reports by it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptorStatuses(BTreeMap<ReplicaGroup, StoredStatus>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum StoredStatus {
+    /// It was there before reads turned, so nobody has voted in its name among the new acceptors.
+    New,
+    /// It has all that was voted in its name. With the epoch that named the move, if it copied during one.
+    Complete(Option<Epoch>),
+}
+
+/// What a member's copy of a slot's registers is good for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AcceptorStatus {
+    /// It is an acceptor.
+    Voting,
+    /// It was one until reads turned.
+    Former,
+    /// It is to be one, and has not voted yet.
+    New,
+    /// It has no part, or has lost votes that were given in its name.
+    NoState,
+}
+
+/// One member's copy of a range of a slot's registers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RangeCopy {
+    /// The member's seat, or [`AcceptorStatus::NoState`] if corruption may have destroyed votes in the range.
+    pub status: AcceptorStatus,
+    /// True if the member's write-ahead log had an incomplete end, which may have held an acknowledged vote.
+    pub is_uncertain: bool,
+}
+
+impl StoredStatus {
+    fn voting(placement: &Placement) -> Self {
+        Self::Complete((placement.phase() == MovePhase::ReadsSwitched).then(|| placement.move_epoch()))
+    }
+}
+
+impl AcceptorStatuses {
+    /// The seats of a directory that went by `before` and goes by `current`.
+    #[must_use]
+    pub fn after_reconfiguration(
+        &self,
+        before: &ClusterConfiguration,
+        current: &ClusterConfiguration,
+        me: NodeId,
+        storage_id: StorageId,
+    ) -> Self {
+        // A member that was listed and never met has not voted.
+        if current.members.get(&me).is_none_or(|it| it.storage_id.is_some_and(|it| it != storage_id)) {
+            return Self::default();
+        }
+        let is_same_lineage = current.id == before.id || current.id.descends_from(&before.id);
+        let next_status = |(group, placement): (ReplicaGroup, &Placement)| {
+            let (previous, is_read_replica) =
+                (self.0.get(&group).copied(), placement.read_replicas().contains(&me));
+            let status = if !is_read_replica && !placement.old_replicas().contains(&me) {
+                previous
+                    .filter(|_| TopologyRule::StatusEndsWithOwnership.is_disabled())
+                    .or_else(|| placement.contains(me).then_some(StoredStatus::New))
+            } else if is_same_lineage && before.has_registers(group) {
+                previous
+            } else {
+                // This directory was the member's before there were registers: it has missed no vote.
+                Some(if is_read_replica {
+                    StoredStatus::voting(placement)
+                } else {
+                    StoredStatus::Complete(None)
+                })
+            };
+            Some((group, status?))
+        };
+        Self(current.register_placements().filter_map(next_status).collect())
+    }
+
+    /// The seat of a slot, under the configuration that these follow.
+    pub fn status(&self, configuration: &ClusterConfiguration, group: ReplicaGroup) -> AcceptorStatus {
+        let placement = configuration.placement(group);
+        match self.0.get(&group) {
+            None => AcceptorStatus::NoState,
+            Some(StoredStatus::New) if TopologyRule::NewAcceptorTransfers.is_disabled() => {
+                AcceptorStatus::Voting
+            }
+            Some(StoredStatus::New) => AcceptorStatus::New,
+            Some(&complete)
+                if placement.phase() == MovePhase::ReadsSwitched
+                    && complete != StoredStatus::voting(placement)
+                    && !TopologyRule::RetainedAcceptorTransfers.is_disabled() =>
+            {
+                AcceptorStatus::Former
+            }
+            Some(StoredStatus::Complete(_)) => AcceptorStatus::Voting,
+        }
+    }
+
+    /// Takes a seat, having copied its [sources](ClusterConfiguration::transfer_sources).
+    pub fn promote(&mut self, configuration: &ClusterConfiguration, group: ReplicaGroup) {
+        self.0.insert(group, StoredStatus::voting(configuration.placement(group)));
+    }
+
+    /// Gives a seat up, having lost a vote.
+    pub fn demote(&mut self, group: ReplicaGroup) {
+        self.0.remove(&group);
+    }
+}
+
+impl ClusterConfiguration {
+    /// Whether a bucket of registers has the N of this slot.
+    pub fn has_registers(&self, group: ReplicaGroup) -> bool {
+        self.buckets.iter().any(|bucket| {
+            bucket.kind == ConflictPolicy::Register
+                && bucket.replication_factor(self.parameters.n).get() == group.n
+        })
+    }
+
+    /// The slots that have registers.
+    pub fn register_placements(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
+        self.placements().filter(|(group, _)| self.has_registers(*group))
+    }
+
+    /// Whether this very directory is a member.
+    pub fn is_member_with_storage_id(&self, member: NodeId, storage_id: StorageId) -> bool {
+        self.members
+            .get(&member)
+            .is_some_and(|entry| !entry.has_departed() && entry.storage_id == Some(storage_id))
+    }
+
+    pub(super) fn acceptor_status(&self, group: ReplicaGroup, report: &NodeReport) -> Option<AcceptorStatus> {
+        report
+            .acceptor_statuses
+            .as_ref()
+            .filter(|_| report.configuration_id == self.id)
+            .map(|statuses| statuses.status(self, group))
+    }
+
+    /// The acceptors of a slot that were not removed, and are not known to vote.
+    pub fn catching_up(&self, group: ReplicaGroup, reports: &NodeReports) -> impl Iterator<Item = NodeId> {
+        let is_voting = move |id| {
+            reports.get(&id).and_then(|report| self.acceptor_status(group, report))
+                == Some(AcceptorStatus::Voting)
+        };
+        let acceptors = self.placement(group).read_replicas().iter().copied();
+        acceptors.filter(move |&id| self.has_registers(group) && self.is_current_member(id) && !is_voting(id))
+    }
+
+    /// The others that an acceptor must copy before it votes on a slot; `None` if too few of them report.
+    pub fn transfer_sources(
+        &self,
+        group: ReplicaGroup,
+        member: NodeId,
+        reports: &NodeReports,
+    ) -> Option<Vec<NodeId>> {
+        let status_of = |id| self.acceptor_status(group, reports.get(&id)?);
+        match status_of(member)? {
+            AcceptorStatus::Voting => Some(Vec::new()),
+            AcceptorStatus::NoState | AcceptorStatus::New | AcceptorStatus::Former => {
+                let quorum = self.transfer_quorum(group, member, status_of(member)?, status_of)?;
+                Some(quorum.into_iter().filter(|&id| id != member).collect())
+            }
+        }
+    }
+
+    /// A smallest set of members whose copies together have every value that was chosen, for `member`, whose own seat
+    /// is `own_status`. `status_of` gives the seat of each member whose copy is usable. `None` if there are too few.
+    fn transfer_quorum(
+        &self,
+        group: ReplicaGroup,
+        member: NodeId,
+        own_status: AcceptorStatus,
+        status_of: impl Fn(NodeId) -> Option<AcceptorStatus>,
+    ) -> Option<Vec<NodeId>> {
+        let pick = |among: &[NodeId], status: AcceptorStatus, needed: usize| {
+            let needed = if TopologyRule::TransferFromQuorum.is_disabled() { 1 } else { needed };
+            let mut matching: Vec<_> =
+                among.iter().copied().filter(|&id| status_of(id) == Some(status)).collect();
+            matching.sort_by_key(|&id| id != member);
+            matching.get(..needed).map(<[NodeId]>::to_vec)
+        };
+        // Half, rounded up, meets every majority.
+        let placement = self.placement(group);
+        let (acceptors, old_acceptors) = (placement.read_replicas(), placement.old_replicas());
+        match own_status {
+            AcceptorStatus::Voting | AcceptorStatus::NoState => {
+                pick(acceptors, AcceptorStatus::Voting, acceptors.len().div_ceil(2))
+            }
+            AcceptorStatus::New | AcceptorStatus::Former => pick(acceptors, AcceptorStatus::Voting, 1)
+                .or_else(|| {
+                    pick(old_acceptors, AcceptorStatus::Former, old_acceptors.len().div_ceil(2).max(1))
+                }),
+        }
+    }
+
+    /// Decides whose copies of one key range `member` merges before it votes there again. `own_status` is the member's seat apart
+    /// from any disk damage, and `copies` describes the copies that it has, including its own. Returns `None` if those
+    /// copies may all lack a value that was chosen.
+    ///
+    /// Intact copies are enough if they meet every majority. Uncertain copies count only when all owners have answered.
+    /// A chosen value is then missed only if every copy that acknowledged it is destroyed.
+    pub fn copies_to_merge(
+        &self,
+        group: ReplicaGroup,
+        member: NodeId,
+        own_status: AcceptorStatus,
+        copies: &BTreeMap<NodeId, RangeCopy>,
+    ) -> Option<BTreeSet<NodeId>> {
+        let have_all_responded = self
+            .placement(group)
+            .write_replicas()
+            .all(|id| copies.contains_key(&id) || !self.is_current_member(id));
+        // Once this member has voted, a former acceptor's copy may have registers that were deleted and forgotten since.
+        let is_current = |status| match status {
+            AcceptorStatus::Voting => true,
+            AcceptorStatus::Former => matches!(own_status, AcceptorStatus::New | AcceptorStatus::Former),
+            AcceptorStatus::New | AcceptorStatus::NoState => false,
+        };
+        let usable = |allows_uncertain: bool| {
+            let status_of = |id| {
+                let copy = copies.get(&id).filter(|copy| allows_uncertain || !copy.is_uncertain)?;
+                Some(copy.status).filter(|&status| is_current(status))
+            };
+            self.transfer_quorum(group, member, own_status, status_of)?;
+            Some(copies.keys().copied().filter(|&id| status_of(id).is_some()).collect())
+        };
+        usable(false).or_else(|| usable(have_all_responded))
+    }
+
+    /// Whether every owner of a slot that was not removed has reported its seat under this configuration.
+    pub fn have_all_replicas_reported(&self, group: ReplicaGroup, reports: &NodeReports) -> bool {
+        let has_reported =
+            |id| reports.get(&id).and_then(|report| self.acceptor_status(group, report)).is_some();
+        self.placement(group).write_replicas().all(|id| !self.is_current_member(id) || has_reported(id))
+    }
+
+    /// The slots whose owners all report and have too few whole copies to go on from: the latest writes may be lost.
+    pub fn lost_registers(&self, reports: &NodeReports) -> Vec<ReplicaGroup> {
+        let is_lost = |&(group, _): &(ReplicaGroup, &Placement)| {
+            let mut catching_up = self.catching_up(group, reports).peekable();
+            self.have_all_replicas_reported(group, reports)
+                && catching_up.peek().is_some()
+                && catching_up.all(|id| self.transfer_sources(group, id, reports).is_none())
+        };
+        self.register_placements().filter(is_lost).map(|(group, _)| group).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::{Bucket, ChangeError, ConfigurationChange};
+    use crate::{ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens};
+
+    const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
+
+    fn parameters() -> ClusterParameters {
+        ClusterParameters {
+            partitioner: Partitioner::Md5,
+            partitions: Partitions::default(),
+            n: ReplicationFactor::default(),
+            key_space: KeySpace::Bytes,
+        }
+    }
+
+    fn name(name: char) -> Name {
+        Name::new(name.to_string()).unwrap()
+    }
+
+    /// A cluster of these nodes with a bucket of registers, and the report of each as a complete acceptor.
+    fn cluster(nodes: &str) -> (ClusterConfiguration, NodeReports) {
+        let bucket = Bucket { kind: ConflictPolicy::Register, ..Bucket::new("registers") };
+        let members = nodes.chars().map(|node| (name(node), Tokens::default()));
+        let configuration = ClusterConfiguration::from_member_list(parameters(), vec![bucket], members);
+        let empty = ClusterConfiguration::empty(parameters());
+        let report = |id| {
+            let acceptor_statuses =
+                Some(AcceptorStatuses::default().after_reconfiguration(&empty, &configuration, id, 0));
+            (
+                id,
+                NodeReport {
+                    configuration_id: configuration.id.clone(),
+                    acceptor_statuses,
+                    ..NodeReport::default()
+                },
+            )
+        };
+        let reports = configuration.current_members().map(report).collect();
+        (configuration, reports)
+    }
+
+    #[test]
+    fn removing_dead_node_loses_data_only_without_intact_quorum() {
+        let (configuration, mut reports) = cluster("abcd");
+        reports.remove(&name('d').id());
+        let removal = ConfigurationChange { remove: vec![name('d')], ..ConfigurationChange::default() };
+        assert!(configuration.next(&removal, &reports).is_ok());
+        reports.get_mut(&name('c').id()).unwrap().acceptor_statuses = Some(AcceptorStatuses::default());
+        assert!(matches!(configuration.next(&removal, &reports), Err(ChangeError::DataLoss(_))));
+    }
+
+    /// The copies that node a merges. Those of a, b and c are `i`ntact, `u`ncertain, `l`ost, or `-` for no answer.
+    fn merged(copies: &str) -> Option<String> {
+        let copy = |(node, copy): (char, char)| {
+            let status = if copy == 'l' { AcceptorStatus::NoState } else { AcceptorStatus::Voting };
+            (copy != '-').then(|| (name(node).id(), RangeCopy { status, is_uncertain: copy == 'u' }))
+        };
+        let copies = "abc".chars().zip(copies.chars()).filter_map(copy).collect();
+        let merged =
+            cluster("abc").0.copies_to_merge(GROUP, name('a').id(), AcceptorStatus::Voting, &copies)?;
+        Some("abc".chars().filter(|&node| merged.contains(&name(node).id())).collect())
+    }
+
+    #[test]
+    fn range_is_recovered_from_intact_copies_that_intersect_every_majority() {
+        assert_eq!(merged("lii").as_deref(), Some("bc"));
+        assert_eq!(merged("uii").as_deref(), Some("bc"));
+        assert_eq!(merged("ili").as_deref(), Some("ac"));
+        assert_eq!([merged("lli"), merged("li-"), merged("llu")], [None, None, None]);
+    }
+
+    #[test]
+    fn uncertain_copies_count_only_when_all_replicas_have_responded() {
+        assert_eq!(merged("uuu").as_deref(), Some("abc"));
+        assert_eq!(merged("lui").as_deref(), Some("bc"));
+        assert_eq!([merged("ui-"), merged("uu-")], [None, None]);
+    }
+}

@@ -1,0 +1,339 @@
+//! Configurations one after the other, with members that report at once.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::{KeySpace, Partitioner, Partitions, Preset, ReplicationFactor};
+
+fn name(number: usize) -> Name {
+    Name::new(format!("m{number}")).unwrap()
+}
+
+fn parameters(partitions: u32, n: u8) -> ClusterParameters {
+    let (partitions, n) = (Partitions::new(partitions).unwrap(), ReplicationFactor::new(n).unwrap());
+    ClusterParameters { partitions, partitioner: Partitioner::Md5, key_space: KeySpace::Bytes, n }
+}
+
+/// A cluster, and what each running member was started with.
+#[derive(Clone)]
+struct TestCluster {
+    configuration: ClusterConfiguration,
+    running: NodeReports,
+}
+
+impl TestCluster {
+    /// Of members with these zones and weights.
+    fn new(partitions: u32, n: u8, members: &[(usize, u16)]) -> Self {
+        let configuration = ClusterConfiguration::bootstrap(
+            parameters(partitions, n),
+            Vec::new(),
+            (name(0), Tokens::default()),
+            0,
+        );
+        let mut cluster = Self { configuration, running: NodeReports::new() };
+        let join = members
+            .iter()
+            .enumerate()
+            .flat_map(|(number, &settings)| cluster.start(number, settings).join)
+            .collect();
+        cluster.decide(&ConfigurationChange { join, ..ConfigurationChange::default() }).unwrap();
+        cluster.run_until_stable();
+        cluster
+    }
+
+    fn uniform(members: usize) -> Self {
+        Self::new(256, 3, &vec![(0, 1); members])
+    }
+
+    /// Starts a member; returns the change that admits it.
+    fn start(&mut self, number: usize, (zone, weight): (usize, u16)) -> ConfigurationChange {
+        let (zone, weight) = (Some(name(zone)), NonZeroU16::new(weight));
+        self.running.insert(
+            name(number).id(),
+            NodeReport { storage_id: number as u64, zone, weight, ..NodeReport::default() },
+        );
+        ConfigurationChange {
+            join: vec![(name(number), Tokens::default())],
+            ..ConfigurationChange::default()
+        }
+    }
+
+    /// Stops members; returns the change that removes them.
+    fn stop(&mut self, numbers: &[usize]) -> ConfigurationChange {
+        self.running.retain(|id, _| !numbers.iter().any(|&number| name(number).id() == *id));
+        ConfigurationChange {
+            remove: numbers.iter().copied().map(name).collect(),
+            ..ConfigurationChange::default()
+        }
+    }
+
+    fn decide(&mut self, change: &ConfigurationChange) -> Result<bool, ChangeError> {
+        self.running.values_mut().for_each(|report| report.configuration_id = self.configuration.id.clone());
+        Ok(self.configuration.next(change, &self.running)?.map(|next| self.configuration = next).is_some())
+    }
+
+    fn run_until_stable(&mut self) {
+        assert!(
+            (0..8).any(|_| !self.decide(&ConfigurationChange::default()).unwrap()),
+            "decisions come to an end"
+        );
+    }
+
+    fn load(&self, number: usize) -> usize {
+        let id = name(number).id();
+        self.configuration.placements().filter(|(_, placement)| placement.replicas().contains(&id)).count()
+    }
+
+    /// Replicas that are being copied.
+    fn moving(&self) -> usize {
+        self.configuration
+            .placements()
+            .map(|(_, placement)| placement.write_replicas().count() - placement.read_replicas().len())
+            .sum()
+    }
+
+    fn owners(&self) -> Vec<Vec<NodeId>> {
+        self.configuration.placements().map(|(_, placement)| placement.write_replicas().collect()).collect()
+    }
+}
+
+fn leave(number: usize) -> ConfigurationChange {
+    ConfigurationChange { leave: vec![name(number)], ..ConfigurationChange::default() }
+}
+
+#[test]
+fn joins_from_3_to_100_members_keep_load_even_and_move_little_data() {
+    for (partitions, zones) in [(1024, 1), (1024, 3), (1024, 5), (256, 1), (256, 3)] {
+        let mut cluster = TestCluster::new(partitions, 3, &[0, 1, 2].map(|it| (it % zones, 1)));
+        for number in 3..100 {
+            let join = cluster.start(number, (number % zones, 1));
+            cluster.decide(&join).unwrap();
+            let case = format!("{partitions} partitions, {zones} zones, member {number}");
+            assert!(cluster.moving() * 10 <= cluster.load(number) * 11, "{case}: {} move", cluster.moving());
+            cluster.run_until_stable();
+            if (number + 1) % zones == 0 {
+                let most = (0..=number).map(|it| cluster.load(it)).max();
+                assert_eq!(most, Some((3 * partitions as usize).div_ceil(number + 1)), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn load_is_proportional_to_weight() {
+    let cluster = TestCluster::new(256, 2, &[(0, 1), (0, 1), (0, 1), (0, 2), (0, 3)]);
+    assert_eq!([0, 1, 2, 3, 4].map(|it| cluster.load(it)), [64, 64, 64, 128, 192]);
+}
+
+#[test]
+fn replacing_a_member_moves_only_its_partitions() {
+    let mut cluster = TestCluster::uniform(6);
+    let change = ConfigurationChange { leave: vec![name(2)], ..cluster.start(6, (0, 1)) };
+    cluster.decide(&change).unwrap();
+    assert_eq!((cluster.moving(), cluster.load(6)), (128, 128));
+    assert_eq!(cluster.configuration.joining_members(), [name(6).id()].into());
+    cluster.run_until_stable();
+    assert_eq!(cluster.configuration.ring_status(name(2).id()), Some(RingStatus::Left));
+    assert_eq!(cluster.decide(&change), Ok(false), "it can be asked again");
+}
+
+#[test]
+fn preset_placement_follows_tokens() {
+    let configuration =
+        ClusterConfiguration::from_member_list(parameters(256, 3), Vec::new(), Preset::FourNode.members());
+    let ring = configuration.ring();
+    assert!(
+        configuration.placements().all(
+            |(group, placement)| placement.replicas() == ring.owners(crate::PartitionId(group.partition))
+        )
+    );
+}
+
+#[test]
+fn dead_joining_node_blocks_move_and_its_removal_cancels_move() {
+    for leave in [vec![], vec![name(0)]] {
+        let mut cluster = TestCluster::uniform(3);
+        let (before, join) = (cluster.owners(), cluster.start(3, (0, 1)));
+        cluster.decide(&ConfigurationChange { leave, ..join }).unwrap();
+        let remove = cluster.stop(&[3]);
+        assert_eq!(cluster.decide(&ConfigurationChange::default()), Ok(false));
+        assert_eq!(cluster.configuration.blocking_members(&cluster.running), [name(3).id()].into());
+        cluster.decide(&remove).unwrap();
+        assert_eq!((cluster.configuration.phase(), cluster.owners()), (MovePhase::Stable, before));
+    }
+}
+
+#[test]
+fn unsafe_and_invalid_changes_are_rejected() {
+    let mut cluster = TestCluster::uniform(3);
+    assert_eq!(cluster.decide(&leave(0)), Err(ChangeError::TooFewMembers(2, 3)));
+    let replace_by_member = ConfigurationChange { leave: vec![name(0)], ..cluster.start(1, (0, 1)) };
+    assert_eq!(cluster.decide(&replace_by_member), Err(ChangeError::TooFewMembers(2, 3)));
+    let bucket = Some(Bucket { n: ReplicationFactor::new(5).ok(), ..Bucket::new("wide") });
+    assert_eq!(
+        cluster.decide(&ConfigurationChange { bucket, ..ConfigurationChange::default() }),
+        Err(ChangeError::TooFewMembers(3, 5))
+    );
+    assert_eq!(cluster.decide(&leave(9)), Err(ChangeError::UnknownMember(name(9))));
+    assert_eq!(cluster.decide(&cluster.clone().stop(&[1])), Err(ChangeError::StillRunning(name(1))));
+    let one = cluster.stop(&[1]);
+    assert_eq!(cluster.decide(&leave(1)), Err(ChangeError::Unreachable(name(1))));
+    let wiped = cluster.running.get_mut(&name(2).id()).unwrap();
+    wiped.incoming.insert(ReplicaGroup { partition: 7, n: 3 }, false);
+    assert_eq!(cluster.decide(&one), Err(ChangeError::DataLoss([7].into())));
+    let two = cluster.stop(&[1, 2]);
+    assert_eq!(cluster.decide(&two), Err(ChangeError::DataLoss((0..256).collect())));
+    assert_eq!(cluster.decide(&ConfigurationChange { accept_data_loss: true, ..two }), Ok(true));
+}
+
+#[test]
+fn voters_are_odd_in_number_spread_over_zones_and_kept_while_down() {
+    let counts =
+        [1, 2, 3, 4, 5, 14, 15].map(|members| TestCluster::uniform(members).configuration.voters().count());
+    assert_eq!(counts, [1, 1, 3, 3, 5, 5, 7]);
+    let mut cluster = TestCluster::new(16, 3, &[(0, 1), (0, 1), (1, 1), (2, 1)]);
+    assert_eq!(
+        cluster.configuration.voters().collect::<BTreeSet<_>>(),
+        [0, 2, 3].map(|it| name(it).id()).into()
+    );
+    cluster.stop(&[0]);
+    assert_eq!(cluster.decide(&ConfigurationChange::default()), Ok(false));
+}
+
+#[test]
+fn joining_node_becomes_voter_only_after_streaming() {
+    let mut cluster = TestCluster::uniform(3);
+    let change = ConfigurationChange { leave: vec![name(0)], ..cluster.start(3, (0, 1)) };
+    cluster.decide(&change).unwrap();
+    assert!(
+        !cluster.configuration.is_voter(name(3).id(), 3) && cluster.configuration.is_voter(name(0).id(), 0)
+    );
+    cluster.run_until_stable();
+    assert!(cluster.configuration.is_voter(name(3).id(), 3) && cluster.configuration.voters().count() == 3);
+}
+
+#[test]
+fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
+    let single_node = |number| {
+        ClusterConfiguration::bootstrap(
+            parameters(256, 3),
+            Vec::new(),
+            (name(number), Tokens::default()),
+            7 + number as u64,
+        )
+    };
+    let (a, b, three) = (single_node(0), single_node(1), TestCluster::uniform(3).configuration);
+    assert_ne!(a.supersedes(&b, name(1).id()), b.supersedes(&a, name(0).id()));
+    assert!(three.supersedes(&a, name(0).id()) && !a.supersedes(&three, name(1).id()));
+}
+
+/// `is_violated` does without the rule, and not with it.
+fn assert_rule_is_needed(rule: TopologyRule, is_violated: impl Fn() -> bool) {
+    assert!(!is_violated(), "with {rule:?}");
+    assert!(rule.with_disabled(is_violated), "without {rule:?}");
+}
+
+#[test]
+fn nodes_adopt_only_configurations_of_their_own_lineage() {
+    let [a, b] = [0, 1].map(|it| name(it).id());
+    let later = |configuration: ClusterConfiguration| {
+        (0..20).fold(configuration, |configuration, _| configuration.successor())
+    };
+    assert_rule_is_needed(TopologyRule::IgnoreOtherClusters, || {
+        let rebootstrapped =
+            ClusterConfiguration::bootstrap(parameters(256, 3), Vec::new(), (name(0), Tokens::default()), 99);
+        later(rebootstrapped).supersedes(&TestCluster::uniform(3).configuration, b)
+    });
+    assert_rule_is_needed(TopologyRule::RandomGeneration, || {
+        let lost = TestCluster::uniform(3).configuration;
+        lost.recovered(a, 0, 11).id == lost.recovered(b, 1, 22).id
+    });
+    assert_rule_is_needed(TopologyRule::RejectStaleRecovery, || {
+        let mut cluster = TestCluster::uniform(4);
+        let recovered = cluster.configuration.recovered(a, 0, 11);
+        assert!(recovered.supersedes(&cluster.configuration, b));
+        cluster.decide(&leave(0)).unwrap();
+        cluster.run_until_stable();
+        later(recovered).supersedes(&cluster.configuration, b)
+    });
+}
+
+#[test]
+fn node_with_other_configuration_or_retired_storage_cannot_join() {
+    assert_rule_is_needed(TopologyRule::JoinNeedsCurrentReport, || {
+        let mut cluster = TestCluster::uniform(3);
+        let join = cluster.start(3, (0, 1));
+        cluster.configuration.next(&join, &cluster.running).is_ok()
+    });
+    assert_rule_is_needed(TopologyRule::NoRejoin, || {
+        let mut cluster = TestCluster::uniform(4);
+        cluster.decide(&leave(3)).unwrap();
+        cluster.run_until_stable();
+        assert!(cluster.configuration.may_join(name(3).id(), 77), "its name may return");
+        let join = cluster.start(3, (0, 1));
+        cluster.decide(&join).is_ok()
+    });
+}
+
+/// If they ended at once, the one that stays might never hear of it, and could decide nothing without them.
+#[test]
+fn voters_leave_only_after_being_replaced() {
+    assert_rule_is_needed(TopologyRule::ReplaceVoterFirst, || {
+        let mut cluster = TestCluster::new(1, 1, &[(0, 1); 3]);
+        cluster
+            .decide(&ConfigurationChange { leave: vec![name(1), name(2)], ..ConfigurationChange::default() })
+            .unwrap();
+        cluster.configuration.current_members().count() == 1
+    });
+}
+
+/// A former owner that has not heard of the turn answers whoever has not either, so writes must go on reaching it.
+#[test]
+fn old_replica_receives_writes_until_it_learns_of_read_switch() {
+    let misses_writes = |replaced_again: bool| {
+        let mut cluster = TestCluster::new(1, 1, &[(0, 1)]);
+        let first = ConfigurationChange { leave: vec![name(0)], ..cluster.start(1, (0, 1)) };
+        cluster.decide(&first).unwrap();
+        cluster.decide(&ConfigurationChange::default()).unwrap();
+        cluster.stop(&[0]);
+        let second = ConfigurationChange { leave: vec![name(1)], ..cluster.start(2, (0, 1)) };
+        cluster.decide(&if replaced_again { second } else { ConfigurationChange::default() }).unwrap();
+        !cluster.owners()[0].contains(&name(0).id())
+    };
+    assert_rule_is_needed(TopologyRule::SwitchBeforeEnd, || misses_writes(false));
+    assert_rule_is_needed(TopologyRule::FreezeAfterSwitch, || misses_writes(true));
+}
+
+proptest! {
+    #[test]
+    fn replicas_are_spread_evenly_over_zones(
+        members in proptest::collection::vec((0..4_usize, 1..4_u16), 2..12),
+        n in 1..=7_u8,
+    ) {
+        let mut cluster = TestCluster::new(16, n, &members);
+        let remove = ConfigurationChange { accept_data_loss: true, ..cluster.stop(&[1]) };
+        cluster.decide(&remove).unwrap();
+        cluster.run_until_stable();
+        let all = &cluster.configuration.members;
+        for owners in cluster.owners() {
+            prop_assert_eq!(BTreeSet::from_iter(&owners).len(), usize::from(n).min(members.len() - 1));
+            let in_zone = |of: &NodeId| owners.iter().filter(|it| all[it].zone == all[of].zone).count();
+            let most = owners.iter().map(in_zone).max().unwrap();
+            prop_assert!(cluster.configuration.active_members().all(|(it, _)| owners.contains(&it) || in_zone(&it) + 1 >= most));
+        }
+    }
+
+    #[test]
+    fn configuration_round_trips_and_corruption_does_not_panic(at: prop::sample::Index, byte: u8) {
+        let mut cluster = TestCluster::new(4, 2, &[(0, 1); 3]);
+        cluster.decide(&leave(0)).unwrap();
+        let mut bytes = postcard::to_stdvec(&cluster.configuration).unwrap();
+        prop_assert_eq!(&postcard::from_bytes::<ClusterConfiguration>(&bytes).unwrap(), &cluster.configuration);
+        *at.get_mut(&mut bytes) = byte;
+        if let Ok(corrupt) = postcard::from_bytes(&bytes) {
+            cluster.configuration = corrupt;
+            cluster.decide(&ConfigurationChange::default()).ok();
+            prop_assert!(postcard::to_stdvec(&cluster.configuration).is_ok());
+        }
+    }
+}

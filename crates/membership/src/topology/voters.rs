@@ -1,0 +1,81 @@
+//! Who decides the next configuration: 1, 3, 5 or 7 members, spread over zones. A voter is not replaced for being down.
+
+use std::collections::BTreeMap;
+
+use super::{ClusterConfiguration, ConfiguredMember, NodeReports, StorageId, TopologyRule};
+use crate::NodeId;
+
+impl ClusterConfiguration {
+    /// The members that decide the next configuration.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.keys().copied()
+    }
+
+    /// Whether this directory of a member has a vote.
+    pub fn is_voter(&self, member: NodeId, storage_id: StorageId) -> bool {
+        self.voters.get(&member).is_some_and(|it| {
+            it.is_none_or(|it| it == storage_id) || TopologyRule::CheckStorageId.is_disabled()
+        })
+    }
+
+    /// Whether a majority of the voters is among those that report.
+    pub fn has_majority(&self, reports: &NodeReports) -> bool {
+        reports.iter().filter(|(id, report)| self.is_voter(**id, report.storage_id)).count()
+            > self.voters.len() / 2
+    }
+
+    /// Whether there would be better voters if all members reported.
+    pub fn needs_voter_change(&self) -> bool {
+        self.id.epoch() == 0 || self.best_voters(|_| true) != self.voters
+    }
+
+    /// Takes better voters, if enough of them report.
+    pub(super) fn update_voters(&mut self, reports: &NodeReports) {
+        if !self.needs_voter_change() {
+            return;
+        }
+        let best = self.best_voters(|id| reports.contains_key(&id));
+        let is_first = self.voters.values().any(Option::is_none);
+        let are_enough = is_first || best.len() >= self.voters.len().min(self.target_voter_count());
+        if are_enough && best.keys().filter(|id| reports.contains_key(id)).count() > best.len() / 2 {
+            self.voters = best;
+        }
+    }
+
+    /// Never two: the loss of either would stop all decisions.
+    fn target_voter_count(&self) -> usize {
+        match self.active_members().count() {
+            0..3 => 1,
+            3..5 => 3,
+            5..15 => 5,
+            15.. => 7,
+        }
+    }
+
+    /// Of the voters and those that report: one by one from the zone that has fewest, voters first. Nothing counts on a
+    /// newcomer before it is filled.
+    fn best_voters(&self, has_reported: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, Option<StorageId>> {
+        let is_voter = |id: NodeId, member: &ConfiguredMember| {
+            member.storage_id.is_some() && self.voters.get(&id) == Some(&member.storage_id)
+        };
+        let joining = self.joining_members();
+        let mut candidates: Vec<_> = self
+            .active_members()
+            .filter(|&(id, member)| is_voter(id, member) || has_reported(id) && !joining.contains(&id))
+            .collect();
+        let count = self.target_voter_count().min(candidates.len().saturating_sub(1) | 1);
+        let mut chosen = BTreeMap::new();
+        for _ in 0..count {
+            let in_zone = |member: &ConfiguredMember| {
+                chosen.keys().filter(|id| self.members[id].zone == member.zone).count()
+            };
+            let best = candidates.iter().min_by_key(|&&(id, member)| {
+                (in_zone(member), !is_voter(id, member), !has_reported(id), &member.name)
+            });
+            let Some(&(id, member)) = best else { break };
+            candidates.retain(|(other, _)| *other != id);
+            chosen.insert(id, member.storage_id);
+        }
+        chosen
+    }
+}
