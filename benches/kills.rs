@@ -50,12 +50,12 @@ struct Arguments {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let Arguments { kills, durability, members, keys, seed, bench: _ } = Arguments::parse();
-    let plan = kills::Plan { kills, durability, members, filler: keys, seed };
+    let plan = kills::CrashTestPlan { kills, durability, nodes: members, filler: keys, seed };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut outcome = runtime.block_on(kills::run(&plan));
-    outcome.opened.sort_unstable();
-    let median = outcome.opened.get(outcome.opened.len() / 2).copied().unwrap_or_default();
-    let longest = outcome.opened.last().copied().unwrap_or_default();
+    outcome.startup_times.sort_unstable();
+    let median = outcome.startup_times.get(outcome.startup_times.len() / 2).copied().unwrap_or_default();
+    let longest = outcome.startup_times.last().copied().unwrap_or_default();
     let mut out = io::stdout().lock();
     writeln!(
         out,

@@ -7,14 +7,14 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use chinwag_client::Consistency::{All, One, Quorum};
-use chinwag_client::{Client, Consistency, Guarantees, RequestError, Token};
+use chinwag_client::{Client, Consistency, Guarantees, RequestError, SessionToken};
 use chinwag_node::storage::{Actor, ContextKey, Dependencies, Dot, SessionState, TreeId};
 use clap::Parser;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
-use cluster::Cluster;
+use cluster::TestCluster;
 
 #[path = "../tests/it/cluster.rs"]
 #[expect(
@@ -133,7 +133,7 @@ fn worst_token(n: u8) -> usize {
 /// Runs the clients of all `levels` on a new cluster of `n` members that own all keys.
 async fn measure(n: u8, levels: &[Level], writes: Consistency, time: Duration) -> Result<Vec<Seen>, Failed> {
     let names = &["a", "b", "c", "d", "e", "f", "g"][..n.into()];
-    let cluster = Cluster::start(names, &["--n", &n.to_string()]).await;
+    let cluster = TestCluster::start(names, &["--n", &n.to_string()]).await;
     let members: Vec<Client> = names.iter().map(|it| cluster.client(&[it])).collect();
     load::fill(&members[0], KEYS).await?;
     let (mut clients, until) = (JoinSet::new(), Instant::now() + time);
@@ -181,7 +181,7 @@ async fn client(
             seen.writes.push(sent.elapsed());
         }
         token = session.map(|it| it.token());
-        seen.tokens.extend(token.as_ref().map(Token::size));
+        seen.tokens.extend(token.as_ref().map(SessionToken::size));
     }
     Ok(seen)
 }

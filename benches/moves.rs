@@ -11,8 +11,8 @@ use std::time::{Duration, Instant, SystemTime};
 use chinwag_client::admin::RingChange;
 use clap::Parser;
 
-use cluster::Cluster;
-use turnover::{KEYS, Seen, turn_over};
+use cluster::TestCluster;
+use turnover::{KEYS, TurnoverResults, replace_all_nodes};
 
 #[path = "../tests/it/cluster.rs"]
 #[expect(
@@ -52,7 +52,7 @@ fn main() -> Result<(), Failed> {
     let Arguments { rounds, keys, bench: _ } = Arguments::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if rounds > 0 {
-        writeln!(io::stdout(), "{}", tell(rounds, &runtime.block_on(turn_over(rounds))))?;
+        writeln!(io::stdout(), "{}", tell(rounds, &runtime.block_on(replace_all_nodes(rounds))))?;
     }
     if keys > 0 {
         writeln!(io::stdout(), "{}", runtime.block_on(replace(keys))?)?;
@@ -60,7 +60,7 @@ fn main() -> Result<(), Failed> {
     Ok(())
 }
 
-fn tell(rounds: usize, seen: &Seen) -> String {
+fn tell(rounds: usize, seen: &TurnoverResults) -> String {
     let p99 = |times: &[Range<SystemTime>]| {
         let during = seen.latencies.iter().filter(|(sent, _)| times.iter().any(|it| it.contains(sent)));
         let mut took: Vec<Duration> = during.map(|(_, took)| *took).collect();
@@ -73,19 +73,19 @@ fn tell(rounds: usize, seen: &Seen) -> String {
          p99 {before:.2} ms before ({quiet} requests), {during:.2} ms while partitions move ({moving}): {:.2} x (goal 1.25)",
         seen.latencies.len(),
         seen.missing,
-        seen.refused.len(),
-        seen.unanswered,
+        seen.rejected.len(),
+        seen.unknown,
         during / before,
     )
 }
 
 /// Has `d` take the place of `a`, which holds all keys.
 async fn replace(keys: usize) -> Result<String, Failed> {
-    let mut cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     let client = cluster.client(&["b"]);
     load::fill(&client, keys).await?;
     cluster.add("d", &["--seed", &cluster.address("b").to_string(), "--join", "manual"]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     let (began, before, mut filled) = (Instant::now(), loopback_bytes()?, None);
     client
         .change_ring(RingChange { join: vec!["d".into()], leave: vec!["a".into()], ..RingChange::default() })

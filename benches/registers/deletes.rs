@@ -9,16 +9,16 @@ use chinwag_client::Client;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 
 const IN_FLIGHT: usize = 128;
 /// A directory that has not changed by a MiB for so long is at rest.
 const REST: Duration = Duration::from_secs(45);
 
 pub(crate) async fn run(keys: u64) -> Result<()> {
-    let mut cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["bucket", "create", "r", "--kind", "register"]).await.text();
-    let (client, data, began) = (cluster.client(&["a"]).bucket("r"), cluster.data("a"), Instant::now());
+    let (client, data, began) = (cluster.client(&["a"]).bucket("r"), cluster.data_dir("a"), Instant::now());
     let say = |what: &str| {
         writeln!(stdout(), "{:>4} s  {what:<20} {:>8} KiB on disk", began.elapsed().as_secs(), kib(&data))
     };

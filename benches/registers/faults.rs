@@ -20,8 +20,8 @@ use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
-use crate::process::Ran;
+use crate::cluster::TestCluster;
+use crate::process::CommandOutput;
 
 const MEMBERS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const KEYS: u32 = 12;
@@ -87,12 +87,13 @@ pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
 }
 
 /// Each member has an address of its own; clients send from 127.0.0.1, and are never cut off.
-async fn start() -> Cluster {
-    let (mut cluster, address) = (Cluster::empty().await, |host| SocketAddr::from(([127, 0, 0, host], 7001)));
+async fn start() -> TestCluster {
+    let (mut cluster, address) =
+        (TestCluster::empty().await, |host| SocketAddr::from(([127, 0, 0, host], 7001)));
     for (host, name) in (2..).zip(MEMBERS) {
         cluster.add_at(name, address(host), &["--seed", &address(2).to_string()]).await;
     }
-    cluster.settled().await;
+    cluster.wait_until_stable().await;
     for n in ["3", "5"] {
         cluster.run("a", &["bucket", "create", n, "--n", n, "--kind", "register"]).await.text();
     }
@@ -129,7 +130,7 @@ async fn ask(
     operations
 }
 
-async fn inflict(cluster: &mut Cluster, rng: &mut StdRng, zero: Instant) -> Episode {
+async fn inflict(cluster: &mut TestCluster, rng: &mut StdRng, zero: Instant) -> Episode {
     let (fault, count) =
         ([Fault::Kill, Fault::Stop, Fault::Cut][rng.random_range(0..3)], rng.random_range(1..=2));
     let (victims, began): (Vec<_>, _) = (MEMBERS.sample(rng, count).copied().collect(), since(zero));
@@ -203,7 +204,7 @@ fn print_pauses(
 }
 
 async fn shell(line: &str) {
-    Ran::to_end(Command::new("sh").args(["-c", line]), b"").await.text();
+    CommandOutput::run(Command::new("sh").args(["-c", line]), b"").await.text();
 }
 
 fn since(zero: Instant) -> u64 {

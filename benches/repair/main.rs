@@ -15,7 +15,7 @@ use chinwag_client::Client;
 use clap::Parser;
 use tokio::time::{Instant, sleep};
 
-use cluster::Cluster;
+use cluster::TestCluster;
 use load::Load;
 use measure::{Moved, Phase, Window};
 
@@ -80,7 +80,7 @@ fn main() -> Result<(), Failed> {
 
 async fn run(arguments: &Arguments) -> Result<(), Failed> {
     let &Arguments { keys, rate, seconds, rounds, seed, bench: _ } = arguments;
-    let cluster = Cluster::start(&MEMBERS, &FLAGS).await;
+    let cluster = TestCluster::start(&MEMBERS, &FLAGS).await;
     let contexts = load::fill(&cluster.client(&ASKED), keys).await?;
     let clients = ASKED.map(|name| cluster.client(&[name])).into();
     let load = Load::start(clients, contexts, rate, seed);
@@ -141,7 +141,7 @@ async fn pause(started: Instant) -> Result<(), Failed> {
 
 /// The members, under load.
 struct Bench {
-    cluster: Cluster,
+    cluster: TestCluster,
     load: Load,
 }
 
@@ -161,7 +161,7 @@ impl Bench {
         loser.close().await;
         let before = Moved::until_now(&self.cluster, &ASKED).await?;
         self.cluster.interrupt(LOSER).await;
-        std::fs::remove_dir_all(self.cluster.data(LOSER))?;
+        std::fs::remove_dir_all(self.cluster.data_dir(LOSER))?;
         let window = Window::open(&self.cluster, &ASKED);
         let started = Instant::now();
         self.cluster.restart(&[LOSER]).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chinwag_client::wire::AntiEntropyStatus;
 use tokio::time::Instant;
 
-use super::cluster::Cluster;
+use super::cluster::TestCluster;
 use super::load::{Answer, Load};
 use super::{Failed, LOSER, MEMBERS};
 
@@ -33,14 +33,14 @@ pub(crate) struct Phase {
 
 impl Window {
     /// Begins with the `running` members; those that are not among them are yet to be started.
-    pub(crate) fn open(cluster: &Cluster, running: &[&str]) -> Self {
+    pub(crate) fn open(cluster: &TestCluster, running: &[&str]) -> Self {
         let cpu = MEMBERS
             .map(|name| if running.contains(&name) { cpu_time(cluster, name) } else { Duration::ZERO });
         Self { from: Instant::now(), cpu }
     }
 
     /// Ends, with all members running, and waits for the answers to what was asked.
-    pub(crate) async fn close(self, cluster: &Cluster, load: &Load) -> Phase {
+    pub(crate) async fn close(self, cluster: &TestCluster, load: &Load) -> Phase {
         let to = Instant::now();
         let mut cpu = MEMBERS.map(|name| cpu_time(cluster, name));
         cpu.iter_mut().zip(self.cpu).for_each(|(until, before)| *until = until.saturating_sub(before));
@@ -53,7 +53,7 @@ impl Window {
 }
 
 /// All CPU time of a member's process since its start.
-fn cpu_time(cluster: &Cluster, name: &str) -> Duration {
+fn cpu_time(cluster: &TestCluster, name: &str) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", cluster.pid(name))).unwrap_or_default();
     // The name of the program, in parentheses, may hold anything.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
@@ -103,7 +103,7 @@ pub(crate) struct Moved {
 
 impl Moved {
     /// Since the start of each of the `members`.
-    pub(crate) async fn until_now(cluster: &Cluster, members: &[&str]) -> Result<Self, Failed> {
+    pub(crate) async fn until_now(cluster: &TestCluster, members: &[&str]) -> Result<Self, Failed> {
         let mut moved = Self::default();
         for &member in members {
             let client = cluster.client(&[member]);

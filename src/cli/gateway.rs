@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use chinwag_client::{Client, ClusterSecret};
-use chinwag_gateway::{BindError, Gateway, Grant, Listener, Settings, TokenKey};
+use chinwag_gateway::{BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings, TokenGrant};
 use chinwag_node::WallClock;
 
 use super::connection::Connection;
@@ -87,13 +87,17 @@ fn parse_life(text: &str) -> Result<Duration, &'static str> {
 }
 
 /// The settings of a gateway that is no node, sends all requests through `client`, and goes by this machine's clock.
-pub(crate) fn settings(client: Client, secret: &ClusterSecret, allowed_hosts: Vec<String>) -> Settings {
-    Settings {
+pub(crate) fn settings(
+    client: Client,
+    secret: &ClusterSecret,
+    allowed_hosts: Vec<String>,
+) -> GatewaySettings {
+    GatewaySettings {
         register_client: client.clone(),
         client,
         allowed_hosts,
-        is_in_member: false,
-        tokens: TokenKey::new(secret),
+        is_embedded: false,
+        tokens: BearerTokenKey::new(secret),
         now: || SystemClock.now(),
     }
 }
@@ -101,9 +105,9 @@ pub(crate) fn settings(client: Client, secret: &ClusterSecret, allowed_hosts: Ve
 /// Has a gateway show the certificate that is in its files now, and go by a secret that has changed.
 pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
     if let Some(secret) = secret {
-        gateway.set_tokens(TokenKey::new(secret));
+        gateway.set_tokens(BearerTokenKey::new(secret));
     }
-    if let Err(error) = gateway.reread_certificate() {
+    if let Err(error) = gateway.reload_certificate() {
         tracing::warn!(%error, "the certificate for HTTP stays as it was");
     }
 }
@@ -118,7 +122,7 @@ impl GatewayCommand {
         )?;
         let mut followed = secret::Followed::read(&self.connection.secret)?;
         let listener =
-            Listener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
+            GatewayListener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
         let (client, url, mut orders) =
             (self.connection.client()?, listener.url(), Orders::new().map_err(NoSignals)?);
         let gateway = listener.serve(settings(client.clone(), &followed.secret, self.http_allow_host));
@@ -144,8 +148,8 @@ impl TokenCommand {
     pub(crate) fn run(self) -> Result<Exit, Failure> {
         let Self::New { read_only, bucket, expires, secret } = self;
         let end = SystemClock.now() + expires;
-        let grant = Grant { expires: end.as_secs(), is_read_only: read_only, buckets: bucket };
-        output::print(&format!("{}\n", TokenKey::new(&secret::read(&secret)?).sign(&grant)))?;
+        let grant = TokenGrant { expires_secs: end.as_secs(), is_read_only: read_only, buckets: bucket };
+        output::print(&format!("{}\n", BearerTokenKey::new(&secret::read(&secret)?).sign(&grant)))?;
         output::note(&format!(
             "it holds until {}",
             humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + end)

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use chinwag_client::wire::{CausalMetadata, WireDot};
-use chinwag_client::{Sibling, Value};
+use chinwag_client::{GetResult, Sibling};
 use serde_json::{Map, Value as Json, json};
 
 use super::connection::{Connection, InBucket, Level, Output};
@@ -77,7 +77,7 @@ impl GetCommand {
         let get = asker.get(key.clone()).consistency(self.level.consistency).primaries(self.level.primaries);
         let answer = get
             .local(self.local)
-            .evidence(self.evidence)
+            .include_metadata(self.evidence)
             .staleness(self.evidence)
             .accept_loss(self.accept_loss)
             .await;
@@ -102,7 +102,7 @@ impl GetCommand {
 }
 
 /// What a person is shown of a key.
-fn render(value: &Value) -> String {
+fn render(value: &GetResult) -> String {
     let mut rows = match value.siblings.as_slice() {
         [only] => vec![("value".to_owned(), text::readable(&only.value).into_owned())],
         siblings => numbered(siblings),
@@ -110,7 +110,7 @@ fn render(value: &Value) -> String {
     if !value.context.is_empty() {
         rows.push(("context".to_owned(), value.context.to_string()));
     }
-    if let Some(evidence) = &value.evidence {
+    if let Some(evidence) = &value.metadata {
         let versions: Vec<WireDot> = value.siblings.iter().map(|sibling| sibling.dot).collect();
         rows.push(("versions".to_owned(), dots(&versions)));
         rows.push(("tombstones".to_owned(), dots(&evidence.tombstones)));
@@ -147,11 +147,11 @@ fn covers(evidence: &CausalMetadata) -> String {
     if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") }
 }
 
-fn json(key: &[u8], value: &Value) -> Json {
+fn json(key: &[u8], value: &GetResult) -> Json {
     let mut object = text::object_about(key);
     object.insert("siblings".to_owned(), value.siblings.iter().map(json_of_sibling).collect());
     object.insert("context".to_owned(), json!(value.context.to_string()));
-    if let Some(evidence) = &value.evidence {
+    if let Some(evidence) = &value.metadata {
         object.insert("evidence".to_owned(), json_of_evidence(evidence));
     }
     object.extend(value.staleness.map(|it| ("staleness".to_owned(), json!(it.to_string()))));
@@ -179,15 +179,15 @@ fn json_of_evidence(evidence: &CausalMetadata) -> Json {
 mod tests {
     use super::*;
 
-    fn value(values: &[&str]) -> Value {
+    fn value(values: &[&str]) -> GetResult {
         let sibling = |(seq, value): (u64, &&str)| Sibling {
             dot: (0xab, seq),
             value: Bytes::copy_from_slice(value.as_bytes()),
         };
-        Value {
+        GetResult {
             siblings: (1..).zip(values).map(sibling).collect(),
             context: "Y29udGV4dA".parse().unwrap(),
-            evidence: None,
+            metadata: None,
             waited: None,
             staleness: None,
         }
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn evidence_is_spelled_out() {
-        let value = Value { evidence: Some(evidence()), ..value(&["tea"]) };
+        let value = GetResult { metadata: Some(evidence()), ..value(&["tea"]) };
         assert_eq!(
             render(&value),
             "value       tea\n\
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn json_says_it_all() {
-        let value = Value { evidence: Some(evidence()), ..value(&["tea"]) };
+        let value = GetResult { metadata: Some(evidence()), ..value(&["tea"]) };
         let expected = json!({
             "key": "cart",
             "siblings": [{"value": "tea", "dot": "00000000000000ab:1"}],

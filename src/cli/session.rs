@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use chinwag_client::{
-    Client, Context, Get, Guarantees, Put, RegisterChange, RequestError, Session, TokenError, VersionedValue,
+    Client, Context, Get, Guarantees, Put, RegisterChange, RequestError, Session, SessionTokenError,
+    VersionedValue,
 };
 use chinwag_protocol::session::TOKEN_BYTES_MAX;
 
@@ -45,7 +46,7 @@ pub(crate) enum SessionError {
     Open(PathBuf, #[source] io::Error),
     /// Nothing was sent, and the file is as it was.
     #[error("{} holds something else than a session: name another file", .0.display())]
-    Other(PathBuf, #[source] TokenError),
+    Other(PathBuf, #[source] SessionTokenError),
     /// Nothing was sent.
     #[error("the session in {} was begun with {}: leave --guarantee out, or name a new file", .0.display(), .1)]
     Guarantee(PathBuf, Guarantees),

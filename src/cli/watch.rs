@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use chinwag_client::{Changes, Consistency, Cursor, Entry, KeySelector, Watch};
+use chinwag_client::{ChangeBatch, ChangeCursor, Consistency, KeyEntry, KeySelector, Watch};
 use serde_json::{Map, Value as Json, json};
 
 use super::connection::{Connection, InBucket, Output};
@@ -28,7 +28,7 @@ pub(crate) struct WatchCommand {
 
     /// Go on where an earlier watch of the same keys has ended
     #[arg(long)]
-    cursor: Option<Cursor>,
+    cursor: Option<ChangeCursor>,
 
     /// How many owners of each partition must answer: one, quorum, all, or a number
     #[arg(long, value_name = "LEVEL", default_value_t)]
@@ -63,7 +63,11 @@ impl WatchCommand {
 }
 
 /// Once it has begun it outwaits any outage.
-async fn print_all(mut watch: Watch, printed: &mut Option<Cursor>, as_json: bool) -> Result<(), Failure> {
+async fn print_all(
+    mut watch: Watch,
+    printed: &mut Option<ChangeCursor>,
+    as_json: bool,
+) -> Result<(), Failure> {
     loop {
         match watch.next().await {
             Ok(changes) => {
@@ -79,7 +83,7 @@ async fn print_all(mut watch: Watch, printed: &mut Option<Cursor>, as_json: bool
                 })?;
                 *printed = Some(changes.cursor);
             }
-            Err(error) if error.may_pass() && printed.is_some() => {
+            Err(error) if error.is_retryable() && printed.is_some() => {
                 output::note(&format!("warning: {error}; trying on"))
             }
             Err(error) => return Err(read_failed(error)),
@@ -87,17 +91,17 @@ async fn print_all(mut watch: Watch, printed: &mut Option<Cursor>, as_json: bool
     }
 }
 
-fn line(Entry { key, values, .. }: &Entry) -> String {
+fn line(KeyEntry { key, values, .. }: &KeyEntry) -> String {
     Vec::from_iter([key].into_iter().chain(values).map(|it| text::readable(it))).join("\t") + "\n"
 }
 
-fn json(Changes { is_reset, entries, cursor }: &Changes) -> Json {
+fn json(ChangeBatch { is_reset, entries, cursor }: &ChangeBatch) -> Json {
     let sibling = |value: &Bytes| {
         let mut object = Map::new();
         text::insert_bytes(&mut object, "value", value);
         object
     };
-    let entry = |it: &Entry| {
+    let entry = |it: &KeyEntry| {
         let mut object = text::object_about(&it.key);
         object.insert("siblings".to_owned(), it.values.iter().map(sibling).collect());
         object.extend(it.context.as_ref().map(|it| ("context".to_owned(), json!(it.to_string()))));

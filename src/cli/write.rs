@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use chinwag_client::{Context, Receipt, RegisterError, RequestError};
+use chinwag_client::{Context, PutResult, RegisterError, RequestError};
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use serde_json::{Value as Json, json};
 
@@ -164,7 +164,7 @@ fn read_value(input: impl Read) -> Result<Bytes, WriteError> {
     Ok(value.into())
 }
 
-fn show(key: &[u8], receipt: &Receipt, format: &Output) -> Result<Exit, Failure> {
+fn show(key: &[u8], receipt: &PutResult, format: &Output) -> Result<Exit, Failure> {
     let text = if format.json { format!("{}\n", json(key, receipt)) } else { render(receipt) };
     print_done(&text)
 }
@@ -175,7 +175,7 @@ pub(crate) fn print_done(text: &str) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn render(receipt: &Receipt) -> String {
+fn render(receipt: &PutResult) -> String {
     let mut rows = vec![("version", text::dot(receipt.dot)), ("replicas", receipt.replicas.join(", "))];
     if !receipt.context.is_empty() {
         rows.push(("context", receipt.context.to_string()));
@@ -183,7 +183,7 @@ fn render(receipt: &Receipt) -> String {
     fields(&rows)
 }
 
-fn json(key: &[u8], receipt: &Receipt) -> Json {
+fn json(key: &[u8], receipt: &PutResult) -> Json {
     let mut object = text::object_about(key);
     object.insert("dot".to_owned(), json!(text::dot(receipt.dot)));
     object.insert("replicas".to_owned(), json!(receipt.replicas));
@@ -195,8 +195,8 @@ fn json(key: &[u8], receipt: &Receipt) -> Json {
 mod tests {
     use super::*;
 
-    fn receipt() -> Receipt {
-        Receipt {
+    fn receipt() -> PutResult {
+        PutResult {
             context: "Y29udGV4dA".parse().unwrap(),
             dot: (0xab, 7),
             replicas: vec!["a".to_owned(), "c".to_owned()],

@@ -1,15 +1,15 @@
 //! The console, with its commands piped in.
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 
 /// A member whose quorum is itself.
-async fn alone() -> Cluster {
-    Cluster::start(&["a"], &["--n", "1"]).await
+async fn single_node() -> TestCluster {
+    TestCluster::start(&["a"], &["--n", "1"]).await
 }
 
 #[tokio::test]
-async fn piped_commands_do_what_they_say() {
-    let cluster = alone().await;
+async fn piped_commands_are_executed() {
+    let cluster = single_node().await;
     let script = "\
 # A comment, then two values that do not know of each other.
 put cart tea
@@ -26,9 +26,9 @@ get cart
 quit
 put cart 'after the end'
 ";
-    let ran = cluster.run_with("a", &["console"], script.as_bytes()).await;
-    assert_eq!(ran.stderr, "");
-    let mut lines = ran.text().lines();
+    let output = cluster.run_with_input("a", &["console"], script.as_bytes()).await;
+    assert_eq!(output.stderr, "");
+    let mut lines = output.text().lines();
     let mut line = || lines.next().unwrap_or_default();
     assert_eq!(line(), "ok on a: replaced nothing, other values stay as siblings");
     assert_eq!(line(), "ok on a: replaced nothing, other values stay as siblings");
@@ -54,11 +54,11 @@ put cart 'after the end'
 }
 
 #[tokio::test]
-async fn a_script_is_told_of_its_worst_failure_and_goes_on() {
-    let cluster = alone().await;
+async fn script_continues_after_errors_and_exits_with_the_worst_code() {
+    let cluster = single_node().await;
     let script = "nonsense\nresolve cart 1\nput cart 2 x tea\nput cart tea\n";
-    let ran = cluster.run_with("a", &["console"], script.as_bytes()).await;
-    ran.assert_failed(2, &["no command `nonsense`", "nothing is known of cart", "needs quotes"]);
+    let output = cluster.run_with_input("a", &["console"], script.as_bytes()).await;
+    output.assert_failed(2, &["no command `nonsense`", "nothing is known of cart", "needs quotes"]);
     assert_eq!(
         cluster.run("a", &["get", "cart", "--raw"]).await.text(),
         "tea",

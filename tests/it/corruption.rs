@@ -5,23 +5,23 @@ use std::path::{Path, PathBuf};
 
 use chinwag_client::Consistency;
 
-use crate::cluster::Cluster;
-use crate::process::{Ran, chinwag, satisfied, wait_until};
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, chinwag, satisfied, wait_until};
 
-async fn with_registers(names: &[&str], flags: &[&str]) -> Cluster {
-    let cluster = Cluster::start(names, flags).await;
+async fn with_registers(names: &[&str], flags: &[&str]) -> TestCluster {
+    let cluster = TestCluster::start(names, flags).await;
     cluster.run("a", &["bucket", "create", "config", "--kind", "register"]).await.text();
     cluster
 }
 
 /// Runs a command whose arguments have no spaces, in the bucket of registers.
-async fn ask(cluster: &Cluster, node: &str, line: &str) -> Ran {
+async fn run_in_register_bucket(cluster: &TestCluster, node: &str, line: &str) -> CommandOutput {
     cluster.run(node, &line.split(' ').chain(["--bucket", "config"]).collect::<Vec<_>>()).await
 }
 
-async fn wait_for_value(cluster: &Cluster, node: &str, value: &str) {
+async fn wait_for_value(cluster: &TestCluster, node: &str, value: &str) {
     wait_until(&format!("{node} reads {value}"), async || {
-        let read = ask(cluster, node, "read x").await;
+        let read = run_in_register_bucket(cluster, node, "read x").await;
         let text = String::from_utf8_lossy(&read.stdout);
         assert!(read.code != Some(0) || text.contains(value), "{text}");
         satisfied(read.code == Some(0), &read)
@@ -29,8 +29,8 @@ async fn wait_for_value(cluster: &Cluster, node: &str, value: &str) {
     .await;
 }
 
-async fn check(cluster: &Cluster, node: &str) -> Ran {
-    Ran::to_end(chinwag().args(["store", "check", "--data"]).arg(cluster.data(node)), b"").await
+async fn check(cluster: &TestCluster, node: &str) -> CommandOutput {
+    CommandOutput::run(chinwag().args(["store", "check", "--data"]).arg(cluster.data_dir(node)), b"").await
 }
 
 fn largest_file(directory: &Path) -> PathBuf {
@@ -47,7 +47,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut [u8])) {
 #[tokio::test]
 async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
     let mut cluster = with_registers(&["a"], &["--n", "1"]).await;
-    ask(&cluster, "a", "write x kept").await.text();
+    run_in_register_bucket(&cluster, "a", "write x kept").await.text();
     let client = cluster.client(&["a"]);
     let puts = (0..2000).map(|index| (format!("key {index}"), format!("{index:0500}"), None));
     assert!(client.put_many(puts).await.iter().all(Result::is_ok));
@@ -55,7 +55,7 @@ async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
     cluster.interrupt("a").await;
     cluster.restart(&["a"]).await;
     cluster.interrupt("a").await;
-    edit(&largest_file(&cluster.data("a").join("db/tables")), |bytes| bytes[bytes.len() / 3] ^= 1);
+    edit(&largest_file(&cluster.data_dir("a").join("db/tables")), |bytes| bytes[bytes.len() / 3] ^= 1);
     let checked = check(&cluster, "a").await;
     assert_eq!(checked.code, Some(1), "{checked:?}");
 
@@ -75,18 +75,18 @@ async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
 #[tokio::test]
 async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_again() {
     let mut cluster = with_registers(&["a", "b", "c"], &[]).await;
-    ask(&cluster, "a", "write x old").await.text();
+    run_in_register_bucket(&cluster, "a", "write x old").await.text();
     cluster.interrupt("c").await;
-    ask(&cluster, "a", "cas x fresh --if-value old").await.text();
+    run_in_register_bucket(&cluster, "a", "cas x fresh --if-value old").await.text();
     cluster.interrupt("b").await;
-    edit(&largest_file(&cluster.data("b").join("log")), |bytes| {
+    edit(&largest_file(&cluster.data_dir("b").join("log")), |bytes| {
         bytes[bytes.windows(5).rposition(|window| window == b"fresh").unwrap()] ^= 1;
     });
     assert_eq!(check(&cluster, "b").await.code, Some(1));
 
     cluster.interrupt("a").await;
     cluster.restart(&["b", "c"]).await;
-    let second = ask(&cluster, "c", "cas x second --if-value old --timeout 2s").await;
+    let second = run_in_register_bucket(&cluster, "c", "cas x second --if-value old --timeout 2s").await;
     assert!(matches!(second.code, Some(2 | 3)), "only the stopped node knows the value: {second:?}");
     cluster.restart(&["a"]).await;
     wait_for_value(&cluster, "c", "fresh").await;
@@ -95,9 +95,9 @@ async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_
 #[tokio::test]
 async fn the_cluster_resumes_after_a_power_loss_has_left_holes_in_unsynced_data() {
     let mut cluster = with_registers(&["a", "b", "c"], &[]).await;
-    ask(&cluster, "a", "write x before").await.text();
-    let read = |cluster: &Cluster, directory| {
-        ["a", "b"].map(|node| fs::read(largest_file(&cluster.data(node).join(directory))).unwrap())
+    run_in_register_bucket(&cluster, "a", "write x before").await.text();
+    let read = |cluster: &TestCluster, directory| {
+        ["a", "b"].map(|node| fs::read(largest_file(&cluster.data_dir(node).join(directory))).unwrap())
     };
     // A metadata change syncs the WAL at any time, so the puts are repeated until none has followed them.
     let synced = loop {
@@ -111,16 +111,16 @@ async fn the_cluster_resumes_after_a_power_loss_has_left_holes_in_unsynced_data(
             break wals.map(|wal| wal.len());
         }
         cluster.restart(&["a", "b", "c"]).await;
-        cluster.all_alive().await;
+        cluster.wait_until_all_alive().await;
     };
     for (node, synced) in ["a", "b"].into_iter().zip(synced) {
         let page = synced.next_multiple_of(4096) + 4096;
-        edit(&largest_file(&cluster.data(node).join("log")), |bytes| bytes[page..page + 4096].fill(0));
+        edit(&largest_file(&cluster.data_dir(node).join("log")), |bytes| bytes[page..page + 4096].fill(0));
     }
 
     cluster.restart(&["a", "b", "c"]).await;
     wait_for_value(&cluster, "c", "before").await;
     cluster.run("a", &["bucket", "create", "decided-afterwards"]).await.text();
-    cluster.settled().await;
+    cluster.wait_until_stable().await;
     assert_eq!(cluster.dump("a").await.iter().filter(|entry| entry.hint_for.is_none()).count(), 40);
 }

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::http::{HTTP, curl};
 use crate::process::{Process, is_installed, satisfied, wait_until};
 
@@ -18,8 +18,11 @@ struct Browser {
 
 impl Browser {
     async fn open(url: &str) -> Self {
-        let (driver, port) =
-            Process::saying(Command::new("chromedriver").arg("--port=0"), "successfully on port ").await;
+        let (driver, port) = Process::spawn_until_output(
+            Command::new("chromedriver").arg("--port=0"),
+            "successfully on port ",
+        )
+        .await;
         let mut browser = Self {
             session: format!("http://127.0.0.1:{}/session", port.trim_end_matches('.')),
             _driver: driver,
@@ -34,30 +37,30 @@ impl Browser {
         ];
         let options =
             json!({ "args": args, "mobileEmulation": { "deviceMetrics": { "width": 400, "height": 800 } } });
-        let begun = browser
+        let created = browser
             .post("", json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": options } } }))
             .await;
-        browser.session += &format!("/{}", begun["sessionId"].as_str().unwrap());
+        browser.session += &format!("/{}", created["sessionId"].as_str().unwrap());
         browser.post("/url", json!({ "url": url })).await;
         browser
     }
 
     async fn post(&self, path: &str, body: Value) -> Value {
-        let answer =
-            curl(&format!("{}{path}", self.session), &["--json", &body.to_string()]).await.json()["value"]
-                .take();
-        assert!(answer["error"].is_null(), "{answer}");
-        answer
+        let response = curl(&format!("{}{path}", self.session), &["--json", &body.to_string()]).await.json()
+            ["value"]
+            .take();
+        assert!(response["error"].is_null(), "{response}");
+        response
     }
 
-    async fn value_of(&self, expression: &str) -> Value {
+    async fn evaluate(&self, expression: &str) -> Value {
         self.post("/execute/sync", json!({ "script": format!("return {expression}"), "args": [] })).await
     }
 
     async fn press(&self, keys: &str) {
         let strokes: Value = keys
             .chars()
-            .flat_map(|key| ["keyDown", "keyUp"].map(|it| json!({ "type": it, "value": key })))
+            .flat_map(|key| ["keyDown", "keyUp"].map(|action| json!({ "type": action, "value": key })))
             .collect();
         self.post(
             "/actions",
@@ -66,9 +69,9 @@ impl Browser {
         .await;
     }
 
-    async fn shows(&self, text: &str) {
+    async fn wait_for_text(&self, text: &str) {
         wait_until(text, async || {
-            let shown = self.value_of("document.body.innerText").await;
+            let shown = self.evaluate("document.body.innerText").await;
             satisfied(shown.as_str().unwrap().contains(text), shown)
         })
         .await;
@@ -86,16 +89,16 @@ impl Drop for Browser {
 }
 
 #[tokio::test]
-async fn siblings_are_shown_and_reconciled_and_a_killed_member_turns_down() {
+async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {
     if !is_installed("chromedriver") {
         return;
     }
-    let mut cluster = Cluster::start(&["a", "b", "c"], &HTTP).await;
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &HTTP).await;
     let client = cluster.client(&["a"]);
     client.put("my/cart", "milk").await.unwrap();
     let (actor, seq) = client.put("my/cart", "<b>eggs</b>").await.unwrap().dot;
     let browser = Browser::open(&cluster.url("a")).await;
-    browser.shows("c\talive\t256").await;
+    browser.wait_for_text("c\talive\t256").await;
 
     browser.press(&format!("{TAB}{TAB}{TAB}my/cart{ENTER}")).await;
     for text in [
@@ -105,23 +108,23 @@ async fn siblings_are_shown_and_reconciled_and_a_killed_member_turns_down() {
         "default, quorum\t1\t0 %",
         "put\t2\t≤",
     ] {
-        browser.shows(text).await;
+        browser.wait_for_text(text).await;
     }
     let overflows = "[document.documentElement, ...document.querySelectorAll('section')].some(it => it.scrollWidth > Math.min(400, it.clientWidth))";
-    assert_eq!(browser.value_of(overflows).await, false);
+    assert_eq!(browser.evaluate(overflows).await, false);
     browser.press(&format!("{TAB}{TAB}{TAB}{TAB}{TAB}{ENTER}")).await;
-    browser.shows("my/cart has one value").await;
+    browser.wait_for_text("my/cart has one value").await;
     assert_eq!(cluster.run("b", &["get", "my/cart", "--raw"]).await.text(), "milk\n<b>eggs</b>");
 
-    let light = browser.value_of("getComputedStyle(document.body).backgroundColor").await;
+    let light = browser.evaluate("getComputedStyle(document.body).backgroundColor").await;
     let dark = json!({ "features": [{ "name": "prefers-color-scheme", "value": "dark" }] });
     browser.post("/goog/cdp/execute", json!({ "cmd": "Emulation.setEmulatedMedia", "params": dark })).await;
-    assert_ne!(browser.value_of("getComputedStyle(document.body).backgroundColor").await, light);
+    assert_ne!(browser.evaluate("getComputedStyle(document.body).backgroundColor").await, light);
     // What is asked of another address fails, and would be in the console.
     assert_eq!(browser.post("/se/log", json!({ "type": "browser" })).await, json!([]));
 
     cluster.kill("c");
-    browser.shows("c\tdown").await;
+    browser.wait_for_text("c\tdown").await;
     cluster.kill("a");
-    browser.shows("Not up to date").await;
+    browser.wait_for_text("Not up to date").await;
 }

@@ -1,13 +1,13 @@
 //! The procedures of docs/disaster-recovery.md, on real processes.
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::process::{satisfied, wait_until};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 
 /// Three nodes that have the same seeds, a key, and a register in the bucket `locks` at version 1.
-async fn cluster_with_data() -> Cluster {
-    let mut cluster = Cluster::start(&NODES, &[]).await;
+async fn cluster_with_data() -> TestCluster {
+    let mut cluster = TestCluster::start(&NODES, &[]).await;
     let seeds = NODES.map(|node| cluster.address(node).to_string()).join(",");
     NODES.iter().for_each(|node| cluster.set_flags(node, &["--seed", &seeds]));
     cluster.run("a", &["bucket", "create", "locks", "--kind", "register"]).await.text();
@@ -16,12 +16,12 @@ async fn cluster_with_data() -> Cluster {
     cluster
 }
 
-fn rename_directory(cluster: &Cluster, node: &str, suffix: &str) {
-    std::fs::rename(cluster.data(node), cluster.path(&format!("{node}.{suffix}"))).unwrap();
+fn rename_directory(cluster: &TestCluster, node: &str, suffix: &str) {
+    std::fs::rename(cluster.data_dir(node), cluster.path(&format!("{node}.{suffix}"))).unwrap();
 }
 
 /// Waits until `status` at `node` has warnings with all these texts.
-async fn warns(cluster: &Cluster, node: &str, texts: &[&str]) {
+async fn wait_for_warnings(cluster: &TestCluster, node: &str, texts: &[&str]) {
     wait_until("status warns", async || {
         let status = cluster.client(&[node]).status().await.map_err(|error| error.to_string())?;
         satisfied(texts.iter().all(|text| status.obstacles.join("\n").contains(text)), status.obstacles)
@@ -29,25 +29,25 @@ async fn warns(cluster: &Cluster, node: &str, texts: &[&str]) {
     .await;
 }
 
-async fn exits_with(cluster: &Cluster, node: &str, arguments: &[&str], code: i32) {
+async fn wait_for_exit_code(cluster: &TestCluster, node: &str, arguments: &[&str], code: i32) {
     wait_until(&arguments.join(" "), async || {
-        let ran = cluster.run(node, arguments).await;
-        satisfied(ran.code == Some(code), ran)
+        let output = cluster.run(node, arguments).await;
+        satisfied(output.code == Some(code), output)
     })
     .await;
 }
 
 /// The nodes a and b lose their directories and bootstrap a new cluster before c returns.
-async fn bootstrapped_twice() -> Cluster {
+async fn bootstrapped_twice() -> TestCluster {
     let mut cluster = cluster_with_data().await;
     NODES.iter().for_each(|node| cluster.kill(node));
     ["a", "b"].iter().for_each(|node| rename_directory(&cluster, node, "lost"));
     cluster.restart(&["a", "b"]).await;
-    cluster.settled().await;
-    exits_with(&cluster, "b", &["status", "--ready"], 0).await;
+    cluster.wait_until_stable().await;
+    wait_for_exit_code(&cluster, "b", &["status", "--ready"], 0).await;
     cluster.restart(&["c"]).await;
     for node in ["a", "b"] {
-        exits_with(&cluster, node, &["status", "--ready"], 2).await;
+        wait_for_exit_code(&cluster, node, &["status", "--ready"], 2).await;
         for read in [&["get", "key", "--consistency", "one"][..], &["list"], &["put", "key", "new"]] {
             cluster.run(node, read).await.assert_failed(2, &["c holds data of another cluster"]);
         }
@@ -56,10 +56,10 @@ async fn bootstrapped_twice() -> Cluster {
 }
 
 /// Runs both `recover` commands on `node`, and waits until registers respond.
-async fn recover(cluster: &Cluster, node: &str) {
-    warns(cluster, node, &["chinwag recover`"]).await;
+async fn recover(cluster: &TestCluster, node: &str) {
+    wait_for_warnings(cluster, node, &["chinwag recover`"]).await;
     cluster.run(node, &["recover", "--yes"]).await.text();
-    exits_with(cluster, node, &["recover", "--registers", "--yes"], 0).await;
+    wait_for_exit_code(cluster, node, &["recover", "--registers", "--yes"], 0).await;
     cluster.run(node, &["status", "--wait"]).await.text();
 }
 
@@ -67,7 +67,7 @@ async fn recover(cluster: &Cluster, node: &str) {
 async fn nodes_that_bootstrapped_again_stop_serving_and_can_return_to_the_data() {
     let mut cluster = bootstrapped_twice().await;
     for node in NODES {
-        warns(
+        wait_for_warnings(
             &cluster,
             node,
             &["a (0 keys), b (0 keys)", "c (1 keys)", "the data is on c", "stop a, b, rename"],
@@ -77,7 +77,7 @@ async fn nodes_that_bootstrapped_again_stop_serving_and_can_return_to_the_data()
     ["a", "b"].iter().for_each(|node| cluster.kill(node));
     ["a", "b"].iter().for_each(|node| rename_directory(&cluster, node, "second"));
     cluster.restart(&["a", "b"]).await;
-    warns(&cluster, "c", &["a has lost its vote", "b has lost its vote"]).await;
+    wait_for_warnings(&cluster, "c", &["a has lost its vote", "b has lost its vote"]).await;
     recover(&cluster, "c").await;
     for node in NODES {
         assert!(cluster.run(node, &["get", "key", "--local"]).await.text().contains("value"));
@@ -85,16 +85,16 @@ async fn nodes_that_bootstrapped_again_stop_serving_and_can_return_to_the_data()
 }
 
 #[tokio::test]
-async fn the_earlier_cluster_is_remembered_until_an_operator_gives_it_up() {
+async fn earlier_cluster_is_remembered_until_an_operator_removes_its_node() {
     let mut cluster = bootstrapped_twice().await;
     assert!(cluster.interrupt("c").await.success() && cluster.interrupt("b").await.success());
     cluster.restart(&["b"]).await;
     cluster.run("b", &["get", "key"]).await.assert_failed(2, &["c holds data of another cluster"]);
-    warns(&cluster, "b", &["c (1 keys)", "chinwag remove c --data-is-lost"]).await;
+    wait_for_warnings(&cluster, "b", &["c (1 keys)", "chinwag remove c --data-is-lost"]).await;
     cluster.run("b", &["remove", "c"]).await.assert_failed(2, &["--data-is-lost"]);
-    exits_with(&cluster, "b", &["remove", "c", "--data-is-lost"], 0).await;
+    wait_for_exit_code(&cluster, "b", &["remove", "c", "--data-is-lost"], 0).await;
     for node in ["a", "b"] {
-        exits_with(&cluster, node, &["get", "key"], 1).await;
+        wait_for_exit_code(&cluster, node, &["get", "key"], 1).await;
     }
 }
 
@@ -102,24 +102,25 @@ async fn the_earlier_cluster_is_remembered_until_an_operator_gives_it_up() {
 async fn after_all_nodes_are_restored_no_version_or_fencing_token_is_issued_again() {
     let mut cluster = cluster_with_data().await;
     let path = |path: std::path::PathBuf| path.display().to_string();
-    let places = NODES.map(|node| (path(cluster.data(node)), path(cluster.path(&format!("{node}.backup")))));
-    let secret = path(cluster.secret());
-    for (data, backup) in &places {
+    let paths =
+        NODES.map(|node| (path(cluster.data_dir(node)), path(cluster.path(&format!("{node}.backup")))));
+    let secret = path(cluster.secret_path());
+    for (data, backup) in &paths {
         cluster.run("a", &["backup", "--data", data, "--out", backup, "--secret", &secret]).await.text();
     }
-    let token = async |cluster: &Cluster| -> u64 {
-        let ran = cluster.run("a", &["lock", "job", "--", "printenv", "CHINWAG_FENCING_TOKEN"]).await;
-        ran.text().trim().parse().unwrap()
+    let token = async |cluster: &TestCluster| -> u64 {
+        let output = cluster.run("a", &["lock", "job", "--", "printenv", "CHINWAG_FENCING_TOKEN"]).await;
+        output.text().trim().parse().unwrap()
     };
     let issued = [token(&cluster).await, token(&cluster).await];
     cluster.run("a", &["write", "register", "second", "--bucket", "locks"]).await.text();
-    for (node, (data, backup)) in NODES.into_iter().zip(&places) {
+    for (node, (data, backup)) in NODES.into_iter().zip(&paths) {
         cluster.kill(node);
         rename_directory(&cluster, node, "lost");
         cluster.run("a", &["restore", "--from", backup, "--data", data]).await.text();
     }
     cluster.restart(&NODES).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     recover(&cluster, "a").await;
 
     assert!(token(&cluster).await > issued[1]);
@@ -134,24 +135,29 @@ async fn after_all_nodes_are_restored_no_version_or_fencing_token_is_issued_agai
 async fn status_does_not_suggest_removing_nodes_that_may_have_the_only_copy() {
     let mut cluster = cluster_with_data().await;
     cluster.kill("c");
-    warns(&cluster, "a", &["`chinwag remove c`"]).await;
+    wait_for_warnings(&cluster, "a", &["`chinwag remove c`"]).await;
     cluster.kill("b");
-    warns(&cluster, "a", &["keep its data directory"]).await;
+    wait_for_warnings(&cluster, "a", &["keep its data directory"]).await;
     assert!(!cluster.client(&["a"]).status().await.unwrap().obstacles.concat().contains("chinwag remove"));
 }
 
 #[tokio::test]
 async fn a_node_without_a_zone_waits_and_status_names_differing_settings() {
-    let mut cluster = Cluster::start(&["a"], &["--zone", "east"]).await;
+    let mut cluster = TestCluster::start(&["a"], &["--zone", "east"]).await;
     let seed = cluster.address("a").to_string();
     cluster
         .add("b", &["--seed", &seed, "--zone", "west", "--durability", "fsync", "--value-limit", "9"])
         .await;
     cluster.add("c", &["--seed", &seed]).await;
-    cluster.all_alive().await;
-    cluster.settled().await;
+    cluster.wait_until_all_alive().await;
+    cluster.wait_until_stable().await;
     let differences = ["(buffered on a, c; fsync on b)", "--value-limit differs"];
-    warns(&cluster, "a", &[&["c is not admitted, because it has no zone"][..], &differences].concat()).await;
+    wait_for_warnings(
+        &cluster,
+        "a",
+        &[&["c is not admitted, because it has no zone"][..], &differences].concat(),
+    )
+    .await;
     cluster.run("a", &["join", "c"]).await.text();
-    warns(&cluster, "a", &["these do not: c"]).await;
+    wait_for_warnings(&cluster, "a", &["these do not: c"]).await;
 }

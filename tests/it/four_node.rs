@@ -2,8 +2,8 @@
 
 use std::net::UdpSocket;
 
-use crate::cluster::Cluster;
-use crate::process::Ran;
+use crate::cluster::TestCluster;
+use crate::process::CommandOutput;
 
 const NAMES: [&str; 4] = ["replica0", "replica1", "replica2", "replica3"];
 
@@ -17,8 +17,8 @@ keys     first replica  second    third
 ";
 
 /// Four members that know each other from a file of lines `name ip port` alone.
-async fn start(more: &[&str]) -> Cluster {
-    let mut cluster = Cluster::empty().await;
+async fn start(extra_flags: &[&str]) -> TestCluster {
+    let mut cluster = TestCluster::empty().await;
     let sockets = NAMES.map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
     let addresses = sockets.each_ref().map(|it| it.local_addr().unwrap());
     drop(sockets);
@@ -29,26 +29,26 @@ async fn start(more: &[&str]) -> Cluster {
     std::fs::write(&file, NAMES.into_iter().zip(addresses).map(line).collect::<String>()).unwrap();
     for (name, address) in NAMES.into_iter().zip(addresses) {
         let flags = ["--preset", "four-node", "--replicas", file.to_str().unwrap()];
-        cluster.add_at(name, address, &[&flags, more].concat()).await;
+        cluster.add_at(name, address, &[&flags, extra_flags].concat()).await;
         assert_eq!(cluster.address(name), address, "the file says where {name} listens");
     }
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     cluster
 }
 
 #[tokio::test]
-async fn the_preset_has_its_table_and_its_keys() {
+async fn preset_has_expected_placement_and_key_range() {
     let cluster = start(&[]).await;
     for name in NAMES {
         assert_eq!(cluster.run(name, &["ring", "--keys"]).await.text(), TABLE);
     }
     for key in ["0", "255"] {
-        reads_and_writes_through_every_member(&cluster, key).await;
+        read_and_write_through_every_node(&cluster, key).await;
     }
     for key in ["256", "-1", "x"] {
         for name in NAMES {
-            let refused = cluster.run(name, &["put", key, "v"]).await;
-            refused.assert_failed(2, &[key, "0 to 255"]);
+            let rejected = cluster.run(name, &["put", key, "v"]).await;
+            rejected.assert_failed(2, &[key, "0 to 255"]);
         }
         cluster.run("replica2", &["get", key]).await.assert_failed(2, &[key, "0 to 255"]);
     }
@@ -59,7 +59,7 @@ async fn the_preset_has_its_table_and_its_keys() {
     }
 }
 
-async fn reads_and_writes_through_every_member(cluster: &Cluster, key: &str) {
+async fn read_and_write_through_every_node(cluster: &TestCluster, key: &str) {
     let mut context: Option<String> = None;
     for writer in NAMES {
         let value = format!("{key} by {writer}");
@@ -76,7 +76,7 @@ async fn reads_and_writes_through_every_member(cluster: &Cluster, key: &str) {
 }
 
 #[tokio::test]
-async fn the_most_recent_value_is_alone_where_the_last_write_wins() {
+async fn last_write_wins_keeps_only_the_latest_value() {
     let cluster = start(&["--last-write-wins"]).await;
     for (writer, value) in NAMES.into_iter().zip(["1", "2", "3", "4"]) {
         let put = cluster.run(writer, &["put", "7", value, "--consistency", "all"]).await;
@@ -95,23 +95,23 @@ async fn the_most_recent_value_is_alone_where_the_last_write_wins() {
 }
 
 #[tokio::test]
-async fn a_file_with_other_names_is_refused_with_the_names_to_write() {
-    let cluster = Cluster::empty().await;
+async fn replicas_file_with_wrong_names_is_rejected_with_the_expected_names() {
+    let cluster = TestCluster::empty().await;
     let file = cluster.path("replicas.txt");
     let lines = (1..=4).map(|number| format!("replica{number} 127.0.0.1 {}\n", 7000 + number));
     std::fs::write(&file, lines.collect::<String>()).unwrap();
     for name in ["replica1", "replica4"] {
-        let mut command = cluster.node(name);
+        let mut command = cluster.node_command(name);
         command
             .args(["--preset", "four-node", "--replicas"])
             .arg(&file)
             .arg("--data")
-            .arg(cluster.data(name));
-        let refused = Ran::to_end(&mut command, b"").await;
-        refused.assert_failed(
+            .arg(cluster.data_dir(name));
+        let rejected = CommandOutput::run(&mut command, b"").await;
+        rejected.assert_failed(
             2,
             &["replicas.txt", "one line for each of replica0, replica1, replica2, replica3"],
         );
-        assert!(!cluster.data(name).exists(), "nothing was founded");
+        assert!(!cluster.data_dir(name).exists(), "nothing was founded");
     }
 }

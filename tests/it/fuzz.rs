@@ -1,7 +1,7 @@
 //! Valid messages with random changes, at every door of a running member: packets without a handshake, frames of clients and of
 //! members, gossip, and HTTP with its tokens, contexts and sessions. A client that means well asks in between.
 //!
-//! `CHINWAG_FUZZ=1h cargo test --test it fuzz -- --nocapture` goes on for an hour.
+//! `CHINWAG_FUZZ=1h cargo test --test caller fuzz -- --nocapture` goes on for an hour.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -25,25 +25,25 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::Cluster;
-use crate::http::alone;
+use crate::cluster::TestCluster;
+use crate::http::single_node_with_http;
 use crate::process::resident_mib;
 
 /// Each sends one message to each door.
 const ROUNDS_MIN: u64 = 1000;
 /// A message that was cut short gets no answer. Nothing rests on how long that is waited for.
-const PATIENCE: Duration = Duration::from_millis(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(20);
 /// The member's `--memory`: it may grow by no more.
 const MEMORY_MIB: u64 = 64;
 
 /// A way in over QUIC, with a certificate of the cluster. It is opened again whenever the member has closed it.
-struct Door {
+struct FuzzConnection {
     endpoint: quinn::Endpoint,
     address: SocketAddr,
     open: Option<(quinn::Connection, Caller)>,
 }
 
-impl Door {
+impl FuzzConnection {
     fn new(address: SocketAddr, credential: &Credential) -> Self {
         let mut endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
         endpoint
@@ -56,7 +56,7 @@ impl Door {
     }
 
     async fn caller(&mut self) -> &Caller {
-        if self.open.as_ref().is_none_or(|(_, it)| it.is_closed()) {
+        if self.open.as_ref().is_none_or(|(_, caller)| caller.is_closed()) {
             let connection = self.connect().await;
             let (send, receive) = connection.open_bi().await.unwrap();
             let (caller, driver) = Caller::new(connection.clone(), send, receive, None);
@@ -67,15 +67,15 @@ impl Door {
     }
 
     /// Sends a request in a sound frame, and now and then in one that is changed too or opens an exchange; whether it was answered.
-    async fn knock(&mut self, request: Vec<u8>, rng: &mut StdRng) -> bool {
+    async fn send(&mut self, request: Vec<u8>, rng: &mut StdRng) -> bool {
         if rng.random_ratio(9, 10) {
-            return matches!(timeout(PATIENCE, self.caller().await.call(&request)).await, Ok(Ok(_)));
+            return matches!(timeout(RESPONSE_TIMEOUT, self.caller().await.call(&request)).await, Ok(Ok(_)));
         }
         let head = [&u32::try_from(request.len()).unwrap().to_le_bytes()[..], &[0; 8]].concat();
         let head = if rng.random() { head } else { mutated(&[head.into()], rng) };
         let (mut send, mut receive) = self.connect().await.open_bi().await.unwrap();
         send.write_all(&[head, request].concat()).await.ok();
-        matches!(timeout(PATIENCE, receive.read_u8()).await, Ok(Ok(_)))
+        matches!(timeout(RESPONSE_TIMEOUT, receive.read_u8()).await, Ok(Ok(_)))
     }
 }
 
@@ -83,8 +83,8 @@ fn mutated(seeds: &[Bytes], rng: &mut StdRng) -> Vec<u8> {
     const LARGEST: [u8; 10] = [255, 255, 255, 255, 255, 255, 255, 255, 255, 1];
     let mut bytes = seeds.choose(rng).unwrap().to_vec();
     for _ in 0..[1, 1, 2, 4][rng.random_range(0..4)] {
-        let (at, other) = (rng.random_range(0..bytes.len().max(1)), seeds.choose(rng).unwrap());
-        let (length, with) = match rng.random_range(0..8) {
+        let (offset, other) = (rng.random_range(0..bytes.len().max(1)), seeds.choose(rng).unwrap());
+        let (length, replacement) = match rng.random_range(0..8) {
             0 | 1 => (1, vec![rng.random()]),
             2 | 3 => (1, vec![rng.random_range(0..24)]),
             4 => (1, vec![rng.random_range(b' '..=b'z')]),
@@ -92,12 +92,12 @@ fn mutated(seeds: &[Bytes], rng: &mut StdRng) -> Vec<u8> {
             6 => (rng.random_range(1..9), Vec::new()),
             _ => (bytes.len(), other[rng.random_range(0..other.len())..].to_vec()),
         };
-        bytes.splice(at..bytes.len().min(at + length), with);
+        bytes.splice(offset..bytes.len().min(offset + length), replacement);
     }
     bytes
 }
 
-async fn of_clients(door: &mut Door) -> Vec<Bytes> {
+async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     let options = RequestOptions {
         consistency: Consistency::One,
         primaries: false,
@@ -115,8 +115,8 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
         options,
         session: session(sealed),
     };
-    let answer = door.caller().await.call(&encode(&put(None, Bytes::new()))).await.unwrap();
-    let Response::Put(written) = codec::decode(&answer).unwrap() else { panic!("a put is taken") };
+    let response = connection.caller().await.call(&encode(&put(None, Bytes::new()))).await.unwrap();
+    let Response::Put(written) = codec::decode(&response).unwrap() else { panic!("a put is taken") };
     let change = RegisterUpdate {
         id: OperationId { created_at_us: 9, client: 9 },
         acked_before_us: 1,
@@ -164,12 +164,12 @@ async fn of_clients(door: &mut Door) -> Vec<Bytes> {
 }
 
 /// Their type is private: each is written as the number of its variant and its fields.
-async fn of_members(door: &mut Door) -> Vec<Bytes> {
-    let (caller, none) = (door.caller().await, None::<u8>);
-    let greeted = caller.call(&encode(&(7_u8, ConfigurationId::default(), none))).await.unwrap();
+async fn peer_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
+    let (caller, none) = (connection.caller().await, None::<u8>);
+    let response = caller.call(&encode(&(7_u8, ConfigurationId::default(), none))).await.unwrap();
     let (_, member, report, configuration): (u8, NodeId, NodeReport, Option<ClusterConfiguration>) =
-        codec::decode(&greeted).unwrap();
-    let (tree, fence) = (
+        codec::decode(&response).unwrap();
+    let (group, epoch_tag) = (
         TreeId { partition: 0, n: 1 },
         configuration.unwrap().epoch_tag(ReplicaGroup { partition: 0, n: 1 }),
     );
@@ -177,13 +177,18 @@ async fn of_members(door: &mut Door) -> Vec<Bytes> {
         (StoreKey::new(BucketId::DEFAULT, Partitioner::Md5.position(b"m").0, "m"), KeyState::default());
     state.put(&DotSet::default(), Dot { actor: Actor(1), seq: 1 }, Content::Value("v".into()), 1);
     let mut seeds = vec![
-        encode(&(0_u8, &key, fence, [true; 3], none, none)),
-        encode(&(1_u8, &key, fence, &state, none, none)),
+        encode(&(0_u8, &key, epoch_tag, [true; 3], none, none)),
+        encode(&(1_u8, &key, epoch_tag, &state, none, none)),
         encode(&(7_u8, &report.configuration_id, none)),
         encode(&(8_u8, member, &report.configuration_id, [0_u8, 1, 1, 1, 1])),
-        encode(&(10_u8, member, report.configuration_id.epoch_tag(), vec![(tree, Actor(1))])),
-        encode(&(12_u8, RegisterKey::new(tree, &key), fence, [1_u8, 1, 0, 1, 1, 1, 1, 1, 7, 1, 0, 0, 0])),
-        encode(&(13_u8, member, tree, fence, Some("after"))),
+        encode(&(10_u8, member, report.configuration_id.epoch_tag(), vec![(group, Actor(1))])),
+        encode(&(
+            12_u8,
+            RegisterKey::new(group, &key),
+            epoch_tag,
+            [1_u8, 1, 0, 1, 1, 1, 1, 1, 7, 1, 0, 0, 0],
+        )),
+        encode(&(13_u8, member, group, epoch_tag, Some("after"))),
         encode(&(17_u8, member, report.configuration_id.epoch_tag(), "lww", 0_u8, "h", "h", 9_u8)),
         encode(&(
             17_u8,
@@ -199,12 +204,12 @@ async fn of_members(door: &mut Door) -> Vec<Bytes> {
     for seed in &seeds {
         caller.call(seed).await.expect("a seed is a request");
     }
-    seeds.push(encode(&(0_u8, member, tree, fence, 1_u8, state.context(), state.context())));
+    seeds.push(encode(&(0_u8, member, group, epoch_tag, 1_u8, state.context(), state.context())));
     seeds.push(vec![PROTOCOL_VERSION, 3, 8, 4, 1, 1, 0, 1, 0, 0, 0].into());
     seeds
 }
 
-async fn of_http(cluster: &Cluster) -> Vec<Bytes> {
+async fn http_seeds(cluster: &TestCluster) -> Vec<Bytes> {
     let mut session = cluster.client(&["a"]).session(Guarantees::CAUSAL);
     let (context, session) = (session.put("h", "v").await.unwrap().context, session.token());
     let token = cluster.run("a", &["token", "new", "--bucket", "default"]).await;
@@ -260,7 +265,7 @@ fn as_http2(request: &[u8]) -> Vec<u8> {
 }
 
 /// Which major version of HTTP has answered a request, once one has.
-async fn version_of_answer(mut stream: TcpStream) -> std::io::Result<usize> {
+async fn response_version(mut stream: TcpStream) -> std::io::Result<usize> {
     let mut head = [0; 9];
     loop {
         stream.read_exact(&mut head).await?;
@@ -275,58 +280,62 @@ async fn version_of_answer(mut stream: TcpStream) -> std::io::Result<usize> {
 }
 
 /// In MiB, and its open files; nothing where there is no `/proc`.
-fn resident(pid: u32) -> Option<(u64, usize)> {
+fn resource_usage(pid: u32) -> Option<(u64, usize)> {
     Some((resident_mib(pid, "RssAnon:")?, std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
 }
 
 #[tokio::test]
-async fn nothing_that_is_sent_makes_a_member_panic_grow_or_fail_others() {
-    let length =
-        std::env::var("CHINWAG_FUZZ").map_or(Duration::ZERO, |it| humantime::parse_duration(&it).unwrap());
-    let mut cluster = alone(&["--memory", &format!("{MEMORY_MIB}MiB"), "--partitions", "4"]).await;
+async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
+    let duration = std::env::var("CHINWAG_FUZZ")
+        .map_or(Duration::ZERO, |text| humantime::parse_duration(&text).unwrap());
+    let mut cluster =
+        single_node_with_http(&["--memory", &format!("{MEMORY_MIB}MiB"), "--partitions", "4"]).await;
     let (data, gossip) = (cluster.address("a"), cluster.announced_after("a", "gossip on ").parse().unwrap());
-    let secret = std::fs::read_to_string(cluster.secret()).unwrap().parse().unwrap();
+    let secret = std::fs::read_to_string(cluster.secret_path()).unwrap().parse().unwrap();
     let credential =
         |role| Credential::mint(&secret, role, [1; 32], SystemTime::UNIX_EPOCH.elapsed().unwrap()).unwrap();
-    let [mut clients, mut members] = [Role::Client, Role::Member].map(|it| Door::new(data, &credential(it)));
-    let (gossiper, stranger) =
-        (Door::new(gossip, &credential(Role::Member).for_gossip()), UdpSocket::bind("127.0.0.1:0").unwrap());
-    let seeds = [of_clients(&mut clients).await, of_members(&mut members).await, of_http(&cluster).await];
+    let [mut clients, mut peers] =
+        [Role::Client, Role::Member].map(|role| FuzzConnection::new(data, &credential(role)));
+    let (gossiper, raw_socket) = (
+        FuzzConnection::new(gossip, &credential(Role::Member).for_gossip()),
+        UdpSocket::bind("127.0.0.1:0").unwrap(),
+    );
+    let seeds = [client_seeds(&mut clients).await, peer_seeds(&mut peers).await, http_seeds(&cluster).await];
     let [packet, datagram] =
         [&[0xc0, 0, 0, 0, 1, 8][..], &[4]].map(|first| [Bytes::from([first, &[1; 1200]].concat())]);
-    let (honest, before, began) =
-        (cluster.client(&["a"]).bucket("lww"), resident(cluster.pid("a")), Instant::now());
+    let (honest, before, started_at) =
+        (cluster.client(&["a"]).bucket("lww"), resource_usage(cluster.pid("a")), Instant::now());
     let (rng, mut answered, mut gossiping) =
         (&mut StdRng::seed_from_u64(1), [0; 4], gossiper.connect().await);
-    for round in (1..).take_while(|&it| it <= ROUNDS_MIN || began.elapsed() < length) {
-        let [request, of_member, http] = seeds.each_ref().map(|it| mutated(it, rng));
+    for round in (1..).take_while(|&it| it <= ROUNDS_MIN || started_at.elapsed() < duration) {
+        let [request, peer_request, http] = seeds.each_ref().map(|corpus| mutated(corpus, rng));
         // An operator may do these, and then others do notice.
         if !matches!(
             codec::decode(&request),
             Ok(Request::ChangeRing(_) | Request::SetBucket(_) | Request::CreateBucket(_))
         ) {
-            answered[0] += u64::from(clients.knock(request, rng).await);
+            answered[0] += u64::from(clients.send(request, rng).await);
         }
-        answered[1] += u64::from(members.knock(of_member, rng).await);
+        answered[1] += u64::from(peers.send(peer_request, rng).await);
         let http2 = if rng.random() { as_http2(&http) } else { mutated(&[as_http2(&http).into()], rng) };
         for (version, request) in [(1, http), (2, http2)] {
             let mut stream = TcpStream::connect(cluster.announced_after("a", "http://")).await.unwrap();
             stream.write_all(&request).await.ok();
-            let answer = timeout(PATIENCE, version_of_answer(stream)).await;
-            answered[1 + version] += u64::from(matches!(answer, Ok(Ok(it)) if it == version));
+            let response = timeout(RESPONSE_TIMEOUT, response_version(stream)).await;
+            answered[1 + version] += u64::from(matches!(response, Ok(Ok(it)) if it == version));
         }
-        stranger.send_to(&mutated(&packet, rng), [data, gossip].choose(rng).unwrap()).unwrap();
+        raw_socket.send_to(&mutated(&packet, rng), [data, gossip].choose(rng).unwrap()).unwrap();
         if gossiping.send_datagram(mutated(&[datagram[0].slice(..40)], rng).into()).is_err() {
             gossiping = gossiper.connect().await;
         }
         honest.put("honest", round.to_string()).await.unwrap();
         assert_eq!(honest.get("honest").await.unwrap().siblings[0].value, round.to_string());
         if round % ROUNDS_MIN == 0
-            && let Some(((mib, files), before)) = resident(cluster.pid("a")).zip(before)
+            && let Some(((mib, files), before)) = resource_usage(cluster.pid("a")).zip(before)
         {
             println!(
                 "{} s, {round} rounds, answered {answered:?}: {mib} MiB, {files} files",
-                began.elapsed().as_secs()
+                started_at.elapsed().as_secs()
             );
             assert!(mib < before.0 + MEMORY_MIB && files < before.1 + 100);
         }

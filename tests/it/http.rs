@@ -7,17 +7,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::process::{Process, Ran, chinwag, is_installed};
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, Process, chinwag, is_installed};
 
 pub(crate) const HTTP: [&str; 2] = ["--http", "127.0.0.1:0"];
 
-pub(crate) async fn curl(url: &str, arguments: &[&str]) -> Ran {
-    Ran::to_end(Command::new("curl").args(["-sS", "--noproxy", "*", url]).args(arguments), b"").await
+pub(crate) async fn curl(url: &str, arguments: &[&str]) -> CommandOutput {
+    CommandOutput::run(Command::new("curl").args(["-sS", "--noproxy", "*", url]).args(arguments), b"").await
 }
 
-pub(crate) async fn alone(flags: &[&str]) -> Cluster {
-    let cluster = Cluster::start(&["a"], &[&HTTP, &["--n", "1"], flags].concat()).await;
+pub(crate) async fn single_node_with_http(flags: &[&str]) -> TestCluster {
+    let cluster = TestCluster::start(&["a"], &[&HTTP, &["--n", "1"], flags].concat()).await;
     for kind in ["register", "lww"] {
         cluster.run("a", &["bucket", "create", kind, "--kind", kind]).await.text();
     }
@@ -25,7 +25,7 @@ pub(crate) async fn alone(flags: &[&str]) -> Cluster {
 }
 
 /// Writes a certificate that ends when this year begins, and its key; returns their paths.
-pub(crate) fn certify(cluster: &Cluster, year: i32) -> [String; 2] {
+pub(crate) fn write_certificate(cluster: &TestCluster, year: i32) -> [String; 2] {
     let (mut params, key) = (
         rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(),
         rcgen::KeyPair::generate().unwrap(),
@@ -40,10 +40,11 @@ pub(crate) fn certify(cluster: &Cluster, year: i32) -> [String; 2] {
 }
 
 /// `…` stands for anything.
-fn is_like(text: &str, pattern: &str) -> bool {
+fn matches_pattern(text: &str, pattern: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('…') else { return text == pattern };
-    text.strip_prefix(first)
-        .is_some_and(|text| (0..=text.len()).filter_map(|at| text.get(at..)).any(|it| is_like(it, rest)))
+    text.strip_prefix(first).is_some_and(|text| {
+        (0..=text.len()).filter_map(|at| text.get(at..)).any(|suffix| matches_pattern(suffix, rest))
+    })
 }
 
 /// A proxy with the shipped configuration in front of one node. It stops when this is dropped.
@@ -56,7 +57,7 @@ impl Proxy {
     async fn start(program: &str, node_url: &str) -> Self {
         let mut python = Command::new("python3");
         python.args(["clients/python/tests/proxies.py", program, node_url]).stdin(Stdio::piped());
-        let (launcher, url) = Process::saying(&mut python, "serves ").await;
+        let (launcher, url) = Process::spawn_until_output(&mut python, "serves ").await;
         Self { launcher, url }
     }
 }
@@ -68,7 +69,7 @@ impl Drop for Proxy {
 }
 
 #[tokio::test]
-async fn the_walk_through_runs_as_it_is_written() {
+async fn documented_walk_through_runs_as_written() {
     walk_through(None).await;
 }
 
@@ -90,14 +91,14 @@ async fn walk_through(proxy: Option<&str>) {
     let blocks = include_str!("../../docs/http.md")
         .split("```console")
         .skip(1)
-        .filter_map(|it| it.split("\n```").next());
+        .filter_map(|block| block.split("\n```").next());
     let steps: Vec<_> = blocks
-        .flat_map(|it| it.split("\n$ ").skip(1))
-        .map(|it| it.split_once('\n').unwrap_or((it, "")))
+        .flat_map(|block| block.split("\n$ ").skip(1))
+        .map(|step| step.split_once('\n').unwrap_or((step, "")))
         .collect();
     let script: String = steps.iter().map(|(command, _)| format!("{command}\nprintf '\\0'\n")).collect();
     let cluster =
-        Cluster::start(&["a", "b", "c"], &[&HTTP[..], &["--http-allow-host", "chinwag"]].concat()).await;
+        TestCluster::start(&["a", "b", "c"], &[&HTTP[..], &["--http-allow-host", "chinwag"]].concat()).await;
     let mut shell = Command::new("sh");
     let binaries = Path::new(env!("CARGO_BIN_EXE_chinwag")).parent().unwrap();
     shell.args(["-ec", &format!("PATH=\"$0:$PATH\"\n{script}")]).arg(binaries).current_dir(cluster.path(""));
@@ -110,17 +111,17 @@ async fn walk_through(proxy: Option<&str>) {
         let url = proxies.last().map_or_else(|| cluster.url(&name), |proxy| proxy.url.clone());
         shell.env(name.to_uppercase(), url).env(&name, cluster.pid(&name).to_string());
     }
-    let ran = Ran::to_end(&mut shell, b"").await;
-    assert!(steps.len() > 20 && ran.text().matches('\0').count() == steps.len());
-    for ((command, expected), printed) in steps.iter().zip(ran.text().split('\0')) {
-        assert!(is_like(printed.trim_end(), expected), "$ {command}\n{printed}");
+    let output = CommandOutput::run(&mut shell, b"").await;
+    assert!(steps.len() > 20 && output.text().matches('\0').count() == steps.len());
+    for ((command, expected), printed) in steps.iter().zip(output.text().split('\0')) {
+        assert!(matches_pattern(printed.trim_end(), expected), "$ {command}\n{printed}");
     }
 }
 
 #[tokio::test]
-async fn a_gateway_of_its_own_serves_any_bytes_over_tls_to_who_has_a_token() {
-    let cluster = alone(&[]).await;
-    let [chain, key] = certify(&cluster, 2099);
+async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
+    let cluster = single_node_with_http(&[]).await;
+    let [chain, key] = write_certificate(&cluster, 2099);
     cluster.run("a", &["gateway", "--http", "192.0.2.1:1"]).await.assert_failed(2, &["needs TLS"]);
     let mut command = chinwag();
     command
@@ -138,36 +139,40 @@ async fn a_gateway_of_its_own_serves_any_bytes_over_tls_to_who_has_a_token() {
         .current_dir(cluster.path(""))
         .env("CHINWAG_LOG", "trace")
         .stderr(std::fs::File::create(cluster.path("gateway.log")).unwrap());
-    let (_gateway, url) = Process::saying(&mut command, "serves ").await;
+    let (_gateway, url) = Process::spawn_until_output(&mut command, "serves ").await;
     let token = cluster.run("a", &["token", "new", "--bucket", "default"]).await;
-    let odd = format!("{url}/v1/buckets/default/keys/%00%ff/a+b%2F%3F");
-    let ask = async |arguments: &[&str]| {
-        curl(&odd, &[&["--cacert", &chain, "--oauth2-bearer", token.text().trim()], arguments].concat()).await
+    let binary_key_url = format!("{url}/v1/buckets/default/keys/%00%ff/a+b%2F%3F");
+    let request = async |arguments: &[&str]| {
+        curl(
+            &binary_key_url,
+            &[&["--cacert", &chain, "--oauth2-bearer", token.text().trim()], arguments].concat(),
+        )
+        .await
     };
 
-    assert_eq!(curl(&odd, &["--cacert", &chain]).await.json()["code"], "unauthorized");
+    assert_eq!(curl(&binary_key_url, &["--cacert", &chain]).await.json()["code"], "unauthorized");
     assert_eq!(curl(&format!("{url}/health/ready"), &["--cacert", &chain]).await.text(), "ready\n");
-    assert_eq!(ask(&["-G", "-d", "timeout=1h2m"]).await.json()["code"], "invalid");
-    assert!(ask(&["-i"]).await.text().contains("chinwag-context: "));
+    assert_eq!(request(&["-G", "-d", "timeout=1h2m"]).await.json()["code"], "invalid");
+    assert!(request(&["-i"]).await.text().contains("chinwag-context: "));
     cluster.client(&["a"]).put(&b"\0\xff/a+b/?"[..], &b"\xfe"[..]).await.unwrap();
-    assert_eq!(ask(&["--http1.1", "-w", "%{http_version}"]).await.stdout, b"\xfe1.1");
-    assert_eq!(ask(&["--http2", "-w", "%{http_version}"]).await.stdout, b"\xfe2");
-    assert!(ask(&["--http2", "--head"]).await.text().contains("content-length: 1\r\n"));
-    assert_eq!(ask(&["-X", "PUT", "-d", ""]).await.text(), "");
+    assert_eq!(request(&["--http1.1", "-w", "%{http_version}"]).await.stdout, b"\xfe1.1");
+    assert_eq!(request(&["--http2", "-w", "%{http_version}"]).await.stdout, b"\xfe2");
+    assert!(request(&["--http2", "--head"]).await.text().contains("content-length: 1\r\n"));
+    assert_eq!(request(&["-X", "PUT", "-d", ""]).await.text(), "");
     let siblings =
-        ask(&["-H", "Accept: multipart/mixed;q=0.5, application/json"]).await.json()["siblings"].take();
+        request(&["-H", "Accept: multipart/mixed;q=0.5, application/json"]).await.json()["siblings"].take();
     assert_eq!((&siblings[0]["value_base64"], &siblings[1]["value"]), (&json!("/g=="), &json!("")));
-    let parts = ask(&["-H", "Accept: multipart/mixed", "-w", "%{content_type}"]).await.stdout;
+    let parts = request(&["-H", "Accept: multipart/mixed", "-w", "%{content_type}"]).await.stdout;
     let parts = String::from_utf8_lossy(&parts);
     let boundary = parts.rsplit_once("boundary=").unwrap().1;
     let expected = "--B\r\n…\r\n\r\n\u{fffd}\r\n--B\r\n…\r\n\r\n\r\n--B--\r\nmultipart/mixed; boundary=B";
-    assert!(is_like(&parts.replace(boundary, "B"), expected), "{parts}");
+    assert!(matches_pattern(&parts.replace(boundary, "B"), expected), "{parts}");
     assert!(cluster.log("gateway").contains("TRACE") && !cluster.log("gateway").contains("chinwag-token"));
 }
 
 #[tokio::test]
-async fn prometheus_takes_the_metrics_and_all_that_is_shipped_names_some() {
-    let mut cluster = Cluster::start(
+async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
+    let mut cluster = TestCluster::start(
         &["a", "b"],
         &[&HTTP[..], &["--n", "2", "--hinted-handoff", "off", "--anti-entropy", "off"]].concat(),
     )
@@ -175,9 +180,9 @@ async fn prometheus_takes_the_metrics_and_all_that_is_shipped_names_some() {
     cluster.interrupt("b").await;
     cluster.run("a", &["put", "key", "value", "--consistency", "one"]).await.text();
     cluster.restart(&["b"]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     let got = cluster.run("b", &["get", "key", "--consistency", "one", "--evidence", "--json"]).await.json();
-    assert!(is_like(got["staleness"].as_str().unwrap(), "stale;versions=1;age-ms=…"), "{got}");
+    assert!(matches_pattern(got["staleness"].as_str().unwrap(), "stale;versions=1;age-ms=…"), "{got}");
     let status = curl(&format!("{}/v1/status", cluster.url("a")), &[]).await.json();
     assert_eq!(status["staleness"][0]["verdicts"]["stale"], 1, "{status}");
     let metrics = curl(&format!("{}/metrics", cluster.url("b")), &[]).await;
@@ -192,22 +197,26 @@ async fn prometheus_takes_the_metrics_and_all_that_is_shipped_names_some() {
         include_str!("../../deploy/grafana/chinwag.json"),
     );
     let words =
-        [alerts, grafana].into_iter().flat_map(|it| it.split(|c: char| !c.is_alphanumeric() && c != '_'));
+        [alerts, grafana].into_iter().flat_map(|file| file.split(|c: char| !c.is_alphanumeric() && c != '_'));
     for name in words.filter(|it| it.starts_with("chinwag_")) {
         assert!(metrics.text().contains(&format!("# TYPE {} ", name.trim_end_matches("_bucket"))), "{name}");
     }
     if is_installed("promtool") {
         let panels: Value = grafana.replace("$__rate_interval", "5m").parse().unwrap();
-        let rule =
-            |it: &Value| json!({ "record": format!("panel{}", it["id"]), "expr": it["targets"][0]["expr"] });
+        let rule = |panel: &Value| json!({ "record": format!("panel{}", panel["id"]), "expr": panel["targets"][0]["expr"] });
         let rules: Value = panels["panels"].as_array().unwrap().iter().map(rule).collect();
         for rules in [alerts, &json!({ "groups": [{ "name": "panels", "rules": rules }] }).to_string()] {
-            Ran::to_end(Command::new("promtool").args(["check", "rules", "/dev/stdin"]), rules.as_bytes())
-                .await
-                .text();
+            CommandOutput::run(
+                Command::new("promtool").args(["check", "rules", "/dev/stdin"]),
+                rules.as_bytes(),
+            )
+            .await
+            .text();
         }
         assert_eq!(
-            Ran::to_end(Command::new("promtool").args(["check", "metrics"]), &metrics.stdout).await.text(),
+            CommandOutput::run(Command::new("promtool").args(["check", "metrics"]), &metrics.stdout)
+                .await
+                .text(),
             ""
         );
     }
@@ -216,7 +225,7 @@ async fn prometheus_takes_the_metrics_and_all_that_is_shipped_names_some() {
 #[tokio::test]
 async fn schemathesis_finds_nothing() {
     if is_installed("schemathesis") {
-        let (cluster, mut command) = (alone(&[]).await, Command::new("schemathesis"));
+        let (cluster, mut command) = (single_node_with_http(&[]).await, Command::new("schemathesis"));
         // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it would also expect
         // an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
         let settings = "parameters = { 'query.wait' = '10ms' }
@@ -232,7 +241,8 @@ async fn schemathesis_finds_nothing() {
             "--seed",
             "1",
         ]);
-        let ran = Ran::to_end(command.env("no_proxy", "*").current_dir(cluster.path("")), b"").await;
-        assert_eq!(ran.code, Some(0), "{}", String::from_utf8_lossy(&ran.stdout));
+        let output =
+            CommandOutput::run(command.env("no_proxy", "*").current_dir(cluster.path("")), b"").await;
+        assert_eq!(output.code, Some(0), "{}", String::from_utf8_lossy(&output.stdout));
     }
 }

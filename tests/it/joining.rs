@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::process::{satisfied, wait_until};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 #[tokio::test]
-async fn four_members_find_each_other_through_one_seed() {
-    let cluster = Cluster::start(&NAMES, &[]).await;
+async fn four_nodes_discover_each_other_through_one_seed() {
+    let cluster = TestCluster::start(&NAMES, &[]).await;
     for observer in NAMES {
-        let answer = cluster.run(observer, &["members", "--json"]).await.json();
-        let members = answer["members"].as_array().unwrap();
+        let response = cluster.run(observer, &["members", "--json"]).await.json();
+        let members = response["members"].as_array().unwrap();
         assert_eq!(members.len(), NAMES.len());
         for (member, name) in members.iter().zip(NAMES) {
             assert_eq!(member["name"], name);
@@ -29,13 +29,13 @@ async fn four_members_find_each_other_through_one_seed() {
         assert_eq!(line[..3], [name, &cluster.address(name).to_string(), "alive"]);
     }
 
-    every_member_knows_the_same_ring(&cluster).await;
-    let refused = cluster.run("b", &["ring", "--keys"]).await;
-    refused.assert_failed(2, &["not the integers 0 to 255"]);
-    assert!(refused.stdout.is_empty());
+    assert_all_nodes_have_the_same_ring(&cluster).await;
+    let rejected = cluster.run("b", &["ring", "--keys"]).await;
+    rejected.assert_failed(2, &["not the integers 0 to 255"]);
+    assert!(rejected.stdout.is_empty());
 }
 
-async fn every_member_knows_the_same_ring(cluster: &Cluster) {
+async fn assert_all_nodes_have_the_same_ring(cluster: &TestCluster) {
     let ring = cluster.run("a", &["ring", "--json"]).await.json();
     for other in &NAMES[1..] {
         assert_eq!(cluster.run(other, &["ring", "--json"]).await.json(), ring, "{other} sees another ring");
@@ -54,16 +54,16 @@ async fn every_member_knows_the_same_ring(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_member_joins_through_a_seed_that_comes_later() {
-    let mut cluster = Cluster::empty().await;
+async fn node_joins_through_a_seed_that_starts_later() {
+    let mut cluster = TestCluster::empty().await;
     // A port on which nobody answers, until somebody does.
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = socket.local_addr().unwrap();
     cluster.add("early", &["--seed", &seed.to_string()]).await;
     wait_until("the member says that it keeps trying", async || {
         let log = cluster.log("early");
-        let says = |line: &str| line.contains("keep trying") && line.contains(&seed.to_string());
-        satisfied(log.lines().any(says), log)
+        let reports_retry = |line: &str| line.contains("keep trying") && line.contains(&seed.to_string());
+        satisfied(log.lines().any(reports_retry), log)
     })
     .await;
     assert!(!cluster.log("early").contains('\x1b'), "a log in a file has no colours");
@@ -73,5 +73,5 @@ async fn a_member_joins_through_a_seed_that_comes_later() {
     drop(socket);
     cluster.add_at("late", seed, &[]).await;
     assert_eq!(cluster.address("late"), seed);
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
 }

@@ -9,7 +9,7 @@ use chinwag_client::{Client, Consistency};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::process::{satisfied, wait_until};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -22,20 +22,20 @@ const KEYS_PER_PHASE: usize = 100;
 const ATTEMPTS_MAX: usize = 20;
 
 /// Acknowledged versions, by key. A key has several if a write of unknown outcome was repeated.
-type Acknowledged = BTreeMap<String, WireDot>;
+type AcknowledgedWrites = BTreeMap<String, WireDot>;
 
 #[tokio::test]
 async fn hints_alone_bring_a_killed_replica_up_to_date() {
-    let mut cluster = Cluster::start(&NAMES, &["--anti-entropy", "off", "--read-repair", "off"]).await;
-    let acknowledged = write_while_a_member_is_killed(&mut cluster).await;
+    let mut cluster = TestCluster::start(&NAMES, &["--anti-entropy", "off", "--read-repair", "off"]).await;
+    let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
     wait_until("somebody keeps hints for the member", async || {
-        satisfied(hints(&cluster).await > 0, "no hints")
+        satisfied(count_hints(&cluster).await > 0, "no hints")
     })
     .await;
     cluster.restart(&[VICTIM]).await;
-    holds_all_it_owns(&cluster, &acknowledged).await;
+    wait_until_victim_caught_up(&cluster, &acknowledged).await;
     wait_until("hints that were delivered are deleted", async || {
-        let left = hints(&cluster).await;
+        let left = count_hints(&cluster).await;
         satisfied(left == 0, left)
     })
     .await;
@@ -44,16 +44,16 @@ async fn hints_alone_bring_a_killed_replica_up_to_date() {
 #[tokio::test]
 async fn anti_entropy_alone_brings_a_killed_replica_up_to_date() {
     let flags = ["--hinted-handoff", "off", "--read-repair", "off", "--anti-entropy", "500ms"];
-    let mut cluster = Cluster::start(&NAMES, &flags).await;
-    let acknowledged = write_while_a_member_is_killed(&mut cluster).await;
-    assert_eq!(hints(&cluster).await, 0, "hinted handoff is off");
+    let mut cluster = TestCluster::start(&NAMES, &flags).await;
+    let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
+    assert_eq!(count_hints(&cluster).await, 0, "hinted handoff is off");
     cluster.restart(&[VICTIM]).await;
-    holds_all_it_owns(&cluster, &acknowledged).await;
+    wait_until_victim_caught_up(&cluster, &acknowledged).await;
 }
 
 /// Writes at QUORUM through the survivors before, while and after the victim is killed; reads everything back at
 /// QUORUM while it is down.
-async fn write_while_a_member_is_killed(cluster: &mut Cluster) -> Acknowledged {
+async fn write_while_a_node_is_killed(cluster: &mut TestCluster) -> AcknowledgedWrites {
     let clients = SURVIVORS.map(|name| cluster.client(&[name]).with_timeout(Duration::from_secs(1)));
     let mut acknowledged = write_all(&clients, "before").collect().await;
 
@@ -61,14 +61,14 @@ async fn write_while_a_member_is_killed(cluster: &mut Cluster) -> Acknowledged {
     acknowledged.extend([writes.next().await]);
     cluster.kill(VICTIM);
     acknowledged.extend(writes.collect().await);
-    cluster.seen_as(VICTIM, "down").await;
+    cluster.wait_until_seen_as(VICTIM, "down").await;
 
     // From here on nobody waits for it: each request succeeds at once.
     let clients = SURVIVORS.map(|name| cluster.client(&[name]));
     for index in 0..KEYS_PER_PHASE {
         let (key, client) = (format!("after-{index}"), &clients[index % clients.len()]);
-        let receipt = client.put(key.clone(), "v").await.expect("a quorum is alive");
-        acknowledged.insert(key, receipt.dot);
+        let result = client.put(key.clone(), "v").await.expect("a quorum is alive");
+        acknowledged.insert(key, result.dot);
     }
     assert_eq!(acknowledged.len(), 3 * KEYS_PER_PHASE);
     for (index, (key, dot)) in acknowledged.iter().enumerate() {
@@ -79,10 +79,10 @@ async fn write_while_a_member_is_killed(cluster: &mut Cluster) -> Acknowledged {
 }
 
 /// Writes under way, and those acknowledged so far.
-struct Writes(mpsc::Receiver<(String, WireDot)>);
+struct WriteStream(mpsc::Receiver<(String, WireDot)>);
 
 /// Starts to write one phase's keys, some at a time through each client.
-fn write_all(clients: &[Client; 3], phase: &'static str) -> Writes {
+fn write_all(clients: &[Client; 3], phase: &'static str) -> WriteStream {
     const SESSIONS: usize = 8;
     let (sender, acknowledged) = mpsc::channel(1);
     for session in 0..SESSIONS {
@@ -95,16 +95,16 @@ fn write_all(clients: &[Client; 3], phase: &'static str) -> Writes {
             }
         });
     }
-    Writes(acknowledged)
+    WriteStream(acknowledged)
 }
 
-impl Writes {
+impl WriteStream {
     async fn next(&mut self) -> (String, WireDot) {
         self.0.recv().await.expect("the sessions acknowledge every key")
     }
 
-    async fn collect(mut self) -> Acknowledged {
-        let mut all = Acknowledged::new();
+    async fn collect(mut self) -> AcknowledgedWrites {
+        let mut all = AcknowledgedWrites::new();
         while let Some((key, dot)) = self.0.recv().await {
             all.insert(key, dot);
         }
@@ -116,7 +116,7 @@ async fn put_until_acknowledged(client: &Client, key: &str) -> WireDot {
     let mut errors = Vec::new();
     while errors.len() < ATTEMPTS_MAX {
         match client.put(key.to_owned(), format!("attempt {}", errors.len())).await {
-            Ok(receipt) => return receipt.dot,
+            Ok(result) => return result.dot,
             Err(error) => errors.push(error.to_string()),
         }
     }
@@ -124,17 +124,18 @@ async fn put_until_acknowledged(client: &Client, key: &str) -> WireDot {
 }
 
 /// How many hints the survivors keep.
-async fn hints(cluster: &Cluster) -> usize {
+async fn count_hints(cluster: &TestCluster) -> usize {
     let mut count = 0;
     for name in SURVIVORS {
-        count += cluster.dump(name).await.iter().filter(|it| it.hint_for.as_deref() == Some(VICTIM)).count();
+        count +=
+            cluster.dump(name).await.iter().filter(|entry| entry.hint_for.as_deref() == Some(VICTIM)).count();
     }
     count
 }
 
 /// Waits until the victim itself holds every acknowledged write of the keys it owns.
-async fn holds_all_it_owns(cluster: &Cluster, acknowledged: &Acknowledged) {
-    cluster.all_alive().await;
+async fn wait_until_victim_caught_up(cluster: &TestCluster, acknowledged: &AcknowledgedWrites) {
+    cluster.wait_until_all_alive().await;
     let client = cluster.client(&["a"]);
     let mut owned = BTreeSet::new();
     for (key, dot) in acknowledged {
@@ -145,25 +146,25 @@ async fn holds_all_it_owns(cluster: &Cluster, acknowledged: &Acknowledged) {
     let missed = owned.iter().filter(|(key, _)| key.starts_with("after")).count();
     assert!(missed > 0, "the member owns something that was written while it was down");
     wait_until("the member holds every acknowledged write of its keys", async || {
-        let mut held = BTreeSet::new();
+        let mut stored = BTreeSet::new();
         for entry in cluster.dump(VICTIM).await.into_iter().filter(|it| it.hint_for.is_none()) {
             let key = String::from_utf8(entry.key.to_vec()).unwrap();
-            held.extend(entry.versions.iter().map(|(dot, _)| (key.clone(), *dot)));
+            stored.extend(entry.versions.iter().map(|(dot, _)| (key.clone(), *dot)));
         }
-        let missing: Vec<_> = owned.difference(&held).collect();
+        let missing: Vec<_> = owned.difference(&stored).collect();
         satisfied(missing.is_empty(), format!("{} of {} missing: {missing:?}", missing.len(), owned.len()))
     })
     .await;
 }
 
 #[tokio::test]
-async fn fallbacks_stand_in_for_killed_replicas_unless_primaries_are_asked_for() {
-    let mut cluster = Cluster::start(&NAMES, &["--anti-entropy", "off", "--read-repair", "off"]).await;
-    let key = owned_by_both(&cluster, ["c", "d"]).await;
+async fn sloppy_quorum_uses_fallbacks_unless_primaries_are_required() {
+    let mut cluster = TestCluster::start(&NAMES, &["--anti-entropy", "off", "--read-repair", "off"]).await;
+    let key = key_replicated_on(&cluster, ["c", "d"]).await;
     cluster.kill("c");
     cluster.kill("d");
-    cluster.seen_as("c", "down").await;
-    cluster.seen_as("d", "down").await;
+    cluster.wait_until_seen_as("c", "down").await;
+    cluster.wait_until_seen_as("d", "down").await;
 
     let strict = cluster.run("a", &["put", &key, "strict", "--primaries"]).await;
     strict.assert_failed(2, &["2 replicas must answer and 1 of the key's primaries"]);
@@ -184,24 +185,24 @@ async fn fallbacks_stand_in_for_killed_replicas_unless_primaries_are_asked_for()
 }
 
 /// A key of which two owners are these.
-async fn owned_by_both(cluster: &Cluster, owners: [&str; 2]) -> String {
+async fn key_replicated_on(cluster: &TestCluster, nodes: [&str; 2]) -> String {
     let client = cluster.client(&["a"]);
-    for key in (0..1_000).map(|it| format!("key-{it}")) {
+    for key in (0..1_000).map(|index| format!("key-{index}")) {
         let located = client.locate(key.clone()).await.unwrap();
-        if owners.iter().all(|&owner| located.owners.iter().any(|it| it == owner)) {
+        if nodes.iter().all(|&node| located.owners.iter().any(|it| it == node)) {
             return key;
         }
     }
-    panic!("{owners:?} share no key");
+    panic!("{nodes:?} share no key");
 }
 
 #[tokio::test]
-async fn no_request_hangs_when_a_member_is_killed() {
+async fn no_request_hangs_when_a_node_is_killed() {
     const REQUESTS: usize = 200;
     /// What a request may take, and beyond it what the client adds for the way and for a machine under load.
     const TIMEOUT: Duration = Duration::from_secs(2);
     const GRACE: Duration = Duration::from_secs(8);
-    let mut cluster = Cluster::start(&NAMES, &[]).await;
+    let mut cluster = TestCluster::start(&NAMES, &[]).await;
     let clients = NAMES.map(|name| cluster.client(&[name]).with_timeout(TIMEOUT));
     let (sender, mut outcomes) = mpsc::channel(REQUESTS);
     // Twice: when the member is killed under them, and while the others do not know it yet.
@@ -221,17 +222,17 @@ async fn no_request_hangs_when_a_member_is_killed() {
                 sender.send((index, outcome)).await.expect("the test takes every outcome");
             });
         }
-        let mut ended = vec![outcomes.recv().await.unwrap()];
+        let mut finished = vec![outcomes.recv().await.unwrap()];
         if wave == 0 {
             cluster.kill(VICTIM);
         }
-        while ended.len() < REQUESTS {
-            ended.push(outcomes.recv().await.unwrap());
+        while finished.len() < REQUESTS {
+            finished.push(outcomes.recv().await.unwrap());
         }
         let hung: Vec<_> =
-            ended.iter().filter(|(_, outcome)| outcome.is_err()).map(|(index, _)| index).collect();
+            finished.iter().filter(|(_, outcome)| outcome.is_err()).map(|(index, _)| index).collect();
         assert!(hung.is_empty(), "wave {wave}: {hung:?} did not end");
-        let answered = ended.iter().filter(|(_, outcome)| matches!(outcome, Ok(Ok(())))).count();
-        assert!(answered > 0, "wave {wave}: nothing was answered: {ended:?}");
+        let answered = finished.iter().filter(|(_, outcome)| matches!(outcome, Ok(Ok(())))).count();
+        assert!(answered > 0, "wave {wave}: nothing was answered: {finished:?}");
     }
 }

@@ -9,55 +9,55 @@ use chinwag_client::merge::{self, Counter, Merge};
 use chinwag_client::{Consistency, KeySelector, RequestError, UpdateError, Watch};
 use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
-use crate::http::alone;
-use crate::process::{LIMIT, Process, chinwag, satisfied, wait_until};
+use crate::cluster::TestCluster;
+use crate::http::single_node_with_http;
+use crate::process::{Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
 /// What a watcher has been told.
 #[derive(Default)]
-pub(crate) struct Mirror {
+pub(crate) struct WatchMirror {
     pub(crate) keys: BTreeMap<Bytes, Vec<Bytes>>,
     pub(crate) resets: u32,
 }
 
-impl Mirror {
+impl WatchMirror {
     pub(crate) async fn follow(&mut self, watch: &mut Watch, until: impl Fn(&Self) -> bool) {
         while !until(self) {
-            let changes = tokio::time::timeout(LIMIT, watch.next()).await.unwrap().unwrap();
+            let changes = tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await.unwrap().unwrap();
             if changes.is_reset {
                 *self = Self { resets: self.resets + 1, ..Self::default() };
             }
-            self.keys.extend(changes.entries.into_iter().map(|it| (it.key, it.values)));
+            self.keys.extend(changes.entries.into_iter().map(|entry| (entry.key, entry.values)));
             self.keys.retain(|_, values| !values.is_empty());
         }
     }
 }
 
 #[tokio::test]
-async fn a_list_is_right_although_an_owner_lags_and_says_when_it_cannot_be_sure() {
+async fn listing_is_correct_with_a_stale_replica_and_reports_when_incomplete() {
     let flags = ["--hinted-handoff", "off", "--anti-entropy", "off", "--read-repair", "off"];
-    let mut cluster = Cluster::start(&["a", "b", "c"], &flags).await;
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &flags).await;
     let client = cluster.client(&["a"]);
     let mut written = client
         .consistency(Consistency::All)
-        .put_many(["j", "k/1", "k/3", "l", "k/2"].map(|it| (it, "v", None)))
+        .put_many(["j", "k/1", "k/3", "l", "k/2"].map(|key| (key, "v", None)))
         .await;
     cluster.interrupt("c").await;
     client.delete("k/2", written.pop().unwrap().unwrap().context).await.unwrap();
     client.put("k/4", "v").await.unwrap();
-    let unsure = cluster.run("a", &["list", "k/", "--consistency", "all"]).await;
-    unsure.assert_failed(4, &["incomplete", "c: it cannot be reached"]);
-    assert_eq!(unsure.stdout, b"k/1\nk/3\nk/4\n");
+    let incomplete = cluster.run("a", &["list", "k/", "--consistency", "all"]).await;
+    incomplete.assert_failed(4, &["incomplete", "c: it cannot be reached"]);
+    assert_eq!(incomplete.stdout, b"k/1\nk/3\nk/4\n");
     let mut watch = client
         .consistency(Consistency::All)
         .with_timeout(Duration::from_millis(200))
         .watch(KeySelector::One("j".into()));
-    assert!(watch.next().await.unwrap_err().may_pass());
+    assert!(watch.next().await.unwrap_err().is_retryable());
 
     cluster.restart(&["c"]).await;
     wait_until("c counts", async || {
-        let ran = cluster.run("c", &["list", "--consistency", "all"]).await;
-        satisfied(ran.code == Some(0), ran)
+        let output = cluster.run("c", &["list", "--consistency", "all"]).await;
+        satisfied(output.code == Some(0), output)
     })
     .await;
     assert_eq!(cluster.run("c", &["list"]).await.text(), "j\nk/1\nk/3\nk/4\nl\n");
@@ -68,72 +68,74 @@ async fn a_list_is_right_although_an_owner_lags_and_says_when_it_cannot_be_sure(
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_elsewhere_after_all_members_were_killed_and_begins_anew_after_a_lost_disk() {
+async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss() {
     const ALL: [&str; 3] = ["a", "b", "c"];
-    let (mut cluster, keys) = (Cluster::start(&ALL, &[]).await, KeySelector::Prefix("k/".into()));
-    let client = cluster.client(&["a"]).consistency(Consistency::All).with_timeout(LIMIT);
-    let gone = client.put("k/gone", "v").await.unwrap().context;
+    let (mut cluster, keys) = (TestCluster::start(&ALL, &[]).await, KeySelector::Prefix("k/".into()));
+    let client = cluster.client(&["a"]).consistency(Consistency::All).with_timeout(WAIT_TIMEOUT);
+    let context_to_delete = client.put("k/gone", "v").await.unwrap().context;
     let first = client.watch(keys.clone()).next().await.unwrap();
     assert!(first.is_reset && !first.cursor.is_listing());
-    let mut mirror =
-        Mirror { keys: first.entries.into_iter().map(|it| (it.key, it.values)).collect(), resets: 0 };
+    let mut mirror = WatchMirror {
+        keys: first.entries.into_iter().map(|entry| (entry.key, entry.values)).collect(),
+        resets: 0,
+    };
     // More than one excerpt, page or answer holds.
     let expected = BTreeMap::from_iter(
-        (0..1200).map(|it| (Bytes::from(format!("k/{it}")), vec![Bytes::from(vec![7; 2000])])),
+        (0..1200).map(|index| (Bytes::from(format!("k/{index}")), vec![Bytes::from(vec![7; 2000])])),
     );
     assert!(
         client
-            .put_many(expected.iter().map(|(key, it)| (key.clone(), it[0].clone(), None)))
+            .put_many(expected.iter().map(|(key, values)| (key.clone(), values[0].clone(), None)))
             .await
             .iter()
             .all(Result::is_ok)
     );
     client.put("other", "v").await.unwrap();
-    client.delete("k/gone", gone).await.unwrap();
+    client.delete("k/gone", context_to_delete).await.unwrap();
     ALL.iter().for_each(|it| cluster.kill(it));
     cluster.restart(&ALL).await;
 
     let mut watch = cluster
         .client(&["b"])
-        .with_timeout(LIMIT)
+        .with_timeout(WAIT_TIMEOUT)
         .watch(keys)
         .after(first.cursor.to_string().parse().unwrap());
-    mirror.follow(&mut watch, |it| it.keys == expected).await;
+    mirror.follow(&mut watch, |mirror| mirror.keys == expected).await;
     assert_eq!(mirror.resets, 0);
 
     cluster.kill("c");
-    std::fs::remove_dir_all(cluster.data("c")).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir("c")).unwrap();
     cluster.restart(&["c"]).await;
-    mirror.follow(&mut watch, |it| it.resets == 1 && it.keys == expected).await;
+    mirror.follow(&mut watch, |mirror| mirror.resets == 1 && mirror.keys == expected).await;
 }
 
 #[tokio::test]
-async fn a_watch_forgets_the_keys_that_went_with_a_member() {
-    let mut cluster = Cluster::start(&["a", "b", "c"], &["--n", "1"]).await;
-    let (client, mut mirror) = (cluster.client(&["a"]).with_timeout(LIMIT), Mirror::default());
-    client.put_many((0..30).map(|it| (it.to_string(), "v", None))).await;
+async fn watch_drops_keys_lost_with_a_removed_node() {
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &["--n", "1"]).await;
+    let (client, mut mirror) = (cluster.client(&["a"]).with_timeout(WAIT_TIMEOUT), WatchMirror::default());
+    client.put_many((0..30).map(|index| (index.to_string(), "v", None))).await;
     let mut watch = client.watch(KeySelector::Prefix(Bytes::new()));
-    mirror.follow(&mut watch, |it| it.keys.len() == 30).await;
+    mirror.follow(&mut watch, |mirror| mirror.keys.len() == 30).await;
     let lost = cluster.dump("c").await.len();
     cluster.interrupt("c").await;
     cluster.run("a", &["remove", "c", "--data-is-lost"]).await.text();
-    mirror.follow(&mut watch, |it| it.resets == 2 && it.keys.len() == 30 - lost).await;
+    mirror.follow(&mut watch, |mirror| mirror.resets == 2 && mirror.keys.len() == 30 - lost).await;
 }
 
 #[tokio::test]
-async fn events_and_the_command_go_on_from_a_cursor() {
-    let cluster = alone(&[]).await;
+async fn event_stream_and_watch_command_resume_from_a_cursor() {
+    let cluster = single_node_with_http(&[]).await;
     let events = |header: &str| {
         let mut curl = Command::new("curl");
         curl.args(["-sN", "--noproxy", "*", "-H", "Accept: text/event-stream", "-H", header]);
         curl.arg(format!("{}/v1/buckets/lww/watch?prefix&wait=50ms", cluster.url("a")));
         curl
     };
-    let (_, cursor) = Process::saying(&mut events("A: a"), "id: ").await;
+    let (_, cursor) = Process::spawn_until_output(&mut events("A: a"), "id: ").await;
     cluster.client(&["a"]).bucket("lww").put("k", "v").await.unwrap();
-    let told = r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","values":["v"]}]"#;
-    for words in [told, r#""entries":[]"#] {
-        Process::saying(&mut events(&format!("Last-Event-ID: {cursor}")), words).await;
+    let change_event = r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","values":["v"]}]"#;
+    for expected_text in [change_event, r#""entries":[]"#] {
+        Process::spawn_until_output(&mut events(&format!("Last-Event-ID: {cursor}")), expected_text).await;
     }
     let mut command = chinwag();
     command.args([
@@ -145,22 +147,22 @@ async fn events_and_the_command_go_on_from_a_cursor() {
         "--connect",
         &cluster.address("a").to_string(),
     ]);
-    assert_eq!(Process::saying(command.current_dir(cluster.path("")), "k\t").await.1, "v");
+    assert_eq!(Process::spawn_until_output(command.current_dir(cluster.path("")), "k\t").await.1, "v");
 }
 
 #[tokio::test]
 async fn a_hundred_writers_lose_no_increment() {
-    let cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+    let cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     for flags in
         [["few", "--siblings-max", "10"], ["register", "--kind", "register"], ["lww", "--kind", "lww"]]
     {
         cluster.run("a", &[&["bucket", "create"], &flags[..]].concat()).await.text();
     }
-    cluster.settled().await;
-    let clients = ["a", "b", "c"].map(|it| cluster.client(&[it]).with_timeout(LIMIT));
-    let adding = |amount| merge::with(move |it: &mut Counter| it.add(amount));
+    cluster.wait_until_stable().await;
+    let clients = ["a", "b", "c"].map(|name| cluster.client(&[name]).with_timeout(WAIT_TIMEOUT));
+    let adding = |amount| merge::with(move |counter: &mut Counter| counter.add(amount));
     for (bucket, each) in [("default", 3), ("few", 1), ("register", 1)] {
-        let writers = (0..100).map(|it| clients[it % 3].bucket(bucket)).map(|client| async move {
+        let writers = (0..100).map(|index| clients[index % 3].bucket(bucket)).map(|client| async move {
             for _ in 0..each {
                 client.update("visits", adding(1)).await.unwrap();
             }
@@ -174,6 +176,6 @@ async fn a_hundred_writers_lose_no_increment() {
             .unwrap();
         assert_eq!(Counter::of(&[merged]).unwrap().value(), 100 * each, "{bucket}");
     }
-    let refused = clients[0].bucket("lww").update("visits", adding(1)).await;
-    assert!(matches!(refused, Err(UpdateError::NotApplied(RequestError::WrongKind(_)))));
+    let rejected = clients[0].bucket("lww").update("visits", adding(1)).await;
+    assert!(matches!(rejected, Err(UpdateError::NotApplied(RequestError::WrongKind(_)))));
 }

@@ -3,25 +3,25 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::cluster::Cluster;
-use crate::process::{LIMIT, Process, Ran, chinwag, satisfied, wait_until};
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
 /// Starts a process in a session of its own whose parent ends at once, and records its pid.
 const DAEMON: &str = "(setsid sh -c 'echo $$ > daemon; exec tail -f /dev/null' &)";
 
-async fn node() -> Cluster {
-    Cluster::start(&["a"], &["--n", "1"]).await
+async fn single_node() -> TestCluster {
+    TestCluster::start(&["a"], &["--n", "1"]).await
 }
 
 /// Runs `script` under a lock in the cluster's directory.
-fn lock(cluster: &Cluster, script: &str) -> Process {
+fn lock(cluster: &TestCluster, script: &str) -> Process {
     let mut command = chinwag();
     command.current_dir(cluster.path("")).env("CHINWAG_CONNECT", cluster.address("a").to_string());
     Process::spawn(command.args(["lock", "job", "--lease", "1m", "--", "sh", "-c", script]))
 }
 
 /// Waits for a line in a file of the cluster's directory, and removes the file.
-async fn take_line(cluster: &Cluster, file: &str) -> String {
+async fn take_line(cluster: &TestCluster, file: &str) -> String {
     let read = || std::fs::read_to_string(cluster.path(file)).unwrap_or_default();
     wait_until(file, async || satisfied(read().ends_with('\n'), read())).await;
     let line = read().trim().to_owned();
@@ -30,18 +30,18 @@ async fn take_line(cluster: &Cluster, file: &str) -> String {
 }
 
 async fn kill(signal: &str, pids: &str) {
-    Ran::to_end(Command::new("sh").args(["-c", &format!("kill -{signal} {pids}")]), b"").await.text();
+    CommandOutput::run(Command::new("sh").args(["-c", &format!("kill -{signal} {pids}")]), b"").await.text();
 }
 
 /// The state letter of a process; `None` if it has ended.
-fn state(pid: &str) -> Option<char> {
+fn process_state(pid: &str) -> Option<char> {
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid).join("stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next().filter(|&state| state != 'Z')
 }
 
 #[tokio::test]
 async fn signals_are_forwarded_to_the_command() {
-    let cluster = node().await;
+    let cluster = single_node().await;
     // 40 is a real-time signal.
     let signals = ["USR1", "USR2", "ALRM", "XCPU", "40", "TERM"];
     let traps = signals.map(|signal| format!("trap 'echo {signal} > got' {signal};")).concat();
@@ -53,33 +53,33 @@ async fn signals_are_forwarded_to_the_command() {
         assert_eq!(take_line(&cluster, "got").await, signal);
     }
     std::fs::write(cluster.path("stop"), "").unwrap();
-    assert_eq!(holder.end(LIMIT).await.code(), Some(9));
+    assert_eq!(holder.wait(WAIT_TIMEOUT).await.code(), Some(9));
 }
 
 #[tokio::test]
-async fn a_command_that_dies_of_a_signal_takes_its_descendants_with_it() {
-    let cluster = node().await;
+async fn descendants_are_killed_when_the_command_dies_of_a_signal() {
+    let cluster = single_node().await;
     let mut holder = lock(&cluster, &format!("{DAEMON}; tail -f /dev/null"));
     let daemon = take_line(&cluster, "daemon").await;
     kill("USR1", &holder.id().to_string()).await;
-    assert_eq!((holder.end(LIMIT).await.code(), state(&daemon)), (Some(138), None));
+    assert_eq!((holder.wait(WAIT_TIMEOUT).await.code(), process_state(&daemon)), (Some(138), None));
 }
 
 #[tokio::test]
 async fn the_lock_is_held_until_background_processes_end() {
-    let cluster = node().await;
+    let cluster = single_node().await;
     let mut holder = lock(&cluster, &format!("{DAEMON}; echo $$ > command; exit 5"));
     let (daemon, command) = (take_line(&cluster, "daemon").await, take_line(&cluster, "command").await);
-    wait_until("the command ends", async || satisfied(state(&command).is_none(), &command)).await;
+    wait_until("the command ends", async || satisfied(process_state(&command).is_none(), &command)).await;
     cluster.run("a", &["lock", "job", "--wait", "0s", "--", "true"]).await.assert_failed(1, &["held by"]);
     kill("TERM", &daemon).await;
-    assert_eq!(holder.end(LIMIT).await.code(), Some(5));
+    assert_eq!(holder.wait(WAIT_TIMEOUT).await.code(), Some(5));
 }
 
 #[tokio::test]
 async fn the_command_dies_with_a_killed_lock_or_supervisor() {
     for (kills_lock, kills_supervisor) in [(true, false), (false, true), (true, true)] {
-        let cluster = node().await;
+        let cluster = single_node().await;
         let daemon = if kills_lock && kills_supervisor { "echo $$ > daemon" } else { DAEMON };
         let holder = lock(&cluster, &format!("{daemon}; echo $$ $PPID > pids; exec tail -f /dev/null"));
         let (daemon, pids) = (take_line(&cluster, "daemon").await, take_line(&cluster, "pids").await);
@@ -88,7 +88,7 @@ async fn the_command_dies_with_a_killed_lock_or_supervisor() {
             [kills_supervisor.then(|| supervisor.to_owned()), kills_lock.then(|| holder.id().to_string())];
         kill("KILL", &Vec::from_iter(targets.into_iter().flatten()).join(" ")).await;
         wait_until("all have ended", async || {
-            let states = [command, &daemon].map(state);
+            let states = [command, &daemon].map(process_state);
             satisfied(states == [None, None], states)
         })
         .await;
@@ -97,13 +97,13 @@ async fn the_command_dies_with_a_killed_lock_or_supervisor() {
 
 #[tokio::test]
 async fn a_suspended_lock_suspends_its_processes() {
-    let cluster = node().await;
+    let cluster = single_node().await;
     let holder = lock(&cluster, &format!("{DAEMON}; tail -f /dev/null"));
     let pids = [take_line(&cluster, "daemon").await, holder.id().to_string()];
     for (signal, expected) in [("TSTP", 'T'), ("CONT", 'S')] {
         kill(signal, &pids[1]).await;
         wait_until(signal, async || {
-            let states = pids.each_ref().map(|pid| state(pid));
+            let states = pids.each_ref().map(|pid| process_state(pid));
             satisfied(states == [Some(expected); 2], states)
         })
         .await;

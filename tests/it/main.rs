@@ -4,34 +4,33 @@
 #![cfg(test)]
 
 mod backup;
-mod beliefs;
-mod breach;
-mod changes;
 mod checking;
+mod closed_output;
 mod cluster;
 mod console;
 mod corruption;
 mod dashboard;
 mod disaster;
-mod edges;
+mod documentation;
+mod failure_detection;
 mod four_node;
 mod fuzz;
 mod http;
 mod joining;
 mod killed_replica;
 mod kills;
+mod layering;
 mod listing;
 #[cfg(target_os = "linux")]
 mod locks;
 #[cfg(target_os = "linux")]
 mod memory;
-mod outcomes;
-mod page;
-mod pages;
+mod monitoring;
 mod process;
-mod refusals;
+mod reconfiguration;
 mod registers;
 mod repair;
+mod report;
 mod requests;
 mod restart;
 mod rolling;
@@ -39,7 +38,8 @@ mod service;
 mod sessions;
 mod siblings;
 mod simulation;
+mod startup_errors;
 mod stores;
-mod sweeping;
+mod sweep;
 mod turnover;
-mod watching;
+mod violations;

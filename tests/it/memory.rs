@@ -1,11 +1,11 @@
 //! What a member's process takes.
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::process::{resident_mib, satisfied, wait_until};
 
 #[tokio::test]
-async fn a_member_with_more_large_values_than_memory_keeps_to_its_limit() {
-    let cluster = Cluster::start(&["a"], &["--n", "1", "--memory", "192MiB"]).await;
+async fn node_stays_within_its_memory_limit_with_more_data_than_memory() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1", "--memory", "192MiB"]).await;
     let (client, value) = (cluster.client(&["a"]), |key: u8| vec![key; 1 << 20]);
     for key in 0..250 {
         // It refuses while its tables are behind.
@@ -16,6 +16,6 @@ async fn a_member_with_more_large_values_than_memory_keeps_to_its_limit() {
     for key in 0..250 {
         assert!(client.get(key.to_string()).await.unwrap().siblings[0].value == value(key));
     }
-    let taken = || resident_mib(cluster.pid("a"), "VmRSS:").unwrap();
-    wait_until("it is within its limit", async || satisfied(taken() < 192, taken())).await;
+    let rss_mib = || resident_mib(cluster.pid("a"), "VmRSS:").unwrap();
+    wait_until("it is within its limit", async || satisfied(rss_mib() < 192, rss_mib())).await;
 }

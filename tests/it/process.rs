@@ -12,15 +12,16 @@ use tokio::time::{Instant, sleep};
 /// The binary under test.
 const CHINWAG: &str = env!("CARGO_BIN_EXE_chinwag");
 /// Whatever a test waits for, it fails after this long: far beyond what a loaded machine needs.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two looks at a process, and between two at the state of a cluster.
-const PROCESS_POLL: Duration = Duration::from_millis(5);
-const STATE_POLL: Duration = Duration::from_millis(50);
+const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const STATE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `chinwag` with its environment cleaned of what the developer's shell may have set.
 pub(crate) fn chinwag() -> Command {
     let mut command = Command::new(CHINWAG);
-    for (variable, _) in std::env::vars_os().filter(|(it, _)| it.as_encoded_bytes().starts_with(b"CHINWAG_"))
+    for (variable, _) in
+        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"CHINWAG_"))
     {
         command.env_remove(variable);
     }
@@ -29,9 +30,9 @@ pub(crate) fn chinwag() -> Command {
 }
 
 /// Says that a test shows nothing, as what it needs is not installed.
-pub(crate) fn skipped(why: &str) {
+pub(crate) fn skipped(reason: &str) {
     // Straight to standard error, which the test harness does not keep to itself.
-    writeln!(std::io::stderr(), "SKIPPED: {why}").ok();
+    writeln!(std::io::stderr(), "SKIPPED: {reason}").ok();
 }
 
 /// Whether the program is there; says so if it is not.
@@ -53,12 +54,12 @@ impl Process {
     }
 
     /// Starts a server, and waits for a line with these words on its standard output; returns the rest of that line too.
-    pub(crate) async fn saying(command: &mut Command, words: &str) -> (Self, String) {
-        let said = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-        let (process, mut rest) = (Self::spawn(command.stdout(said.reopen().expect("it is there"))), None);
-        wait_until(words, async || {
-            let text = std::fs::read_to_string(&said).unwrap_or_default();
-            rest = text.split_once(words).and_then(|(_, it)| Some(it.split_once('\n')?.0.to_owned()));
+    pub(crate) async fn spawn_until_output(command: &mut Command, marker: &str) -> (Self, String) {
+        let stdout = tempfile::NamedTempFile::new().expect("a temporary file can be made");
+        let (process, mut rest) = (Self::spawn(command.stdout(stdout.reopen().expect("it is there"))), None);
+        wait_until(marker, async || {
+            let text = std::fs::read_to_string(&stdout).unwrap_or_default();
+            rest = text.split_once(marker).and_then(|(_, tail)| Some(tail.split_once('\n')?.0.to_owned()));
             satisfied(rest.is_some(), text)
         })
         .await;
@@ -70,7 +71,7 @@ impl Process {
     }
 
     /// How it ended, if it has.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn try_wait(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().expect("a child process can be waited for")
     }
 
@@ -87,15 +88,15 @@ impl Process {
         self.0.wait().expect("a child process can be waited for");
     }
 
-    /// Waits for its end; panics if it takes longer than `limit`.
-    pub(crate) async fn end(&mut self, limit: Duration) -> ExitStatus {
+    /// Waits for its end; panics if it takes longer than `timeout`.
+    pub(crate) async fn wait(&mut self, timeout: Duration) -> ExitStatus {
         let started = Instant::now();
         loop {
-            if let Some(status) = self.ended() {
+            if let Some(status) = self.try_wait() {
                 return status;
             }
-            assert!(started.elapsed() < limit, "the process is still running after {limit:?}");
-            sleep(PROCESS_POLL).await;
+            assert!(started.elapsed() < timeout, "the process is still running after {timeout:?}");
+            sleep(PROCESS_POLL_INTERVAL).await;
         }
     }
 }
@@ -108,23 +109,23 @@ impl Drop for Process {
 
 /// What a command that ran to its end left behind.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct CommandOutput {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: String,
 }
 
-impl Ran {
+impl CommandOutput {
     /// Runs `command` to its end with `input` on its standard input.
-    pub(crate) async fn to_end(command: &mut Command, input: &[u8]) -> Self {
+    pub(crate) async fn run(command: &mut Command, input: &[u8]) -> Self {
         // Files take any amount without a reader on the other side, and end without a writer.
         let file = || tempfile::tempfile().expect("a temporary file can be made");
-        let same = |file: &File| file.try_clone().expect("a file can be duplicated");
+        let duplicate = |file: &File| file.try_clone().expect("a file can be duplicated");
         let (mut stdin, mut stdout, mut stderr) = (file(), file(), file());
         stdin.write_all(input).expect("a temporary file can be written");
         stdin.rewind().expect("a file can be rewound");
-        command.stdin(stdin).stdout(same(&stdout)).stderr(same(&stderr));
-        let status = Process::spawn(command).end(LIMIT).await;
+        command.stdin(stdin).stdout(duplicate(&stdout)).stderr(duplicate(&stderr));
+        let status = Process::spawn(command).wait(WAIT_TIMEOUT).await;
         let (stdout, stderr) = (contents(&mut stdout), contents(&mut stderr));
         Self { code: status.code(), stdout, stderr: String::from_utf8_lossy(&stderr).into_owned() }
     }
@@ -167,16 +168,19 @@ fn contents(file: &mut File) -> Vec<u8> {
 /// when the limit is over.
 #[track_caller]
 pub(crate) fn wait_until(
-    what: &str,
-    mut look: impl AsyncFnMut() -> Result<(), String>,
+    description: &str,
+    mut check: impl AsyncFnMut() -> Result<(), String>,
 ) -> impl Future<Output = ()> {
     let caller = Location::caller();
     async move {
         let started = Instant::now();
-        while let Err(seen) = look().await {
+        while let Err(observed) = check().await {
             let waited = started.elapsed();
-            assert!(waited < LIMIT, "{caller}: waited {LIMIT:?} until {what}; last seen: {seen}");
-            sleep(STATE_POLL).await;
+            assert!(
+                waited < WAIT_TIMEOUT,
+                "{caller}: waited {WAIT_TIMEOUT:?} until {description}; last seen: {observed}"
+            );
+            sleep(STATE_POLL_INTERVAL).await;
         }
     }
 }
@@ -187,7 +191,7 @@ pub(crate) fn resident_mib(pid: u32, field: &str) -> Option<u64> {
     Some(status.split_once(field)?.1.split_whitespace().next()?.parse::<u64>().ok()? >> 10)
 }
 
-/// For the end of a look: satisfied if `holds`, otherwise says what was `seen`.
-pub(crate) fn satisfied(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(format!("{seen:?}")) }
+/// For the end of a look: satisfied if `condition`, otherwise says what was `observed`.
+pub(crate) fn satisfied(condition: bool, observed: impl std::fmt::Debug) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(format!("{observed:?}")) }
 }

@@ -2,52 +2,58 @@
 
 use serde_json::json;
 
-use crate::cluster::Cluster;
-use crate::process::{Ran, chinwag, satisfied, wait_until};
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, chinwag, satisfied, wait_until};
 
-async fn three() -> Cluster {
-    let cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+async fn three_nodes_with_register_bucket() -> TestCluster {
+    let cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["bucket", "create", "config", "--kind", "register"]).await.text();
     cluster
 }
 
 /// A command whose words have no spaces, in the bucket of registers.
-async fn ask(cluster: &Cluster, member: &str, line: &str) -> Ran {
-    cluster.run(member, &line.split(' ').chain(["--bucket", "config"]).collect::<Vec<_>>()).await
+async fn run_in_register_bucket(cluster: &TestCluster, node: &str, line: &str) -> CommandOutput {
+    cluster.run(node, &line.split(' ').chain(["--bucket", "config"]).collect::<Vec<_>>()).await
 }
 
 #[tokio::test]
-async fn a_register_is_one_while_members_go_come_back_and_join() {
-    let mut cluster = three().await;
-    ask(&cluster, "a", "read leader").await.assert_failed(1, &["leader has no value"]);
+async fn register_stays_consistent_across_crash_restart_and_join() {
+    let mut cluster = three_nodes_with_register_bucket().await;
+    run_in_register_bucket(&cluster, "a", "read leader").await.assert_failed(1, &["leader has no value"]);
     cluster.kill("c");
-    assert_eq!(ask(&cluster, "a", "write leader ann").await.text(), "version  1\n");
-    assert_eq!(ask(&cluster, "b", "read leader").await.text(), "value    ann\nversion  1\n");
+    assert_eq!(run_in_register_bucket(&cluster, "a", "write leader ann").await.text(), "version  1\n");
+    assert_eq!(
+        run_in_register_bucket(&cluster, "b", "read leader").await.text(),
+        "value    ann\nversion  1\n"
+    );
     cluster.restart(&["c"]).await;
-    assert_eq!(ask(&cluster, "c", "cas leader bob --if-value ann").await.text(), "version  2\n");
+    assert_eq!(
+        run_in_register_bucket(&cluster, "c", "cas leader bob --if-value ann").await.text(),
+        "version  2\n"
+    );
     cluster.add("d", &["--seed", &cluster.address("a").to_string()]).await;
-    cluster.settled().await;
-    let mismatch = ask(&cluster, "d", "cas leader eve --if-version 1 --json").await;
+    cluster.wait_until_stable().await;
+    let mismatch = run_in_register_bucket(&cluster, "d", "cas leader eve --if-version 1 --json").await;
     assert_eq!(
         (mismatch.code, mismatch.json()),
         (Some(1), json!({"key": "leader", "value": "bob", "version": 2, "applied": false}))
     );
-    assert_eq!(ask(&cluster, "d", "delete leader").await.text(), "version  3\n");
+    assert_eq!(run_in_register_bucket(&cluster, "d", "delete leader").await.text(), "version  3\n");
     let lines = b"cas leader --absent 'e v'\ncas leader bob x\nread leader\ndelete leader\n";
-    let console = cluster.run_with("b", &["console", "--bucket", "config"], lines).await;
+    let console = cluster.run_with_input("b", &["console", "--bucket", "config"], lines).await;
     console.assert_failed(1, &["it holds e v (version 4)"]);
     assert_eq!(console.stdout, b"ok: version 4\ne v (version 4)\nok: version 5\n");
 
     for line in ["get leader", "put leader x"] {
-        ask(&cluster, "a", line).await.assert_failed(2, &["are registers"]);
+        run_in_register_bucket(&cluster, "a", line).await.assert_failed(2, &["are registers"]);
     }
     cluster.run("a", &["write", "leader", "x"]).await.assert_failed(2, &["not applied", "--kind register"]);
     cluster.run("a", &["bucket", "set", "config", "--ttl", "1h"]).await.assert_failed(2, &["do not expire"]);
 }
 
 #[tokio::test]
-async fn holders_of_a_lock_take_turns_with_growing_tokens_also_after_one_has_died() {
-    let cluster = three().await;
+async fn lock_is_exclusive_with_increasing_fencing_tokens_after_a_holder_dies() {
+    let cluster = three_nodes_with_register_bucket().await;
     let log = cluster.path("log");
     let script = format!(
         "mkdir {0}.held && echo $CHINWAG_FENCING_TOKEN >> {0} && rmdir {0}.held && exit 7",
@@ -62,7 +68,7 @@ async fn holders_of_a_lock_take_turns_with_growing_tokens_also_after_one_has_die
         .run("b", &["lock", "job", "--wait", "0s", "--", "true"])
         .await
         .assert_failed(1, &["held by process"]);
-    let hold = async |member| cluster.run(member, &["lock", "job", "--", "sh", "-c", &script]).await.code;
+    let hold = async |node| cluster.run(node, &["lock", "job", "--", "sh", "-c", &script]).await.code;
     assert_eq!(tokio::join!(hold("a"), hold("b"), hold("c")), (Some(7), Some(7), Some(7)));
     let tokens: Vec<u64> =
         std::fs::read_to_string(log).unwrap().lines().map(|it| it.parse().unwrap()).collect();
@@ -72,8 +78,8 @@ async fn holders_of_a_lock_take_turns_with_growing_tokens_also_after_one_has_die
 }
 
 #[tokio::test]
-async fn a_command_is_ended_when_its_lease_cannot_be_renewed() {
-    let cluster = three().await;
+async fn command_is_killed_when_its_lease_cannot_be_renewed() {
+    let cluster = three_nodes_with_register_bucket().await;
     let running = cluster.path("running");
     let script = format!("trap '' TERM; touch {}; exec tail -f /dev/null", running.display());
     let lock = ["lock", "job", "--bucket", "config", "--lease", "2s", "--", "sh", "-c", &script];
@@ -85,9 +91,9 @@ async fn a_command_is_ended_when_its_lease_cannot_be_renewed() {
 }
 
 #[tokio::test]
-async fn the_observer_says_on_how_much_its_verdict_rests() {
+async fn linearizability_verdict_reports_its_coverage() {
     let line = "observe registers --workload registers --rate 40 --sessions 10 --records 16 --deletes 0.2 --seeds 1..4 --json";
-    let ran = Ran::to_end(chinwag().args(line.split(' ')), b"").await;
-    let verdict = &ran.json_lines()[0]["linearizability"];
+    let output = CommandOutput::run(chinwag().args(line.split(' ')), b"").await;
+    let verdict = &output.json_lines()[0]["linearizability"];
     assert!(verdict["keys"] == 64 && verdict["compare_and_sets"].as_u64() > Some(200), "{verdict}");
 }

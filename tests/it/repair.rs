@@ -5,7 +5,7 @@ use std::time::Duration;
 use chinwag_client::wire::{DumpEntry, WireDot};
 use chinwag_client::{Client, Consistency, RequestError};
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::process::{satisfied, wait_until};
 
 /// Nothing but an explicit repair brings replicas together.
@@ -35,12 +35,12 @@ async fn put_all(client: &Client, keys: impl Iterator<Item = String>, level: Con
 }
 
 #[tokio::test]
-async fn one_round_makes_two_disks_equal_in_both_directions() {
+async fn one_repair_round_syncs_two_replicas_in_both_directions() {
     const EACH: usize = 500;
-    let mut cluster = Cluster::start(&["a", "b"], &NO_REPAIR).await;
+    let mut cluster = TestCluster::start(&["a", "b"], &NO_REPAIR).await;
     // Each takes writes that the other, being gone, cannot have.
     cluster.interrupt("b").await;
-    put_all(&cluster.client(&["a"]), (0..EACH).map(|it| format!("a-{it}")), Consistency::One).await;
+    put_all(&cluster.client(&["a"]), (0..EACH).map(|index| format!("a-{index}")), Consistency::One).await;
     cluster.interrupt("a").await;
     cluster.restart(&["b"]).await;
     let b = cluster.client(&["b"]);
@@ -50,12 +50,15 @@ async fn one_round_makes_two_disks_equal_in_both_directions() {
         satisfied(matches!(both, Err(RequestError::Unavailable(_))), both)
     })
     .await;
-    put_all(&b, (0..EACH).map(|it| format!("b-{it}")), Consistency::One).await;
+    put_all(&b, (0..EACH).map(|index| format!("b-{index}")), Consistency::One).await;
     cluster.restart(&["a"]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     for name in ["a", "b"] {
-        let held = cluster.dump(name).await;
-        assert!(held.len() == EACH && held.iter().all(|it| it.key.starts_with(name.as_bytes())), "{name}");
+        let stored = cluster.dump(name).await;
+        assert!(
+            stored.len() == EACH && stored.iter().all(|it| it.key.starts_with(name.as_bytes())),
+            "{name}"
+        );
     }
 
     let report = cluster.run("b", &["repair", "--json"]).await;
@@ -72,46 +75,49 @@ async fn one_round_makes_two_disks_equal_in_both_directions() {
 }
 
 #[tokio::test]
-async fn a_repair_without_somebody_names_him_and_is_no_success() {
-    let mut cluster = Cluster::start(&["a", "b", "c"], &NO_REPAIR).await;
+async fn repair_with_a_stopped_peer_names_it_and_fails() {
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &NO_REPAIR).await;
     cluster.run("a", &["repair"]).await.text();
     cluster.interrupt("b").await;
-    cluster.seen_as("b", "left").await;
+    cluster.wait_until_seen_as("b", "left").await;
     let repaired = cluster.run("a", &["repair"]).await;
     repaired.assert_failed(1, &["run this again once they are back"]);
-    let said = String::from_utf8_lossy(&repaired.stdout);
-    assert!(said.starts_with("1  exchanges\n"), "with the third one it was done: {said}");
-    assert!(said.ends_with("\n256 partitions not compared with b: it has left\n"), "{said}");
+    let stdout = String::from_utf8_lossy(&repaired.stdout);
+    assert!(stdout.starts_with("1  exchanges\n"), "with the third one it was done: {stdout}");
+    assert!(stdout.ends_with("\n256 partitions not compared with b: it has left\n"), "{stdout}");
 }
 
 #[tokio::test]
-async fn a_wiped_member_is_refilled_with_all_repair_switched_off() {
-    wiped(&NO_REPAIR).await;
+async fn wiped_node_is_restreamed_with_all_repair_off() {
+    assert_wiped_node_recovers(&NO_REPAIR).await;
 }
 
 #[tokio::test]
-async fn a_wiped_member_is_refilled_beside_anti_entropy() {
+async fn wiped_node_is_restreamed_with_anti_entropy_on() {
     let flags = ["--anti-entropy", "500ms", "--hinted-handoff", "off", "--read-repair", "off"];
-    wiped(&flags).await;
+    assert_wiped_node_recovers(&flags).await;
 }
 
 /// Kills `d`, deletes its directory, starts it again under its name, lets it be refilled: it must end up with all it
 /// held before.
-async fn wiped(flags: &[&str]) {
-    let mut cluster = Cluster::start(&["a", "b", "c", "d"], flags).await;
+async fn assert_wiped_node_recovers(flags: &[&str]) {
+    let mut cluster = TestCluster::start(&["a", "b", "c", "d"], flags).await;
     let client = cluster.client(&["a", "b"]);
-    put_all(&client, (0..100).map(|it| format!("key-{it}")), Consistency::All).await;
+    put_all(&client, (0..100).map(|index| format!("key-{index}")), Consistency::All).await;
     let before = cluster.dump("d").await;
     assert!(!before.is_empty());
 
     cluster.kill("d");
-    std::fs::remove_dir_all(cluster.data("d")).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir("d")).unwrap();
     cluster.restart(&["d"]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
 
     wait_until("d holds what it held before", async || {
-        let held = cluster.dump("d").await;
-        satisfied(versions(&held) == versions(&before), format!("{} of {} keys", held.len(), before.len()))
+        let stored = cluster.dump("d").await;
+        satisfied(
+            versions(&stored) == versions(&before),
+            format!("{} of {} keys", stored.len(), before.len()),
+        )
     })
     .await;
 
@@ -120,10 +126,10 @@ async fn wiped(flags: &[&str]) {
         // The first request of a client goes to the member that it was given.
         let client = cluster.client(&["d"]);
         let dot = client.put(lost.key.clone(), "new").consistency(Consistency::All).await.unwrap().dot;
-        let given: Vec<_> = before.iter().filter(|it| it.partition == lost.partition).collect();
+        let earlier: Vec<_> = before.iter().filter(|entry| entry.partition == lost.partition).collect();
         assert!(
-            !given.iter().any(|it| it.versions.iter().any(|(it, _)| *it == dot)),
-            "{dot:?} twice: {given:?}"
+            !earlier.iter().any(|it| it.versions.iter().any(|(it, _)| *it == dot)),
+            "{dot:?} twice: {earlier:?}"
         );
     }
 }

@@ -1,20 +1,23 @@
 //! Single requests as scripts make them: bytes go in and out unchanged, and exit codes say what happened.
 
-use crate::cluster::Cluster;
-use crate::process::{Ran, chinwag};
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, chinwag};
 
 #[tokio::test]
-async fn bytes_come_back_as_they_were_put() {
-    let cluster = Cluster::start(&["a"], &["--n", "1"]).await;
+async fn binary_values_round_trip_and_size_limits_are_enforced() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
     let bytes: Vec<u8> = (0..=255).cycle().take(100_000).collect();
-    cluster.run_with("a", &["put", "picture", "-"], &bytes).await.text();
+    cluster.run_with_input("a", &["put", "picture", "-"], &bytes).await.text();
     let raw = cluster.run("a", &["get", "picture", "--raw"]).await;
     assert!(raw.code == Some(0) && raw.stdout == bytes, "{} bytes came back", raw.stdout.len());
     cluster.run("a", &["put", "empty", ""]).await.text();
     assert_eq!(cluster.run("a", &["get", "empty", "--raw"]).await.text(), "");
 
-    let over = vec![b'x'; (1 << 20) + 1];
-    cluster.run_with("a", &["put", "long", "-"], &over).await.assert_failed(2, &["1048577 bytes", "1048576"]);
+    let oversized = vec![b'x'; (1 << 20) + 1];
+    cluster
+        .run_with_input("a", &["put", "long", "-"], &oversized)
+        .await
+        .assert_failed(2, &["1048577 bytes", "1048576"]);
     cluster.run("a", &["put", "", "v"]).await.assert_failed(2, &["the key is empty"]);
     let long_key = "k".repeat(4097);
     cluster.run("a", &["put", &long_key, "v"]).await.assert_failed(2, &["4096"]);
@@ -23,30 +26,30 @@ async fn bytes_come_back_as_they_were_put() {
 }
 
 #[tokio::test]
-async fn a_context_is_for_its_key_alone_and_cannot_be_made_up() {
-    let cluster = Cluster::start(&["a"], &["--n", "1"]).await;
+async fn forged_context_or_context_of_another_key_is_rejected() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
     let context = cluster.run("a", &["put", "k", "v", "--json"]).await.json()["context"].clone();
     let context = context.as_str().unwrap();
     // Not the last character: it has spare bits, and base64 in which those are set is refused before any member sees it.
     let (start, end) = context.split_at(context.len() - 2);
     let forged = format!("{start}{}{}", if end.starts_with('A') { 'B' } else { 'A' }, &end[1..]);
-    for (key, context, says) in [
+    for (key, context, expected_text) in [
         ("other", context, "not made for this key"),
         ("k", &forged, "or was altered"),
         ("k", "!", "this is not a context"),
         ("k", "abc", "this is not a context"),
     ] {
         let put = cluster.run("a", &["put", key, "w", "--context", context]).await;
-        put.assert_failed(2, &[says]);
+        put.assert_failed(2, &[expected_text]);
     }
     assert_eq!(cluster.run("a", &["get", "k", "--raw"]).await.text(), "v");
     cluster.run("a", &["get", "other"]).await.assert_failed(1, &[]);
 }
 
 #[tokio::test]
-async fn a_level_that_cannot_be_reached_is_refused_and_changes_nothing() {
+async fn unreachable_consistency_level_is_rejected_without_writing() {
     // One member of a cluster whose keys have three replicas.
-    let cluster = Cluster::start(&["a"], &[]).await;
+    let cluster = TestCluster::start(&["a"], &[]).await;
     for command in [&["put", "k", "v"][..], &["get", "k"]] {
         cluster
             .run("a", command)
@@ -61,21 +64,23 @@ async fn a_level_that_cannot_be_reached_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn members_are_tried_in_order_until_one_answers() {
-    let cluster = Cluster::start(&["a"], &["--n", "1"]).await;
+async fn nodes_are_tried_in_order_until_one_responds() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let silent = socket.local_addr().unwrap().to_string();
     let both = format!("{silent},{}", cluster.address("a"));
     let command = |connect: &str| {
         let mut command = chinwag();
-        command.env("CHINWAG_SECRET", cluster.secret()).args(["put", "k", "v", "--connect", connect]);
+        command.env("CHINWAG_SECRET", cluster.secret_path()).args(["put", "k", "v", "--connect", connect]);
         command
     };
     // Side by side: the client gives a silent address some seconds.
     let (mut first_silent, mut all_silent) = (command(&both), command(&silent));
     let (put, unreachable) =
-        tokio::join!(Ran::to_end(&mut first_silent, b""), Ran::to_end(&mut all_silent, b""));
+        tokio::join!(CommandOutput::run(&mut first_silent, b""), CommandOutput::run(&mut all_silent, b""));
     put.text();
     unreachable.assert_failed(2, &["cannot reach", &silent, "--connect"]);
-    Ran::to_end(&mut command("127.0.0.1:port"), b"").await.assert_failed(2, &["not an address", "HOST:PORT"]);
+    CommandOutput::run(&mut command("127.0.0.1:port"), b"")
+        .await
+        .assert_failed(2, &["not an address", "HOST:PORT"]);
 }

@@ -6,23 +6,26 @@ use chinwag_client::merge::{self, Counter, Merge};
 use chinwag_client::{Client, Consistency, KeySelector};
 use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::http::HTTP;
-use crate::listing::Mirror;
-use crate::process::{LIMIT, Ran, satisfied, skipped, wait_until};
+use crate::listing::WatchMirror;
+use crate::process::{CommandOutput, WAIT_TIMEOUT, satisfied, skipped, wait_until};
 
-const MEMBERS: [&str; 4] = ["a", "b", "c", "d"];
+const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Returns its name and how many rounds were acknowledged. `clients/python/tests/load.py` does the same.
-async fn write(client: Client, name: String) -> Vec<(String, usize)> {
+async fn run_writer(client: Client, name: String) -> Vec<(String, usize)> {
     let (registers, mut rounds) = (client.bucket("register"), 0);
     while client.get("stop").await.unwrap().siblings.is_empty() {
         client.put(format!("put/{name}/{rounds}"), "v").await.unwrap();
         client
-            .update(format!("counter{}", rounds / 50), merge::with(|it: &mut Counter| it.add(1)))
+            .update(format!("counter{}", rounds / 50), merge::with(|counter: &mut Counter| counter.add(1)))
             .await
             .unwrap();
-        registers.update(name.clone(), |held| Ok([held.concat(), vec![b'|']].concat().into())).await.unwrap();
+        registers
+            .update(name.clone(), |current| Ok([current.concat(), vec![b'|']].concat().into()))
+            .await
+            .unwrap();
         rounds += 1;
     }
     vec![(name, rounds)]
@@ -35,38 +38,39 @@ async fn write_in_python(urls: [String; 4]) -> Vec<(String, usize)> {
         .args(urls)
         .env("PYTHONPATH", "clients/python/src")
         .env("no_proxy", "*");
-    let ran = Ran::to_end(&mut python, b"").await;
-    ran.text()
+    let output = CommandOutput::run(&mut python, b"").await;
+    output
+        .text()
         .split_whitespace()
         .enumerate()
-        .map(|(at, rounds)| (format!("python{at}"), rounds.parse().unwrap()))
+        .map(|(index, rounds)| (format!("python{index}"), rounds.parse().unwrap()))
         .collect()
 }
 
 #[tokio::test]
 async fn no_operation_fails_and_no_write_is_lost() {
     let (mut cluster, mut writers, mut count) =
-        (Cluster::start(&MEMBERS, &HTTP).await, JoinSet::new(), MEMBERS.len());
+        (TestCluster::start(&NODES, &HTTP).await, JoinSet::new(), NODES.len());
     cluster.run("a", &["bucket", "create", "register", "--kind", "register"]).await.text();
-    cluster.settled().await;
-    for first in 0..MEMBERS.len() {
-        let client = cluster.client(&[&MEMBERS[first..], &MEMBERS[..first]].concat());
-        writers.spawn(write(client.with_timeout(LIMIT), format!("rust{first}")));
+    cluster.wait_until_stable().await;
+    for first in 0..NODES.len() {
+        let client = cluster.client(&[&NODES[first..], &NODES[..first]].concat());
+        writers.spawn(run_writer(client.with_timeout(WAIT_TIMEOUT), format!("rust{first}")));
     }
     if Command::new("python3")
         .args(["-c", "import httpx; from typing import Self"])
         .output()
         .is_ok_and(|it| it.status.success())
     {
-        writers.spawn(write_in_python(MEMBERS.map(|it| cluster.url(it))));
+        writers.spawn(write_in_python(NODES.map(|it| cluster.url(it))));
         count *= 2;
     } else {
         skipped("Python 3.11 with httpx is not installed: only Rust clients write");
     }
-    let client = cluster.client(&MEMBERS).with_timeout(LIMIT);
+    let client = cluster.client(&NODES).with_timeout(WAIT_TIMEOUT);
     let (registers, mut watch, mut mirror) =
-        (client.bucket("register"), client.watch(KeySelector::Prefix("put/".into())), Mirror::default());
-    mirror.follow(&mut watch, |it| it.resets == 1).await;
+        (client.bucket("register"), client.watch(KeySelector::Prefix("put/".into())), WatchMirror::default());
+    mirror.follow(&mut watch, |mirror| mirror.resets == 1).await;
     let watching = tokio::spawn(async move {
         mirror.follow(&mut watch, |it| it.keys.contains_key(&b"put/last"[..])).await;
         (mirror, watch)
@@ -77,26 +81,31 @@ async fn no_operation_fails_and_no_write_is_lost() {
     })
     .await;
 
-    for name in MEMBERS {
+    for name in NODES {
         cluster.run(name, &["status", "--until-safe"]).await.text();
-        assert!(cluster.end_by(name, "TERM").await.success());
+        assert!(cluster.stop_with_signal(name, "TERM").await.success());
         cluster.restart(&[name]).await;
     }
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     client.put("stop", "now").await.unwrap();
     let written = writers.join_all().await.concat();
     client.put("put/last", "v").await.unwrap();
 
-    let (all, (mut mirror, mut watch)) =
-        (written.iter().map(|(_, it)| it).sum::<usize>(), watching.await.unwrap());
-    println!("{all} rounds of a get, a put and two updates: {written:?}");
-    mirror.follow(&mut watch, |it| it.keys.len() == all + 1).await;
-    assert!(mirror.resets == 1 && mirror.keys.values().all(|it| *it == ["v"]));
-    let counters =
-        client.consistency(Consistency::All).get_many((0..=all / 50).map(|it| format!("counter{it}"))).await;
+    let (total_rounds, (mut mirror, mut watch)) =
+        (written.iter().map(|(_, rounds)| rounds).sum::<usize>(), watching.await.unwrap());
+    println!("{total_rounds} rounds of a get, a put and two updates: {written:?}");
+    mirror.follow(&mut watch, |mirror| mirror.keys.len() == total_rounds + 1).await;
+    assert!(mirror.resets == 1 && mirror.keys.values().all(|values| *values == ["v"]));
+    let counters = client
+        .consistency(Consistency::All)
+        .get_many((0..=total_rounds / 50).map(|index| format!("counter{index}")))
+        .await;
     assert_eq!(
-        counters.into_iter().map(|it| Counter::of(&it.unwrap().siblings).unwrap().value()).sum::<i128>(),
-        all as i128
+        counters
+            .into_iter()
+            .map(|result| Counter::of(&result.unwrap().siblings).unwrap().value())
+            .sum::<i128>(),
+        total_rounds as i128
     );
     for (name, rounds) in written {
         assert_eq!(registers.read(name).await.unwrap().unwrap().value.len(), rounds);

@@ -9,63 +9,67 @@ const NEMESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/nemesis.to
 const STORM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/storm.toml");
 
 /// Simulates the seeds and panics with what the command said if any of them broke an invariant.
-fn search(seeds: &str) {
-    search_in(NEMESIS, seeds, &["--members", "8", "--rate", "10", "--sessions", "8"]);
+fn search_nemesis(seeds: &str) {
+    search_scenario(NEMESIS, seeds, &["--members", "8", "--rate", "10", "--sessions", "8"]);
 }
 
-fn search_in(scenario: &str, seeds: &str, flags: &[&str]) {
+fn search_scenario(scenario: &str, seeds: &str, flags: &[&str]) {
     let mut command = chinwag();
     command.args(["observe", scenario, "--sim", "--seeds", seeds]).args(flags);
-    let ran = command.output().expect("the binary under test can be started");
-    let said = String::from_utf8_lossy(&ran.stdout);
-    assert!(ran.status.success(), "{said}{}", String::from_utf8_lossy(&ran.stderr));
-    assert!(said.contains(" 0 broke an invariant"), "{said}");
+    let output = command.output().expect("the binary under test can be started");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(stdout.contains(" 0 broke an invariant"), "{stdout}");
 }
 
 #[test]
-fn twenty_hostile_runs_break_nothing() {
-    search("1..20");
+fn twenty_nemesis_seeds_violate_no_invariant() {
+    search_nemesis("1..20");
 }
 
 #[test]
-fn five_hostile_runs_nobody_has_seen_break_nothing() {
+fn five_fresh_nemesis_seeds_violate_no_invariant() {
     let first = u64::from(std::process::id()) * 1_000_003;
     let seeds = format!("{first}..{}", first + 4);
     println!("fresh seeds {seeds}");
-    search(&seeds);
+    search_nemesis(&seeds);
 }
 
 #[test]
-fn storms_break_nothing() {
-    search_in(STORM, "1..4", &["--members", "6", "--rate", "20", "--deletes", "0.3", "--sessions", "8"]);
+fn storm_violates_no_invariant() {
+    search_scenario(
+        STORM,
+        "1..4",
+        &["--members", "6", "--rate", "20", "--deletes", "0.3", "--sessions", "8"],
+    );
 }
 
 #[test]
-fn a_ring_that_changes_all_the_time_breaks_nothing() {
+fn constant_ring_changes_violate_no_invariant() {
     let churn = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/churn.toml");
-    search_in(churn, "1..4", &["--rate", "40", "--deletes", "0.2", "--sessions", "12", "--primaries"]);
-    search_in(churn, "5..6", &["--rate", "40", "--deletes", "0.2", "--sessions", "12"]);
+    search_scenario(churn, "1..4", &["--rate", "40", "--deletes", "0.2", "--sessions", "12", "--primaries"]);
+    search_scenario(churn, "5..6", &["--rate", "40", "--deletes", "0.2", "--sessions", "12"]);
 }
 
 /// Seeds that once broke something: a member stopped before its last task had ended; one that had just started gave stamps
 /// by its own clock, which was wrong, as the only other it had met did not know the time either; and two that had lost their
 /// disks did so as their seeds were cut off, though other members spoke to them.
 #[test]
-fn the_last_writer_wins_in_a_storm() {
+fn lww_regression_seeds_survive_a_storm() {
     let flags = ["--members", "5", "--rate", "60", "--deletes", "0.3", "--kind", "lww", "--sessions", "12"];
     for seed in [118, 123, 434, 727, 866] {
-        search_in(STORM, &format!("{seed}..{seed}"), &flags);
+        search_scenario(STORM, &format!("{seed}..{seed}"), &flags);
     }
 }
 
 #[test]
-fn many_seeds_are_told_as_json() {
+fn multi_seed_results_are_reported_as_json() {
     let mut command = chinwag();
     command.args(["observe", STORM, "--seeds", "1..1", "--members", "3", "--rate", "5", "--json"]);
-    let ran = command.output().expect("the binary under test can be started");
-    let told: serde_json::Value = serde_json::from_slice(&ran.stdout).expect("one JSON document");
-    assert_eq!((&told["runs"], &told["broken"]), (&1.into(), &serde_json::json!([])), "{told}");
-    assert!(told["stale"]["n"].as_u64() > Some(0), "{told}");
+    let output = command.output().expect("the binary under test can be started");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
+    assert_eq!((&report["runs"], &report["broken"]), (&1.into(), &serde_json::json!([])), "{report}");
+    assert!(report["stale"]["n"].as_u64() > Some(0), "{report}");
 }
 
 /// Nothing is lost and some packets are very late: what is merely under way is never repaired.
@@ -80,19 +84,19 @@ fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     let mut command = chinwag();
     command.arg("observe").arg(&path).args(["--seeds", "1..3", "--rate", "200", "--json"]);
     command.args(["--read-repair", "off", "--hinted-handoff", "off"]);
-    let ran = command.output().expect("the binary under test can be started");
-    let told: serde_json::Value = serde_json::from_slice(&ran.stdout).expect("one JSON document");
-    assert_eq!(told["broken"], serde_json::json!([]), "{told}");
-    let repairs = &told["repairs"];
-    for way in ["by_reads", "hints_delivered", "keys_by_anti_entropy"] {
-        assert_eq!(repairs[way], 0, "{way}: {repairs}");
+    let output = command.output().expect("the binary under test can be started");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
+    assert_eq!(report["broken"], serde_json::json!([]), "{report}");
+    let repairs = &report["repairs"];
+    for mechanism in ["by_reads", "hints_delivered", "keys_by_anti_entropy"] {
+        assert_eq!(repairs[mechanism], 0, "{mechanism}: {repairs}");
     }
     // Four members, a round a second each.
     assert!(repairs["rounds"].as_u64() > Some(3 * 400), "{repairs}");
 }
 
 #[test]
-fn a_seed_gives_the_same_run_in_two_processes() {
+fn same_seed_gives_the_same_run_in_two_processes() {
     let scenario = include_str!("../../scenarios/nemesis.toml")
         .replace("duration = \"120s\"", "duration = \"30s\"")
         .replace("quiet = \"40s\"", "quiet = \"10s\"");
@@ -113,9 +117,9 @@ fn a_seed_gives_the_same_run_in_two_processes() {
                 "--sessions",
                 "8",
             ]);
-            let ran = command.arg(&path).arg("--out").arg(&out).output();
-            let said = String::from_utf8(ran.expect("the binary can be started").stdout).expect("text");
-            let trace = said.lines().find(|line| line.starts_with("trace ")).map(str::to_owned);
+            let output = command.arg(&path).arg("--out").arg(&out).output();
+            let stdout = String::from_utf8(output.expect("the binary can be started").stdout).expect("text");
+            let trace = stdout.lines().find(|line| line.starts_with("trace ")).map(str::to_owned);
             let results = std::fs::read_dir(&out).expect("results were written").next().expect("one run");
             let history = results.expect("a directory").path().join("history.jsonl");
             (trace.expect("a simulation prints its trace"), std::fs::read(history).expect("a history"))

@@ -7,8 +7,8 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::Cluster;
-use crate::process::{Process, Ran, chinwag, is_installed, satisfied, wait_until};
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
 
 /// `chinwag observe` of a scenario with `links` on `store`, with all it leaves in `directory`.
 fn observe(directory: &Path, store: &str, links: &str, flags: &str) -> Command {
@@ -28,26 +28,27 @@ fn observe(directory: &Path, store: &str, links: &str, flags: &str) -> Command {
 /// The processes that work below `directory`.
 fn processes_in(directory: &Path) -> usize {
     let processes = std::fs::read_dir("/proc").unwrap().filter_map(Result::ok);
-    let places = processes.filter_map(|process| std::fs::read_link(process.path().join("cwd")).ok());
-    places.filter(|place| place.starts_with(directory)).count()
+    let working_directories =
+        processes.filter_map(|process| std::fs::read_link(process.path().join("cwd")).ok());
+    working_directories.filter(|path| path.starts_with(directory)).count()
 }
 
 #[tokio::test]
-async fn delayed_redis_replicas_answer_stale_reads() {
+async fn delayed_redis_replicas_serve_stale_reads() {
     if is_installed("redis-server") {
-        delays_make_reads_at_one_stale("redis").await;
+        assert_delays_make_reads_at_one_stale("redis").await;
     }
 }
 
 #[tokio::test]
-async fn delayed_etcd_members_answer_stale_reads() {
+async fn delayed_etcd_members_serve_stale_reads() {
     if is_installed("etcd") {
-        delays_make_reads_at_one_stale("etcd").await;
+        assert_delays_make_reads_at_one_stale("etcd").await;
     }
 }
 
 /// Reads up to 50 ms after a write, while what members say takes 60 ms, and while it takes none.
-async fn delays_make_reads_at_one_stale(store: &str) {
+async fn assert_delays_make_reads_at_one_stale(store: &str) {
     let mut rates = Vec::new();
     for links in ["latency = \"60ms\"", ""] {
         let directory = TempDir::new().unwrap();
@@ -57,17 +58,17 @@ async fn delays_make_reads_at_one_stale(store: &str) {
             links,
             "--workload probe --probe-until 50ms --levels one,quorum --json",
         );
-        let ran = Ran::to_end(&mut command, &[]).await;
-        let summary = ran.json();
-        assert_eq!((ran.code, &summary["violations"]), (Some(0), &Value::Array(Vec::new())), "{ran:?}");
+        let output = CommandOutput::run(&mut command, &[]).await;
+        let summary = output.json();
+        assert_eq!((output.code, &summary["violations"]), (Some(0), &Value::Array(Vec::new())), "{output:?}");
         assert_eq!(
             (&summary["model"], &summary["configuration"]["store"]),
             (&"register".into(), &store.into())
         );
         let rate = |level: usize| summary["levels"][level]["stale"]["rate"].as_f64().unwrap();
         assert_eq!(rate(1), 0.0, "a quorum has all that was acknowledged");
-        let of_leader = |it: &Value| it["writer"] == summary["leader"];
-        let stale = |it: &Value| it["stale"]["count"].as_u64().unwrap();
+        let of_leader = |entry: &Value| entry["writer"] == summary["leader"];
+        let stale = |entry: &Value| entry["stale"]["count"].as_u64().unwrap();
         let after = summary["levels"][0]["stale_after"].as_array().unwrap();
         assert!(after.iter().any(of_leader), "writes go through the leader, too: {after:?}");
         assert_eq!(summary["levels"][0]["stale"]["count"], after.iter().map(stale).sum::<u64>());
@@ -78,27 +79,27 @@ async fn delays_make_reads_at_one_stale(store: &str) {
 }
 
 #[tokio::test]
-async fn a_cluster_that_runs_is_measured_beside_its_own_keys() {
-    let cluster = Cluster::start(&["a", "b", "c"], &["--anti-entropy", "1s"]).await;
+async fn measuring_a_running_cluster_leaves_its_keys_alone() {
+    let cluster = TestCluster::start(&["a", "b", "c"], &["--anti-entropy", "1s"]).await;
     let client = cluster.client(&["a"]);
     client.put("0", "not the experiment's").await.unwrap();
     let directory = TempDir::new().unwrap();
     let store = format!("chinwag://{}", cluster.address("b"));
     let mut command = observe(directory.path(), &store, "", "--levels one,quorum --json --secret");
-    let ran = Ran::to_end(command.arg(cluster.secret()), &[]).await;
-    let summary = ran.json();
-    assert_eq!((ran.code, &summary["violations"]), (Some(0), &Value::Array(Vec::new())), "{ran:?}");
+    let output = CommandOutput::run(command.arg(cluster.secret_path()), &[]).await;
+    let summary = output.json();
+    assert_eq!((output.code, &summary["violations"]), (Some(0), &Value::Array(Vec::new())), "{output:?}");
     assert_eq!(summary["configuration"]["store"], store.as_str());
     let answered = |level: usize| summary["levels"][level]["stale"]["n"].as_u64().unwrap();
     assert!(answered(0) > 50 && answered(1) > 50, "{summary}");
     // Of what was written only tombstones are left.
-    let held = client.dump(None).await.unwrap().entries;
-    let values = held.iter().flat_map(|it| it.versions.iter().filter_map(|(_, value)| value.clone()));
+    let stored = client.dump(None).await.unwrap().entries;
+    let values = stored.iter().flat_map(|entry| entry.versions.iter().filter_map(|(_, value)| value.clone()));
     assert_eq!(values.collect::<Vec<_>>(), ["not the experiment's"]);
 }
 
 #[tokio::test]
-async fn a_redis_that_wants_a_password_is_given_it_and_nobody_else_is() {
+async fn redis_password_is_used_and_never_printed() {
     if !is_installed("redis-server") {
         return;
     }
@@ -111,16 +112,16 @@ async fn a_redis_that_wants_a_password_is_given_it_and_nobody_else_is() {
     wait_until("Redis listens", connect).await;
     let run = async |login: &str| {
         let store = format!("redis://{login}127.0.0.1:{port}");
-        Ran::to_end(&mut observe(directory.path(), &store, "", "--levels one --json"), &[]).await
+        CommandOutput::run(&mut observe(directory.path(), &store, "", "--levels one --json"), &[]).await
     };
-    let ran = run(":s3cret%40@").await;
-    assert_eq!(ran.code, Some(0), "{ran:?}");
-    assert!(!ran.text().contains("s3cret") && ran.text().contains(":PASSWORD@"), "{}", ran.text());
+    let output = run(":s3cret%40@").await;
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert!(!output.text().contains("s3cret") && output.text().contains(":PASSWORD@"), "{}", output.text());
     run("").await.assert_failed(2, &["127.0.0.1", "NOAUTH"]);
 }
 
 #[tokio::test]
-async fn redis_goes_when_its_experiment_is_killed() {
+async fn redis_exits_when_its_experiment_is_killed() {
     if !is_installed("redis-server") {
         return;
     }
@@ -136,17 +137,17 @@ async fn redis_goes_when_its_experiment_is_killed() {
 }
 
 #[tokio::test]
-async fn what_another_store_cannot_do_is_refused_before_anything_runs() {
+async fn unsupported_options_of_other_stores_are_rejected_before_the_run() {
     let directory = TempDir::new().unwrap();
-    let refused = async |store: &str, links: &str, flags: &str, words: &[&str]| {
-        let ran = Ran::to_end(&mut observe(directory.path(), store, links, flags), &[]).await;
-        ran.assert_failed(2, words);
+    let assert_rejected = async |store: &str, links: &str, flags: &str, words: &[&str]| {
+        let output = CommandOutput::run(&mut observe(directory.path(), store, links, flags), &[]).await;
+        output.assert_failed(2, words);
     };
-    refused("redis", "", "--levels all", &["no get at `all`", "--write-level"]).await;
-    refused("redis", "", "--levels one --write-level 4", &["no put at `4`", "fewer members"]).await;
-    refused("redis", "", "--read-repair off", &["--store", "--read-repair"]).await;
-    refused("etcd", "", "--levels one --write-level all", &["no put at `all`", "majority"]).await;
-    refused("redis://127.0.0.1:1", "drop = 0.1", "--levels one", &["faults", "quiet.toml"]).await;
-    refused("redis://127.0.0.1", "", "--levels one", &["no HOST:PORT"]).await;
-    refused("mongo", "", "--levels one", &["write redis"]).await;
+    assert_rejected("redis", "", "--levels all", &["no get at `all`", "--write-level"]).await;
+    assert_rejected("redis", "", "--levels one --write-level 4", &["no put at `4`", "fewer members"]).await;
+    assert_rejected("redis", "", "--read-repair off", &["--store", "--read-repair"]).await;
+    assert_rejected("etcd", "", "--levels one --write-level all", &["no put at `all`", "majority"]).await;
+    assert_rejected("redis://127.0.0.1:1", "drop = 0.1", "--levels one", &["faults", "quiet.toml"]).await;
+    assert_rejected("redis://127.0.0.1", "", "--levels one", &["no HOST:PORT"]).await;
+    assert_rejected("mongo", "", "--levels one", &["write redis"]).await;
 }

@@ -1,7 +1,7 @@
 //! Requests to a cluster, and what comes of them.
 
 mod admin;
-mod many;
+mod multi_key;
 mod register;
 mod request;
 mod session;
@@ -26,29 +26,29 @@ use chinwag_protocol::wire::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use crate::connections::{Connections, Contact};
+use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
-use crate::ids::Ids;
-use crate::machine::Whereabouts;
-pub use many::{Entry, List, Page};
+use crate::ids::OperationIdGenerator;
+use crate::system::ConnectConfig;
+pub use multi_key::{KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError};
-pub use request::{Get, Put, Receipt, Sibling, Value};
-pub use session::{Session, Token, TokenError};
+pub use request::{Get, GetResult, Put, PutResult, Sibling};
+pub use session::{Session, SessionToken, SessionTokenError};
 pub use update::{MergeError, UpdateError};
-pub use watch::{Changes, Cursor, CursorError, Watch};
+pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 
 /// How long a coordinator may take unless a request says otherwise.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// What an answer may take beyond the coordinator's own timeout before the connection is given up.
-const ANSWER_GRACE: Duration = Duration::from_millis(500);
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 /// A repair may move a whole disk.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A client. Clones share their connections; requests on one run side by side.
 #[derive(Debug, Clone)]
 pub struct Client {
-    way: Way,
-    ids: Arc<Ids>,
+    transport: Transport,
+    id_generator: Arc<OperationIdGenerator>,
     timeout: Duration,
     /// Whose keys its requests are about; `None` for `default`.
     bucket: Option<String>,
@@ -60,8 +60,8 @@ pub struct Client {
 
 /// How a client reaches members.
 #[derive(Debug, Clone)]
-enum Way {
-    Quic(Arc<Connections>),
+enum Transport {
+    Quic(Arc<ConnectionManager>),
     InProcess(Arc<dyn RequestHandler>),
 }
 
@@ -144,7 +144,7 @@ impl RequestError {
     }
 
     /// Whether the same request may succeed a little later.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(
             self,
             Self::Connect { reason: DialError::Failed(_), .. }
@@ -156,18 +156,19 @@ impl RequestError {
 }
 
 impl Client {
-    /// A client of the cluster that `members` belong to: `HOST:PORT`, with commas between several, which are tried in order.
+    /// A client of the cluster that `nodes` belong to: `HOST:PORT`, with commas between several, which are tried in order.
     ///
     /// For each connection it draws a key and reads the file `secret` anew, and it looks the names up again when a member does not
     /// answer: it outlasts its certificates, a change of the secret, and new addresses. Otherwise it is as one from [`Client::new`].
     ///
     /// # Errors
     /// [`SetupError`] if no name has an address or the file holds no secret. Must be called within a tokio runtime.
-    pub fn connect(members: &str, secret: impl Into<PathBuf>) -> Result<Self, SetupError> {
-        let whereabouts = Whereabouts { members: members.to_owned(), secret: secret.into() };
-        let mut connections = over_udp(&whereabouts.addresses()?, &whereabouts.credential()?)?;
-        connections.whereabouts = Some(whereabouts);
-        Ok(Self::by(Way::Quic(connections.into())))
+    pub fn connect(nodes: &str, secret: impl Into<PathBuf>) -> Result<Self, SetupError> {
+        let connect_config = ConnectConfig { nodes: nodes.to_owned(), secret: secret.into() };
+        let mut connections =
+            bind_connections(&connect_config.resolve_blocking()?, &connect_config.credential()?)?;
+        connections.connect_config = Some(connect_config);
+        Ok(Self::with_transport(Transport::Quic(connections.into())))
     }
 
     /// A client of the cluster that the members at `addresses` belong to, which are tried in order. It connects with the first
@@ -178,7 +179,7 @@ impl Client {
     /// # Errors
     /// [`SetupError`] if there is no address, no socket or no usable credential. Must be called within a tokio runtime.
     pub fn new(addresses: &[SocketAddr], credential: &Credential) -> Result<Self, SetupError> {
-        Ok(Self::by(Way::Quic(over_udp(addresses, credential)?.into())))
+        Ok(Self::with_transport(Transport::Quic(bind_connections(addresses, credential)?.into())))
     }
 
     /// A client that uses a given QUIC endpoint, with a configuration made by [`quic_config`]: many clients on one
@@ -191,18 +192,20 @@ impl Client {
         config: quinn::ClientConfig,
         addresses: &[SocketAddr],
     ) -> Result<Self, SetupError> {
-        Ok(Self::by(Way::Quic(Connections::new(endpoint, config, addresses, false)?.into())))
+        Ok(Self::with_transport(Transport::Quic(
+            ConnectionManager::new(endpoint, config, addresses, false)?.into(),
+        )))
     }
 
     /// A client of a member that runs in this process.
-    pub fn in_process(member: Arc<dyn RequestHandler>) -> Self {
-        Self::by(Way::InProcess(member))
+    pub fn in_process(node: Arc<dyn RequestHandler>) -> Self {
+        Self::with_transport(Transport::InProcess(node))
     }
 
-    fn by(way: Way) -> Self {
+    fn with_transport(transport: Transport) -> Self {
         Self {
-            way,
-            ids: Arc::default(),
+            transport,
+            id_generator: Arc::default(),
             timeout: TIMEOUT_DEFAULT,
             bucket: None,
             primaries: false,
@@ -216,7 +219,7 @@ impl Client {
     /// # Errors
     /// [`CredentialError`] if the credential cannot be used. The client then keeps its previous credential.
     pub fn set_credential(&self, credential: &Credential) -> Result<(), CredentialError> {
-        if let Way::Quic(connections) = &self.way {
+        if let Transport::Quic(connections) = &self.transport {
             connections.set_config(quic_config(credential)?);
         }
         Ok(())
@@ -278,9 +281,9 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn members(&self) -> Result<Vec<MemberInfo>, RequestError> {
-        match self.ask(Request::Members, self.timeout).await? {
+        match self.send(Request::Members, self.timeout).await? {
             Response::Members(members) => Ok(members),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
@@ -289,9 +292,9 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn ring(&self) -> Result<RingInfo, RequestError> {
-        match self.ask(Request::Ring { bucket: self.bucket.clone() }, self.timeout).await? {
+        match self.send(Request::Ring { bucket: self.bucket.clone() }, self.timeout).await? {
             Response::Ring(ring) => Ok(ring),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
@@ -301,9 +304,9 @@ impl Client {
     /// [`RequestError`]; nothing was changed.
     pub async fn locate(&self, key: impl Into<Bytes>) -> Result<LocateResponse, RequestError> {
         let request = Request::Locate { bucket: self.bucket.clone(), key: key.into() };
-        match self.ask(request, self.timeout).await? {
+        match self.send(request, self.timeout).await? {
             Response::Locate(located) => Ok(located),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
@@ -312,9 +315,9 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, RequestError> {
-        match self.ask(Request::Dump { after }, self.timeout).await? {
+        match self.send(Request::Dump { after }, self.timeout).await? {
             Response::Dump(page) => Ok(page),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
@@ -323,9 +326,9 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn backup(&self, after: Option<Bytes>) -> Result<(Bytes, Option<Bytes>), RequestError> {
-        match self.ask(Request::Backup { after }, self.timeout).await? {
+        match self.send(Request::Backup { after }, self.timeout).await? {
             Response::Backup { page, next } => Ok((page, next)),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
@@ -342,9 +345,9 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; a broken-off repair has changed nothing but what it repaired.
     pub async fn repair_within(&self, scope: RepairScope) -> Result<RepairReport, RequestError> {
-        match self.ask(Request::Repair(scope), REPAIR_TIMEOUT).await? {
+        match self.send(Request::Repair(scope), REPAIR_TIMEOUT).await? {
             Response::Repair(report) => Ok(report),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
@@ -353,9 +356,9 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn anti_entropy(&self, partition: Option<u16>) -> Result<Vec<AntiEntropyStatus>, RequestError> {
-        match self.ask(Request::AntiEntropy { partition }, self.timeout).await? {
+        match self.send(Request::AntiEntropy { partition }, self.timeout).await? {
             Response::AntiEntropy(pairs) => Ok(pairs),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
@@ -364,14 +367,14 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn metrics(&self) -> Result<Vec<Metric>, RequestError> {
-        match self.ask(Request::Metrics, self.timeout).await? {
+        match self.send(Request::Metrics, self.timeout).await? {
             Response::Metrics(metrics) => Ok(metrics),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
     /// Waits for what becomes of the members: answers with their table at first, then, given the cursor of the answer
-    /// before, with the changes since, as soon as there are any. With none after `patience` (the member may have less:
+    /// before, with the changes since, as soon as there are any. With none after `timeout` (the member may have less:
     /// half a minute) it answers with none.
     ///
     /// # Errors
@@ -380,18 +383,18 @@ impl Client {
     pub async fn watch_members(
         &self,
         after: Option<WatchCursor>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<WatchResponse, RequestError> {
-        let request = Request::Watch { after, wait_ms: whole_milliseconds(patience) };
-        match self.ask(request, patience + self.timeout).await? {
+        let request = Request::Watch { after, wait_ms: to_timeout_ms(timeout) };
+        match self.send(request, timeout + self.timeout).await? {
             Response::Watch(watched) => Ok(watched),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
     /// Ends the connections; the members learn of it at once. Later requests open new ones.
     pub async fn close(&self) {
-        if let Way::Quic(connections) = &self.way {
+        if let Transport::Quic(connections) = &self.transport {
             connections.close().await;
         }
     }
@@ -400,68 +403,70 @@ impl Client {
         RequestOptions {
             consistency: self.consistency,
             primaries: self.primaries,
-            timeout_ms: whole_milliseconds(self.timeout),
+            timeout_ms: to_timeout_ms(self.timeout),
             trace: None,
             staleness: false,
         }
     }
 
     /// Sends a request to the contact, and gives its answer.
-    async fn ask(&self, request: Request, patience: Duration) -> Result<Response, RequestError> {
-        self.ask_in_turn(Vec::new(), request, patience).await
+    async fn send(&self, request: Request, timeout: Duration) -> Result<Response, RequestError> {
+        self.send_with_failover(Vec::new(), request, timeout).await
     }
 
-    /// Sends a request until one member has received it, and gives its answer: `owners` first, as long as they do not serve, and
+    /// Sends a request until one member has received it, and gives its answer: `replicas` first, as long as they do not serve, and
     /// then the contact.
-    async fn ask_in_turn(
+    async fn send_with_failover(
         &self,
-        owners: Vec<Arc<Contact>>,
+        replicas: Vec<Arc<NodeConnection>>,
         request: Request,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Response, RequestError> {
-        match &self.way {
-            Way::Quic(connections) => Self::ask_over_quic(connections, owners, &request, patience).await,
-            Way::InProcess(member) => ask_in_process(member, request).await,
+        match &self.transport {
+            Transport::Quic(connections) => {
+                Self::send_over_quic(connections, replicas, &request, timeout).await
+            }
+            Transport::InProcess(node) => send_in_process(node, request).await,
         }
     }
 
-    async fn ask_over_quic(
-        connections: &Arc<Connections>,
-        owners: Vec<Arc<Contact>>,
+    async fn send_over_quic(
+        connections: &Arc<ConnectionManager>,
+        replicas: Vec<Arc<NodeConnection>>,
         request: &Request,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Response, RequestError> {
         let is_write = matches!(request, Request::Put { .. });
-        let mut owners = owners.into_iter();
-        let mut refused = None;
-        let mut attempts_left = connections.choices();
-        let deadline = Instant::now() + patience + ANSWER_GRACE;
+        let mut replicas = replicas.into_iter();
+        let mut replica_error = None;
+        let mut attempts_left = connections.address_count();
+        let deadline = Instant::now() + timeout + RESPONSE_GRACE;
         loop {
-            let owner = owners.next();
-            let is_owner = owner.is_some();
-            let member = match owner {
-                Some(owner) => owner,
+            let replica = replicas.next();
+            let is_replica = replica.is_some();
+            let node = match replica {
+                Some(replica) => replica,
                 None => {
                     attempts_left = attempts_left.saturating_sub(1);
                     let contact = connections.contact(deadline).await;
                     contact.map_err(|(address, reason)| {
-                        refused.take().unwrap_or(RequestError::Connect { address, reason })
+                        replica_error.take().unwrap_or(RequestError::Connect { address, reason })
                     })?
                 }
             };
-            let &Contact { address, ref connection, ref caller } = &*member;
+            let &NodeConnection { address, ref connection, ref caller } = &*node;
             let error = match timeout_at(deadline, caller.request(request)).await {
-                Ok(Ok(answer)) => match understand(&answer) {
-                    Err(error @ RequestError::Unavailable(_)) if is_owner => {
-                        connections.doubt();
-                        refused = Some(error);
+                Ok(Ok(response)) => match decode_response(&response) {
+                    Err(error @ RequestError::Unavailable(_)) if is_replica => {
+                        connections.mark_rings_stale();
+                        replica_error = Some(error);
                         continue;
                     }
-                    answer => {
-                        if is_cut_off(request, &answer) && connections.choices() > 1 {
-                            connections.abandon(caller);
+                    response => {
+                        if lacks_coverage(request, &response) && connections.address_count() > 1 {
+                            connections.rotate_contact(caller);
                         }
-                        return answer;
+                        return response;
                     }
                 },
                 Ok(Err(CallError::TooLong)) => {
@@ -472,10 +477,10 @@ impl Client {
                     return Err(RequestError::Unknown(format!("{address} did not answer in time")));
                 }
             };
-            if is_owner {
-                connections.doubt();
+            if is_replica {
+                connections.mark_rings_stale();
             }
-            connections.abandon(caller);
+            connections.rotate_contact(caller);
             if let Some(reason) = certificate_rejection(connection) {
                 if attempts_left == 0 {
                     return Err(RequestError::Connect { address, reason });
@@ -498,29 +503,35 @@ impl Client {
     }
 
     /// The owners of `key` that can be asked; none for a request that is traced, as it measures the contact.
-    fn owners(&self, key: &[u8], options: &RequestOptions) -> Vec<Arc<Contact>> {
-        match &self.way {
-            Way::Quic(connections) if options.trace.is_none() => {
-                connections.owners(&self.bucket, key, self.timeout)
+    fn replicas(&self, key: &[u8], options: &RequestOptions) -> Vec<Arc<NodeConnection>> {
+        match &self.transport {
+            Transport::Quic(connections) if options.trace.is_none() => {
+                connections.replicas(&self.bucket, key, self.timeout)
             }
-            Way::Quic(_) | Way::InProcess(_) => Vec::new(),
+            Transport::Quic(_) | Transport::InProcess(_) => Vec::new(),
         }
     }
 }
 
 /// Connections from a socket of their own.
-fn over_udp(addresses: &[SocketAddr], credential: &Credential) -> Result<Connections, SetupError> {
+fn bind_connections(
+    addresses: &[SocketAddr],
+    credential: &Credential,
+) -> Result<ConnectionManager, SetupError> {
     // A socket of IPv6 reaches both families; a machine without IPv6 still reaches the addresses of IPv4.
-    let both = || socket::bind((Ipv6Addr::UNSPECIFIED, 0).into());
-    let v4 = || socket::bind((Ipv4Addr::UNSPECIFIED, 0).into());
-    let socket =
-        if addresses.iter().any(SocketAddr::is_ipv6) { both().or_else(|_no_ipv6| v4())? } else { v4()? };
+    let bind_dual_stack = || socket::bind((Ipv6Addr::UNSPECIFIED, 0).into());
+    let bind_v4 = || socket::bind((Ipv4Addr::UNSPECIFIED, 0).into());
+    let socket = if addresses.iter().any(SocketAddr::is_ipv6) {
+        bind_dual_stack().or_else(|_no_ipv6| bind_v4())?
+    } else {
+        bind_v4()?
+    };
     let runtime = Arc::new(quinn::TokioRuntime);
     let mut config = quinn::EndpointConfig::default();
     let socket =
         socket::accept_jumbo_datagrams(&mut config, quinn::Runtime::wrap_udp_socket(&*runtime, socket)?);
     let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
-    Connections::new(endpoint, quic_config(credential)?, addresses, true)
+    ConnectionManager::new(endpoint, quic_config(credential)?, addresses, true)
 }
 
 /// The QUIC settings of a client that shows `credential`.
@@ -529,12 +540,12 @@ fn over_udp(addresses: &[SocketAddr], credential: &Credential) -> Result<Connect
 /// [`CredentialError`] if the credential cannot be used.
 pub fn quic_config(credential: &Credential) -> Result<quinn::ClientConfig, CredentialError> {
     let mut config = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
-    config.transport_config(Arc::new(transport()));
+    config.transport_config(Arc::new(transport_config()));
     Ok(config)
 }
 
 /// What a client connection asks of QUIC: noticed within seconds when the member is gone, kept open when idle.
-fn transport() -> quinn::TransportConfig {
+fn transport_config() -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
     // A batch is a few packets, which its answer acknowledges in passing. With more, a small congestion window would wait for a timer.
     let mut ack = quinn::AckFrequencyConfig::default();
@@ -548,56 +559,53 @@ fn transport() -> quinn::TransportConfig {
 }
 
 impl From<ErrorResponse> for RequestError {
-    fn from(refusal: ErrorResponse) -> Self {
-        match refusal.code {
-            ErrorCode::Invalid => Self::Invalid(refusal.message),
-            ErrorCode::WrongKind => Self::WrongKind(refusal.message),
-            ErrorCode::Unavailable => Self::Unavailable(refusal.message),
-            ErrorCode::Unknown => Self::Unknown(refusal.message),
-            ErrorCode::Internal => Self::Internal(refusal.message),
-            ErrorCode::DependencyNotMet => Self::DependencyNotMet(refusal.message),
-            ErrorCode::DependencyLost => Self::DependencyLost(refusal.message),
-            ErrorCode::TokenTooLarge => Self::TokenTooLarge(refusal.message),
+    fn from(error: ErrorResponse) -> Self {
+        match error.code {
+            ErrorCode::Invalid => Self::Invalid(error.message),
+            ErrorCode::WrongKind => Self::WrongKind(error.message),
+            ErrorCode::Unavailable => Self::Unavailable(error.message),
+            ErrorCode::Unknown => Self::Unknown(error.message),
+            ErrorCode::Internal => Self::Internal(error.message),
+            ErrorCode::DependencyNotMet => Self::DependencyNotMet(error.message),
+            ErrorCode::DependencyLost => Self::DependencyLost(error.message),
+            ErrorCode::TokenTooLarge => Self::TokenTooLarge(error.message),
         }
     }
 }
 
 /// The member keeps to the request's timeout itself.
-async fn ask_in_process(
-    member: &Arc<dyn RequestHandler>,
-    request: Request,
-) -> Result<Response, RequestError> {
-    let answer = member.clone().handle_request(request).await;
-    unless_refused(answer.map_err(|_dropped| RequestError::Unknown("the member has stopped".to_owned()))?)
+async fn send_in_process(node: &Arc<dyn RequestHandler>, request: Request) -> Result<Response, RequestError> {
+    let response = node.clone().handle_request(request).await;
+    into_result(response.map_err(|_dropped| RequestError::Unknown("the member has stopped".to_owned()))?)
 }
 
 /// Whether a member has reached too few owners for a listing or a watch: another may reach more.
-fn is_cut_off(request: &Request, answer: &Result<Response, RequestError>) -> bool {
-    match answer {
+fn lacks_coverage(request: &Request, response: &Result<Response, RequestError>) -> bool {
+    match response {
         Ok(Response::List(listed)) => listed.incomplete.is_some(),
         Err(RequestError::Unavailable(_)) => matches!(request, Request::List(_) | Request::Changes(_)),
         Ok(_) | Err(_) => false,
     }
 }
 
-fn understand(answer: &[u8]) -> Result<Response, RequestError> {
-    unless_refused(codec::decode(answer).map_err(|error| RequestError::Protocol(error.to_string()))?)
+fn decode_response(response: &[u8]) -> Result<Response, RequestError> {
+    into_result(codec::decode(response).map_err(|error| RequestError::Protocol(error.to_string()))?)
 }
 
-fn unless_refused(response: Response) -> Result<Response, RequestError> {
+fn into_result(response: Response) -> Result<Response, RequestError> {
     match response {
-        Response::Error(refusal) => Err(refusal.into()),
+        Response::Error(error) => Err(error.into()),
         response => Ok(response),
     }
 }
 
-fn unexpected(response: Response) -> RequestError {
+fn unexpected_response(response: Response) -> RequestError {
     // The kind of answer alone: what is in it may be somebody's data.
     let kind: String = format!("{response:?}").chars().take_while(|it| it.is_alphanumeric()).collect();
     RequestError::Protocol(kind)
 }
 
 /// A timeout as it travels: from 1 ms to 49 days.
-fn whole_milliseconds(timeout: Duration) -> u32 {
+fn to_timeout_ms(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1)
 }

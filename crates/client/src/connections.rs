@@ -14,95 +14,95 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::{SetupError, quic_config};
-use crate::first::first;
-use crate::machine::Whereabouts;
-use crate::route::Routes;
+use crate::happy_eyeballs::first_success;
+use crate::route::RoutingTable;
+use crate::system::ConnectConfig;
 
 /// How long a member gets to complete a handshake. The next one is tried long before.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After no member could be reached, requests fail at once for this long instead of queueing behind new attempts.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
 /// Where no member was reached last, and why.
-type Unreachable = (SocketAddr, DialError);
+type ConnectFailure = (SocketAddr, DialError);
 
 #[derive(Debug)]
-pub(crate) struct Connections {
+pub(crate) struct ConnectionManager {
     endpoint: quinn::Endpoint,
     config: parking_lot::Mutex<quinn::ClientConfig>,
     /// Those that it was given, or has found behind their names: one at least.
     addresses: parking_lot::Mutex<Vec<SocketAddr>>,
     /// Where both are had anew, if it was told.
-    pub(crate) whereabouts: Option<Whereabouts>,
-    contacts: Mutex<Contacts>,
+    pub(crate) connect_config: Option<ConnectConfig>,
+    contact_state: Mutex<ContactState>,
     /// `None` if all requests go to the contact.
-    owners: Option<parking_lot::Mutex<Owners>>,
+    replicas: Option<parking_lot::Mutex<ReplicaConnections>>,
 }
 
 #[derive(Debug, Default)]
-struct Contacts {
+struct ContactState {
     /// Index of the address in use, or to be tried next.
     next: usize,
-    open: Option<Arc<Contact>>,
+    open: Option<Arc<NodeConnection>>,
     /// When and why no member could be reached.
-    failed: Option<(Instant, Unreachable)>,
+    last_failure: Option<(Instant, ConnectFailure)>,
 }
 
-impl Contacts {
-    fn usable(&self) -> Option<Arc<Contact>> {
-        self.open.clone().filter(|it| !it.caller.is_closed())
+impl ContactState {
+    fn open_connection(&self) -> Option<Arc<NodeConnection>> {
+        self.open.clone().filter(|node| !node.caller.is_closed())
     }
 }
 
 /// The members that are asked for the keys they own.
 #[derive(Debug, Default)]
-struct Owners {
-    routes: Routes,
-    connected: BTreeMap<SocketAddr, Arc<Contact>>,
+struct ReplicaConnections {
+    routes: RoutingTable,
+    connected: BTreeMap<SocketAddr, Arc<NodeConnection>>,
 }
 
 /// A member that is connected to.
 #[derive(Debug)]
-pub(crate) struct Contact {
+pub(crate) struct NodeConnection {
     pub(crate) address: SocketAddr,
     pub(crate) connection: quinn::Connection,
     pub(crate) caller: Caller,
 }
 
-impl Connections {
+impl ConnectionManager {
     /// None yet, to members at `addresses`.
     pub(crate) fn new(
         endpoint: quinn::Endpoint,
         config: quinn::ClientConfig,
         addresses: &[SocketAddr],
-        finds_owners: bool,
+        routes_by_key: bool,
     ) -> Result<Self, SetupError> {
         if addresses.is_empty() {
             return Err(SetupError::NoAddress);
         }
-        let owners = finds_owners.then(parking_lot::Mutex::default);
+        let replicas = routes_by_key.then(parking_lot::Mutex::default);
         Ok(Self {
             endpoint,
             config: config.into(),
             addresses: addresses.to_vec().into(),
-            whereabouts: None,
-            contacts: Mutex::default(),
-            owners,
+            connect_config: None,
+            contact_state: Mutex::default(),
+            replicas,
         })
     }
 
     /// How many members could be its contact.
-    pub(crate) fn choices(&self) -> usize {
+    pub(crate) fn address_count(&self) -> usize {
         self.addresses.lock().len()
     }
 
     /// Ends them; the members learn of it at once. Later requests open new ones.
     pub(crate) async fn close(&self) {
-        let owners = self.owners.as_ref().map(|it| std::mem::take(&mut *it.lock()));
-        let owners = owners.into_iter().flat_map(|it| it.connected.into_values());
-        let contact = self.contacts.lock().await.open.take();
-        for member in contact.into_iter().chain(owners) {
-            member.connection.close(0u32.into(), b"done");
+        let replicas = self.replicas.as_ref().map(|replicas| std::mem::take(&mut *replicas.lock()));
+        let replicas = replicas.into_iter().flat_map(|replicas| replicas.connected.into_values());
+        let contact = self.contact_state.lock().await.open.take();
+        for node in contact.into_iter().chain(replicas) {
+            node.connection.close(0u32.into(), b"done");
         }
         // A goodbye is sent by the connection's own task: whoever ends the runtime next would silence it, and the member would
         // hold the connection until it idles out.
@@ -110,51 +110,57 @@ impl Connections {
     }
 
     /// The open connection to the contact, or a new one to the next address that takes it.
-    pub(crate) async fn contact(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Contact>, Unreachable> {
-        match self.contacts.try_lock().ok().and_then(|it| it.usable()) {
+    pub(crate) async fn contact(
+        self: &Arc<Self>,
+        deadline: Instant,
+    ) -> Result<Arc<NodeConnection>, ConnectFailure> {
+        match self.contact_state.try_lock().ok().and_then(|it| it.open_connection()) {
             Some(contact) => Ok(contact),
             // This future is large, and every request would carry it.
-            None => Box::pin(self.find_contact(deadline)).await,
+            None => Box::pin(self.connect_to_contact(deadline)).await,
         }
     }
 
-    async fn find_contact(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Contact>, Unreachable> {
+    async fn connect_to_contact(
+        self: &Arc<Self>,
+        deadline: Instant,
+    ) -> Result<Arc<NodeConnection>, ConnectFailure> {
         // Whoever holds the lock is dialling.
-        let mut contacts = match timeout_at(deadline, self.contacts.lock()).await {
-            Ok(contacts) => contacts,
-            Err(_elapsed) => return Err((self.addresses.lock()[0], silent())),
+        let mut contact_state = match timeout_at(deadline, self.contact_state.lock()).await {
+            Ok(contact_state) => contact_state,
+            Err(_elapsed) => return Err((self.addresses.lock()[0], timeout_error())),
         };
-        if let Some(contact) = contacts.usable() {
+        if let Some(contact) = contact_state.open_connection() {
             return Ok(contact);
         }
-        contacts.open = None;
-        if contacts.failed.as_ref().is_none_or(|(when, _)| when.elapsed() > RECONNECT_PAUSE) {
+        contact_state.open = None;
+        if contact_state.last_failure.as_ref().is_none_or(|(when, _)| when.elapsed() > RECONNECT_DELAY) {
             let known = self.addresses.lock().clone();
             let count = known.len();
-            let addresses = (contacts.next..).take(count).map(|index| known[index % count]);
+            let addresses = (contact_state.next..).take(count).map(|index| known[index % count]);
             let attempts = addresses.map(|address| self.clone().connect(address, deadline));
-            let reached = first(attempts).await;
-            if self.whereabouts.is_some() && !matches!(reached, Ok((0, _))) {
-                tokio::spawn(self.clone().look_up());
+            let reached = first_success(attempts).await;
+            if self.connect_config.is_some() && !matches!(reached, Ok((0, _))) {
+                tokio::spawn(self.clone().refresh_addresses());
             }
             match reached {
-                Ok((place, (contact, driver))) => {
+                Ok((index, (contact, driver))) => {
                     tokio::spawn(driver);
-                    contacts.next = (contacts.next + place) % count;
-                    contacts.open = Some(contact.clone());
-                    contacts.failed = None;
+                    contact_state.next = (contact_state.next + index) % count;
+                    contact_state.open = Some(contact.clone());
+                    contact_state.last_failure = None;
                     return Ok(contact);
                 }
-                Err(failed) => contacts.failed = failed.map(|why| (Instant::now(), why)),
+                Err(failed) => contact_state.last_failure = failed.map(|failure| (Instant::now(), failure)),
             }
         }
-        Err(contacts.failed.clone().expect("a client tries at least one address").1)
+        Err(contact_state.last_failure.clone().expect("a client tries at least one address").1)
     }
 
     /// Looks the members' names up again, as one of them did not answer.
-    async fn look_up(self: Arc<Self>) {
-        if let Some(whereabouts) = &self.whereabouts
-            && let found = whereabouts.look_up().await
+    async fn refresh_addresses(self: Arc<Self>) {
+        if let Some(connect_config) = &self.connect_config
+            && let found = connect_config.resolve().await
             && !found.is_empty()
         {
             *self.addresses.lock() = found;
@@ -170,10 +176,10 @@ impl Connections {
     fn config(&self) -> quinn::ClientConfig {
         let mut config = self.config.lock();
         if let Some(new) = self
-            .whereabouts
+            .connect_config
             .as_ref()
             .filter(|it| it.secret.is_file())
-            .and_then(|it| quic_config(&it.credential().ok()?).ok())
+            .and_then(|source| quic_config(&source.credential().ok()?).ok())
         {
             *config = new;
         }
@@ -181,95 +187,97 @@ impl Connections {
     }
 
     /// Gives up the connection that `failed` is on, unless another request has replaced it already.
-    pub(crate) fn abandon(&self, failed: &Caller) {
+    pub(crate) fn rotate_contact(&self, failed: &Caller) {
         // Whoever holds the lock is replacing it.
-        let Ok(mut contacts) = self.contacts.try_lock() else { return };
-        if contacts.open.as_ref().is_some_and(|open| open.caller.is_same(failed)) {
-            contacts.open = None;
-            contacts.next += 1;
+        let Ok(mut contact_state) = self.contact_state.try_lock() else { return };
+        if contact_state.open.as_ref().is_some_and(|open| open.caller.is_same(failed)) {
+            contact_state.open = None;
+            contact_state.next += 1;
         }
     }
 
     /// The owners of `key` that are connected to, in the order in which they are to be asked. What is missing for the requests to
     /// come is seen to meanwhile, with so much patience.
-    pub(crate) fn owners(
+    pub(crate) fn replicas(
         self: &Arc<Self>,
         bucket: &Option<String>,
         key: &[u8],
-        patience: Duration,
-    ) -> Vec<Arc<Contact>> {
-        let Some(owners) = &self.owners else { return Vec::new() };
-        let mut owners = owners.lock();
-        let Owners { routes, connected } = &mut *owners;
-        let is_open = |it: &SocketAddr| connected.get(it).is_some_and(|it| !it.caller.is_closed());
-        let route = routes.to(bucket, key, is_open, Instant::now());
-        let ask: Vec<_> = route.ask.iter().filter_map(|it| connected.get(it).cloned()).collect();
-        drop(owners);
+        ring_timeout: Duration,
+    ) -> Vec<Arc<NodeConnection>> {
+        let Some(replicas) = &self.replicas else { return Vec::new() };
+        let mut replicas = replicas.lock();
+        let ReplicaConnections { routes, connected } = &mut *replicas;
+        let is_open =
+            |address: &SocketAddr| connected.get(address).is_some_and(|address| !address.caller.is_closed());
+        let route = routes.route(bucket, key, is_open, Instant::now());
+        let targets: Vec<_> =
+            route.targets.iter().filter_map(|address| connected.get(address).cloned()).collect();
+        drop(replicas);
         for address in route.connect {
-            tokio::spawn(self.clone().connect_owner(address));
+            tokio::spawn(self.clone().connect_to_replica(address));
         }
-        if route.learn {
-            tokio::spawn(self.clone().learn_ring(bucket.clone(), ask.first().cloned(), patience));
+        if route.refresh_ring {
+            tokio::spawn(self.clone().refresh_ring(bucket.clone(), targets.first().cloned(), ring_timeout));
         }
-        ask
+        targets
     }
 
     /// An owner did not serve: who owns what may have changed.
-    pub(crate) fn doubt(&self) {
-        if let Some(owners) = &self.owners {
-            owners.lock().routes.doubt();
+    pub(crate) fn mark_rings_stale(&self) {
+        if let Some(replicas) = &self.replicas {
+            replicas.lock().routes.mark_stale();
         }
     }
 
     /// Learns who owns the keys of a bucket, from this owner or else the contact. It connects to nobody for it: the client may have
     /// been closed.
-    async fn learn_ring(
+    async fn refresh_ring(
         self: Arc<Self>,
         bucket: Option<String>,
-        owner: Option<Arc<Contact>>,
-        patience: Duration,
+        replica: Option<Arc<NodeConnection>>,
+        ring_timeout: Duration,
     ) {
-        let Some(owners) = &self.owners else { return };
-        let member = match owner {
-            None => self.contacts.lock().await.open.clone(),
-            owner => owner,
+        let Some(replicas) = &self.replicas else { return };
+        let node = match replica {
+            None => self.contact_state.lock().await.open.clone(),
+            replica => replica,
         };
-        let ask = async |request| {
-            let answer = member.as_ref()?.caller.request(&request);
-            codec::decode(&timeout(patience, answer).await.ok()?.ok()?).ok()
+        let call = async |request| {
+            let response = node.as_ref()?.caller.request(&request);
+            codec::decode(&timeout(ring_timeout, response).await.ok()?.ok()?).ok()
         };
-        let ring = ask(Request::Ring { bucket: bucket.clone() }).await;
-        let members = ask(Request::Members).await;
-        let routes = &mut owners.lock().routes;
+        let ring = call(Request::Ring { bucket: bucket.clone() }).await;
+        let members = call(Request::Members).await;
+        let routes = &mut replicas.lock().routes;
         match (ring, members) {
             (Some(Response::Ring(ring)), Some(Response::Members(members))) => {
-                routes.learned(&bucket, ring, &members);
+                routes.set_ring(&bucket, ring, &members);
             }
-            _ => routes.doubt(),
+            _ => routes.mark_stale(),
         }
     }
 
     /// Connects to an owner, unless it is the contact.
-    async fn connect_owner(self: Arc<Self>, address: SocketAddr) {
-        let Some(owners) = &self.owners else { return };
-        let contact = self.contacts.lock().await.usable();
-        let owner = match contact.filter(|it| it.address == address) {
+    async fn connect_to_replica(self: Arc<Self>, address: SocketAddr) {
+        let Some(replicas) = &self.replicas else { return };
+        let contact = self.contact_state.lock().await.open_connection();
+        let replica = match contact.filter(|it| it.address == address) {
             Some(contact) => contact,
             None => match self.clone().connect(address, Instant::now() + CONNECT_TIMEOUT).await {
-                Ok((owner, driver)) => {
+                Ok((replica, driver)) => {
                     tokio::spawn(driver);
                     // A member learns of a stream with its first request, and only then says goodbye on it.
-                    timeout(CONNECT_TIMEOUT, owner.caller.request(&Request::Ready)).await.ok();
-                    owner
+                    timeout(CONNECT_TIMEOUT, replica.caller.request(&Request::Ready)).await.ok();
+                    replica
                 }
                 Err(_unreachable) => return,
             },
         };
-        let Owners { routes, connected } = &mut *owners.lock();
+        let ReplicaConnections { routes, connected } = &mut *replicas.lock();
         // A client that was closed meanwhile has forgotten whom it tried.
-        if routes.is_tried(&address) {
-            connected.retain(|_, it| !it.caller.is_closed());
-            connected.insert(address, owner);
+        if routes.was_attempted(&address) {
+            connected.retain(|_, node| !node.caller.is_closed());
+            connected.insert(address, replica);
         }
     }
 
@@ -278,7 +286,7 @@ impl Connections {
         self: Arc<Self>,
         address: SocketAddr,
         deadline: Instant,
-    ) -> Result<(Arc<Contact>, impl Future<Output = ()> + Send + 'static), Unreachable> {
+    ) -> Result<(Arc<NodeConnection>, impl Future<Output = ()> + Send + 'static), ConnectFailure> {
         let handshake = async {
             let connecting = self
                 .endpoint
@@ -287,16 +295,16 @@ impl Connections {
             let connection = connecting.await?;
             let (send, recv) = connection.open_bi().await?;
             let (caller, driver) = Caller::new(connection.clone(), send, recv, None);
-            Ok((Arc::new(Contact { address, connection, caller }), driver))
+            Ok((Arc::new(NodeConnection { address, connection, caller }), driver))
         };
         match timeout_at(deadline.min(Instant::now() + CONNECT_TIMEOUT), handshake).await {
             Ok(connected) => connected.map_err(|reason| (address, reason)),
-            Err(_elapsed) => Err((address, silent())),
+            Err(_elapsed) => Err((address, timeout_error())),
         }
     }
 }
 
 /// Nobody said anything.
-fn silent() -> DialError {
+fn timeout_error() -> DialError {
     DialError::Failed("no answer in time".to_owned())
 }

@@ -8,64 +8,66 @@ use tokio::time::Instant;
 
 /// Shared by a client and its clones.
 #[derive(Debug, Default)]
-pub(crate) struct Ids(Mutex<Option<Counting>>);
+pub(crate) struct OperationIdGenerator(Mutex<Option<GeneratorState>>);
 
 #[derive(Debug)]
-struct Counting {
+struct GeneratorState {
     /// The last id that was given.
     last: OperationId,
     /// What time it was for the cluster at a moment.
     clock: (u64, Instant),
     /// When the changes were born that are under way.
-    open: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
 }
 
 /// The id of a change that is under way. Once this is dropped, registers may forget what came of the change.
 #[derive(Debug)]
-pub(crate) struct Issued<'a> {
-    ids: &'a Ids,
+pub(crate) struct IssuedId<'a> {
+    generator: &'a OperationIdGenerator,
     pub(crate) id: OperationId,
     /// No change of this client that was born before is under way.
-    pub(crate) settled: u64,
+    pub(crate) completed_before_us: u64,
 }
 
-impl Ids {
+impl OperationIdGenerator {
     /// Counts on from `first`, unless it counts already.
-    pub(crate) fn begin(&self, first: OperationId) {
-        self.0.lock().get_or_insert_with(|| Counting {
+    pub(crate) fn initialize(&self, first: OperationId) {
+        self.0.lock().get_or_insert_with(|| GeneratorState {
             last: first,
             clock: (first.created_at_us, Instant::now()),
-            open: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
         });
     }
 
-    /// A new id that is born after `after`; `None` before [`begin`](Self::begin).
-    pub(crate) fn issue(&self, after: u64) -> Option<Issued<'_>> {
-        let mut counting = self.0.lock();
-        let Counting { last, clock, open } = counting.as_mut()?;
-        let now = clock.0.saturating_add(clock.1.elapsed().as_micros().try_into().unwrap_or(u64::MAX));
-        if now < after {
-            *clock = (after, Instant::now());
+    /// A new id that is born after `after_us`; `None` before [`initialize`](Self::initialize).
+    pub(crate) fn issue(&self, after_us: u64) -> Option<IssuedId<'_>> {
+        let mut state = self.0.lock();
+        let GeneratorState { last, clock, in_flight } = state.as_mut()?;
+        let now_us = clock.0.saturating_add(clock.1.elapsed().as_micros().try_into().unwrap_or(u64::MAX));
+        if now_us < after_us {
+            *clock = (after_us, Instant::now());
         }
-        last.created_at_us = now.max(after).max(last.created_at_us).saturating_add(1);
-        open.insert(last.created_at_us);
-        Some(Issued { ids: self, id: *last, settled: *open.first()? })
+        last.created_at_us = now_us.max(after_us).max(last.created_at_us).saturating_add(1);
+        in_flight.insert(last.created_at_us);
+        Some(IssuedId { generator: self, id: *last, completed_before_us: *in_flight.first()? })
     }
 }
 
-impl Issued<'_> {
+impl IssuedId<'_> {
     /// Lets no later change say that this one is settled: the client goes on under another number.
-    pub(crate) fn leave_open(self) {
-        if let Some(counting) = self.ids.0.lock().as_mut().filter(|it| it.last.client == self.id.client) {
-            counting.last.client = self.id.client.wrapping_add(1);
+    pub(crate) fn mark_unresolved(self) {
+        if let Some(state) =
+            self.generator.0.lock().as_mut().filter(|state| state.last.client == self.id.client)
+        {
+            state.last.client = self.id.client.wrapping_add(1);
         }
     }
 }
 
-impl Drop for Issued<'_> {
+impl Drop for IssuedId<'_> {
     fn drop(&mut self) {
-        if let Some(counting) = self.ids.0.lock().as_mut() {
-            counting.open.remove(&self.id.created_at_us);
+        if let Some(state) = self.generator.0.lock().as_mut() {
+            state.in_flight.remove(&self.id.created_at_us);
         }
     }
 }
@@ -75,15 +77,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_change_is_called_settled_while_it_is_under_way_or_unknown() {
-        let ids = Ids::default();
-        ids.begin(OperationId { created_at_us: 100, client: 7 });
-        let [first, second] = [(); 2].map(|()| ids.issue(0).unwrap());
-        assert!(second.settled == first.id.created_at_us && first.id.created_at_us < second.id.created_at_us);
+    fn in_flight_or_unresolved_change_is_never_declared_complete() {
+        let generator = OperationIdGenerator::default();
+        generator.initialize(OperationId { created_at_us: 100, client: 7 });
+        let [first, second] = [(); 2].map(|()| generator.issue(0).unwrap());
+        assert!(
+            second.completed_before_us == first.id.created_at_us
+                && first.id.created_at_us < second.id.created_at_us
+        );
         drop(first);
-        assert_eq!(ids.issue(0).unwrap().settled, second.id.created_at_us);
-        second.leave_open();
-        let next = ids.issue(1 << 60).unwrap();
+        assert_eq!(generator.issue(0).unwrap().completed_before_us, second.id.created_at_us);
+        second.mark_unresolved();
+        let next = generator.issue(1 << 60).unwrap();
         assert!(next.id.client == 8 && next.id.created_at_us > 1 << 60);
     }
 }

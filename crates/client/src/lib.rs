@@ -31,11 +31,11 @@
 pub mod client;
 mod connections;
 pub mod context;
-mod first;
+mod happy_eyeballs;
 mod ids;
-mod machine;
 pub mod merge;
 mod route;
+mod system;
 
 pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};
 pub use chinwag_protocol::register::{
@@ -46,8 +46,8 @@ pub use chinwag_protocol::{
     HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, metrics, staleness, wire,
 };
 pub use client::{
-    Changes, Client, Cursor, CursorError, Entry, Get, List, MergeError, Page, Put, Receipt, RegisterChange,
-    RegisterError, RequestError, Session, SetupError, Sibling, TIMEOUT_DEFAULT, Token, TokenError,
-    UpdateError, Value, Watch,
+    ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage, List, MergeError, Put,
+    PutResult, RegisterChange, RegisterError, RequestError, Session, SessionToken, SessionTokenError,
+    SetupError, Sibling, TIMEOUT_DEFAULT, UpdateError, Watch,
 };
 pub use context::{Context, ContextError};

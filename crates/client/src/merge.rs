@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::MergeError;
-use crate::machine::random;
+use crate::system::random;
 
 /// A value that can take in its siblings.
 pub trait Merge: Default + Serialize + DeserializeOwned {
@@ -121,7 +121,7 @@ impl Counter {
 
     /// The sum.
     pub fn value(&self) -> i128 {
-        self.counter.values().map(|&it| i128::from(it)).sum()
+        self.counter.values().map(|&amount| i128::from(amount)).sum()
     }
 }
 
@@ -159,19 +159,23 @@ mod tests {
     use super::*;
 
     /// At one of three replicas: take in another, then change a name with a text or without.
-    type Step = (usize, usize, String, Option<String>);
+    type MergeStep = (usize, usize, String, Option<String>);
 
-    fn holds_the_laws<T: Merge + Clone + PartialEq + std::fmt::Debug>(
-        steps: &[Step],
+    fn assert_semilattice_laws<T: Merge + Clone + PartialEq + std::fmt::Debug>(
+        steps: &[MergeStep],
         change: impl Fn(&mut T, &str, Option<&str>),
     ) {
-        let join = |a: &T, b: &T| T::of(&[a, b].map(|it| serde_json::to_vec(it).unwrap())).unwrap();
+        let join = |a: &T, b: &T| T::of(&[a, b].map(|value| serde_json::to_vec(value).unwrap())).unwrap();
         let mut replicas = <[T; 3]>::default();
-        for (at, from, name, text) in steps {
-            let seen = join(&replicas[*at], &replicas[*from]);
-            replicas[*at] = seen.clone();
-            change(&mut replicas[*at], name, text.as_deref());
-            assert_eq!(join(&replicas[*at], &seen), replicas[*at], "a change outlasts what it has seen");
+        for (target, source, name, text) in steps {
+            let seen = join(&replicas[*target], &replicas[*source]);
+            replicas[*target] = seen.clone();
+            change(&mut replicas[*target], name, text.as_deref());
+            assert_eq!(
+                join(&replicas[*target], &seen),
+                replicas[*target],
+                "a change outlasts what it has seen"
+            );
             let [a, b, c] = &replicas;
             assert_eq!(join(a, b), join(b, a));
             assert_eq!(join(&join(a, b), c), join(a, &join(b, c)));
@@ -182,15 +186,15 @@ mod tests {
     proptest! {
         #[test]
         fn merges_are_joins(steps in vec((0..3_usize, 0..3_usize, "[ab]", prop::option::of("[xy]?")), 1..20)) {
-            holds_the_laws(&steps, |set: &mut Set, name, text| {
+            assert_semilattice_laws(&steps, |set: &mut Set, name, text| {
                 if text.is_some() { set.insert(name) } else { set.remove(name) }
                 assert_eq!(set.iter().any(|it| it == name), text.is_some());
             });
-            holds_the_laws(&steps, |map: &mut Map, name, text| {
+            assert_semilattice_laws(&steps, |map: &mut Map, name, text| {
                 if let Some(text) = text { map.insert(name, text) } else { map.remove(name) }
                 assert_eq!([map.get(name), map.iter().find(|it| it.0 == name).map(|it| it.1)], [text; 2]);
             });
-            holds_the_laws(&steps, |counter: &mut Counter, _, _| {
+            assert_semilattice_laws(&steps, |counter: &mut Counter, _, _| {
                 let before = counter.value();
                 counter.add(-2);
                 assert_eq!(counter.value(), before - 2);
@@ -199,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_form_is_that_of_the_python_client_and_of_no_other_type() {
+    fn json_format_matches_python_client_and_rejects_other_types() {
         assert!(Set::of(&[r#"{"set":{"a":1,"b":2}}"#]).unwrap().iter().eq(["a"]));
         assert!(
             Map::of(&[r#"{"map":{"a":[1,""]}}"#, r#"{"map":{"a":[1,null]}}"#])

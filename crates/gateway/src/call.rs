@@ -19,29 +19,29 @@ use percent_encoding::{percent_decode, percent_decode_str};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::limits::{BODY_BYTES_MAX, Peer, Share, TRANSFER_TIMEOUT};
+use crate::limits::{BODY_BYTES_MAX, ClientIp, QuotaPermit, TRANSFER_TIMEOUT};
 use crate::problem::{Code, Problem};
-use crate::routes::{Access, Place, Route};
-use crate::server::Shared;
+use crate::routes::{Access, ParameterLocation, Route};
+use crate::server::GatewayState;
 
 /// What a handler returns.
-pub(crate) type Answer = Result<Response, Problem>;
+pub(crate) type HandlerResult = Result<Response, Problem>;
 
 /// A request that was let in.
 #[derive(Debug)]
-pub(crate) struct Call {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct ApiCall {
+    pub(crate) gateway: Arc<GatewayState>,
     head: Parts,
     /// Empty unless its route takes one.
     pub(crate) body: Bytes,
-    _memory: Option<Share>,
+    _memory: Option<QuotaPermit>,
 }
 
-impl Call {
-    /// Lets a request in by its head. Only then is its body [read](Self::read).
-    pub(crate) fn admit(shared: Arc<Shared>, route: &Route, head: Parts) -> Result<Self, Problem> {
-        let call = Self { shared, head, body: Bytes::new(), _memory: None };
-        if route.access != Access::Anybody {
+impl ApiCall {
+    /// Lets a request in by its head. Only then is its body [read](Self::read_body).
+    pub(crate) fn admit(gateway: Arc<GatewayState>, route: &Route, head: Parts) -> Result<Self, Problem> {
+        let call = Self { gateway, head, body: Bytes::new(), _memory: None };
+        if route.access != Access::Public {
             call.authorize(route.access)?;
             call.check_query(route)?;
         }
@@ -49,31 +49,31 @@ impl Call {
     }
 
     pub(crate) fn authorize(&self, access: Access) -> Result<(), Problem> {
-        let refused = |code, why: &str| Err(Problem::new(code, why));
+        let reject = |code, detail: &str| Err(Problem::new(code, detail));
         let Some(header) = self.head.headers.get(AUTHORIZATION) else {
-            if self.shared.needs_token {
-                return refused(Code::Unauthorized, "there is no token");
+            if self.gateway.needs_token {
+                return reject(Code::Unauthorized, "there is no token");
             }
             return self.check_host();
         };
         let token = header
             .to_str()
             .ok()
-            .and_then(|it| it.split_once(' '))
+            .and_then(|text| text.split_once(' '))
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let Some(grant) = token.and_then(|(_, token)| self.shared.tokens.lock().open(token.trim())) else {
-            return refused(Code::Unauthorized, "this is no token of this cluster");
+        let Some(grant) = token.and_then(|(_, token)| self.gateway.tokens.lock().verify(token.trim())) else {
+            return reject(Code::Unauthorized, "this is no token of this cluster");
         };
-        if (self.shared.settings.now)().as_secs() >= grant.expires {
-            refused(Code::Unauthorized, "the token has expired")
+        if (self.gateway.settings.now)().as_secs() >= grant.expires_secs {
+            reject(Code::Unauthorized, "the token has expired")
         } else if grant.is_read_only && access == Access::Write {
-            refused(Code::Forbidden, "the token is read-only")
+            reject(Code::Forbidden, "the token is read-only")
         } else if grant.buckets.is_empty()
-            || access != Access::Cluster && grant.buckets.iter().any(|it| *it == self.bucket())
+            || access != Access::Cluster && grant.buckets.iter().any(|bucket| *bucket == self.bucket())
         {
             Ok(())
         } else {
-            refused(
+            reject(
                 Code::Forbidden,
                 &format!("the token is for the keys of {} alone", grant.buckets.join(", ")),
             )
@@ -84,7 +84,7 @@ impl Call {
     /// rebinding), but it cannot send another name.
     fn check_host(&self) -> Result<(), Problem> {
         let is_allowed = |authority: Authority| {
-            let allowed = self.shared.settings.allowed_hosts.iter();
+            let allowed = self.gateway.settings.allowed_hosts.iter();
             let mut allowed = allowed.filter_map(|name| name.parse::<Authority>().ok());
             is_loopback(&authority) || allowed.any(|name| name.host().eq_ignore_ascii_case(authority.host()))
         };
@@ -102,9 +102,17 @@ impl Call {
 
     /// A misspelt parameter would otherwise be a silent change of consistency.
     fn check_query(&self, route: &Route) -> Result<(), Problem> {
-        let known = || route.parameters.iter().filter(|it| it.place == Place::Query).map(|it| it.name);
-        for (at, (name, _)) in self.pairs().enumerate() {
-            if !known().any(|it| it == name) || self.pairs().take(at).any(|(earlier, _)| earlier == name) {
+        let known = || {
+            route
+                .parameters
+                .iter()
+                .filter(|parameter| parameter.location == ParameterLocation::Query)
+                .map(|parameter| parameter.name)
+        };
+        for (index, (name, _)) in self.query_pairs().enumerate() {
+            if !known().any(|known_name| known_name == name)
+                || self.query_pairs().take(index).any(|(earlier, _)| earlier == name)
+            {
                 let known = known().collect::<Vec<_>>().join(", ");
                 return Err(Problem::new(
                     Code::Invalid,
@@ -115,20 +123,21 @@ impl Call {
         Ok(())
     }
 
-    pub(crate) async fn read(&mut self, peer: Peer, body: Body) -> Result<(), Problem> {
+    pub(crate) async fn read_body(&mut self, client_ip: ClientIp, body: Body) -> Result<(), Problem> {
         let too_large = || Problem::new(Code::TooLarge, format!("a body has {BODY_BYTES_MAX} bytes at most"));
-        let announced = body.size_hint().exact().map_or(Some(BODY_BYTES_MAX), |it| it.try_into().ok());
-        let bytes = announced.filter(|it| *it <= BODY_BYTES_MAX).ok_or_else(too_large)?;
-        let memory = self.shared.memory.take(peer, bytes);
+        let announced =
+            body.size_hint().exact().map_or(Some(BODY_BYTES_MAX), |length| length.try_into().ok());
+        let bytes = announced.filter(|length| *length <= BODY_BYTES_MAX).ok_or_else(too_large)?;
+        let memory = self.gateway.memory.try_acquire(client_ip, bytes);
         self._memory =
             Some(memory.ok_or_else(|| Problem::new(Code::TooMuch, "too many large bodies are under way"))?);
         // Each chunk is copied as it comes: it would keep the connection's whole buffer alive.
         let reading = async {
-            let (mut body, mut all) = (Limited::new(body, bytes), Vec::new());
+            let (mut body, mut buffer) = (Limited::new(body, bytes), Vec::new());
             while let Some(frame) = body.frame().await {
-                all.extend_from_slice(&frame?.into_data().unwrap_or_default());
+                buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());
             }
-            Ok::<_, axum_core::BoxError>(all.into_boxed_slice())
+            Ok::<_, axum_core::BoxError>(buffer.into_boxed_slice())
         };
         self.body = match timeout(TRANSFER_TIMEOUT, reading).await {
             Ok(Ok(body)) => body.into(),
@@ -157,33 +166,36 @@ impl Call {
     }
 
     fn segments(&self) -> impl Iterator<Item = &[u8]> {
-        self.head.uri.path().as_bytes().splitn(6, |&it| it == b'/')
+        self.head.uri.path().as_bytes().splitn(6, |&byte| byte == b'/')
     }
 
-    fn pairs(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+    fn query_pairs(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         let pairs =
             self.head.uri.query().into_iter().flat_map(|it| it.split('&')).filter(|it| !it.is_empty());
-        pairs.map(|it| it.split_once('=').map_or((it, None), |(name, value)| (name, Some(value))))
+        pairs.map(|pair| pair.split_once('=').map_or((pair, None), |(name, value)| (name, Some(value))))
     }
 
     /// A parameter of the query. One without a value is `true`.
     pub(crate) fn query<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
-        let value = self.pairs().find(|(its, _)| *its == name);
+        let value = self.query_pairs().find(|(candidate, _)| *candidate == name);
         value
-            .map(|(_, it)| parse(name, &percent_decode_str(it.unwrap_or("true")).decode_utf8_lossy()))
+            .map(|(_, text)| parse(name, &percent_decode_str(text.unwrap_or("true")).decode_utf8_lossy()))
             .transpose()
     }
 
     /// A parameter of any bytes. `+` is a space, as forms and most libraries write it.
     pub(crate) fn query_bytes(&self, name: &str) -> Option<Bytes> {
-        let (_, value) = self.pairs().find(|(its, _)| *its == name)?;
+        let (_, value) = self.query_pairs().find(|(candidate, _)| *candidate == name)?;
         Some(percent_decode_str(&value.unwrap_or_default().replace('+', " ")).collect())
     }
 
     /// The body. Its type must be said: a page from elsewhere cannot have a browser post that one unasked.
     pub(crate) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, Problem> {
-        if !self.header::<String>(&CONTENT_TYPE)?.is_some_and(|it| {
-            it.split(';').next().is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json"))
+        if !self.header::<String>(&CONTENT_TYPE)?.is_some_and(|content_type| {
+            content_type
+                .split(';')
+                .next()
+                .is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case("application/json"))
         }) {
             return Err(Problem::new(Code::Invalid, "send `Content-Type: application/json`"));
         }
@@ -198,20 +210,20 @@ impl Call {
     pub(crate) fn header<T: FromStr<Err: Display>>(&self, name: &HeaderName) -> Result<Option<T>, Problem> {
         let mut values = self.head.headers.get_all(name).iter();
         match (values.next(), values.next()) {
-            (value, None) => {
-                value.map(|it| parse(name.as_str(), &String::from_utf8_lossy(it.as_bytes()))).transpose()
-            }
+            (value, None) => value
+                .map(|value| parse(name.as_str(), &String::from_utf8_lossy(value.as_bytes())))
+                .transpose(),
             (_, Some(_)) => Err(Problem::new(Code::Invalid, format!("the header {name} is there twice"))),
         }
     }
 
     /// The items of a header that is a list.
-    pub(crate) fn list(&self, name: HeaderName) -> impl Iterator<Item = &str> {
+    pub(crate) fn header_items(&self, name: HeaderName) -> impl Iterator<Item = &str> {
         self.head
             .headers
             .get_all(name)
             .into_iter()
-            .flat_map(|it| it.to_str().unwrap_or_default().split(','))
+            .flat_map(|value| value.to_str().unwrap_or_default().split(','))
             .map(str::trim)
     }
 }

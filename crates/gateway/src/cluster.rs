@@ -9,7 +9,7 @@ use hyper::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::call::{Answer, Call, json};
+use crate::call::{ApiCall, HandlerResult, json};
 use crate::problem::Problem;
 
 /// The members, in name order, as the one that was asked sees them.
@@ -32,43 +32,46 @@ struct Bucket {
     n: u8,
 }
 
-pub(crate) async fn members(call: Call) -> Answer {
-    Ok(json(&Members { members: call.shared.settings.client.members().await.map_err(Problem::of_read)? }))
+pub(crate) async fn members(call: ApiCall) -> HandlerResult {
+    Ok(json(&Members {
+        members: call.gateway.settings.client.members().await.map_err(Problem::from_read_error)?,
+    }))
 }
 
-pub(crate) async fn buckets(call: Call) -> Answer {
-    let buckets = call.shared.settings.client.buckets().await.map_err(Problem::of_read)?;
-    let bucket = |it: BucketSettings| Some(Bucket { name: it.name, kind: it.kind?, n: it.n? });
+pub(crate) async fn buckets(call: ApiCall) -> HandlerResult {
+    let buckets = call.gateway.settings.client.buckets().await.map_err(Problem::from_read_error)?;
+    let bucket =
+        |settings: BucketSettings| Some(Bucket { name: settings.name, kind: settings.kind?, n: settings.n? });
     Ok(json(&Buckets { buckets: buckets.into_iter().filter_map(bucket).collect() }))
 }
 
-pub(crate) async fn ring(call: Call) -> Answer {
+pub(crate) async fn ring(call: ApiCall) -> HandlerResult {
     let bucket = call.query("bucket")?.unwrap_or_else(|| "default".to_owned());
-    call.shared.kind_of(&bucket, &call.shared.settings.client).await?;
-    Ok(json(&call.shared.settings.client.bucket(bucket).ring().await.map_err(Problem::of_read)?))
+    call.gateway.bucket_kind(&bucket, &call.gateway.settings.client).await?;
+    Ok(json(&call.gateway.settings.client.bucket(bucket).ring().await.map_err(Problem::from_read_error)?))
 }
 
-pub(crate) async fn status(call: Call) -> Answer {
-    Ok(json(&call.shared.settings.client.status().await.map_err(Problem::of_read)?))
+pub(crate) async fn status(call: ApiCall) -> HandlerResult {
+    Ok(json(&call.gateway.settings.client.status().await.map_err(Problem::from_read_error)?))
 }
 
-pub(crate) async fn metrics(call: Call) -> Answer {
-    let mut metrics = call.shared.meters.metrics(
-        call.shared.connections.taken(),
-        call.shared.certificate.lock().as_ref().and_then(|it| it.expires),
+pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
+    let mut metrics = call.gateway.metrics.collect(
+        call.gateway.connections.in_use(),
+        call.gateway.certificate.lock().as_ref().and_then(|it| it.expires_secs),
     );
-    if call.shared.settings.is_in_member {
-        metrics.extend(call.shared.settings.client.metrics().await.map_err(Problem::of_read)?);
+    if call.gateway.settings.is_embedded {
+        metrics.extend(call.gateway.settings.client.metrics().await.map_err(Problem::from_read_error)?);
     }
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], prometheus_text(&metrics))
         .into_response())
 }
 
 /// Anybody may ask, so it does not say why not.
-pub(crate) async fn ready(call: Call) -> Answer {
-    Ok(match call.shared.settings.client.ready().await {
+pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
+    Ok(match call.gateway.settings.client.ready().await {
         Ok(()) => "ready\n".into_response(),
-        Err(_why) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response(),
+        Err(_error) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response(),
     })
 }
 
@@ -79,7 +82,7 @@ pub(crate) const DASHBOARD: [(&str, &str, &str); 3] = [
     ("/dashboard.js", "text/javascript; charset=utf-8", include_str!("dashboard/dashboard.js")),
 ];
 
-pub(crate) fn file(media_type: &'static str, text: &'static str) -> Response {
+pub(crate) fn dashboard_file(media_type: &'static str, text: &'static str) -> Response {
     let policy =
         "default-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
     ([(CONTENT_TYPE, media_type), (CONTENT_SECURITY_POLICY, policy)], text).into_response()

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::wire::WireDot;
 use chinwag_client::{
-    Client, Context, Expectation, OperationId, RegisterError, RegisterVersion, Session, TIMEOUT_DEFAULT,
-    Value,
+    Client, Context, Expectation, GetResult, OperationId, RegisterError, RegisterVersion, Session,
+    TIMEOUT_DEFAULT,
 };
 use hyper::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -21,7 +21,7 @@ use ring::digest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::call::{Answer, Call, json};
+use crate::call::{ApiCall, HandlerResult, json};
 use crate::problem::{Code, Problem};
 
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
@@ -56,47 +56,49 @@ struct Sibling {
 }
 
 /// How a request is to be made.
-struct Asking {
+struct BucketClient {
     client: Client,
     session: Option<Box<Session>>,
     is_register: bool,
 }
 
 /// A register's version in quotes. A proxy that compresses a response marks its ETag as weak with `W/`, which is ignored.
-struct Tag(RegisterVersion);
+struct EntityTag(RegisterVersion);
 
-impl FromStr for Tag {
+impl FromStr for EntityTag {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.strip_prefix("W/").unwrap_or(text);
-        let version = text.strip_prefix('"').and_then(|it| it.strip_suffix('"')?.parse().ok());
+        let version = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')?.parse().ok());
         version.map(Self).ok_or(())
     }
 }
 
 /// Whole seconds or milliseconds, as the OpenAPI document has it.
-pub(crate) struct Timeout(pub(crate) Duration);
+pub(crate) struct DurationParameter(pub(crate) Duration);
 
-impl FromStr for Timeout {
+impl FromStr for DurationParameter {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let count = |unit| text.strip_suffix(unit)?.parse().ok().filter(|it| (1..100_000).contains(it));
+        let count = |unit| text.strip_suffix(unit)?.parse().ok().filter(|count| (1..100_000).contains(count));
         let timeout = count("ms").map(Duration::from_millis).or_else(|| count("s").map(Duration::from_secs));
-        timeout.map(|it| Self(TIMEOUT_MAX.min(it))).ok_or("give seconds or milliseconds, such as 2s or 500ms")
+        timeout
+            .map(|duration| Self(TIMEOUT_MAX.min(duration)))
+            .ok_or("give seconds or milliseconds, such as 2s or 500ms")
     }
 }
 
 /// A client of the request's bucket with the options of its query, and the kind of that bucket.
-pub(crate) async fn client_for(call: &Call) -> Result<(Client, BucketKind), Problem> {
-    let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |Timeout(it)| it);
+pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), Problem> {
+    let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration);
     let consistency = call.query("consistency")?.unwrap_or_default();
     let primaries = call.flag("primaries")?;
-    let settings = &call.shared.settings;
+    let settings = &call.gateway.settings;
     let for_bucket = |client: &Client| client.bucket(call.bucket()).with_timeout(timeout);
     let client = for_bucket(&settings.client);
-    let kind = call.shared.kind_of(&call.bucket(), &client).await?;
+    let kind = call.gateway.bucket_kind(&call.bucket(), &client).await?;
     let client = match kind {
         BucketKind::Siblings | BucketKind::Lww => client,
         BucketKind::Register => for_bucket(&settings.register_client),
@@ -104,12 +106,12 @@ pub(crate) async fn client_for(call: &Call) -> Result<(Client, BucketKind), Prob
     Ok((client.consistency(consistency).primaries(primaries), kind))
 }
 
-impl Asking {
-    async fn of(call: &Call) -> Result<Self, Problem> {
+impl BucketClient {
+    async fn from_call(call: &ApiCall) -> Result<Self, Problem> {
         let (client, kind) = client_for(call).await?;
         let session = call.header::<String>(&SESSION)?.map(|text| {
-            let begun = text.parse().map(|guarantees| client.session(guarantees));
-            let session = begun.or_else(|_no_guarantee| text.parse().map(|token| client.resume(token)));
+            let new_session = text.parse().map(|guarantees| client.session(guarantees));
+            let session = new_session.or_else(|_no_guarantee| text.parse().map(|token| client.resume(token)));
             session.map(Box::new).map_err(|_no_token| {
                 Problem::new(
                     Code::Refused,
@@ -122,94 +124,97 @@ impl Asking {
 
     fn with_session(&self, mut response: Response) -> Response {
         if let Some(session) = &self.session {
-            set(&mut response, SESSION, session.token());
+            set_header(&mut response, SESSION, session.token());
         }
         response
     }
 }
 
-pub(crate) async fn get(call: &Call) -> Answer {
+pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
     let (local, staleness) = (call.flag("local")?, call.flag("staleness")?);
-    let mut asking = Asking::of(call).await?;
-    if asking.is_register {
-        return Box::pin(read_register(call, asking)).await;
+    let mut bucket_client = BucketClient::from_call(call).await?;
+    if bucket_client.is_register {
+        return Box::pin(read_register(call, bucket_client)).await;
     }
-    let get = match &mut asking.session {
+    let get = match &mut bucket_client.session {
         Some(session) => session.get(call.key()?),
-        None => asking.client.get(call.key()?),
+        None => bucket_client.client.get(call.key()?),
     };
-    let mut value = get.local(local).staleness(staleness).await.map_err(Problem::of_read)?;
-    let mut response = match &mut value.siblings[..] {
+    let mut result = get.local(local).staleness(staleness).await.map_err(Problem::from_read_error)?;
+    let mut response = match &mut result.siblings[..] {
         [] => no_value(),
         [only] => {
-            let mut response = raw(std::mem::take(&mut only.value));
-            set(&mut response, DOT, dot(only.dot));
+            let mut response = raw_response(std::mem::take(&mut only.value));
+            set_header(&mut response, DOT, format_dot(only.dot));
             response
         }
-        _ if prefers_multipart(call) => (StatusCode::MULTIPLE_CHOICES, multipart(&value)).into_response(),
-        _ => (StatusCode::MULTIPLE_CHOICES, json(&Siblings::of(&value))).into_response(),
+        _ if prefers_multipart(call) => (StatusCode::MULTIPLE_CHOICES, multipart(&result)).into_response(),
+        _ => (StatusCode::MULTIPLE_CHOICES, json(&Siblings::from_get(&result))).into_response(),
     };
-    if let Some(staleness) = value.staleness {
-        set(&mut response, STALENESS, staleness);
+    if let Some(staleness) = result.staleness {
+        set_header(&mut response, STALENESS, staleness);
     }
-    Ok(asking.with_session(with_context(response, &value.context)))
+    Ok(bucket_client.with_session(with_context(response, &result.context)))
 }
 
-async fn read_register(call: &Call, mut asking: Asking) -> Answer {
-    let held = match &mut asking.session {
+async fn read_register(call: &ApiCall, mut bucket_client: BucketClient) -> HandlerResult {
+    let register = match &mut bucket_client.session {
         Some(session) => session.read(call.key()?).await,
-        None => asking.client.read(call.key()?).await,
+        None => bucket_client.client.read(call.key()?).await,
     };
-    let Some(held) = held.map_err(Problem::of_read)? else { return Ok(asking.with_session(no_value())) };
-    let is_it = |tag: &str| tag == "*" || tag.parse().is_ok_and(|Tag(it)| it == held.version);
-    let response = if call.list(IF_NONE_MATCH).any(is_it) {
+    let Some(register) = register.map_err(Problem::from_read_error)? else {
+        return Ok(bucket_client.with_session(no_value()));
+    };
+    let matches_version =
+        |tag: &str| tag == "*" || tag.parse().is_ok_and(|EntityTag(version)| version == register.version);
+    let response = if call.header_items(IF_NONE_MATCH).any(matches_version) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        raw(held.value)
+        raw_response(register.value)
     };
-    Ok(asking.with_session(with_tag(response, Some(held.version))))
+    Ok(bucket_client.with_session(with_etag(response, Some(register.version))))
 }
 
 /// A put of the body, or a delete.
-pub(crate) async fn write(call: Call, deletes: bool) -> Answer {
-    let expect = match (opaque(&call, &IF_MATCH)?, call.header::<String>(&IF_NONE_MATCH)?.as_deref()) {
+pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
+    let expect = match (opaque_header(&call, &IF_MATCH)?, call.header::<String>(&IF_NONE_MATCH)?.as_deref()) {
         (None, None) => None,
-        (Some(Tag(version)), None) => Some(Expectation::Version(version)),
+        (Some(EntityTag(version)), None) => Some(Expectation::Version(version)),
         (None, Some("*")) => Some(Expectation::Absent),
         (Some(_), Some("*")) => {
             return Err(Problem::new(Code::Refused, "nothing meets both If-Match and If-None-Match"));
         }
         (_, Some(_)) => return Err(Problem::new(Code::Invalid, "If-None-Match is `*` in a write")),
     };
-    let context = opaque::<Context>(&call, &CONTEXT)?;
-    let value = (!deletes).then(|| call.body.clone());
-    let write = WriteRequest { key: call.key()?, value, expect, retry: Retry::of(&call)? };
-    let has_register_headers = write.expect.is_some() || matches!(write.retry, Retry::Operation(_));
-    let mut asking = match Asking::of(&call).await {
-        Err(problem) if has_register_headers => return Err(write.in_doubt(&call, problem)),
-        asking => asking?,
+    let context = opaque_header::<Context>(&call, &CONTEXT)?;
+    let value = (!is_delete).then(|| call.body.clone());
+    let write = WriteRequest { key: call.key()?, value, expect, retry: RetryIdentity::from_call(&call)? };
+    let has_register_headers = write.expect.is_some() || matches!(write.retry, RetryIdentity::Operation(_));
+    let mut bucket_client = match BucketClient::from_call(&call).await {
+        Err(problem) if has_register_headers => return Err(write.unknown_if_retried(&call, problem)),
+        bucket_client => bucket_client?,
     };
-    if if asking.is_register { context.is_some() } else { has_register_headers } {
+    if if bucket_client.is_register { context.is_some() } else { has_register_headers } {
         return Err(Problem::new(
             Code::WrongKind,
             format!("the bucket {} is of another kind than these headers", call.bucket()),
         ));
     }
-    let response = if asking.is_register {
-        write.change_register(&call, &mut asking).await?
+    let response = if bucket_client.is_register {
+        write.change_register(&call, &mut bucket_client).await?
     } else {
         let WriteRequest { key, value, .. } = write;
-        let put = match (&mut asking.session, value) {
+        let put = match (&mut bucket_client.session, value) {
             (Some(session), Some(value)) => session.put(key, value),
             (Some(session), None) => session.delete(key, None),
-            (None, Some(value)) => asking.client.put(key, value),
-            (None, None) => asking.client.delete(key, None),
+            (None, Some(value)) => bucket_client.client.put(key, value),
+            (None, None) => bucket_client.client.delete(key, None),
         };
         let put = if let Some(context) = context { put.context(context) } else { put };
-        let receipt = put.await.map_err(Problem::of_write)?;
-        with_context(StatusCode::NO_CONTENT.into_response(), &receipt.context)
+        let result = put.await.map_err(Problem::from_write_error)?;
+        with_context(StatusCode::NO_CONTENT.into_response(), &result.context)
     };
-    Ok(asking.with_session(response))
+    Ok(bucket_client.with_session(response))
 }
 
 /// A put or a delete.
@@ -218,56 +223,58 @@ struct WriteRequest {
     /// `None` for a delete.
     value: Option<Bytes>,
     expect: Option<Expectation>,
-    retry: Retry,
+    retry: RetryIdentity,
 }
 
 impl WriteRequest {
-    async fn change_register(&self, call: &Call, asking: &mut Asking) -> Answer {
+    async fn change_register(&self, call: &ApiCall, bucket_client: &mut BucketClient) -> HandlerResult {
         let key = self.key.clone();
-        let change = match (&mut asking.session, self.value.clone()) {
+        let change = match (&mut bucket_client.session, self.value.clone()) {
             (Some(session), Some(value)) => session.write(key, value),
             (Some(session), None) => session.delete_register(key),
-            (None, Some(value)) => asking.client.write(key, value),
-            (None, None) => asking.client.delete_register(key),
+            (None, Some(value)) => bucket_client.client.write(key, value),
+            (None, None) => bucket_client.client.delete_register(key),
         };
         let change = match &self.retry {
-            Retry::None => change,
-            Retry::Operation(id) => change.repeating(*id),
-            Retry::Keyed { key, age } => change.idempotency_key(self.fingerprint(key), *age),
+            RetryIdentity::None => change,
+            RetryIdentity::Operation(id) => change.repeating(*id),
+            RetryIdentity::Keyed { key, age } => change.idempotency_key(self.fingerprint(key), *age),
         };
         let change = if let Some(expect) = self.expect.clone() { change.expecting(expect) } else { change };
         match change.await {
             Ok(version) => {
-                Ok(with_tag(StatusCode::NO_CONTENT.into_response(), self.value.is_some().then_some(version)))
+                Ok(with_etag(StatusCode::NO_CONTENT.into_response(), self.value.is_some().then_some(version)))
             }
-            Err(ref error @ RegisterError::Mismatch { ref current }) => Ok(with_tag(
+            Err(ref error @ RegisterError::Mismatch { ref current }) => Ok(with_etag(
                 Problem::new(Code::Mismatch, error.to_string()).into_response(),
                 current.as_ref().map(|it| it.version),
             )),
             // Its id is spent: it is no use to try again.
-            Err(RegisterError::NotApplied(error)) if matches!(self.retry, Retry::Operation(_)) => {
+            Err(RegisterError::NotApplied(error)) if matches!(self.retry, RetryIdentity::Operation(_)) => {
                 Err(Problem::new(Code::Refused, error.to_string()))
             }
-            Err(RegisterError::NotApplied(error)) => Err(self.in_doubt(call, Problem::of_read(error))),
-            Err(RegisterError::Unknown { id, reason }) => Err(Problem::in_doubt(id, reason)),
+            Err(RegisterError::NotApplied(error)) => {
+                Err(self.unknown_if_retried(call, Problem::from_read_error(error)))
+            }
+            Err(RegisterError::Unknown { id, reason }) => Err(Problem::unknown_outcome(id, reason)),
         }
     }
 
     /// Turns "unavailable" into "outcome unknown" if an earlier attempt at this change of a register may have been applied.
-    fn in_doubt(&self, call: &Call, problem: Problem) -> Problem {
+    fn unknown_if_retried(&self, call: &ApiCall, problem: Problem) -> Problem {
         let id = match &self.retry {
             _ if problem.code != Code::Unavailable => return problem,
-            Retry::None => return problem,
-            Retry::Operation(id) => *id,
-            Retry::Keyed { key, age } => {
-                let first_sent = (call.shared.settings.now)().saturating_sub(age.unwrap_or_default());
+            RetryIdentity::None => return problem,
+            RetryIdentity::Operation(id) => *id,
+            RetryIdentity::Keyed { key, age } => {
+                let first_sent = (call.gateway.settings.now)().saturating_sub(age.unwrap_or_default());
                 OperationId {
                     created_at_us: first_sent.as_micros().try_into().unwrap_or(0),
                     client: self.fingerprint(key),
                 }
             }
         };
-        Problem::in_doubt(id, problem.detail)
+        Problem::unknown_outcome(id, problem.detail)
     }
 
     /// The hash by which a register recognises this change. A key that is reused for another change gives another hash.
@@ -288,7 +295,7 @@ impl WriteRequest {
 }
 
 /// How a write identifies earlier attempts at itself. Only registers recognise them.
-enum Retry {
+enum RetryIdentity {
     None,
     /// The `operation` of an earlier response.
     Operation(OperationId),
@@ -300,11 +307,11 @@ enum Retry {
     },
 }
 
-impl Retry {
-    fn of(call: &Call) -> Result<Self, Problem> {
+impl RetryIdentity {
+    fn from_call(call: &ApiCall) -> Result<Self, Problem> {
         let age = call.header::<u32>(&RETRY_AGE)?.map(|millis| Duration::from_millis(millis.into()));
         let key = call.header::<String>(&IDEMPOTENCY_KEY)?.filter(|key| !key.is_empty());
-        Ok(match (key, opaque(call, &OPERATION)?) {
+        Ok(match (key, opaque_header(call, &OPERATION)?) {
             (Some(key), _) => Self::Keyed { key, age },
             (None, Some(id)) => Self::Operation(id),
             (None, None) => Self::None,
@@ -313,9 +320,9 @@ impl Retry {
 }
 
 /// A header that a member has made. Whether it is torn or was made for something else is all the same to its sender.
-fn opaque<T: FromStr>(call: &Call, name: &HeaderName) -> Result<Option<T>, Problem> {
+fn opaque_header<T: FromStr>(call: &ApiCall, name: &HeaderName) -> Result<Option<T>, Problem> {
     let parsed = call.header::<String>(name)?.map(|it| it.parse()).transpose();
-    parsed.map_err(|_torn| {
+    parsed.map_err(|_malformed| {
         Problem::new(
             Code::Refused,
             format!("{name} is not as an answer had it: send all of it, an ETag with its quotes"),
@@ -324,40 +331,43 @@ fn opaque<T: FromStr>(call: &Call, name: &HeaderName) -> Result<Option<T>, Probl
 }
 
 impl Siblings {
-    fn of(value: &Value) -> Self {
-        let sibling = |it: &chinwag_client::Sibling| {
-            let value = str::from_utf8(&it.value).ok().map(str::to_owned);
+    fn from_get(result: &GetResult) -> Self {
+        let sibling = |source: &chinwag_client::Sibling| {
+            let value = str::from_utf8(&source.value).ok().map(str::to_owned);
             Sibling {
-                dot: dot(it.dot).to_string(),
-                value_base64: value.is_none().then(|| STANDARD.encode(&it.value)),
+                dot: format_dot(source.dot).to_string(),
+                value_base64: value.is_none().then(|| STANDARD.encode(&source.value)),
                 value,
             }
         };
-        Self { siblings: value.siblings.iter().map(sibling).collect(), context: value.context.to_string() }
+        Self { siblings: result.siblings.iter().map(sibling).collect(), context: result.context.to_string() }
     }
 }
 
 /// Whether `Accept` names `multipart/mixed`, and gives JSON no greater weight.
-fn prefers_multipart(call: &Call) -> bool {
+fn prefers_multipart(call: &ApiCall) -> bool {
     let weight = |wanted: &str| {
-        call.list(ACCEPT).find_map(|item| {
+        call.header_items(ACCEPT).find_map(|item| {
             let mut parts = item.split(';').map(str::trim);
-            let is_it = parts.next()?.eq_ignore_ascii_case(wanted);
-            is_it.then(|| parts.find_map(|it| it.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0_f32))
+            let is_wanted = parts.next()?.eq_ignore_ascii_case(wanted);
+            is_wanted.then(|| {
+                parts.find_map(|parameter| parameter.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0_f32)
+            })
         })
     };
-    weight("multipart/mixed").is_some_and(|it| it > 0.0 && Some(it) >= weight("application/json"))
+    weight("multipart/mixed")
+        .is_some_and(|quality| quality > 0.0 && Some(quality) >= weight("application/json"))
 }
 
 /// The boundary is a hash of the values, so that none of them can hold it.
-fn multipart(value: &Value) -> Response {
+fn multipart(result: &GetResult) -> Response {
     let (mut hash, mut body) = (digest::Context::new(&digest::SHA256), Vec::new());
-    value.siblings.iter().for_each(|it| hash.update(&it.value));
+    result.siblings.iter().for_each(|sibling| hash.update(&sibling.value));
     let boundary = URL_SAFE_NO_PAD.encode(hash.finish());
-    for sibling in &value.siblings {
+    for sibling in &result.siblings {
         let head = format!(
             "--{boundary}\r\nContent-Type: application/octet-stream\r\nChinwag-Dot: {}\r\n\r\n",
-            dot(sibling.dot)
+            format_dot(sibling.dot)
         );
         body.extend([head.as_bytes(), &sibling.value, b"\r\n"].concat());
     }
@@ -366,7 +376,7 @@ fn multipart(value: &Value) -> Response {
 }
 
 /// One value, with room for the headers that are to come.
-fn raw(value: Bytes) -> Response {
+fn raw_response(value: Bytes) -> Response {
     let mut response = Response::new(value.into());
     *response.headers_mut() = HeaderMap::with_capacity(8);
     response
@@ -379,15 +389,15 @@ fn no_value() -> Response {
     Problem::new(Code::NoValue, "the key has no value").into_response()
 }
 
-fn dot((actor, seq): WireDot) -> impl Display {
+fn format_dot((actor, seq): WireDot) -> impl Display {
     fmt::from_fn(move |f| write!(f, "{actor:016x}:{seq}"))
 }
 
-fn set(response: &mut Response, name: HeaderName, value: impl Display) {
-    let mut short = [0; 128];
-    let mut room = &mut short[..];
-    let value = match write!(room, "{value}").map(|()| room.len()) {
-        Ok(unused) => HeaderValue::from_bytes(&short[..short.len() - unused]),
+fn set_header(response: &mut Response, name: HeaderName, value: impl Display) {
+    let mut buffer = [0; 128];
+    let mut remaining = &mut buffer[..];
+    let value = match write!(remaining, "{value}").map(|()| remaining.len()) {
+        Ok(unused) => HeaderValue::from_bytes(&buffer[..buffer.len() - unused]),
         Err(_longer) => value.to_string().try_into(),
     };
     let mut value = value.expect("base64, digits and plain words may be in a header");
@@ -398,14 +408,14 @@ fn set(response: &mut Response, name: HeaderName, value: impl Display) {
 
 fn with_context(mut response: Response, context: &Context) -> Response {
     if !context.is_empty() {
-        set(&mut response, CONTEXT, context);
+        set_header(&mut response, CONTEXT, context);
     }
     response
 }
 
-fn with_tag(mut response: Response, version: Option<RegisterVersion>) -> Response {
+fn with_etag(mut response: Response, version: Option<RegisterVersion>) -> Response {
     if let Some(version) = version {
-        set(&mut response, ETAG, format_args!("\"{version}\""));
+        set_header(&mut response, ETAG, format_args!("\"{version}\""));
     }
     response
 }

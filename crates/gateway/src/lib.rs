@@ -2,7 +2,7 @@
 //! runs or of a cluster elsewhere, and keeps nothing of its own.
 //!
 //! Reading order: `routes` is the one table of what can be asked, by whom, and what comes back; `openapi` is
-//! made of it. `call` is a request as handlers see it, `keys`, `many` and `cluster` are the handlers, `problem` their errors. `server`
+//! made of it. `call` is a request as handlers see it, `keys`, `multi_key` and `cluster` are the handlers, `problem` their errors. `server`
 //! listens, `connection` serves a client, `limits` has what each may take, `tls` the certificate, and `token` who may enter.
 
 mod call;
@@ -10,8 +10,8 @@ mod cluster;
 mod connection;
 mod keys;
 mod limits;
-mod many;
-mod meters;
+mod metrics;
+mod multi_key;
 mod openapi;
 mod problem;
 mod routes;
@@ -21,5 +21,5 @@ mod tests;
 mod tls;
 mod token;
 
-pub use server::{BindError, Gateway, Listener, Settings};
-pub use token::{Grant, TokenKey};
+pub use server::{BindError, Gateway, GatewayListener, GatewaySettings};
+pub use token::{BearerTokenKey, TokenGrant};

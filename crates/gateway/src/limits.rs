@@ -21,19 +21,19 @@ pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// For so long after the stop a connection may bring one more request, and is told to close with the answer. Its client could not tell
 /// whether a request that crossed the closing was carried out.
-pub(crate) const LAST_CALL: Duration = Duration::from_secs(1);
+pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// Requests at once on one connection of HTTP/2.
 pub(crate) const STREAMS_MAX: u32 = 100;
 /// Requests that such a connection may give up within [`TRANSFER_TIMEOUT`].
-pub(crate) const ABANDONED_MAX: usize = 1000;
+pub(crate) const CANCELLED_MAX: usize = 1000;
 /// Answers up to this size do not count among the bodies under way.
-pub(crate) const ANSWER_BYTES_FREE: usize = 4 << 10;
+pub(crate) const UNCHARGED_RESPONSE_BYTES: usize = 4 << 10;
 
 /// One client, as far as can be told: an address, or a network of IPv6, where a host has many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Peer(IpAddr);
+pub(crate) struct ClientIp(IpAddr);
 
-impl From<IpAddr> for Peer {
+impl From<IpAddr> for ClientIp {
     fn from(address: IpAddr) -> Self {
         Self(match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -44,42 +44,42 @@ impl From<IpAddr> for Peer {
 
 /// Something that clients share. None gets more once it holds as much as is left: half for the first, a quarter for the second.
 #[derive(Debug)]
-pub(crate) struct Pool {
-    size: usize,
+pub(crate) struct QuotaPool {
+    capacity: usize,
     /// In all, and by each.
-    taken: Mutex<(usize, BTreeMap<Peer, usize>)>,
+    usage: Mutex<(usize, BTreeMap<ClientIp, usize>)>,
 }
 
 /// A part of a pool, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Share(Arc<Pool>, Peer, usize);
+pub(crate) struct QuotaPermit(Arc<QuotaPool>, ClientIp, usize);
 
-impl Pool {
+impl QuotaPool {
     pub(crate) fn new(size: usize) -> Arc<Self> {
-        Arc::new(Self { size, taken: Mutex::default() })
+        Arc::new(Self { capacity: size, usage: Mutex::default() })
     }
 
-    pub(crate) fn take(self: &Arc<Self>, peer: Peer, amount: usize) -> Option<Share> {
-        let (all, by_peer) = &mut *self.taken.lock();
-        let held = by_peer.get(&peer).copied().unwrap_or_default() + amount;
-        (held <= self.size - *all).then(|| {
-            *all += amount;
-            by_peer.insert(peer, held);
-            Share(self.clone(), peer, amount)
+    pub(crate) fn try_acquire(self: &Arc<Self>, client_ip: ClientIp, amount: usize) -> Option<QuotaPermit> {
+        let (total, by_client) = &mut *self.usage.lock();
+        let client_total = by_client.get(&client_ip).copied().unwrap_or_default() + amount;
+        (client_total <= self.capacity - *total).then(|| {
+            *total += amount;
+            by_client.insert(client_ip, client_total);
+            QuotaPermit(self.clone(), client_ip, amount)
         })
     }
 
-    pub(crate) fn taken(&self) -> usize {
-        self.taken.lock().0
+    pub(crate) fn in_use(&self) -> usize {
+        self.usage.lock().0
     }
 }
 
-impl Drop for Share {
+impl Drop for QuotaPermit {
     fn drop(&mut self) {
-        let Self(pool, peer, amount) = self;
-        let (all, by_peer) = &mut *pool.taken.lock();
-        *all -= *amount;
-        let left = by_peer.remove(peer).unwrap_or_default() - *amount;
-        by_peer.extend((left > 0).then_some((*peer, left)));
+        let Self(pool, client_ip, amount) = self;
+        let (total, by_client) = &mut *pool.usage.lock();
+        *total -= *amount;
+        let remaining = by_client.remove(client_ip).unwrap_or_default() - *amount;
+        by_client.extend((remaining > 0).then_some((*client_ip, remaining)));
     }
 }

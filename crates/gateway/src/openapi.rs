@@ -8,12 +8,14 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Value as Json, json};
 
 use crate::problem::{Code, MEDIA_TYPE, Problem};
-use crate::routes::{Access, CONTEXT, ETAG, Media, Parameter, ROUTES, Reply, Route, SESSION, STALENESS};
+use crate::routes::{
+    Access, CONTEXT, ETAG, MediaType, Parameter, ROUTES, ResponseSpec, Route, SESSION, STALENESS,
+};
 
 pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
     let settings = SchemaSettings::draft2020_12()
         .for_serialize()
-        .with(|it| it.definitions_path = "/components/schemas".into());
+        .with(|settings| settings.definitions_path = "/components/schemas".into());
     let (mut schemas, mut paths) = (settings.into_generator(), json!({}));
     for route in ROUTES {
         paths[route.path.replace('*', "")][route.method.to_lowercase()] = operation(route, &mut schemas);
@@ -30,10 +32,10 @@ pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
 });
 
 fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
-    let parameter = |it: &Parameter| {
-        let mut object = header(it);
+    let parameter = |parameter: &Parameter| {
+        let mut object = header(parameter);
         (object["name"], object["in"], object["required"]) =
-            (json!(it.name), json!(it.place), json!(it.is_required));
+            (json!(parameter.name), json!(parameter.location), json!(parameter.is_required));
         object
     };
     let parameters: Json = route.parameters.iter().map(parameter).collect();
@@ -41,7 +43,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
         json!({ "operationId": route.id, "summary": route.summary, "parameters": parameters });
     let mut problems = route.problems.to_vec();
     problems.push(Code::TooMuch);
-    if route.access != Access::Anybody {
+    if route.access != Access::Public {
         operation["security"] = json!([{ "token": [] }, {}]);
         problems.extend([Code::Invalid, Code::Unauthorized, Code::Forbidden]);
     }
@@ -50,18 +52,21 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
             json!({ "required": body.1.is_some(), "content": content(std::slice::from_ref(body), schemas) });
         problems.extend([Code::TooSlow, Code::TooLarge]);
     }
-    let mut respond = |status: u16, description: &str, bodies: &[Media], headers: &[Parameter]| {
-        let headers: Json = headers.iter().map(|it| (it.name, header(it))).collect();
+    let mut respond = |status: u16, description: &str, bodies: &[MediaType], headers: &[Parameter]| {
+        let headers: Json = headers.iter().map(|parameter| (parameter.name, header(parameter))).collect();
         operation["responses"][status.to_string()] =
             json!({ "description": description, "content": content(bodies, schemas), "headers": headers });
     };
-    route.answers.iter().for_each(|&Reply(status, description, bodies, headers)| {
+    route.responses.iter().for_each(|&ResponseSpec(status, description, bodies, headers)| {
         respond(status, description, bodies, headers)
     });
     let mut by_status = BTreeMap::<_, Vec<Code>>::new();
-    problems.into_iter().for_each(|it| by_status.entry(it.meaning().0.as_u16()).or_default().push(it));
+    problems
+        .into_iter()
+        .for_each(|code| by_status.entry(code.status_and_hint().0.as_u16()).or_default().push(code));
     for (status, codes) in by_status {
-        let lines: Vec<_> = codes.iter().map(|it| format!("{}: {}", json!(it), it.meaning().1)).collect();
+        let lines: Vec<_> =
+            codes.iter().map(|code| format!("{}: {}", json!(code), code.status_and_hint().1)).collect();
         let headers: &[Parameter] = match codes[0] {
             Code::NoValue => &[CONTEXT, SESSION, STALENESS],
             Code::Mismatch => &[ETAG, SESSION],
@@ -70,7 +75,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
         respond(
             status,
             &lines.join("\n\n"),
-            &[Media(MEDIA_TYPE, Some(SchemaGenerator::subschema_for::<Problem>))],
+            &[MediaType(MEDIA_TYPE, Some(SchemaGenerator::subschema_for::<Problem>))],
             headers,
         );
     }
@@ -82,12 +87,12 @@ fn header(parameter: &Parameter) -> Json {
     json!({ "description": parameter.description, "schema": schema })
 }
 
-fn content(bodies: &[Media], schemas: &mut SchemaGenerator) -> Json {
+fn content(bodies: &[MediaType], schemas: &mut SchemaGenerator) -> Json {
     let raw = || json!({ "type": "string", "format": "binary" });
     bodies
         .iter()
-        .map(|Media(name, schema)| {
-            (*name, json!({ "schema": schema.map_or_else(raw, |of| of(schemas).into()) }))
+        .map(|MediaType(name, schema)| {
+            (*name, json!({ "schema": schema.map_or_else(raw, |generate| generate(schemas).into()) }))
         })
         .collect()
 }

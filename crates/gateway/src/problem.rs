@@ -35,7 +35,7 @@ pub(crate) enum Code {
 
 impl Code {
     /// Its status, and what to do about it.
-    pub(crate) const fn meaning(self) -> (StatusCode, &'static str) {
+    pub(crate) const fn status_and_hint(self) -> (StatusCode, &'static str) {
         match self {
             Self::Invalid => (StatusCode::BAD_REQUEST, "Mend the request; /v1/openapi.json describes it."),
             Self::Unauthorized => (
@@ -112,35 +112,35 @@ enum Outcome {
 
 impl Problem {
     pub(crate) fn new(code: Code, detail: impl Into<String>) -> Self {
-        let (status, hint) = code.meaning();
+        let (status, hint) = code.status_and_hint();
         let outcome = if code == Code::Unknown { Outcome::Unknown } else { Outcome::NotApplied };
         let title = status.canonical_reason().unwrap_or_default();
         Self { title, status: status.as_u16(), code, detail: detail.into(), hint, outcome, operation: None }
     }
 
-    pub(crate) fn in_doubt(id: OperationId, reason: String) -> Self {
+    pub(crate) fn unknown_outcome(id: OperationId, reason: String) -> Self {
         Self { operation: Some(id.to_string()), ..Self::new(Code::Unknown, reason) }
     }
 
     /// Of a request that changes nothing, and so has no outcome that could be unknown.
-    pub(crate) fn of_read(error: RequestError) -> Self {
-        match Self::of_write(error) {
+    pub(crate) fn from_read_error(error: RequestError) -> Self {
+        match Self::from_write_error(error) {
             Self { code: Code::Unknown, detail, .. } => Self::new(Code::Unavailable, detail),
             problem => problem,
         }
     }
 
-    pub(crate) fn of_write(error: RequestError) -> Self {
+    pub(crate) fn from_write_error(error: RequestError) -> Self {
         match error {
-            RequestError::Invalid(why) => Self::new(Code::Refused, why),
-            RequestError::WrongKind(why) => Self::new(Code::WrongKind, why),
+            RequestError::Invalid(detail) => Self::new(Code::Refused, detail),
+            RequestError::WrongKind(detail) => Self::new(Code::WrongKind, detail),
             RequestError::Connect { .. } | RequestError::Unavailable(_) => {
                 Self::new(Code::Unavailable, error.to_string())
             }
-            RequestError::DependencyNotMet(why) => Self::new(Code::DependencyNotMet, why),
-            RequestError::DependencyLost(why) => Self::new(Code::DependencyLost, why),
-            RequestError::TokenTooLarge(why) => Self::new(Code::SessionTooLarge, why),
-            RequestError::Unknown(why) => Self::new(Code::Unknown, why),
+            RequestError::DependencyNotMet(detail) => Self::new(Code::DependencyNotMet, detail),
+            RequestError::DependencyLost(detail) => Self::new(Code::DependencyLost, detail),
+            RequestError::TokenTooLarge(detail) => Self::new(Code::SessionTooLarge, detail),
+            RequestError::Unknown(detail) => Self::new(Code::Unknown, detail),
             RequestError::Internal(_) | RequestError::Protocol(_) => {
                 Self::new(Code::Unknown, error.to_string())
             }
@@ -151,7 +151,8 @@ impl Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response =
-            (self.code.meaning().0, [(CONTENT_TYPE, MEDIA_TYPE)], crate::call::json(&self)).into_response();
+            (self.code.status_and_hint().0, [(CONTENT_TYPE, MEDIA_TYPE)], crate::call::json(&self))
+                .into_response();
         let header = match self.code {
             Code::Unauthorized => Some((WWW_AUTHENTICATE, "Bearer")),
             Code::TooMuch | Code::Unavailable | Code::DependencyNotMet => Some((RETRY_AFTER, "1")),

@@ -13,11 +13,11 @@ use hyper::http::Method;
 use hyper::http::header::ALLOW;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use crate::call::{Answer, Call, json};
-use crate::limits::Peer;
+use crate::call::{ApiCall, HandlerResult, json};
+use crate::limits::ClientIp;
 use crate::problem::{Code, Problem};
-use crate::server::Shared;
-use crate::{cluster, keys, many, openapi};
+use crate::server::GatewayState;
+use crate::{cluster, keys, multi_key, openapi};
 
 /// One method on one path.
 pub(crate) struct Route {
@@ -27,20 +27,20 @@ pub(crate) struct Route {
     pub(crate) path: &'static str,
     pub(crate) access: Access,
     pub(crate) parameters: &'static [Parameter],
-    pub(crate) body: Option<Media>,
-    pub(crate) answers: &'static [Reply],
+    pub(crate) body: Option<MediaType>,
+    pub(crate) responses: &'static [ResponseSpec],
     /// Besides those of being let in.
     pub(crate) problems: &'static [Code],
     handler: Handler,
 }
 
-type Handler = fn(Call) -> Answering;
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Answer> + Send>>;
+type Handler = fn(ApiCall) -> HandlerFuture;
+pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
 
 /// Who may ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    Anybody,
+    Public,
     /// Who may read the bucket in the path.
     Read,
     Write,
@@ -50,7 +50,7 @@ pub(crate) enum Access {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Place {
+pub(crate) enum ParameterLocation {
     Path,
     Query,
     Header,
@@ -59,7 +59,7 @@ pub(crate) enum Place {
 /// Of a request, or a header of an answer.
 #[derive(Clone, Copy)]
 pub(crate) struct Parameter {
-    pub(crate) place: Place,
+    pub(crate) location: ParameterLocation,
     pub(crate) name: &'static str,
     /// A JSON schema.
     pub(crate) schema: &'static str,
@@ -68,86 +68,98 @@ pub(crate) struct Parameter {
 }
 
 /// A media type, with its schema if it is JSON.
-pub(crate) struct Media(pub(crate) &'static str, pub(crate) Option<fn(&mut SchemaGenerator) -> Schema>);
+pub(crate) struct MediaType(pub(crate) &'static str, pub(crate) Option<fn(&mut SchemaGenerator) -> Schema>);
 
 /// A status, its meaning, its bodies and its headers.
-pub(crate) struct Reply(
+pub(crate) struct ResponseSpec(
     pub(crate) u16,
     pub(crate) &'static str,
-    pub(crate) &'static [Media],
+    pub(crate) &'static [MediaType],
     pub(crate) &'static [Parameter],
 );
 
 const fn parameter(
-    place: Place,
+    location: ParameterLocation,
     name: &'static str,
     schema: &'static str,
     description: &'static str,
 ) -> Parameter {
-    Parameter { place, name, schema, description, is_required: matches!(place, Place::Path) }
+    Parameter {
+        location,
+        name,
+        schema,
+        description,
+        is_required: matches!(location, ParameterLocation::Path),
+    }
 }
 
-const fn json_of<T: JsonSchema>() -> Media {
-    Media("application/json", Some(SchemaGenerator::subschema_for::<T>))
+const fn json_of<T: JsonSchema>() -> MediaType {
+    MediaType("application/json", Some(SchemaGenerator::subschema_for::<T>))
 }
 
-const RAW: Media = Media("application/octet-stream", None);
-const PLAIN: &[Media] = &[Media("text/plain", None)];
-const TEXT: &str = r#"{"type": "string"}"#;
-const FLAG: &str = r#"{"type": "boolean", "default": false}"#;
-const TAG: &str = r#"{"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}"#;
+const RAW: MediaType = MediaType("application/octet-stream", None);
+const PLAIN: &[MediaType] = &[MediaType("text/plain", None)];
+const TEXT_SCHEMA: &str = r#"{"type": "string"}"#;
+const FLAG_SCHEMA: &str = r#"{"type": "boolean", "default": false}"#;
+const ETAG_SCHEMA: &str = r#"{"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}"#;
 
 const BUCKET: Parameter = parameter(
-    Place::Path,
+    ParameterLocation::Path,
     "bucket",
     r#"{"type": "string", "minLength": 1, "examples": ["default"]}"#,
     "The bucket; `default` is always there.",
 );
 const KEY: Parameter = parameter(
-    Place::Path,
+    ParameterLocation::Path,
     "key",
     r#"{"type": "string", "minLength": 1, "examples": ["cart"]}"#,
     "Up to 4,096 bytes of any kind, percent-encoded.",
 );
 const KEY_IN_QUERY: Parameter = Parameter {
-    place: Place::Query,
+    location: ParameterLocation::Query,
     description: "Up to 4,096 bytes of any kind, percent-encoded. Proxies do not normalise a query as they do a path.",
     ..KEY
 };
 const CONSISTENCY: Parameter = parameter(
-    Place::Query,
+    ParameterLocation::Query,
     "consistency",
     r#"{"type": "string", "enum": ["one", "quorum", "all", "1", "2", "3", "4", "5", "6", "7"], "default": "quorum"}"#,
     "How many replicas must answer. A register always asks a majority.",
 );
 const TIMEOUT: Parameter = parameter(
-    Place::Query,
+    ParameterLocation::Query,
     "timeout",
     r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "5s"}"#,
     "How long the cluster may take, such as `500ms`; a minute at most.",
 );
-const PRIMARIES: Parameter =
-    parameter(Place::Query, "primaries", FLAG, "Count the key's owners only: nobody stands in for one.");
+const PRIMARIES: Parameter = parameter(
+    ParameterLocation::Query,
+    "primaries",
+    FLAG_SCHEMA,
+    "Count the key's owners only: nobody stands in for one.",
+);
 pub(crate) const SESSION: Parameter = parameter(
-    Place::Header,
+    ParameterLocation::Header,
     "Chinwag-Session",
-    TEXT,
+    TEXT_SCHEMA,
     "A guarantee such as `causal` begins a session; each answer has what the next request is to send.",
 );
 pub(crate) const CONTEXT: Parameter = parameter(
-    Place::Header,
+    ParameterLocation::Header,
     "Chinwag-Context",
-    TEXT,
+    TEXT_SCHEMA,
     "What was seen of the key: a write with it replaces just that. A delete among siblings needs it.",
 );
-pub(crate) const ETAG: Parameter = parameter(Place::Header, "ETag", TAG, "A register's version.");
+pub(crate) const ETAG: Parameter =
+    parameter(ParameterLocation::Header, "ETag", ETAG_SCHEMA, "A register's version.");
 pub(crate) const STALENESS: Parameter = parameter(
-    Place::Header,
+    ParameterLocation::Header,
     "Chinwag-Staleness",
-    TEXT,
+    TEXT_SCHEMA,
     "`fresh`, `stale;versions=1;age-ms=12` or `unverified`.",
 );
-const DOT: Parameter = parameter(Place::Header, "Chinwag-Dot", TEXT, "The value's name on every replica.");
+const DOT: Parameter =
+    parameter(ParameterLocation::Header, "Chinwag-Dot", TEXT_SCHEMA, "The value's name on every replica.");
 
 const fn write_parameters(key: Parameter) -> [Parameter; 12] {
     [
@@ -158,28 +170,33 @@ const fn write_parameters(key: Parameter) -> [Parameter; 12] {
         PRIMARIES,
         CONTEXT,
         SESSION,
-        parameter(Place::Header, "If-Match", TEXT, "Change a register only if it still has this one ETag."),
         parameter(
-            Place::Header,
+            ParameterLocation::Header,
+            "If-Match",
+            TEXT_SCHEMA,
+            "Change a register only if it still has this one ETag.",
+        ),
+        parameter(
+            ParameterLocation::Header,
             "If-None-Match",
             r#"{"type": "string", "enum": ["*"]}"#,
             "Change a register only if it has no value.",
         ),
         parameter(
-            Place::Header,
+            ParameterLocation::Header,
             "Chinwag-Operation",
-            TEXT,
+            TEXT_SCHEMA,
             "Repeat the change of a register that ended in 504 with this `operation`: it is applied once in all.",
         ),
         parameter(
-            Place::Header,
+            ParameterLocation::Header,
             "Idempotency-Key",
-            TEXT,
+            TEXT_SCHEMA,
             "A unique text, such as a UUID, sent with every attempt. A register applies the change once, and gives each attempt \
              the first result. Other kinds of buckets ignore it.",
         ),
         parameter(
-            Place::Header,
+            ParameterLocation::Header,
             "Chinwag-Retry-Age",
             r#"{"type": "integer", "minimum": 0, "maximum": 4294967295}"#,
             "Milliseconds since the first attempt with this Idempotency-Key. With it, a change that the register may have \
@@ -197,18 +214,23 @@ const fn read_parameters(key: Parameter) -> [Parameter; 9] {
         PRIMARIES,
         SESSION,
         parameter(
-            Place::Query,
+            ParameterLocation::Query,
             "local",
-            FLAG,
+            FLAG_SCHEMA,
             "What the member itself holds: it asks nobody. Not for registers.",
         ),
         parameter(
-            Place::Query,
+            ParameterLocation::Query,
             "staleness",
-            FLAG,
+            FLAG_SCHEMA,
             "Wait for all owners, and say in Chinwag-Staleness whether the answer is stale.",
         ),
-        parameter(Place::Header, "If-None-Match", TEXT, "Versions of a register that the client has."),
+        parameter(
+            ParameterLocation::Header,
+            "If-None-Match",
+            TEXT_SCHEMA,
+            "Versions of a register that the client has.",
+        ),
     ]
 }
 
@@ -220,7 +242,7 @@ const PUT: Route = Route {
     access: Access::Write,
     parameters: &write_parameters(KEY),
     body: Some(RAW),
-    answers: &[Reply(204, "Done.", &[], &[CONTEXT, SESSION, ETAG])],
+    responses: &[ResponseSpec(204, "Done.", &[], &[CONTEXT, SESSION, ETAG])],
     problems: &[
         Code::NoBucket,
         Code::WrongKind,
@@ -241,15 +263,15 @@ const GET: Route = Route {
     access: Access::Read,
     parameters: &read_parameters(KEY),
     body: None,
-    answers: &[
-        Reply(200, "The one value.", &[RAW], &[CONTEXT, SESSION, ETAG, STALENESS, DOT]),
-        Reply(
+    responses: &[
+        ResponseSpec(200, "The one value.", &[RAW], &[CONTEXT, SESSION, ETAG, STALENESS, DOT]),
+        ResponseSpec(
             300,
             "Siblings.",
-            &[json_of::<keys::Siblings>(), Media("multipart/mixed", None)],
+            &[json_of::<keys::Siblings>(), MediaType("multipart/mixed", None)],
             &[CONTEXT, SESSION, STALENESS],
         ),
-        Reply(304, "The register still has that version.", &[], &[SESSION, ETAG]),
+        ResponseSpec(304, "The register still has that version.", &[], &[SESSION, ETAG]),
     ],
     problems: &[
         Code::NoValue,
@@ -275,8 +297,12 @@ const DELETE: Route = Route {
 /// The path of the routes that take their key from the query.
 const BY_QUERY: &str = "/v1/buckets/{bucket}/key";
 
-const PREFIX: Parameter =
-    parameter(Place::Query, "prefix", TEXT, "What the keys begin with: any bytes, percent-encoded.");
+const PREFIX: Parameter = parameter(
+    ParameterLocation::Query,
+    "prefix",
+    TEXT_SCHEMA,
+    "What the keys begin with: any bytes, percent-encoded.",
+);
 
 const LIST: Route = Route {
     id: "list",
@@ -288,13 +314,13 @@ const LIST: Route = Route {
         BUCKET,
         PREFIX,
         parameter(
-            Place::Query,
+            ParameterLocation::Query,
             "after",
-            TEXT,
+            TEXT_SCHEMA,
             "The key after which the page begins: the last page's `next`.",
         ),
         parameter(
-            Place::Query,
+            ParameterLocation::Query,
             "limit",
             r#"{"type": "integer", "minimum": 1, "maximum": 1000, "default": 1000}"#,
             "Most keys of the page.",
@@ -303,9 +329,14 @@ const LIST: Route = Route {
         TIMEOUT,
     ],
     body: None,
-    answers: &[Reply(200, "A page, which says whether it is complete.", &[json_of::<many::Page>()], &[])],
+    responses: &[ResponseSpec(
+        200,
+        "A page, which says whether it is complete.",
+        &[json_of::<multi_key::Page>()],
+        &[],
+    )],
     problems: &[Code::NoBucket, Code::Refused, Code::Unavailable],
-    handler: |call| Box::pin(many::list(call)),
+    handler: |call| Box::pin(multi_key::list(call)),
 };
 
 const WATCH: Route = Route {
@@ -315,11 +346,16 @@ const WATCH: Route = Route {
     parameters: &[
         BUCKET,
         PREFIX,
-        parameter(Place::Query, "key", TEXT, "One key, in place of a prefix."),
-        parameter(Place::Query, "cursor", TEXT, "Of the last answer. Without one all keys are told first."),
-        parameter(Place::Header, "Last-Event-ID", TEXT, "The same, as browsers send it."),
+        parameter(ParameterLocation::Query, "key", TEXT_SCHEMA, "One key, in place of a prefix."),
         parameter(
-            Place::Query,
+            ParameterLocation::Query,
+            "cursor",
+            TEXT_SCHEMA,
+            "Of the last answer. Without one all keys are told first.",
+        ),
+        parameter(ParameterLocation::Header, "Last-Event-ID", TEXT_SCHEMA, "The same, as browsers send it."),
+        parameter(
+            ParameterLocation::Query,
             "wait",
             r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "30s"}"#,
             "After how long it says that nothing has changed; a minute at most.",
@@ -327,13 +363,13 @@ const WATCH: Route = Route {
         CONSISTENCY,
         TIMEOUT,
     ],
-    answers: &[Reply(
+    responses: &[ResponseSpec(
         200,
         "One answer, or by `Accept` a stream of events, each with the same JSON.",
-        &[json_of::<many::Changes>(), Media(many::EVENT_STREAM, None)],
+        &[json_of::<multi_key::Changes>(), MediaType(multi_key::EVENT_STREAM, None)],
         &[],
     )],
-    handler: |call| Box::pin(many::watch(call)),
+    handler: |call| Box::pin(multi_key::watch(call)),
     ..LIST
 };
 
@@ -343,9 +379,14 @@ const BATCH_GET: Route = Route {
     method: "POST",
     path: "/v1/buckets/{bucket}/batch/get",
     parameters: &[BUCKET, CONSISTENCY, TIMEOUT, PRIMARIES],
-    body: Some(json_of::<many::Batch<many::Data>>()),
-    answers: &[Reply(200, "What came of each, in order.", &[json_of::<Vec<many::Item<many::Entry>>>()], &[])],
-    handler: |call| Box::pin(many::get(call)),
+    body: Some(json_of::<multi_key::Batch<multi_key::Data>>()),
+    responses: &[ResponseSpec(
+        200,
+        "What came of each, in order.",
+        &[json_of::<Vec<multi_key::Item<multi_key::Entry>>>()],
+        &[],
+    )],
+    handler: |call| Box::pin(multi_key::get(call)),
     ..LIST
 };
 
@@ -354,35 +395,35 @@ const BATCH_PUT: Route = Route {
     summary: "Put many values, each for itself",
     path: "/v1/buckets/{bucket}/batch/put",
     access: Access::Write,
-    body: Some(json_of::<many::Batch<many::Put>>()),
-    answers: &[Reply(
+    body: Some(json_of::<multi_key::Batch<multi_key::Put>>()),
+    responses: &[ResponseSpec(
         200,
         "What came of each, in order.",
-        &[json_of::<Vec<many::Item<many::Written>>>()],
+        &[json_of::<Vec<multi_key::Item<multi_key::Written>>>()],
         &[],
     )],
-    handler: |call| Box::pin(many::put(call)),
+    handler: |call| Box::pin(multi_key::put(call)),
     ..BATCH_GET
 };
 
 /// A `GET` without parameters, which its first answer describes.
-const fn about(
+const fn simple_get(
     id: &'static str,
     path: &'static str,
     access: Access,
-    answers: &'static [Reply],
+    responses: &'static [ResponseSpec],
     handler: Handler,
 ) -> Route {
     let problems: &[Code] = if matches!(access, Access::Cluster) { &[Code::Unavailable] } else { &[] };
     Route {
         id,
-        summary: answers[0].1,
+        summary: responses[0].1,
         method: "GET",
         path,
         access,
         parameters: &[],
         body: None,
-        answers,
+        responses,
         problems,
         handler,
     }
@@ -399,92 +440,106 @@ pub(crate) static ROUTES: &[Route] = &[
     WATCH,
     BATCH_GET,
     BATCH_PUT,
-    about(
+    simple_get(
         "buckets",
         "/v1/buckets",
         Access::Cluster,
-        &[Reply(200, "The buckets", &[json_of::<cluster::Buckets>()], &[])],
+        &[ResponseSpec(200, "The buckets", &[json_of::<cluster::Buckets>()], &[])],
         |call| Box::pin(cluster::buckets(call)),
     ),
-    about(
+    simple_get(
         "members",
         "/v1/members",
         Access::Cluster,
-        &[Reply(200, "Who is alive", &[json_of::<cluster::Members>()], &[])],
+        &[ResponseSpec(200, "Who is alive", &[json_of::<cluster::Members>()], &[])],
         |call| Box::pin(cluster::members(call)),
     ),
     Route {
-        parameters: &[Parameter { place: Place::Query, is_required: false, ..BUCKET }],
+        parameters: &[Parameter { location: ParameterLocation::Query, is_required: false, ..BUCKET }],
         problems: &[Code::NoBucket, Code::Unavailable],
-        ..about(
+        ..simple_get(
             "ring",
             "/v1/ring",
             Access::Cluster,
-            &[Reply(200, "Who owns which partition", &[json_of::<RingInfo>()], &[])],
+            &[ResponseSpec(200, "Who owns which partition", &[json_of::<RingInfo>()], &[])],
             |call| Box::pin(cluster::ring(call)),
         )
     },
-    about(
+    simple_get(
         "status",
         "/v1/status",
         Access::Cluster,
-        &[Reply(200, "How the cluster stands", &[json_of::<ClusterStatus>()], &[])],
+        &[ResponseSpec(200, "How the cluster stands", &[json_of::<ClusterStatus>()], &[])],
         |call| Box::pin(cluster::status(call)),
     ),
-    about(
+    simple_get(
         "metrics",
         "/metrics",
         Access::Cluster,
-        &[Reply(200, "Metrics for Prometheus", PLAIN, &[])],
+        &[ResponseSpec(200, "Metrics for Prometheus", PLAIN, &[])],
         |call| Box::pin(cluster::metrics(call)),
     ),
-    about("live", "/health/live", Access::Anybody, &[Reply(200, "The process runs", PLAIN, &[])], |_| {
-        Box::pin(ready(Ok("live\n".into_response())))
-    }),
-    about(
+    simple_get(
+        "live",
+        "/health/live",
+        Access::Public,
+        &[ResponseSpec(200, "The process runs", PLAIN, &[])],
+        |_| Box::pin(ready(Ok("live\n".into_response()))),
+    ),
+    simple_get(
         "ready",
         "/health/ready",
-        Access::Anybody,
+        Access::Public,
         &[
-            Reply(200, "The member is admitted and knows the ring", PLAIN, &[]),
-            Reply(503, "Not yet", PLAIN, &[]),
+            ResponseSpec(200, "The member is admitted and knows the ring", PLAIN, &[]),
+            ResponseSpec(503, "Not yet", PLAIN, &[]),
         ],
         |call| Box::pin(cluster::ready(call)),
     ),
-    about(
+    simple_get(
         "openapi",
         "/v1/openapi.json",
-        Access::Anybody,
-        &[Reply(200, "This document", &[json_of::<serde_json::Value>()], &[])],
+        Access::Public,
+        &[ResponseSpec(200, "This document", &[json_of::<serde_json::Value>()], &[])],
         |_| Box::pin(ready(Ok(json(&*openapi::DOCUMENT)))),
     ),
 ];
 
 /// Hands a request to its route, whose number is returned too. axum's router costs a get more than its handler does.
-pub(crate) fn answer(shared: &Arc<Shared>, peer: Peer, request: Request) -> (Option<usize>, Answering) {
+pub(crate) fn dispatch(
+    gateway: &Arc<GatewayState>,
+    client_ip: ClientIp,
+    request: Request,
+) -> (Option<usize>, HandlerFuture) {
     let (path, method) = (request.uri().path(), request.method());
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-    let Some(number) = ROUTES.iter().position(|it| it.method == method && fits(it.path, path)) else {
-        return (None, Box::pin(ready(without_route(method, path))));
+    let Some(index) =
+        ROUTES.iter().position(|route| route.method == method && path_matches(route.path, path))
+    else {
+        return (None, Box::pin(ready(handle_unrouted(method, path))));
     };
-    let (route, (head, body)) = (&ROUTES[number], request.into_parts());
-    let answering: Answering = match Call::admit(shared.clone(), route, head) {
+    let (route, (head, body)) = (&ROUTES[index], request.into_parts());
+    let handler_future: HandlerFuture = match ApiCall::admit(gateway.clone(), route, head) {
         Err(problem) => Box::pin(ready(Err(problem))),
         Ok(call) if route.body.is_none() => (route.handler)(call),
         Ok(mut call) => Box::pin(async move {
-            call.read(peer, body).await?;
+            call.read_body(client_ip, body).await?;
             (route.handler)(call).await
         }),
     };
-    (Some(number), answering)
+    (Some(index), handler_future)
 }
 
 /// A file of the dashboard, or why there is no answer.
-fn without_route(method: &str, path: &str) -> Answer {
+fn handle_unrouted(method: &str, path: &str) -> HandlerResult {
     let allowed: Vec<_> = match cluster::DASHBOARD.iter().find(|it| it.0 == path) {
-        Some(&(_, media_type, text)) if method == "GET" => return Ok(cluster::file(media_type, text)),
+        Some(&(_, media_type, text)) if method == "GET" => {
+            return Ok(cluster::dashboard_file(media_type, text));
+        }
         Some(_) => vec!["GET"],
-        None => ROUTES.iter().filter(|it| fits(it.path, path)).map(|it| it.method).collect(),
+        None => {
+            ROUTES.iter().filter(|route| path_matches(route.path, path)).map(|route| route.method).collect()
+        }
     };
     if allowed.is_empty() {
         return Err(Problem::new(Code::NoRoute, "there is nothing at this path"));
@@ -494,17 +549,17 @@ fn without_route(method: &str, path: &str) -> Answer {
 }
 
 /// Whether a path is of this form, in which `{bucket}` stands for one segment and `{*key}` for all the rest. Neither may be empty.
-fn fits(form: &str, path: &str) -> bool {
+fn path_matches(template: &str, path: &str) -> bool {
     const BUCKETS: &str = "/v1/buckets/";
-    let Some(form) = form.strip_prefix(BUCKETS).and_then(|it| it.strip_prefix("{bucket}/")) else {
-        return form == path;
+    let Some(template) = template.strip_prefix(BUCKETS).and_then(|it| it.strip_prefix("{bucket}/")) else {
+        return template == path;
     };
     let Some((bucket, rest)) = path.strip_prefix(BUCKETS).and_then(|it| it.split_once('/')) else {
         return false;
     };
     !bucket.is_empty()
-        && match form.strip_suffix("{*key}") {
+        && match template.strip_suffix("{*key}") {
             Some(before) => rest.len() > before.len() && rest.starts_with(before),
-            None => rest == form,
+            None => rest == template,
         }
 }

@@ -18,21 +18,21 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::connection::{self, Stream};
-use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_TIMEOUT, Pool};
-use crate::meters::Meters;
+use crate::connection::{self, ByteStream};
+use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_TIMEOUT, QuotaPool};
+use crate::metrics::GatewayMetrics;
 use crate::problem::{Code, Problem};
 use crate::tls::Certificate;
-use crate::token::TokenKey;
+use crate::token::BearerTokenKey;
 
 /// Requests under way get this long for their answers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// After the system has refused a connection, as for want of files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What a gateway stands on.
 #[derive(Debug)]
-pub struct Settings {
+pub struct GatewaySettings {
     /// Whom it asks.
     pub client: Client,
     /// The client for register buckets. It should send each register's operations to the same replica as other clients do,
@@ -42,16 +42,16 @@ pub struct Settings {
     /// `localhost`. They are compared without regard to case or port.
     pub allowed_hosts: Vec<String>,
     /// Whether `client` is one member alone, whose metrics it is to serve with its own.
-    pub is_in_member: bool,
+    pub is_embedded: bool,
     /// Checks tokens, until [`Gateway::set_tokens`].
-    pub tokens: TokenKey,
+    pub tokens: BearerTokenKey,
     /// The time since 1970, by which they expire.
     pub now: fn() -> Duration,
 }
 
 /// A port that is taken and not yet served.
 #[derive(Debug)]
-pub struct Listener {
+pub struct GatewayListener {
     socket: TcpListener,
     address: SocketAddr,
     tls: Option<Certificate>,
@@ -78,26 +78,26 @@ pub enum BindError {
 
 /// A gateway that runs. Dropping it leaves it running.
 #[derive(Debug)]
-pub struct Gateway(Arc<Shared>);
+pub struct Gateway(Arc<GatewayState>);
 
 /// What all connections have in common.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) settings: Settings,
+pub(crate) struct GatewayState {
+    pub(crate) settings: GatewaySettings,
     pub(crate) needs_token: bool,
-    pub(crate) tokens: Mutex<TokenKey>,
+    pub(crate) tokens: Mutex<BearerTokenKey>,
     pub(crate) certificate: Mutex<Option<Certificate>>,
-    pub(crate) connections: Arc<Pool>,
+    pub(crate) connections: Arc<QuotaPool>,
     /// For bodies, in bytes.
-    pub(crate) memory: Arc<Pool>,
-    pub(crate) meters: Meters,
+    pub(crate) memory: Arc<QuotaPool>,
+    pub(crate) metrics: GatewayMetrics,
     /// No bucket goes, and none changes its kind.
     kinds: Mutex<BTreeMap<String, BucketKind>>,
     pub(crate) stop: CancellationToken,
     tasks: TaskTracker,
 }
 
-impl Listener {
+impl GatewayListener {
     /// Takes a port. `tls` names the PEM files of a certificate chain and its key; with them every request needs a token.
     ///
     /// # Errors
@@ -106,7 +106,7 @@ impl Listener {
         if tls.is_none() && !address.ip().is_loopback() {
             return Err(BindError::NeedsTls(address));
         }
-        let tls = tls.map(|(chain, key)| Certificate::read(chain, key)).transpose()?;
+        let tls = tls.map(|(chain, key)| Certificate::load(chain, key)).transpose()?;
         let socket = TcpListener::bind(address).await.map_err(|error| BindError::Socket(address, error))?;
         Ok(Self { address: socket.local_addr().unwrap_or(address), socket, tls })
     }
@@ -117,14 +117,14 @@ impl Listener {
     }
 
     /// Begins to serve, on the ambient tokio runtime.
-    pub fn serve(mut self, settings: Settings) -> Gateway {
-        let shared = Shared::new(settings, self.tls.is_some());
-        *shared.certificate.lock() = self.tls.take();
-        shared.tasks.spawn(shared.stop.clone().run_until_cancelled_owned(self.accept(shared.clone())));
-        Gateway(shared)
+    pub fn serve(mut self, settings: GatewaySettings) -> Gateway {
+        let gateway = GatewayState::new(settings, self.tls.is_some());
+        *gateway.certificate.lock() = self.tls.take();
+        gateway.tasks.spawn(gateway.stop.clone().run_until_cancelled_owned(self.accept(gateway.clone())));
+        Gateway(gateway)
     }
 
-    async fn accept(self, shared: Arc<Shared>) {
+    async fn accept(self, gateway: Arc<GatewayState>) {
         loop {
             let Ok((stream, from)) = self
                 .socket
@@ -132,18 +132,18 @@ impl Listener {
                 .await
                 .inspect_err(|error| tracing::warn!(%error, "an HTTP connection was not taken"))
             else {
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
-            let Some(share) = shared.connections.take(from.ip().into(), 1) else {
-                shared.meters.turned_away.fetch_add(1, Relaxed);
+            let Some(permit) = gateway.connections.try_acquire(from.ip().into(), 1) else {
+                gateway.metrics.rejected_connections.fetch_add(1, Relaxed);
                 continue;
             };
             stream.set_nodelay(true).ok();
             let (this, tls) =
-                (shared.clone(), shared.certificate.lock().as_ref().map(|it| it.config.clone()));
-            shared.tasks.spawn(async move {
-                let stream: Box<dyn Stream> = match tls.map(TlsAcceptor::from) {
+                (gateway.clone(), gateway.certificate.lock().as_ref().map(|it| it.config.clone()));
+            gateway.tasks.spawn(async move {
+                let stream: Box<dyn ByteStream> = match tls.map(TlsAcceptor::from) {
                     None => Box::new(stream),
                     Some(tls) => match timeout(HEAD_TIMEOUT, tls.accept(stream)).await {
                         Ok(Ok(stream)) => Box::new(stream),
@@ -151,7 +151,7 @@ impl Listener {
                     },
                 };
                 connection::serve(this, from.ip().into(), stream).await;
-                drop(share);
+                drop(permit);
             });
         }
     }
@@ -159,7 +159,7 @@ impl Listener {
 
 impl Gateway {
     /// Checks tokens with another key from now on.
-    pub fn set_tokens(&self, tokens: TokenKey) {
+    pub fn set_tokens(&self, tokens: BearerTokenKey) {
         *self.0.tokens.lock() = tokens;
     }
 
@@ -167,8 +167,8 @@ impl Gateway {
     ///
     /// # Errors
     /// [`BindError`]; it goes on with the one it had.
-    pub fn reread_certificate(&self) -> Result<(), BindError> {
-        self.0.certificate.lock().as_mut().map_or(Ok(()), Certificate::reread)
+    pub fn reload_certificate(&self) -> Result<(), BindError> {
+        self.0.certificate.lock().as_mut().map_or(Ok(()), Certificate::reload)
     }
 
     /// Takes no more connections, and waits a few seconds at most for the requests under way.
@@ -179,29 +179,29 @@ impl Gateway {
     }
 }
 
-impl Shared {
-    pub(crate) fn new(settings: Settings, needs_token: bool) -> Arc<Self> {
+impl GatewayState {
+    pub(crate) fn new(settings: GatewaySettings, needs_token: bool) -> Arc<Self> {
         Arc::new(Self {
             tokens: Mutex::new(settings.tokens.clone()),
             certificate: Mutex::default(),
             settings,
             needs_token,
-            connections: Pool::new(CONNECTIONS_MAX),
-            memory: Pool::new(BODIES_BYTES_MAX),
-            meters: Meters::new(),
+            connections: QuotaPool::new(CONNECTIONS_MAX),
+            memory: QuotaPool::new(BODIES_BYTES_MAX),
+            metrics: GatewayMetrics::new(),
             kinds: Mutex::default(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         })
     }
 
-    pub(crate) async fn kind_of(&self, bucket: &str, client: &Client) -> Result<BucketKind, Problem> {
+    pub(crate) async fn bucket_kind(&self, bucket: &str, client: &Client) -> Result<BucketKind, Problem> {
         if let Some(kind) = self.kinds.lock().get(bucket) {
             return Ok(*kind);
         }
-        let buckets = Box::pin(client.buckets()).await.map_err(Problem::of_read)?;
+        let buckets = Box::pin(client.buckets()).await.map_err(Problem::from_read_error)?;
         let mut kinds = self.kinds.lock();
-        kinds.extend(buckets.into_iter().filter_map(|it| Some((it.name, it.kind?))));
+        kinds.extend(buckets.into_iter().filter_map(|settings| Some((settings.name, settings.kind?))));
         kinds
             .get(bucket)
             .copied()

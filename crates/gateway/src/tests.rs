@@ -17,26 +17,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::serve;
 use crate::limits::{
-    ABANDONED_MAX, BODIES_BYTES_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, STREAMS_MAX,
+    BODIES_BYTES_MAX, BODY_BYTES_MAX, CANCELLED_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, STREAMS_MAX,
     TRANSFER_TIMEOUT,
 };
 use crate::routes::ROUTES;
-use crate::server::Shared;
-use crate::{Grant, Settings, TokenKey};
+use crate::server::GatewayState;
+use crate::{BearerTokenKey, GatewaySettings, TokenGrant};
 
 /// A member with the buckets `b` and `r` whose replicas never answer in time, but for the key `large`. For `never` it does not
 /// answer itself.
 #[derive(Debug)]
-struct Silent;
+struct FakeNode;
 
-impl RequestHandler for Silent {
+impl RequestHandler for FakeNode {
     fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
         let bucket = |name: &str, kind| BucketSettings {
             name: name.into(),
             kind: Some(kind),
             ..BucketSettings::default()
         };
-        let (mut answer, answered) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
         let response = match request {
             Request::Buckets => {
                 Response::Buckets(vec![bucket("b", BucketKind::Siblings), bucket("r", BucketKind::Register)])
@@ -51,32 +51,32 @@ impl RequestHandler for Silent {
                 staleness: None,
             }),
             Request::Get { key, .. } if key == "never" => {
-                tokio::spawn(async move { answer.closed().await });
-                return answered;
+                tokio::spawn(async move { sender.closed().await });
+                return receiver;
             }
             Request::Register(request) if request.key == "down" => {
                 Response::Error(ErrorResponse::unavailable("no majority"))
             }
             _ => Response::Error(ErrorResponse::unknown("the member's reason")),
         };
-        answer.send(response).unwrap();
-        answered
+        sender.send(response).unwrap();
+        receiver
     }
 }
 
-fn key(secret: u8) -> TokenKey {
-    TokenKey::new(&ClusterSecret::from_bytes([secret; 32]))
+fn token_key(secret: u8) -> BearerTokenKey {
+    BearerTokenKey::new(&ClusterSecret::from_bytes([secret; 32]))
 }
 
-fn gateway(needs_token: bool) -> Arc<Shared> {
-    let client = Client::in_process(Arc::new(Silent));
-    Shared::new(
-        Settings {
+fn gateway(needs_token: bool) -> Arc<GatewayState> {
+    let client = Client::in_process(Arc::new(FakeNode));
+    GatewayState::new(
+        GatewaySettings {
             register_client: client.clone(),
             client,
             allowed_hosts: vec!["kv.example".to_owned(), "with-port.example:8080".to_owned()],
-            is_in_member: false,
-            tokens: key(1),
+            is_embedded: false,
+            tokens: token_key(1),
             now: || Duration::from_secs(100),
         },
         needs_token,
@@ -84,30 +84,41 @@ fn gateway(needs_token: bool) -> Arc<Shared> {
 }
 
 /// A connection from a host over which `sent` has gone, and the task that serves it.
-async fn connect(gateway: &Arc<Shared>, host: u8, sent: &str) -> (DuplexStream, JoinHandle<()>) {
-    let ((mut near, far), gateway) = (duplex(1024), gateway.clone());
-    let serving = tokio::spawn(serve(gateway, IpAddr::from([10, 0, 0, host]).into(), Box::new(far)));
-    near.write_all(sent.as_bytes()).await.ok();
-    (near, serving)
+async fn connect(gateway: &Arc<GatewayState>, host: u8, sent: &str) -> (DuplexStream, JoinHandle<()>) {
+    let ((mut client_end, server_end), gateway) = (duplex(1024), gateway.clone());
+    let server_task =
+        tokio::spawn(serve(gateway, IpAddr::from([10, 0, 0, host]).into(), Box::new(server_end)));
+    client_end.write_all(sent.as_bytes()).await.ok();
+    (client_end, server_task)
 }
 
-async fn ask_from(gateway: &Arc<Shared>, host: u8, line: &str, header: &str, body: &str) -> (u16, String) {
-    let (request, mut answer) =
+async fn request_from(
+    gateway: &Arc<GatewayState>,
+    host: u8,
+    line: &str,
+    header: &str,
+    body: &str,
+) -> (u16, String) {
+    let (request, mut response) =
         (format!("{line} HTTP/1.1\r\nConnection: close\r\n{header}\r\n\r\n{body}"), String::new());
-    connect(gateway, host, &request).await.0.read_to_string(&mut answer).await.unwrap();
-    (answer[9..12].parse().unwrap(), answer)
+    connect(gateway, host, &request).await.0.read_to_string(&mut response).await.unwrap();
+    (response[9..12].parse().unwrap(), response)
 }
 
-async fn ask(gateway: &Arc<Shared>, line: &str, header: &str) -> (u16, String) {
-    ask_from(gateway, 1, line, header, "").await
+async fn send_request(gateway: &Arc<GatewayState>, line: &str, header: &str) -> (u16, String) {
+    request_from(gateway, 1, line, header, "").await
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_may_do_what() {
-    const IN: u16 = 0;
+async fn every_route_enforces_its_access_rule() {
+    const ALLOWED: u16 = 0;
     let token = |secret, expires, is_read_only, buckets: &[&str]| {
-        let grant = Grant { expires, is_read_only, buckets: buckets.iter().map(|&it| it.into()).collect() };
-        format!("Authorization: Bearer {}", key(secret).sign(&grant))
+        let grant = TokenGrant {
+            expires_secs: expires,
+            is_read_only,
+            buckets: buckets.iter().map(|&it| it.into()).collect(),
+        };
+        format!("Authorization: Bearer {}", token_key(secret).sign(&grant))
     };
     // With TLS or not, the header; then reading a key, changing one, and asking about the cluster.
     let table = [
@@ -115,24 +126,24 @@ async fn who_may_do_what() {
         (true, "Authorization: Bearer nonsense".to_owned(), [401, 401, 401]),
         (true, token(2, 101, false, &[]), [401, 401, 401]),
         (true, token(1, 100, false, &[]), [401, 401, 401]),
-        (true, token(1, 101, false, &[]), [IN, IN, IN]),
-        (true, token(1, 101, true, &[]), [IN, 403, IN]),
-        (true, token(1, 101, false, &["a", "b"]), [IN, IN, 403]),
-        (true, token(1, 101, true, &["b"]), [IN, 403, 403]),
+        (true, token(1, 101, false, &[]), [ALLOWED, ALLOWED, ALLOWED]),
+        (true, token(1, 101, true, &[]), [ALLOWED, 403, ALLOWED]),
+        (true, token(1, 101, false, &["a", "b"]), [ALLOWED, ALLOWED, 403]),
+        (true, token(1, 101, true, &["b"]), [ALLOWED, 403, 403]),
         (true, token(1, 101, false, &["bb", ""]), [403, 403, 403]),
-        (false, "Host: 127.0.0.1:8001".to_owned(), [IN, IN, IN]),
-        (false, "Host: [::1]:8001".to_owned(), [IN, IN, IN]),
-        (false, "Host: KV.example:8080".to_owned(), [IN, IN, IN]),
-        (false, "Host: with-port.example:8080".to_owned(), [IN, IN, IN]),
+        (false, "Host: 127.0.0.1:8001".to_owned(), [ALLOWED, ALLOWED, ALLOWED]),
+        (false, "Host: [::1]:8001".to_owned(), [ALLOWED, ALLOWED, ALLOWED]),
+        (false, "Host: KV.example:8080".to_owned(), [ALLOWED, ALLOWED, ALLOWED]),
+        (false, "Host: with-port.example:8080".to_owned(), [ALLOWED, ALLOWED, ALLOWED]),
         (true, "Host: kv.example".to_owned(), [401, 401, 401]),
         (false, "Host: elsewhere.example".to_owned(), [401, 401, 401]),
-        (false, token(1, 101, true, &[]), [IN, 403, IN]),
+        (false, token(1, 101, true, &[]), [ALLOWED, 403, ALLOWED]),
         (false, token(1, 100, false, &[]), [401, 401, 401]),
     ];
     for (needs_token, header, [read, write, cluster]) in table {
         for route in ROUTES {
             let expected = match route.id.trim_end_matches("_by_query") {
-                "live" | "ready" | "openapi" => IN,
+                "live" | "ready" | "openapi" => ALLOWED,
                 "get" | "list" | "watch" | "batch_get" => read,
                 "put" | "delete" | "batch_put" => write,
                 _ => cluster,
@@ -140,9 +151,9 @@ async fn who_may_do_what() {
             for method in [route.method, &route.method.replace("GET", "HEAD")] {
                 let line =
                     format!("{} {}", method, route.path.replace("{bucket}", "b").replace("{*key}", "k"));
-                let (status, _) = ask(&gateway(needs_token), &line, &header).await;
+                let (status, _) = send_request(&gateway(needs_token), &line, &header).await;
                 assert_eq!(
-                    if matches!(status, 401 | 403 | 405) { status } else { IN },
+                    if matches!(status, 401 | 403 | 405) { status } else { ALLOWED },
                     expected,
                     "{line} with {header}"
                 );
@@ -152,9 +163,9 @@ async fn who_may_do_what() {
 }
 
 #[tokio::test]
-async fn errors_say_whether_anything_may_have_changed() {
+async fn error_responses_have_the_right_status_and_outcome() {
     let repeated = OperationId { created_at_us: 7, client: 7 }.to_string();
-    for (line, header, status, words) in [
+    for (line, header, status, expected_text) in [
         ("PUT /v1/buckets/b/keys/k", "A: a", 504, r#""outcome":"unknown"}"#),
         ("PUT /v1/buckets/r/keys/k", "A: a", 504, r#""outcome":"unknown","operation":"#),
         ("GET /v1/buckets/b/keys/k", "A: a", 503, "retry-after: 1"),
@@ -184,53 +195,54 @@ async fn errors_say_whether_anything_may_have_changed() {
         ("GET /health/ready", "A: a", 503, "\r\n\r\nnot ready\n"),
         ("GET /health/live", &format!("A: {}", "a".repeat(2 * HEAD_BYTES_MAX)), 431, ""),
     ] {
-        let answer = ask(&gateway(false), line, header).await;
-        assert!(answer.0 == status && answer.1.contains(words), "{line}: {answer:?}");
+        let response = send_request(&gateway(false), line, header).await;
+        assert!(response.0 == status && response.1.contains(expected_text), "{line}: {response:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_sends_or_takes_a_byte_a_second_is_dropped() {
+async fn slow_client_is_disconnected() {
     for (sent, limit) in [
         ("GET / HTTP/1.1\r\nA: ", HEAD_TIMEOUT),
         ("PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 1000\r\n\r\n", TRANSFER_TIMEOUT),
         ("GET /v1/openapi.json HTTP/1.1\r\n\r\n", TRANSFER_TIMEOUT),
     ] {
-        let ((mut stream, serving), began) = (connect(&gateway(false), 1, sent).await, Instant::now());
+        let ((mut stream, server_task), started_at) =
+            (connect(&gateway(false), 1, sent).await, Instant::now());
         tokio::spawn(async move {
             while stream.write_u8(b'a').await.is_ok() {
                 timeout(Duration::ZERO, stream.read_u8()).await.ok();
                 sleep(Duration::from_secs(1)).await;
             }
         });
-        serving.await.unwrap();
-        assert_eq!(began.elapsed().as_secs(), limit.as_secs(), "{sent}");
+        server_task.await.unwrap();
+        assert_eq!(started_at.elapsed().as_secs(), limit.as_secs(), "{sent}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_takes_all_it_gets_leaves_half_to_the_others() {
-    let (gateway, put, mut held) = (gateway(false), "PUT /v1/buckets/b/keys/k", Vec::new());
+async fn one_client_gets_at_most_half_of_the_body_memory() {
+    let (gateway, put, mut connections) = (gateway(false), "PUT /v1/buckets/b/keys/k", Vec::new());
     for _ in 0..100 {
-        held.push(
+        connections.push(
             connect(&gateway, 1, &format!("{put} HTTP/1.1\r\nContent-Length: {BODY_BYTES_MAX}\r\n\r\n"))
                 .await,
         );
     }
     for (host, status) in [(1, 429), (2, 504)] {
-        assert_eq!(ask_from(&gateway, host, put, "Content-Length: 1", "v").await.0, status);
+        assert_eq!(request_from(&gateway, host, put, "Content-Length: 1", "v").await.0, status);
     }
-    assert_eq!(gateway.memory.taken(), BODIES_BYTES_MAX / 2);
+    assert_eq!(gateway.memory.in_use(), BODIES_BYTES_MAX / 2);
     sleep(2 * TRANSFER_TIMEOUT).await;
-    assert_eq!(gateway.memory.taken(), 0);
+    assert_eq!(gateway.memory.in_use(), 0);
 }
 
 /// A connection of HTTP/2 from a host, and the task that serves it.
-async fn multiplex(gateway: &Arc<Shared>, host: u8) -> (SendRequest<Bytes>, JoinHandle<()>) {
-    let (stream, serving) = connect(gateway, host, "").await;
+async fn connect_http2(gateway: &Arc<GatewayState>, host: u8) -> (SendRequest<Bytes>, JoinHandle<()>) {
+    let (stream, server_task) = connect(gateway, host, "").await;
     let (requests, driver) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(driver);
-    (requests, serving)
+    (requests, server_task)
 }
 
 fn get(requests: &mut SendRequest<Bytes>, key: &str) -> ResponseFuture {
@@ -239,32 +251,32 @@ fn get(requests: &mut SendRequest<Bytes>, key: &str) -> ResponseFuture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_a_client_of_http2_does_not_take_count_as_its_own_until_it_is_dropped() {
-    let (gateway, began, mut untaken) = (gateway(false), Instant::now(), Vec::new());
-    let (mut requests, serving) = multiplex(&gateway, 1).await;
+async fn unread_http2_responses_count_against_quota_until_disconnect() {
+    let (gateway, started_at, mut unread) = (gateway(false), Instant::now(), Vec::new());
+    let (mut requests, server_task) = connect_http2(&gateway, 1).await;
     for _ in 0..STREAMS_MAX / 2 {
-        untaken.push(get(&mut requests, "large").await.unwrap());
+        unread.push(get(&mut requests, "large").await.unwrap());
     }
-    assert_eq!([&untaken[0], untaken.last().unwrap()].map(http::Response::status), [200, 429]);
-    assert_eq!(gateway.memory.taken(), BODIES_BYTES_MAX / 2);
-    assert_eq!(get(&mut multiplex(&gateway, 2).await.0, "large").await.unwrap().status(), 200);
-    serving.await.unwrap();
-    assert_eq!(began.elapsed().as_secs(), TRANSFER_TIMEOUT.as_secs());
+    assert_eq!([&unread[0], unread.last().unwrap()].map(http::Response::status), [200, 429]);
+    assert_eq!(gateway.memory.in_use(), BODIES_BYTES_MAX / 2);
+    assert_eq!(get(&mut connect_http2(&gateway, 2).await.0, "large").await.unwrap().status(), 200);
+    server_task.await.unwrap();
+    assert_eq!(started_at.elapsed().as_secs(), TRANSFER_TIMEOUT.as_secs());
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(gateway.memory.taken(), 0);
+    assert_eq!(gateway.memory.in_use(), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_of_http2_is_kept_while_it_waits_and_held_back_when_it_gives_up_much() {
-    let (mut requests, serving) = multiplex(&gateway(false), 1).await;
+async fn http2_connection_survives_waiting_and_is_throttled_after_many_cancellations() {
+    let (mut requests, server_task) = connect_http2(&gateway(false), 1).await;
     let _waiting = get(&mut requests, "never");
-    for _ in 0..ABANDONED_MAX {
-        let _given_up = get(&mut requests, "never");
+    for _ in 0..CANCELLED_MAX {
+        let _cancelled = get(&mut requests, "never");
         assert_eq!(get(&mut requests, "k").await.unwrap().status(), 503);
     }
     sleep(Duration::from_secs(1)).await;
     assert_eq!(get(&mut requests, "k").await.unwrap().status(), 429);
     sleep(3 * TRANSFER_TIMEOUT).await;
     assert_eq!(get(&mut requests, "k").await.unwrap().status(), 503);
-    assert!(!serving.is_finished());
+    assert!(!server_task.is_finished());
 }

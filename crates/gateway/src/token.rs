@@ -12,9 +12,9 @@ const PREFIX: &str = "chinwag-token-1.";
 
 /// What the holder of a token may do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct TokenGrant {
     /// Until when, in seconds since 1970.
-    pub expires: u64,
+    pub expires_secs: u64,
     /// Whether it may change nothing.
     pub is_read_only: bool,
     /// The only buckets that it may use. If there are none it may use all, and see how the cluster stands.
@@ -23,25 +23,28 @@ pub struct Grant {
 
 /// Makes and checks the tokens of one cluster, with HMAC-SHA256.
 #[derive(Debug, Clone)]
-pub struct TokenKey(Vec<hmac::Key>);
+pub struct BearerTokenKey(Vec<hmac::Key>);
 
-impl TokenKey {
+impl BearerTokenKey {
     /// Of the cluster with this secret. While that is changed, tokens of the old one and the new one are taken.
     pub fn new(secret: &ClusterSecret) -> Self {
         Self(
-            secret.accepted().map(|it| hmac::Key::new(hmac::HMAC_SHA256, &it.derive("http token"))).collect(),
+            secret
+                .accepted()
+                .map(|accepted| hmac::Key::new(hmac::HMAC_SHA256, &accepted.derive("http token")))
+                .collect(),
         )
     }
 
     /// The token for a grant. Its holder can read what it grants, and learns nothing of the secret.
-    pub fn sign(&self, grant: &Grant) -> String {
+    pub fn sign(&self, grant: &TokenGrant) -> String {
         let mut bytes = postcard::to_stdvec(grant).expect("plain values always serialize");
         bytes.extend_from_slice(hmac::sign(&self.0[0], &bytes).as_ref());
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
     /// What a token grants, or has granted; `None` unless it was signed with this key. Compares in constant time.
-    pub(crate) fn open(&self, token: &str) -> Option<Grant> {
+    pub(crate) fn verify(&self, token: &str) -> Option<TokenGrant> {
         let bytes = URL_SAFE_NO_PAD.decode(token.strip_prefix(PREFIX)?).ok()?;
         let (grant, tag) = bytes.split_last_chunk::<32>()?;
         self.0.iter().find_map(|key| hmac::verify(key, grant, tag).ok())?;
@@ -57,13 +60,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_token_opens_only_whole_and_with_its_key(expires: u64, bucket: String, at: prop::sample::Index, text in ".{0,2}") {
-            let [key, other] = [1, 2].map(|it| TokenKey::new(&ClusterSecret::from_bytes([it; 32])));
-            let grant = Grant { expires, is_read_only: true, buckets: vec![bucket] };
+        fn token_verifies_only_unaltered_and_with_its_key(expires: u64, bucket: String, at: prop::sample::Index, text in ".{0,2}") {
+            let [key, other] = [1, 2].map(|it| BearerTokenKey::new(&ClusterSecret::from_bytes([it; 32])));
+            let grant = TokenGrant { expires_secs: expires, is_read_only: true, buckets: vec![bucket] };
             let (token, mut altered) = (key.sign(&grant), key.sign(&grant));
             altered.replace_range(at.index(token.len())..=at.index(token.len()), &text);
-            prop_assert_eq!((key.open(&token), other.open(&token)), (Some(grant), None));
-            prop_assert_eq!(key.open(&altered).is_some(), altered == token);
+            prop_assert_eq!((key.verify(&token), other.verify(&token)), (Some(grant), None));
+            prop_assert_eq!(key.verify(&altered).is_some(), altered == token);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
-use chinwag_client::{Context, Receipt, Sibling, Value};
+use chinwag_client::{Context, GetResult, PutResult, Sibling};
 
 /// Most keys remembered; beyond it the one not touched for longest is forgotten.
 const KEYS_MAX: usize = 1_000;
@@ -42,13 +42,13 @@ impl Seen {
 
 impl Memory {
     /// Takes note of a read.
-    pub(super) fn has_read(&mut self, key: Bytes, value: &Value, now: Instant) {
+    pub(super) fn has_read(&mut self, key: Bytes, value: &GetResult, now: Instant) {
         let (context, siblings) = (value.context.clone(), value.siblings.clone());
         self.remember(key, Seen { context, siblings, by: SeenBy::Read, at: now });
     }
 
     /// Takes note of a write; what it has replaced is no longer there to choose from.
-    pub(super) fn has_written(&mut self, key: Bytes, receipt: &Receipt, now: Instant) {
+    pub(super) fn has_written(&mut self, key: Bytes, receipt: &PutResult, now: Instant) {
         let context = receipt.context.clone();
         self.remember(key, Seen { context, siblings: Vec::new(), by: SeenBy::Write, at: now });
     }
@@ -73,13 +73,19 @@ mod tests {
 
     use super::*;
 
-    fn value(context: &str) -> Value {
+    fn value(context: &str) -> GetResult {
         let siblings = vec![Sibling { dot: (1, 1), value: "tea".into() }];
-        Value { siblings, context: context.parse().unwrap(), evidence: None, waited: None, staleness: None }
+        GetResult {
+            siblings,
+            context: context.parse().unwrap(),
+            metadata: None,
+            waited: None,
+            staleness: None,
+        }
     }
 
-    fn receipt(context: &str) -> Receipt {
-        Receipt { context: context.parse().unwrap(), dot: (1, 2), replicas: vec![] }
+    fn receipt(context: &str) -> PutResult {
+        PutResult { context: context.parse().unwrap(), dot: (1, 2), replicas: vec![] }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Expectation, Guarantees, Receipt, Sibling, Value};
+use chinwag_client::{Client, Consistency, Expectation, GetResult, Guarantees, PutResult, Sibling};
 
 use super::command::{self, Choice, Command, ParseError};
 use super::memory::{Memory, Seen, SeenBy};
@@ -161,7 +161,7 @@ impl Session {
         }
     }
 
-    async fn read(&mut self, key: &Bytes, local: bool) -> Result<Value, Failure> {
+    async fn read(&mut self, key: &Bytes, local: bool) -> Result<GetResult, Failure> {
         let get =
             if local { self.asker.client.get(key.clone()).local(true) } else { self.asker.get(key.clone()) };
         let value = get.consistency(self.consistency).await.map_err(read_failed)?;
@@ -190,7 +190,7 @@ impl Session {
         Ok(format!("ok: version {}\n", change.await.map_err(Failure::from)?))
     }
 
-    fn written(&mut self, done: &str, key: Bytes, receipt: &Receipt, seen: Option<&Seen>) -> String {
+    fn written(&mut self, done: &str, key: Bytes, receipt: &PutResult, seen: Option<&Seen>) -> String {
         let now = Instant::now();
         self.memory.has_written(key, receipt, now);
         render_receipt(done, receipt, seen.map(|seen| (seen.by, now.saturating_duration_since(seen.at))))
@@ -216,7 +216,7 @@ fn chosen(key: &[u8], seen: &Seen, choice: Choice) -> Result<Bytes, CommandError
     }
 }
 
-fn render_value(key: &[u8], value: &Value) -> String {
+fn render_value(key: &[u8], value: &GetResult) -> String {
     let key = readable(key);
     match value.siblings.as_slice() {
         [] => format!("{key} has no value\n"),
@@ -225,7 +225,7 @@ fn render_value(key: &[u8], value: &Value) -> String {
     }
 }
 
-fn render_siblings(key: &[u8], value: &Value) -> String {
+fn render_siblings(key: &[u8], value: &GetResult) -> String {
     if value.siblings.is_empty() {
         return format!("{} has no value\n", readable(key));
     }
@@ -237,7 +237,7 @@ fn render_siblings(key: &[u8], value: &Value) -> String {
 }
 
 /// `done` says what happened to what was `seen`: by which kind of request, and how long ago.
-fn render_receipt(done: &str, receipt: &Receipt, seen: Option<(SeenBy, Duration)>) -> String {
+fn render_receipt(done: &str, receipt: &PutResult, seen: Option<(SeenBy, Duration)>) -> String {
     let what = match seen {
         _ if receipt.context.is_empty() => format!("{done} whatever was there"),
         Some((SeenBy::Read, age)) => format!("{done} what you read {}", ago(age)),
@@ -258,12 +258,12 @@ fn ago(age: Duration) -> String {
 mod tests {
     use super::*;
 
-    fn value(values: &[&'static str]) -> Value {
+    fn value(values: &[&'static str]) -> GetResult {
         let siblings = (1..)
             .zip(values)
             .map(|(seq, &value)| Sibling { dot: (0xab, seq), value: value.into() })
             .collect();
-        Value { siblings, context: "YQ".parse().unwrap(), evidence: None, waited: None, staleness: None }
+        GetResult { siblings, context: "YQ".parse().unwrap(), metadata: None, waited: None, staleness: None }
     }
 
     #[test]
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn a_write_says_what_it_replaced() {
         let receipt =
-            Receipt { context: "YQ".parse().unwrap(), dot: (1, 1), replicas: vec!["a".into(), "b".into()] };
+            PutResult { context: "YQ".parse().unwrap(), dot: (1, 1), replicas: vec!["a".into(), "b".into()] };
         let seen = |by, seconds| Some((by, Duration::from_secs(seconds)));
         assert_eq!(
             render_receipt("replaced", &receipt, seen(SeenBy::Read, 0)),
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn a_choice_is_one_of_the_siblings_last_read_or_a_value() {
-        let Value { siblings, context, .. } = value(&["tea", "milk"]);
+        let GetResult { siblings, context, .. } = value(&["tea", "milk"]);
         let read = Seen { context, siblings, by: SeenBy::Read, at: Instant::now() };
         let choose = |seen, choice| chosen(b"cart", seen, choice).map_err(|error| error.to_string());
         assert_eq!(choose(&read, Choice::Sibling(2)), Ok("milk".into()));

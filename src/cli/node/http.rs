@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use chinwag_client::{Client, ClusterSecret, Credential, Role, SetupError};
-use chinwag_gateway::{Gateway, Listener, Settings};
+use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings};
 use chinwag_node::{Node, WallClock};
 
 use super::SystemClock;
@@ -20,7 +20,7 @@ pub(super) struct NodeGateway {
 impl NodeGateway {
     /// Starts to serve for `node`, which listens for clients at `address`.
     pub(super) fn start(
-        listener: Listener,
+        listener: GatewayListener,
         node: &Node,
         mut address: SocketAddr,
         secret: &ClusterSecret,
@@ -34,9 +34,9 @@ impl NodeGateway {
             });
         }
         let register_client = Client::new(&[address], &mint(secret)?)?;
-        let gateway = listener.serve(Settings {
+        let gateway = listener.serve(GatewaySettings {
             client: Client::in_process(node.in_process()),
-            is_in_member: true,
+            is_embedded: true,
             ..gateway::settings(register_client.clone(), secret, allowed_hosts)
         });
         Ok(Self { gateway, register_client })

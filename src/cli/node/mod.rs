@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use chinwag_client::TlsEnvironment;
-use chinwag_gateway::Listener;
+use chinwag_gateway::GatewayListener;
 use chinwag_node::membership::{
     Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError, ReplicationFactorError,
 };
@@ -262,7 +262,7 @@ fn tell_if_alone(started: &Config, node: &Node) {
 
 /// Says on standard output that the member takes requests, for people and for scripts that wait for it. Who started it with
 /// another directory than before sees that it is new.
-fn announce(name: &Name, node: &Node, http: Option<&Listener>, directory: &Path, is_new: bool) {
+fn announce(name: &Name, node: &Node, http: Option<&GatewayListener>, directory: &Path, is_new: bool) {
     let line = format!(
         "member {name} listens on {} (gossip on {}){}, data in {}{}",
         node.address(),

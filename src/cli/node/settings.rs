@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use chinwag_gateway::Listener;
+use chinwag_gateway::GatewayListener;
 use chinwag_node::Config;
 use chinwag_node::membership::{
     Name, Partitioner, Partitions, Preset, ReplicaEntry, ReplicationFactor, Tokens, parse_replicas,
@@ -293,11 +293,11 @@ impl Settings {
         Ok(names)
     }
 
-    pub(super) async fn listener(&self) -> Result<Option<Listener>, Failure> {
+    pub(super) async fn listener(&self) -> Result<Option<GatewayListener>, Failure> {
         match (self.http, self.http_cert.as_deref(), self.http_key.as_deref()) {
             (None, None, None) => Ok(None),
             (Some(address), chain, key) if chain.is_some() == key.is_some() => {
-                Ok(Some(Listener::bind(address, chain.zip(key)).await?))
+                Ok(Some(GatewayListener::bind(address, chain.zip(key)).await?))
             }
             _ => Err(NodeError::HttpTls.into()),
         }

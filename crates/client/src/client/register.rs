@@ -17,19 +17,20 @@ use chinwag_protocol::wire::{Request, Response};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    ANSWER_GRACE, Client, RequestError, Way, ask_in_process, understand, unexpected, whole_milliseconds,
+    Client, RESPONSE_GRACE, RequestError, Transport, decode_response, send_in_process, to_timeout_ms,
+    unexpected_response,
 };
-use crate::connections::Contact;
-use crate::ids::Issued;
+use crate::connections::NodeConnection;
+use crate::ids::IssuedId;
 
 /// How long a member may try before another is asked; longer by half of the time that has passed.
-const PATIENCE: Duration = Duration::from_millis(750);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(750);
 /// So many attempts follow each other at once; the rest after a pause.
-const ATTEMPTS_AT_ONCE: usize = 3;
-const PAUSE: Duration = Duration::from_millis(50);
+const IMMEDIATE_ATTEMPTS: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How far the clocks of two nodes may differ. An earlier attempt is taken to be older by this much.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
-const FORGOTTEN: &str =
+const FORGOTTEN_MESSAGE: &str =
     "it will not be applied from now on, and the register no longer remembers whether it was";
 
 /// A change of a register is not known to be applied.
@@ -79,13 +80,13 @@ enum ChangeIdentity {
 }
 
 /// The attempts at one operation.
-struct Attempts<'a> {
+struct RegisterAttempts<'a> {
     client: &'a Client,
     key: Bytes,
     session: Option<&'a mut WireSessionToken>,
-    began: Instant,
+    started_at: Instant,
     /// Whether any that failed may have changed something.
-    is_in_doubt: bool,
+    may_be_applied: bool,
 }
 
 impl Client {
@@ -94,7 +95,7 @@ impl Client {
     /// # Errors
     /// [`RequestError::WrongKind`] unless the bucket is of kind `register`; `Unavailable` without a majority of the key's owners.
     pub async fn read(&self, key: impl Into<Bytes>) -> Result<Option<VersionedValue>, RequestError> {
-        self.read_within(key.into(), None).await
+        self.read_in_session(key.into(), None).await
     }
 
     /// Writes a register, whatever it holds.
@@ -154,22 +155,22 @@ impl Client {
         key: impl Into<Bytes>,
         id: OperationId,
     ) -> Result<Option<RegisterVersion>, RequestError> {
-        match Attempts::new(self, key.into(), None).decide(RegisterOperation::Resolve(id)).await? {
+        match RegisterAttempts::new(self, key.into(), None).execute(RegisterOperation::Resolve(id)).await? {
             RegisterOutcome::Applied(version) => Ok(Some(version)),
             RegisterOutcome::Cancelled => Ok(None),
-            RegisterOutcome::Forgotten(_) => Err(RequestError::Unknown(FORGOTTEN.to_owned())),
-            RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_) => Err(another_outcome()),
+            RegisterOutcome::Forgotten(_) => Err(RequestError::Unknown(FORGOTTEN_MESSAGE.to_owned())),
+            RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_) => Err(unexpected_outcome()),
         }
     }
 
-    pub(super) async fn read_within(
+    pub(super) async fn read_in_session(
         &self,
         key: Bytes,
         session: Option<&mut WireSessionToken>,
     ) -> Result<Option<VersionedValue>, RequestError> {
-        match Attempts::new(self, key, session).decide(RegisterOperation::Read).await? {
+        match RegisterAttempts::new(self, key, session).execute(RegisterOperation::Read).await? {
             RegisterOutcome::Found(found) => Ok(found),
-            _ => Err(another_outcome()),
+            _ => Err(unexpected_outcome()),
         }
     }
 }
@@ -197,25 +198,25 @@ impl<'a> RegisterChange<'a> {
         Self { identity: ChangeIdentity::Keyed { key, age }, ..self }
     }
 
-    pub(super) fn within(self, session: Option<&'a mut WireSessionToken>) -> Self {
+    pub(super) fn in_session(self, session: Option<&'a mut WireSessionToken>) -> Self {
         Self { session, ..self }
     }
 
     async fn send(self) -> Result<RegisterVersion, RegisterError> {
-        let (mut attempts, mut born_after) = (Attempts::new(self.client, self.key, self.session), 0);
+        let (mut attempts, mut after_us) = (RegisterAttempts::new(self.client, self.key, self.session), 0);
         loop {
-            let (id, settled, issued) =
-                attempts.identify(self.identity, born_after).await.map_err(RegisterError::NotApplied)?;
+            let (id, completed_before_us, issued) =
+                attempts.identify(self.identity, after_us).await.map_err(RegisterError::NotApplied)?;
             let change = RegisterUpdate {
                 id,
-                acked_before_us: settled,
+                acked_before_us: completed_before_us,
                 expect: self.expect.clone(),
                 value: self.value.clone(),
                 dependencies: Bytes::new(),
             };
             let reason = match (
-                attempts.decide(RegisterOperation::RegisterUpdate(change)).await,
-                attempts.is_in_doubt,
+                attempts.execute(RegisterOperation::RegisterUpdate(change)).await,
+                attempts.may_be_applied,
             ) {
                 (Ok(RegisterOutcome::Applied(version)), _) => return Ok(version),
                 (Ok(RegisterOutcome::Mismatch(current)), _) => {
@@ -225,8 +226,8 @@ impl<'a> RegisterChange<'a> {
                 // This id is spent, and has changed nothing.
                 (Ok(outcome @ RegisterOutcome::Cancelled), _)
                 | (Ok(outcome @ RegisterOutcome::Forgotten(_)), false) => {
-                    if let RegisterOutcome::Forgotten(until) = outcome {
-                        born_after = until;
+                    if let RegisterOutcome::Forgotten(until_us) = outcome {
+                        after_us = until_us;
                     }
                     let can_renew_id = match self.identity {
                         ChangeIdentity::New => true,
@@ -240,13 +241,13 @@ impl<'a> RegisterChange<'a> {
                         "the operation was resolved, met a mismatch before, or came too late: make a new one";
                     return Err(RegisterError::NotApplied(RequestError::Unavailable(reason.to_owned())));
                 }
-                (Ok(RegisterOutcome::Forgotten(_)), true) => FORGOTTEN.to_owned(),
-                (Ok(RegisterOutcome::Found(_)), _) => another_outcome().to_string(),
+                (Ok(RegisterOutcome::Forgotten(_)), true) => FORGOTTEN_MESSAGE.to_owned(),
+                (Ok(RegisterOutcome::Found(_)), _) => unexpected_outcome().to_string(),
                 (Err(RequestError::Unknown(reason)), true) => reason,
                 (Err(error), true) => error.to_string(),
             };
             if let Some(issued) = issued {
-                issued.leave_open();
+                issued.mark_unresolved();
             }
             return Err(RegisterError::Unknown { id, reason });
         }
@@ -262,61 +263,61 @@ impl<'a> IntoFuture for RegisterChange<'a> {
     }
 }
 
-impl<'a> Attempts<'a> {
+impl<'a> RegisterAttempts<'a> {
     fn new(client: &'a Client, key: Bytes, session: Option<&'a mut WireSessionToken>) -> Self {
-        Self { client, key, session, began: Instant::now(), is_in_doubt: false }
+        Self { client, key, session, started_at: Instant::now(), may_be_applied: false }
     }
 
-    fn left(&self) -> Duration {
-        self.client.timeout.saturating_sub(self.began.elapsed())
+    fn time_left(&self) -> Duration {
+        self.client.timeout.saturating_sub(self.started_at.elapsed())
     }
 
     /// Whether another attempt could do more than leave a doubt.
     fn has_time(&self) -> bool {
-        self.left() > 2 * PAUSE
+        self.time_left() > 2 * RETRY_DELAY
     }
 
     /// Begins a series of attempts. Returns their id, their [`RegisterUpdate::acked_before_us`], and the client's claim on the id if it has one.
     async fn identify(
         &mut self,
         identity: ChangeIdentity,
-        born_after: u64,
-    ) -> Result<(OperationId, u64, Option<Issued<'a>>), RequestError> {
+        after_us: u64,
+    ) -> Result<(OperationId, u64, Option<IssuedId<'a>>), RequestError> {
         let (identified, was_sent_before) = match identity {
             ChangeIdentity::New => {
-                let issued = self.new_id(born_after).await?;
-                ((issued.id, issued.settled, Some(issued)), false)
+                let issued = self.new_id(after_us).await?;
+                ((issued.id, issued.completed_before_us, Some(issued)), false)
             }
             ChangeIdentity::Repeated(id) => ((id, 0, None), true),
             ChangeIdentity::Keyed { key, age } => {
-                let now_us = self.new_id(born_after).await?.id.created_at_us;
+                let now_us = self.new_id(after_us).await?.id.created_at_us;
                 let age_us = age.map_or(0, |age| age.saturating_add(CLOCK_SKEW_MAX).as_micros());
-                let born = now_us.saturating_sub(age_us.try_into().unwrap_or(u64::MAX));
+                let created_us = now_us.saturating_sub(age_us.try_into().unwrap_or(u64::MAX));
                 (
-                    (OperationId { created_at_us: born, client: key }, RegisterUpdate::KEYED, None),
+                    (OperationId { created_at_us: created_us, client: key }, RegisterUpdate::KEYED, None),
                     age.is_some(),
                 )
             }
         };
-        self.is_in_doubt = was_sent_before;
+        self.may_be_applied = was_sent_before;
         Ok(identified)
     }
 
-    async fn new_id(&mut self, born_after: u64) -> Result<Issued<'a>, RequestError> {
+    async fn new_id(&mut self, after_us: u64) -> Result<IssuedId<'a>, RequestError> {
         loop {
-            if let Some(issued) = self.client.ids.issue(born_after) {
+            if let Some(issued) = self.client.id_generator.issue(after_us) {
                 return Ok(issued);
             }
-            match self.ask(|_| Request::FirstId).await {
-                Ok(Response::FirstId(first)) => self.client.ids.begin(first),
-                Ok(other) => return Err(unexpected(other)),
+            match self.send_with_retries(|_| Request::FirstId).await {
+                Ok(Response::FirstId(first)) => self.client.id_generator.initialize(first),
+                Ok(other) => return Err(unexpected_response(other)),
                 Err(RequestError::Unknown(reason)) => return Err(RequestError::Unavailable(reason)),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    async fn decide(&mut self, operation: RegisterOperation) -> Result<RegisterOutcome, RequestError> {
+    async fn execute(&mut self, operation: RegisterOperation) -> Result<RegisterOutcome, RequestError> {
         let (bucket, key, session) =
             (&self.client.bucket, self.key.clone(), self.session.as_deref().cloned());
         let request = |timeout_ms| {
@@ -324,7 +325,7 @@ impl<'a> Attempts<'a> {
                 (bucket.clone(), key.clone(), operation.clone(), session.clone());
             Request::Register(RegisterRequest { bucket, key, operation, timeout_ms, session })
         };
-        match self.ask(request).await? {
+        match self.send_with_retries(request).await? {
             Response::Register(RegisterResponse { outcome, session }) => {
                 if let Some(token) = &mut self.session {
                     token.sealed = session;
@@ -332,65 +333,79 @@ impl<'a> Attempts<'a> {
                 Ok(outcome)
             }
             other => {
-                self.is_in_doubt = true;
-                Err(unexpected(other))
+                self.may_be_applied = true;
+                Err(unexpected_response(other))
             }
         }
     }
 
     /// Asks the key's owners and the contact in turn, for as long as there is hope. `request` is told the milliseconds that each has.
-    async fn ask(&mut self, request: impl Fn(u32) -> Request) -> Result<Response, RequestError> {
+    async fn send_with_retries(
+        &mut self,
+        request: impl Fn(u32) -> Request,
+    ) -> Result<Response, RequestError> {
         let (client, mut attempt) = (self.client, 0);
-        let connections = match &client.way {
-            Way::Quic(connections) => connections,
-            Way::InProcess(member) => {
-                let answer = ask_in_process(member, request(whole_milliseconds(self.left()))).await;
-                return answer.inspect_err(|error| self.is_in_doubt |= !error.nothing_changed());
+        let connections = match &client.transport {
+            Transport::Quic(connections) => connections,
+            Transport::InProcess(node) => {
+                let response = send_in_process(node, request(to_timeout_ms(self.time_left()))).await;
+                return response.inspect_err(|error| self.may_be_applied |= !error.nothing_changed());
             }
         };
         loop {
-            let owners = connections.owners(&client.bucket, &self.key, client.timeout);
-            let has_choice = !owners.is_empty() || connections.choices() > 1;
-            let patience = if has_choice { PATIENCE + self.began.elapsed() / 2 } else { Duration::MAX };
-            let member = match owners.get(attempt % (owners.len() + 1)) {
-                Some(owner) => Ok(owner.clone()),
-                None => connections.contact(Instant::now() + patience.min(self.left()) + ANSWER_GRACE).await,
+            let replicas = connections.replicas(&client.bucket, &self.key, client.timeout);
+            let has_alternative = !replicas.is_empty() || connections.address_count() > 1;
+            let attempt_timeout =
+                if has_alternative { ATTEMPT_TIMEOUT + self.started_at.elapsed() / 2 } else { Duration::MAX };
+            let node = match replicas.get(attempt % (replicas.len() + 1)) {
+                Some(replica) => Ok(replica.clone()),
+                None => {
+                    connections
+                        .contact(Instant::now() + attempt_timeout.min(self.time_left()) + RESPONSE_GRACE)
+                        .await
+                }
             };
-            let patience = patience.min(self.left());
-            let error = match &member {
-                Ok(member) => match call(member, &request(whole_milliseconds(patience)), patience).await {
-                    Ok(response) => return Ok(response),
-                    Err(error) => error,
-                },
+            let attempt_timeout = attempt_timeout.min(self.time_left());
+            let error = match &node {
+                Ok(node) => {
+                    match call_node(node, &request(to_timeout_ms(attempt_timeout)), attempt_timeout).await {
+                        Ok(response) => return Ok(response),
+                        Err(error) => error,
+                    }
+                }
                 Err((address, reason)) => RequestError::Connect { address: *address, reason: reason.clone() },
             };
-            self.is_in_doubt |= !error.nothing_changed();
-            let may_pass = error.may_pass();
-            if may_pass && let Ok(member) = &member {
-                connections.doubt();
-                if connections.choices() > 1 {
-                    connections.abandon(&member.caller);
+            self.may_be_applied |= !error.nothing_changed();
+            let is_retryable = error.is_retryable();
+            if is_retryable && let Ok(node) = &node {
+                connections.mark_rings_stale();
+                if connections.address_count() > 1 {
+                    connections.rotate_contact(&node.caller);
                 }
             }
-            if !may_pass || !self.has_time() {
+            if !is_retryable || !self.has_time() {
                 return Err(error);
             }
             attempt += 1;
-            if attempt >= ATTEMPTS_AT_ONCE {
-                sleep(PAUSE).await;
+            if attempt >= IMMEDIATE_ATTEMPTS {
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn call(member: &Contact, request: &Request, patience: Duration) -> Result<Response, RequestError> {
-    let address = member.address;
-    let error = match timeout(patience + ANSWER_GRACE, member.caller.request(request)).await {
-        Ok(Ok(answer)) => return understand(&answer),
+async fn call_node(
+    node: &NodeConnection,
+    request: &Request,
+    attempt_timeout: Duration,
+) -> Result<Response, RequestError> {
+    let address = node.address;
+    let error = match timeout(attempt_timeout + RESPONSE_GRACE, node.caller.request(request)).await {
+        Ok(Ok(response)) => return decode_response(&response),
         Ok(Err(error)) => error,
         Err(_elapsed) => return Err(RequestError::Unknown(format!("{address} did not answer in time"))),
     };
-    Err(match (certificate_rejection(&member.connection), error) {
+    Err(match (certificate_rejection(&node.connection), error) {
         (Some(reason), _) => RequestError::Connect { address, reason },
         (None, CallError::Lost) => RequestError::Unknown(format!("{address}: {error}")),
         (None, CallError::TooLong) => RequestError::Invalid(error.to_string()),
@@ -400,6 +415,6 @@ async fn call(member: &Contact, request: &Request, patience: Duration) -> Result
     })
 }
 
-fn another_outcome() -> RequestError {
+fn unexpected_outcome() -> RequestError {
     RequestError::Protocol("the outcome of another operation".to_owned())
 }

@@ -11,10 +11,10 @@ use chinwag_protocol::wire::{
     CausalMetadata, Consistency, GetResponse, PutResponse, Request, RequestOptions, Response, WireDot,
 };
 
-use super::{Client, RequestError, unexpected, whole_milliseconds};
+use super::{Client, RequestError, to_timeout_ms, unexpected_response};
 use crate::context::Context;
 
-pub(super) type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
+pub(super) type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
 
 /// A read in preparation; await it to send it.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub struct Get<'a> {
     key: Bytes,
     options: RequestOptions,
     local: bool,
-    evidence: bool,
+    include_metadata: bool,
     accept_loss: bool,
     session: Option<&'a mut WireSessionToken>,
 }
@@ -43,14 +43,14 @@ pub struct Put<'a> {
 
 /// What a get found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Value {
+pub struct GetResult {
     /// The concurrent values in a stable order; none if the key is absent, deleted or expired, more than one if it needs
     /// reconciling.
     pub siblings: Vec<Sibling>,
     /// Covers every sibling: a put with it replaces them all. Empty in a bucket in which the last writer wins.
     pub context: Context,
-    /// The causal facts, if [`Get::evidence`] was asked for.
-    pub evidence: Option<CausalMetadata>,
+    /// The causal facts, if [`Get::include_metadata`] was asked for.
+    pub metadata: Option<CausalMetadata>,
     /// How long the coordinator waited for what the session depends on; `None` if it did not have to.
     pub waited: Option<Duration>,
     /// Whether other owners held more, if [`Get::staleness`] was asked for.
@@ -74,7 +74,7 @@ impl AsRef<[u8]> for Sibling {
 
 /// What a put left behind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Receipt {
+pub struct PutResult {
     /// The context supplied plus exactly this write. Empty in a bucket in which the last writer wins.
     pub context: Context,
     /// The new version's identity.
@@ -100,7 +100,7 @@ macro_rules! request_options {
 
             /// How long the coordinator may take, from 1 ms to 49 days; [`TIMEOUT_DEFAULT`](super::TIMEOUT_DEFAULT) unless said otherwise.
             pub fn timeout(mut self, timeout: Duration) -> Self {
-                self.options.timeout_ms = whole_milliseconds(timeout);
+                self.options.timeout_ms = to_timeout_ms(timeout);
                 self
             }
 
@@ -110,11 +110,11 @@ macro_rules! request_options {
                 self
             }
 
-            pub(super) fn within(self, session: Option<&'a mut WireSessionToken>) -> Self {
+            pub(super) fn in_session(self, session: Option<&'a mut WireSessionToken>) -> Self {
                 Self { session, ..self }
             }
 
-            fn patience(&self) -> Duration {
+            fn coordinator_timeout(&self) -> Duration {
                 Duration::from_millis(self.options.timeout_ms.into())
             }
         }
@@ -130,7 +130,7 @@ impl<'a> Get<'a> {
             key,
             options: client.options(),
             local: false,
-            evidence: false,
+            include_metadata: false,
             accept_loss: false,
             session: None,
         }
@@ -156,8 +156,8 @@ impl<'a> Get<'a> {
     }
 
     /// Asks for the causal facts behind the answer, for measuring.
-    pub fn evidence(mut self, evidence: bool) -> Self {
-        self.evidence = evidence;
+    pub fn include_metadata(mut self, include_metadata: bool) -> Self {
+        self.include_metadata = include_metadata;
         self
     }
 }
@@ -180,29 +180,29 @@ impl<'a> Put<'a> {
 }
 
 impl<'a> IntoFuture for Get<'a> {
-    type Output = Result<Value, RequestError>;
-    type IntoFuture = Answer<'a, Value>;
+    type Output = Result<GetResult, RequestError>;
+    type IntoFuture = ResponseFuture<'a, GetResult>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let patience = self.patience();
-            let is_about_contact = self.local || self.evidence;
-            let mut owners =
-                if is_about_contact { Vec::new() } else { self.client.owners(&self.key, &self.options) };
+            let timeout = self.coordinator_timeout();
+            let needs_contact_node = self.local || self.include_metadata;
+            let mut replicas =
+                if needs_contact_node { Vec::new() } else { self.client.replicas(&self.key, &self.options) };
             // Any owner reads as well as the first, and requests that travel together cost less.
-            if let Some(busy) = owners.iter().position(|it| it.caller.queued() > 0) {
-                owners[..=busy].rotate_right(1);
+            if let Some(busy) = replicas.iter().position(|replica| replica.caller.queued() > 0) {
+                replicas[..=busy].rotate_right(1);
             }
             let request = Request::Get {
                 bucket: self.client.bucket.clone(),
                 key: self.key,
                 options: self.options,
                 local: self.local,
-                include_metadata: self.evidence,
+                include_metadata: self.include_metadata,
                 session: self.session.as_deref().cloned(),
                 accept_loss: self.accept_loss,
             };
-            match self.client.ask_in_turn(owners, request, patience).await? {
+            match self.client.send_with_failover(replicas, request, timeout).await? {
                 Response::Get(GetResponse {
                     siblings,
                     context,
@@ -211,31 +211,33 @@ impl<'a> IntoFuture for Get<'a> {
                     waited,
                     staleness,
                 }) => {
-                    renew(self.session, session);
-                    let siblings =
-                        siblings.into_iter().map(|it| Sibling { dot: it.dot, value: it.value }).collect();
-                    Ok(Value {
+                    update_session_token(self.session, session);
+                    let siblings = siblings
+                        .into_iter()
+                        .map(|sibling| Sibling { dot: sibling.dot, value: sibling.value })
+                        .collect();
+                    Ok(GetResult {
                         siblings,
                         context: Context::from_sealed(context),
-                        evidence,
+                        metadata: evidence,
                         waited,
                         staleness,
                     })
                 }
-                other => Err(unexpected(other)),
+                other => Err(unexpected_response(other)),
             }
         })
     }
 }
 
 impl<'a> IntoFuture for Put<'a> {
-    type Output = Result<Receipt, RequestError>;
-    type IntoFuture = Answer<'a, Receipt>;
+    type Output = Result<PutResult, RequestError>;
+    type IntoFuture = ResponseFuture<'a, PutResult>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let patience = self.patience();
-            let owners = self.client.owners(&self.key, &self.options);
+            let timeout = self.coordinator_timeout();
+            let replicas = self.client.replicas(&self.key, &self.options);
             let context = self.context.as_ref().map(Context::sealed);
             let bucket = self.client.bucket.clone();
             let request = Request::Put {
@@ -246,18 +248,18 @@ impl<'a> IntoFuture for Put<'a> {
                 options: self.options,
                 session: self.session.as_deref().cloned(),
             };
-            match self.client.ask_in_turn(owners, request, patience).await? {
+            match self.client.send_with_failover(replicas, request, timeout).await? {
                 Response::Put(PutResponse { context, dot, replicas, session }) => {
-                    renew(self.session, session);
-                    Ok(Receipt { context: Context::from_sealed(context), dot, replicas })
+                    update_session_token(self.session, session);
+                    Ok(PutResult { context: Context::from_sealed(context), dot, replicas })
                 }
-                other => Err(unexpected(other)),
+                other => Err(unexpected_response(other)),
             }
         })
     }
 }
 
-fn renew(session: Option<&mut WireSessionToken>, sealed: Bytes) {
+fn update_session_token(session: Option<&mut WireSessionToken>, sealed: Bytes) {
     if let Some(token) = session {
         token.sealed = sealed;
     }

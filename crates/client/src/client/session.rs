@@ -42,22 +42,22 @@ pub struct Session {
 ///
 /// It is sealed: the cluster refuses one that was altered or is another's. It grants no access, and holds no key or value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Token(WireSessionToken);
+pub struct SessionToken(WireSessionToken);
 
 /// The text is not a token. Nothing was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a session's token")]
-pub struct TokenError;
+pub struct SessionTokenError;
 
 impl Client {
     /// A session that has seen nothing yet.
     pub fn session(&self, guarantees: Guarantees) -> Session {
-        self.resume(Token(WireSessionToken { guarantees, sealed: Bytes::new() }))
+        self.resume(SessionToken(WireSessionToken { guarantees, sealed: Bytes::new() }))
     }
 
     /// The session that `token` was taken from, as it was then. It may have been another process's, or about another
     /// [bucket](Self::bucket): guarantees hold across them.
-    pub fn resume(&self, Token(token): Token) -> Session {
+    pub fn resume(&self, SessionToken(token): SessionToken) -> Session {
         Session { client: self.clone(), token }
     }
 }
@@ -65,17 +65,17 @@ impl Client {
 impl Session {
     /// As [`Client::get`]. Only owners count that have a complete copy.
     pub fn get(&mut self, key: impl Into<Bytes>) -> Get<'_> {
-        self.client.get(key).within(Some(&mut self.token))
+        self.client.get(key).in_session(Some(&mut self.token))
     }
 
     /// As [`Client::put`]: what it replaces is still up to its context.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put<'_> {
-        self.client.put(key, value).within(Some(&mut self.token))
+        self.client.put(key, value).in_session(Some(&mut self.token))
     }
 
     /// As [`Client::delete`].
     pub fn delete(&mut self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
-        self.client.delete(key, context).within(Some(&mut self.token))
+        self.client.delete(key, context).in_session(Some(&mut self.token))
     }
 
     /// As [`Client::update`].
@@ -87,7 +87,7 @@ impl Session {
         key: impl Into<Bytes>,
         mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, MergeError> + Send,
     ) -> Result<Bytes, UpdateError> {
-        self.client.update_within(key.into(), &mut merge, Some(&mut self.token)).await
+        self.client.update_in_session(key.into(), &mut merge, Some(&mut self.token)).await
     }
 
     /// As [`Client::read`]. The session inherits what the value's writer had seen.
@@ -95,12 +95,12 @@ impl Session {
     /// # Errors
     /// As there.
     pub async fn read(&mut self, key: impl Into<Bytes>) -> Result<Option<VersionedValue>, RequestError> {
-        self.client.read_within(key.into(), Some(&mut self.token)).await
+        self.client.read_in_session(key.into(), Some(&mut self.token)).await
     }
 
     /// As [`Client::write`]. What the session has seen is stored with the value.
     pub fn write(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> RegisterChange<'_> {
-        self.client.write(key, value).within(Some(&mut self.token))
+        self.client.write(key, value).in_session(Some(&mut self.token))
     }
 
     /// As [`Client::cas`], and likewise.
@@ -115,7 +115,7 @@ impl Session {
 
     /// As [`Client::delete_register`]. What the session has seen is kept only until the register is forgotten.
     pub fn delete_register(&mut self, key: impl Into<Bytes>) -> RegisterChange<'_> {
-        self.client.delete_register(key).within(Some(&mut self.token))
+        self.client.delete_register(key).in_session(Some(&mut self.token))
     }
 
     /// What it is promised.
@@ -124,30 +124,30 @@ impl Session {
     }
 
     /// The session as it is now, for [`Client::resume`].
-    pub fn token(&self) -> Token {
-        Token(self.token.clone())
+    pub fn token(&self) -> SessionToken {
+        SessionToken(self.token.clone())
     }
 }
 
-impl Token {
+impl SessionToken {
     /// How many bytes are sealed in it, at most 16 KiB. Its text is a third longer.
     pub fn size(&self) -> usize {
         self.0.sealed.len()
     }
 }
 
-impl fmt::Display for Token {
+impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&URL_SAFE_NO_PAD.encode([&[self.0.guarantees.into()], &self.0.sealed[..]].concat()))
     }
 }
 
-impl FromStr for Token {
-    type Err = TokenError;
+impl FromStr for SessionToken {
+    type Err = SessionTokenError;
 
-    fn from_str(text: &str) -> Result<Self, TokenError> {
-        let bytes = Bytes::from(URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_no_base64| TokenError)?);
-        let guarantees = bytes.first().and_then(|&it| it.try_into().ok()).ok_or(TokenError)?;
+    fn from_str(text: &str) -> Result<Self, SessionTokenError> {
+        let bytes = Bytes::from(URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_no_base64| SessionTokenError)?);
+        let guarantees = bytes.first().and_then(|&byte| byte.try_into().ok()).ok_or(SessionTokenError)?;
         Ok(Self(WireSessionToken { guarantees, sealed: bytes.slice(1..) }))
     }
 }

@@ -7,14 +7,14 @@ use chinwag_protocol::register::Expectation;
 use chinwag_protocol::session::WireSessionToken;
 use tokio::time::{Instant, sleep};
 
-use super::{Client, Entry, RegisterError, RequestError};
+use super::{Client, KeyEntry, RegisterError, RequestError};
 
 /// The first pause between two attempts, and the longest.
-const PAUSE: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(320);
+const BACKOFF_INITIAL: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(320);
 
 /// Most puts of one value whose outcome is unknown: each may leave a sibling.
-const DOUBTS_MAX: u32 = 3;
+const UNKNOWN_OUTCOMES_MAX: u32 = 3;
 
 /// Why the application could not make a value of what it was shown.
 pub type MergeError = Box<dyn std::error::Error + Send + Sync>;
@@ -34,23 +34,23 @@ pub enum UpdateError {
 }
 
 /// The pauses between attempts, until the client's timeout is over.
-pub(super) struct Retries {
+pub(super) struct Backoff {
     deadline: Instant,
-    pause: Duration,
+    delay: Duration,
 }
 
-impl Retries {
+impl Backoff {
     pub(super) fn new(client: &Client) -> Self {
-        Self { deadline: Instant::now() + client.timeout, pause: PAUSE }
+        Self { deadline: Instant::now() + client.timeout, delay: BACKOFF_INITIAL }
     }
 
     /// Waits until the next attempt is due; gives the error back if there is to be none.
-    pub(super) async fn after(&mut self, error: RequestError) -> Result<(), RequestError> {
-        if !error.may_pass() || Instant::now() + self.pause >= self.deadline {
+    pub(super) async fn wait_after(&mut self, error: RequestError) -> Result<(), RequestError> {
+        if !error.is_retryable() || Instant::now() + self.delay >= self.deadline {
             return Err(error);
         }
-        sleep(self.pause).await;
-        self.pause = PAUSE_MAX.min(2 * self.pause);
+        sleep(self.delay).await;
+        self.delay = BACKOFF_MAX.min(2 * self.delay);
         Ok(())
     }
 }
@@ -70,51 +70,51 @@ impl Client {
         key: impl Into<Bytes>,
         mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, MergeError> + Send,
     ) -> Result<Bytes, UpdateError> {
-        self.update_within(key.into(), &mut merge, None).await
+        self.update_in_session(key.into(), &mut merge, None).await
     }
 
-    pub(super) async fn update_within(
+    pub(super) async fn update_in_session(
         &self,
         key: Bytes,
-        merge: &mut Merging<'_>,
+        merge: &mut MergeFn<'_>,
         mut session: Option<&mut WireSessionToken>,
     ) -> Result<Bytes, UpdateError> {
-        let (mut retries, mut refused) = (Retries::new(self), None);
+        let (mut backoff, mut rejected) = (Backoff::new(self), None);
         loop {
-            let Entry { values, context, .. } =
-                match self.get(key.clone()).within(session.as_deref_mut()).await {
-                    Ok(value) => Entry::of(key.clone(), value),
+            let KeyEntry { values, context, .. } =
+                match self.get(key.clone()).in_session(session.as_deref_mut()).await {
+                    Ok(value) => KeyEntry::from_get(key.clone(), value),
                     Err(RequestError::WrongKind(_)) => {
-                        return Box::pin(self.update_register(key, merge, session, retries)).await;
+                        return Box::pin(self.update_register(key, merge, session, backoff)).await;
                     }
                     Err(error) => {
-                        retries.after(error).await?;
+                        backoff.wait_after(error).await?;
                         continue;
                     }
                 };
             let context = context.ok_or_else(|| RequestError::WrongKind("where the last writer wins, updates would be lost: use a bucket of siblings or registers".to_owned()))?;
             // A put is refused if it would leave too many siblings. That passes, unless the key is as it was.
-            if let Some((before, error)) = refused.take()
-                && (before == values || Instant::now() >= retries.deadline)
+            if let Some((previous_values, error)) = rejected.take()
+                && (previous_values == values || Instant::now() >= backoff.deadline)
             {
                 return Err(UpdateError::NotApplied(error));
             }
-            let (value, mut doubts) = (merge(&values).map_err(UpdateError::Merge)?, 0);
+            let (value, mut unknown_outcomes) = (merge(&values).map_err(UpdateError::Merge)?, 0);
             let error = loop {
                 let put = self.put(key.clone(), value.clone()).context(context.clone());
-                let Err(error) = put.within(session.as_deref_mut()).await else { return Ok(value) };
-                doubts += u32::from(!error.nothing_changed());
-                if doubts == DOUBTS_MAX {
+                let Err(error) = put.in_session(session.as_deref_mut()).await else { return Ok(value) };
+                unknown_outcomes += u32::from(!error.nothing_changed());
+                if unknown_outcomes == UNKNOWN_OUTCOMES_MAX {
                     break error;
                 }
-                if let Err(error) = retries.after(error).await {
+                if let Err(error) = backoff.wait_after(error).await {
                     break error;
                 }
             };
             match error {
                 RequestError::Unknown(reason) => return Err(UpdateError::Unknown(reason)),
-                _ if doubts > 0 => return Err(UpdateError::Unknown(error.to_string())),
-                RequestError::Invalid(_) => refused = Some((values, error)),
+                _ if unknown_outcomes > 0 => return Err(UpdateError::Unknown(error.to_string())),
+                RequestError::Invalid(_) => rejected = Some((values, error)),
                 _ => return Err(error.into()),
             }
         }
@@ -123,18 +123,19 @@ impl Client {
     async fn update_register(
         &self,
         key: Bytes,
-        merge: &mut Merging<'_>,
+        merge: &mut MergeFn<'_>,
         mut session: Option<&mut WireSessionToken>,
-        retries: Retries,
+        backoff: Backoff,
     ) -> Result<Bytes, UpdateError> {
-        let mut held = self.read_within(key.clone(), session.as_deref_mut()).await?;
-        while Instant::now() < retries.deadline {
-            let (old, expect) = held
-                .map_or((None, Expectation::Absent), |it| (Some(it.value), Expectation::Version(it.version)));
+        let mut latest = self.read_in_session(key.clone(), session.as_deref_mut()).await?;
+        while Instant::now() < backoff.deadline {
+            let (old, expect) = latest.map_or((None, Expectation::Absent), |register| {
+                (Some(register.value), Expectation::Version(register.version))
+            });
             let value = merge(old.as_slice()).map_err(UpdateError::Merge)?;
-            match self.cas(key.clone(), expect, value.clone()).within(session.as_deref_mut()).await {
+            match self.cas(key.clone(), expect, value.clone()).in_session(session.as_deref_mut()).await {
                 Ok(_version) => return Ok(value),
-                Err(RegisterError::Mismatch { current }) => held = current,
+                Err(RegisterError::Mismatch { current }) => latest = current,
                 Err(RegisterError::NotApplied(error)) => return Err(error.into()),
                 Err(RegisterError::Unknown { id, reason }) => {
                     return Err(UpdateError::Unknown(format!("operation {id}: {reason}")));
@@ -146,4 +147,4 @@ impl Client {
     }
 }
 
-type Merging<'a> = dyn FnMut(&[Bytes]) -> Result<Bytes, MergeError> + Send + 'a;
+type MergeFn<'a> = dyn FnMut(&[Bytes]) -> Result<Bytes, MergeError> + Send + 'a;

@@ -17,11 +17,11 @@ use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::update::Retries;
-use super::{Client, Entry, RequestError, unexpected, whole_milliseconds};
+use super::update::Backoff;
+use super::{Client, KeyEntry, RequestError, to_timeout_ms, unexpected_response};
 
 /// No more keys are read for one answer once their values have so many bytes.
-const ANSWER_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// The longest wait that one request asks for. A node that accepts the request and never responds is noticed after this
 /// time plus the client's timeout.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ const CURSOR_VERSION: u8 = 1;
 
 /// Tells what some keys hold, and then whenever that changes.
 ///
-/// Whoever applies all [`Changes`] in order ends up with what the keys hold, whichever members restart or are asked meanwhile. A key
+/// Whoever applies all [`ChangeBatch`] in order ends up with what the keys hold, whichever members restart or are asked meanwhile. A key
 /// may be told twice, and of several writes in quick succession only the last.
 ///
 /// ```no_run
@@ -50,12 +50,12 @@ const CURSOR_VERSION: u8 = 1;
 pub struct Watch {
     client: Client,
     keys: KeySelector,
-    cursor: Cursor,
+    cursor: ChangeCursor,
 }
 
 /// How far a [`Watch`] has come. Any member takes it, for the same bucket and keys. Its text is safe in URLs, headers and files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cursor {
+pub struct ChangeCursor {
     offsets: BTreeMap<u64, WireChangeLogOffset>,
     /// After which key the listing goes on, until it has ended.
     listing: Option<Bytes>,
@@ -68,27 +68,27 @@ pub struct CursorError;
 
 /// What a watcher does not know yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct ChangeBatch {
     /// Forget all that was told before: every key that has a value is told anew. So it is at first, and when some owner's journal
     /// is gone or does not reach back to the cursor.
     pub is_reset: bool,
     /// Keys, and what they hold now.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<KeyEntry>,
     /// Where to go on once these are applied.
-    pub cursor: Cursor,
+    pub cursor: ChangeCursor,
 }
 
 impl Client {
     /// A watch of one key or of a prefix, at the client's [consistency](Self::consistency). Nothing is sent yet.
     pub fn watch(&self, keys: KeySelector) -> Watch {
-        Watch { client: self.clone(), keys, cursor: Cursor::default() }
+        Watch { client: self.clone(), keys, cursor: ChangeCursor::default() }
     }
 }
 
 impl Watch {
     /// Goes on where an earlier watch of the same keys was.
     #[must_use]
-    pub fn after(self, cursor: Cursor) -> Self {
+    pub fn after(self, cursor: ChangeCursor) -> Self {
         Self { cursor, ..self }
     }
 
@@ -96,92 +96,95 @@ impl Watch {
     ///
     /// # Errors
     /// [`RequestError`], if too few owners have answered for as long as the client's timeout. Nothing is lost: call it again.
-    pub async fn next(&mut self) -> Result<Changes, RequestError> {
+    pub async fn next(&mut self) -> Result<ChangeBatch, RequestError> {
         self.poll(Duration::MAX).await
     }
 
-    /// The same, but answers with none once `patience` is over. The cursor may have moved all the same.
+    /// The same, but answers with none once `timeout` is over. The cursor may have moved all the same.
     ///
     /// # Errors
     /// As [`next`](Self::next).
-    pub async fn poll(&mut self, patience: Duration) -> Result<Changes, RequestError> {
-        let (began, mut retries) = (Instant::now(), None);
+    pub async fn poll(&mut self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
+        let (started_at, mut backoff) = (Instant::now(), None);
         loop {
-            match self.step(patience.saturating_sub(began.elapsed())).await {
+            match self.fetch_changes(timeout.saturating_sub(started_at.elapsed())).await {
                 Ok(changes) => {
-                    let has_news =
+                    let has_changes =
                         changes.is_reset || !changes.entries.is_empty() || self.cursor.is_listing();
-                    (self.cursor, retries) = (changes.cursor.clone(), None);
-                    if has_news || began.elapsed() >= patience {
+                    (self.cursor, backoff) = (changes.cursor.clone(), None);
+                    if has_changes || started_at.elapsed() >= timeout {
                         return Ok(changes);
                     }
                 }
-                Err(error) => retries.get_or_insert_with(|| Retries::new(&self.client)).after(error).await?,
+                Err(error) => {
+                    backoff.get_or_insert_with(|| Backoff::new(&self.client)).wait_after(error).await?
+                }
             }
         }
     }
 
-    async fn step(&self, patience: Duration) -> Result<Changes, RequestError> {
+    async fn fetch_changes(&self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
         let Self { client, keys, cursor } = self;
         // The journals are followed during a listing too: a long one would leave them too far ahead.
-        let patience_ms =
-            if cursor.is_listing() { 0 } else { whole_milliseconds(patience.min(REQUEST_WAIT_MAX)) };
+        let wait_ms = if cursor.is_listing() { 0 } else { to_timeout_ms(timeout.min(REQUEST_WAIT_MAX)) };
         let request = ChangesRequest {
             coverage: client.coverage(),
             keys: keys.clone(),
             after: cursor.offsets.clone(),
-            wait_ms: patience_ms,
+            wait_ms,
         };
-        let patience = Duration::from_millis(patience_ms.into()) + client.timeout;
-        let changed = match client.ask(Request::Changes(request), patience).await? {
+        let timeout = Duration::from_millis(wait_ms.into()) + client.timeout;
+        let changed = match client.send(Request::Changes(request), timeout).await? {
             Response::Changes(changed) => changed,
-            other => return Err(unexpected(other)),
+            other => return Err(unexpected_response(other)),
         };
         let is_reset = changed.has_gap(&cursor.offsets);
-        let ChangesResponse { change_logs: journals, has_registers } = changed;
-        let (due, mut listing) = match (is_reset, keys) {
+        let ChangesResponse { change_logs, has_registers } = changed;
+        let (keys_to_read, mut listing) = match (is_reset, keys) {
             (true, KeySelector::Prefix(_)) => (Vec::new(), Some(Bytes::new())),
             (true, KeySelector::One(key)) => (vec![key.clone()], None),
-            (false, _) => (oldest_first(&journals), cursor.listing.clone()),
+            (false, _) => (keys_oldest_first(&change_logs), cursor.listing.clone()),
         };
-        let mut entries = self.read(due, has_registers).await?;
-        let read: BTreeSet<_> = entries.iter().map(|it| &it.key).collect();
-        let offsets = cursor.past(&journals, |key| is_reset || read.contains(key));
-        let is_behind = journals.values().flatten().any(|it| it.has_more);
+        let mut entries = self.read_batch(keys_to_read, has_registers).await?;
+        let read_keys: BTreeSet<_> = entries.iter().map(|it| &it.key).collect();
+        let offsets = cursor.advanced_offsets(&change_logs, |key| is_reset || read_keys.contains(key));
+        let is_behind = change_logs.values().flatten().any(|it| it.has_more);
         if let Some(after) = listing.take_if(|_| !is_behind)
             && let KeySelector::Prefix(prefix) = keys
         {
-            listing = self.list(prefix, after, &mut entries).await?;
+            listing = self.list_page(prefix, after, &mut entries).await?;
         }
-        Ok(Changes { is_reset, entries, cursor: Cursor { offsets, listing } })
+        Ok(ChangeBatch { is_reset, entries, cursor: ChangeCursor { offsets, listing } })
     }
 
-    /// Adds the next keys that have a value to `told`; returns after which to go on.
-    async fn list(
+    /// Adds the next keys that have a value to `reported`; returns after which to go on.
+    async fn list_page(
         &self,
         prefix: &Bytes,
         after: Bytes,
-        told: &mut Vec<Entry>,
+        reported: &mut Vec<KeyEntry>,
     ) -> Result<Option<Bytes>, RequestError> {
         let listed = self.client.list(prefix.clone()).after(after).candidates().await?;
         if let Some(reason) = listed.incomplete {
             return Err(RequestError::Unavailable(reason));
         }
-        let entries =
-            self.read(listed.keys.iter().map(|(key, _)| key.clone()).collect(), listed.has_registers).await?;
+        let entries = self
+            .read_batch(listed.keys.iter().map(|(key, _)| key.clone()).collect(), listed.has_registers)
+            .await?;
         let listing = if entries.len() < listed.keys.len() {
             entries.last().map(|it| it.key.clone())
         } else {
             listed.next
         };
-        told.extend(entries.into_iter().filter(|it| !it.values.is_empty()));
+        reported.extend(entries.into_iter().filter(|it| !it.values.is_empty()));
         Ok(listing)
     }
 
     /// As many of the first keys as fit an answer, one at least.
-    async fn read(&self, keys: Vec<Bytes>, are_registers: bool) -> Result<Vec<Entry>, RequestError> {
-        let (mut reads, mut entries, mut bytes) = (self.client.entries(keys, are_registers), Vec::new(), 0);
-        while bytes < ANSWER_BYTES
+    async fn read_batch(&self, keys: Vec<Bytes>, are_registers: bool) -> Result<Vec<KeyEntry>, RequestError> {
+        let (mut reads, mut entries, mut bytes) =
+            (self.client.read_entries(keys, are_registers), Vec::new(), 0);
+        while bytes < BATCH_BYTES
             && let Some(entry) = reads.next().await.transpose()?
         {
             bytes += entry.key.len() + entry.values.iter().map(Bytes::len).sum::<usize>();
@@ -192,11 +195,11 @@ impl Watch {
 }
 
 /// The keys in these journals, each once. Journals take turns, so that all move on if only some keys are read.
-fn oldest_first(journals: &BTreeMap<u64, Option<ChangeLogSegment>>) -> Vec<Bytes> {
-    let ranked = journals
+fn keys_oldest_first(change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>) -> Vec<Bytes> {
+    let ranked = change_logs
         .values()
         .flatten()
-        .flat_map(|it| it.entries.iter().flatten().map(|(_, key)| key).enumerate());
+        .flat_map(|excerpt| excerpt.entries.iter().flatten().map(|(_, key)| key).enumerate());
     let mut seen = BTreeSet::new();
     BTreeSet::from_iter(ranked)
         .into_iter()
@@ -205,33 +208,36 @@ fn oldest_first(journals: &BTreeMap<u64, Option<ChangeLogSegment>>) -> Vec<Bytes
         .collect()
 }
 
-impl Cursor {
-    /// Whether more keys are to come of the last [reset](Changes::is_reset): until then, one that was not told may still be there.
+impl ChangeCursor {
+    /// Whether more keys are to come of the last [reset](ChangeBatch::is_reset): until then, one that was not told may still be there.
     pub fn is_listing(&self) -> bool {
         self.listing.is_some()
     }
 
     /// Its offsets, each moved up to the first entry whose key was not read.
-    fn past(
+    fn advanced_offsets(
         &self,
-        journals: &BTreeMap<u64, Option<ChangeLogSegment>>,
+        change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>,
         is_read: impl Fn(&Bytes) -> bool,
     ) -> BTreeMap<u64, WireChangeLogOffset> {
-        let moved = |excerpt: &ChangeLogSegment| {
+        let advance = |excerpt: &ChangeLogSegment| {
             let entries = excerpt.entries.as_deref().unwrap_or_default();
             match entries.iter().position(|(_, key)| !is_read(key)) {
                 Some(unread) => entries[..unread].last().map(|(offset, _)| *offset),
                 None => Some(excerpt.end),
             }
         };
-        let offset = |(&owner, excerpt): (&u64, &Option<ChangeLogSegment>)| {
-            Some((owner, excerpt.as_ref().and_then(moved).or_else(|| self.offsets.get(&owner).copied())?))
+        let offset = |(&replica, excerpt): (&u64, &Option<ChangeLogSegment>)| {
+            Some((
+                replica,
+                excerpt.as_ref().and_then(advance).or_else(|| self.offsets.get(&replica).copied())?,
+            ))
         };
-        journals.iter().filter_map(offset).collect()
+        change_logs.iter().filter_map(offset).collect()
     }
 }
 
-impl fmt::Display for Cursor {
+impl fmt::Display for ChangeCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
             &URL_SAFE_NO_PAD
@@ -240,7 +246,7 @@ impl fmt::Display for Cursor {
     }
 }
 
-impl FromStr for Cursor {
+impl FromStr for ChangeCursor {
     type Err = CursorError;
 
     fn from_str(text: &str) -> Result<Self, CursorError> {
@@ -256,20 +262,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_offset_passes_a_key_that_was_not_read_and_a_silent_owner_keeps_its_own() {
+    fn offsets_stop_at_unread_keys_and_stay_for_unresponsive_replicas() {
         let excerpt = |keys: &[&'static str]| {
             Some(ChangeLogSegment {
-                entries: Some((1..).zip(keys).map(|(at, &key)| ((at, 0), key.into())).collect()),
+                entries: Some((1..).zip(keys).map(|(index, &key)| ((index, 0), key.into())).collect()),
                 end: (9, 0),
                 has_more: false,
             })
         };
-        let journals =
+        let change_logs =
             (0..).zip([excerpt(&["a", "c", "a"]), excerpt(&["b", "a"]), excerpt(&["a"]), None]).collect();
-        let cursor = Cursor { offsets: (0..5).map(|it| (it, (0, 0))).collect(), listing: None };
-        assert_eq!(oldest_first(&journals), ["a", "b", "c"]);
+        let cursor =
+            ChangeCursor { offsets: (0..5).map(|replica| (replica, (0, 0))).collect(), listing: None };
+        assert_eq!(keys_oldest_first(&change_logs), ["a", "b", "c"]);
         assert_eq!(
-            Vec::from_iter(cursor.past(&journals, |it| it == "a").values().map(|it| it.0)),
+            Vec::from_iter(cursor.advanced_offsets(&change_logs, |it| it == "a").values().map(|it| it.0)),
             [1, 0, 9, 0]
         );
         assert_eq!(cursor.to_string().parse(), Ok(cursor));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use chinwag_client::{Client, Consistency, Context, Guarantees, RequestError, Session, Token};
+use chinwag_client::{Client, Consistency, Context, Guarantees, RequestError, Session, SessionToken};
 
 use super::recorder::Recorder;
 use crate::history::{Clock, Dot, Level, Operation, Outcome, Version};
@@ -49,7 +49,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
 #[derive(Debug, Clone)]
 pub struct Guaranteed {
     guarantees: Guarantees,
-    token: Option<Token>,
+    token: Option<SessionToken>,
     recorder: Recorder,
 }
 
@@ -89,7 +89,7 @@ impl Target for Client {
             Some(resumed) => resumed.get(key),
             None => Self::get(self, key),
         };
-        let request = request.evidence(true).trace(operation.id);
+        let request = request.include_metadata(true).trace(operation.id);
         let answer = request.consistency(consistency(operation.level)).timeout(timeout).await;
         if let Some((session, resumed)) = session.zip(resumed) {
             let token = session.token.insert(resumed.token());
@@ -105,7 +105,7 @@ impl Target for Client {
         let siblings = value.siblings.iter();
         operation.returned =
             siblings.map(|it| Version { value: Some(name_of(&it.value)), dot: Dot::from(it.dot) }).collect();
-        if let Some(evidence) = value.evidence {
+        if let Some(evidence) = value.metadata {
             let deleted = evidence.tombstones.into_iter();
             operation.returned.extend(deleted.map(|dot| Version { value: None, dot: Dot::from(dot) }));
             let dots = evidence.dots.into_iter().map(Dot::from).collect();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Cursor, KeySelector, RequestError};
+use chinwag_client::{ChangeCursor, Client, Consistency, KeySelector, RequestError};
 use chinwag_node::ConflictPolicy as BucketKind;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -190,7 +190,7 @@ fn violation(invariant: Invariant, key: &str, what: String) -> Violation {
 }
 
 async fn watch(clients: Vec<Client>, observed: Arc<Mutex<Observed>>) {
-    let mut cursor = Cursor::default();
+    let mut cursor = ChangeCursor::default();
     for client in clients.iter().cycle() {
         let mut watch = client.watch(KeySelector::Prefix(Bytes::new())).after(cursor.clone());
         while let Ok(changes) = watch.poll(TIMEOUT).await {

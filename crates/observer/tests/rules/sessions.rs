@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chinwag_client::Consistency::{All, One};
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, Guarantees, RequestError, Session, Token};
+use chinwag_client::{Client, Guarantees, RequestError, Session, SessionToken};
 use tokio::time::sleep;
 
 use crate::stage::{ALL, Stage};
@@ -17,19 +17,24 @@ impl Stage {
         self.client(member).primaries(false)
     }
 
-    fn resume(&self, member: char, token: &Token) -> Session {
+    fn resume(&self, member: char, token: &SessionToken) -> Session {
         self.plain(member).resume(token.to_string().parse().unwrap())
     }
 
     /// The token of a new session that has written a key, once its coordinator has given up on whom it cannot reach.
-    async fn written(&self, through: char, key: &'static str) -> Token {
+    async fn written(&self, through: char, key: &'static str) -> SessionToken {
         let mut session = self.plain(through).session(Guarantees::CAUSAL);
         session.put(key, "value").consistency(One).await.unwrap();
         sleep(Duration::from_secs(30)).await;
         session.token()
     }
 
-    async fn sees(&self, through: char, token: &Token, key: &'static str) -> Result<bool, RequestError> {
+    async fn sees(
+        &self,
+        through: char,
+        token: &SessionToken,
+        key: &'static str,
+    ) -> Result<bool, RequestError> {
         Ok(!self.resume(through, token).get(key).consistency(One).await?.siblings.is_empty())
     }
 
@@ -38,7 +43,7 @@ impl Stage {
     }
 
     /// The token after ten more seconds of reading.
-    async fn aged(&self, through: char, token: &Token) -> Token {
+    async fn aged(&self, through: char, token: &SessionToken) -> SessionToken {
         let mut session = self.resume(through, token);
         for _ in 0..10 {
             sleep(Duration::from_secs(1)).await;

@@ -35,9 +35,9 @@ impl Running {
     }
 
     async fn held(&self, key: &str) -> Option<BTreeSet<Version>> {
-        let value = self.client.get(self.key(key)).local(true).evidence(true).await.ok()?;
+        let value = self.client.get(self.key(key)).local(true).include_metadata(true).await.ok()?;
         let values = value.siblings.iter().map(|it| (it.dot, Some(name_of(&it.value))));
-        let deleted = value.evidence.into_iter().flat_map(|it| it.tombstones).map(|dot| (dot, None));
+        let deleted = value.metadata.into_iter().flat_map(|it| it.tombstones).map(|dot| (dot, None));
         Some(values.chain(deleted).map(|(dot, value)| Version { value, dot: Dot::from(dot) }).collect())
     }
 }

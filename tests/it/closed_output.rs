@@ -2,56 +2,60 @@
 
 use std::process::{Command, Stdio};
 
-use crate::cluster::Cluster;
-use crate::process::{LIMIT, Process, chinwag};
+use crate::cluster::TestCluster;
+use crate::process::{Process, WAIT_TIMEOUT, chinwag};
 
 /// Runs a command whose output nobody reads; how it ended.
-async fn unread(command: &mut Command) -> Option<i32> {
+async fn run_with_closed_stdout(command: &mut Command) -> Option<i32> {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    Process::spawn(command.stdout(writer).stderr(Stdio::null())).end(LIMIT).await.code()
+    Process::spawn(command.stdout(writer).stderr(Stdio::null())).wait(WAIT_TIMEOUT).await.code()
 }
 
 #[tokio::test]
-async fn a_reader_that_leaves_early_changes_no_verdict() {
+async fn closed_stdout_does_not_change_the_exit_code() {
     let history = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/history/tests/histories/lost-update.jsonl");
-    assert_eq!(unread(chinwag().args(["check", history])).await, Some(1), "there is an anomaly in it");
+    assert_eq!(
+        run_with_closed_stdout(chinwag().args(["check", history])).await,
+        Some(1),
+        "there is an anomaly in it"
+    );
 
-    let cluster = Cluster::start(&["a"], &["--n", "1"]).await;
-    let ask = |arguments: &[&str]| {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    let client_command = |arguments: &[&str]| {
         let mut command = chinwag();
         command.env("CHINWAG_CONNECT", cluster.address("a").to_string());
-        command.env("CHINWAG_SECRET", cluster.secret()).args(arguments);
+        command.env("CHINWAG_SECRET", cluster.secret_path()).args(arguments);
         command
     };
-    assert_eq!(unread(&mut ask(&["get", "absent", "--json"])).await, Some(1));
-    assert_eq!(unread(&mut ask(&["dump"])).await, Some(0), "it has read enough");
+    assert_eq!(run_with_closed_stdout(&mut client_command(&["get", "absent", "--json"])).await, Some(1));
+    assert_eq!(run_with_closed_stdout(&mut client_command(&["dump"])).await, Some(0), "it has read enough");
     let commands = cluster.path("commands");
     std::fs::write(&commands, "put one 1\nnonsense\nput two 2\n").unwrap();
-    let mut console = ask(&["console"]);
+    let mut console = client_command(&["console"]);
     console.stdin(std::fs::File::open(&commands).unwrap());
-    assert_eq!(unread(&mut console).await, Some(2), "one of them failed");
+    assert_eq!(run_with_closed_stdout(&mut console).await, Some(2), "one of them failed");
     assert_eq!(cluster.dump("a").await.len(), 2, "and the others were carried out");
 }
 
 /// As when it logs to a terminal that is closed, or to a program that has ended.
 #[tokio::test]
-async fn a_member_whose_log_nobody_reads_goes_on() {
-    let cluster = Cluster::start(&["a"], &[]).await;
+async fn node_keeps_running_when_its_log_pipe_is_closed() {
+    let cluster = TestCluster::start(&["a"], &[]).await;
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let mut command = cluster.node("b");
+    let mut command = cluster.node_command("b");
     command.args(["--listen", "127.0.0.1:0", "--seed", &cluster.address("a").to_string(), "--data"]);
-    let _b = Process::spawn(command.arg(cluster.data("b")).stdout(Stdio::null()).stderr(writer));
-    cluster.seen_by("a", "b", "alive").await;
+    let _b = Process::spawn(command.arg(cluster.data_dir("b")).stdout(Stdio::null()).stderr(writer));
+    cluster.wait_until_seen_by("a", "b", "alive").await;
 }
 
 #[tokio::test]
-async fn a_member_says_goodbye_when_its_terminal_closes() {
+async fn node_shuts_down_gracefully_when_its_terminal_closes() {
     if !crate::process::is_installed("script") {
         return;
     }
-    let (cluster, mut terminal) = (Cluster::start(&["a"], &[]).await, Command::new("script"));
+    let (cluster, mut terminal) = (TestCluster::start(&["a"], &[]).await, Command::new("script"));
     // A member that is started with the signal ignored, as tests under nohup are, goes on.
     let line = format!(
         "exec env --default-signal=HUP {:?} node --name b --listen 127.0.0.1:0 --seed {}",
@@ -60,8 +64,8 @@ async fn a_member_says_goodbye_when_its_terminal_closes() {
     );
     terminal.args(["--command", &line, "/dev/null"]).current_dir(cluster.path(""));
     let mut terminal = Process::spawn(terminal.stdin(Stdio::piped()).stdout(Stdio::null()));
-    cluster.seen_as("b", "alive").await;
+    cluster.wait_until_seen_as("b", "alive").await;
     cluster.run("a", &["status", "--wait"]).await;
     terminal.kill();
-    cluster.seen_as("b", "left").await;
+    cluster.wait_until_seen_as("b", "left").await;
 }

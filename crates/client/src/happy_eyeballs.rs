@@ -15,7 +15,9 @@ const HEAD_START: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// The failure of the last attempt in order, once all have failed. `None` if there was none.
-pub(crate) async fn first<T, E, A>(attempts: impl IntoIterator<Item = A>) -> Result<(usize, T), Option<E>>
+pub(crate) async fn first_success<T, E, A>(
+    attempts: impl IntoIterator<Item = A>,
+) -> Result<(usize, T), Option<E>>
 where
     A: Future<Output = Result<T, E>> + Send + 'static,
     T: Send + 'static,
@@ -25,20 +27,20 @@ where
     let mut running = JoinSet::new();
     let mut failed: Option<(usize, E)> = None;
     loop {
-        if let Some((place, attempt)) = waiting.next() {
-            running.spawn(async move { (place, attempt.await) });
+        if let Some((index, attempt)) = waiting.next() {
+            running.spawn(async move { (index, attempt.await) });
         }
-        let ended = if waiting.peek().is_some() {
-            let Ok(ended) = timeout(HEAD_START, running.join_next()).await else { continue };
-            ended
+        let finished = if waiting.peek().is_some() {
+            let Ok(finished) = timeout(HEAD_START, running.join_next()).await else { continue };
+            finished
         } else {
             running.join_next().await
         };
-        match ended {
-            Some(Ok((place, Ok(success)))) => return Ok((place, success)),
-            Some(Ok((place, Err(error)))) => {
-                if failed.as_ref().is_none_or(|(last, _)| place > *last) {
-                    failed = Some((place, error));
+        match finished {
+            Some(Ok((index, Ok(success)))) => return Ok((index, success)),
+            Some(Ok((index, Err(error)))) => {
+                if failed.as_ref().is_none_or(|(last, _)| index > *last) {
+                    failed = Some((index, error));
                 }
             }
             // The runtime ends.
@@ -58,45 +60,46 @@ mod tests {
 
     type Attempt = std::pin::Pin<Box<dyn Future<Output = Result<&'static str, &'static str>> + Send>>;
 
-    fn silent() -> Attempt {
+    fn unresponsive() -> Attempt {
         Box::pin(pending())
     }
 
-    fn after(span: Duration, result: Result<&'static str, &'static str>) -> Attempt {
+    fn after(delay: Duration, result: Result<&'static str, &'static str>) -> Attempt {
         Box::pin(async move {
-            sleep(span).await;
+            sleep(delay).await;
             result
         })
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silent_members_cost_a_head_start_each() {
-        let begin = Instant::now();
-        let found = first([silent(), silent(), Box::pin(ready(Ok("c")))]).await;
-        assert_eq!((found, begin.elapsed()), (Ok((2, "c")), HEAD_START * 2));
+    async fn each_unresponsive_node_costs_one_head_start() {
+        let started_at = Instant::now();
+        let found = first_success([unresponsive(), unresponsive(), Box::pin(ready(Ok("c")))]).await;
+        assert_eq!((found, started_at.elapsed()), (Ok((2, "c")), HEAD_START * 2));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_one_is_taken_if_it_answers_within_its_head_start() {
+    async fn first_address_wins_if_it_responds_within_its_head_start() {
         let near = after(HEAD_START / 2, Ok("a"));
         let nearer = after(Duration::ZERO, Ok("b"));
-        assert_eq!(first([near, nearer]).await, Ok((0, "a")), "nobody else is asked");
+        assert_eq!(first_success([near, nearer]).await, Ok((0, "a")), "nobody else is asked");
         let late = after(HEAD_START * 2, Ok("a"));
-        assert_eq!(first([late, silent()]).await, Ok((0, "a")), "a late answer is one");
+        assert_eq!(first_success([late, unresponsive()]).await, Ok((0, "a")), "a late answer is one");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_lets_the_next_one_begin_at_once() {
-        let begin = Instant::now();
-        let found = first([after(Duration::ZERO, Err("refused")), after(Duration::ZERO, Ok("b"))]).await;
+    async fn failure_starts_next_attempt_immediately() {
+        let started_at = Instant::now();
+        let found =
+            first_success([after(Duration::ZERO, Err("refused")), after(Duration::ZERO, Ok("b"))]).await;
         assert_eq!(found, Ok((1, "b")));
-        assert!(begin.elapsed() < HEAD_START);
+        assert!(started_at.elapsed() < HEAD_START);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_one_in_order_says_why_none_was_reached() {
+    async fn error_of_last_address_is_returned_if_all_fail() {
         let slow = after(HEAD_START * 4, Err("no answer"));
-        assert_eq!(first([slow, after(Duration::ZERO, Err("refused"))]).await, Err(Some("refused")));
-        assert_eq!(first(Vec::<Attempt>::new()).await, Err(None));
+        assert_eq!(first_success([slow, after(Duration::ZERO, Err("refused"))]).await, Err(Some("refused")));
+        assert_eq!(first_success(Vec::<Attempt>::new()).await, Err(None));
     }
 }

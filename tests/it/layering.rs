@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::pages::files;
+use crate::documentation::files;
 
 /// The drawing, as (crate, crates it may name).
-const DRAWING: &[(&str, &[&str])] = &[
+const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("chinwag", &["gateway", "observer", "node", "client", "protocol", "fuzz-net", "allocator"]),
     ("observer", &["history", "node", "client", "protocol", "fuzz-net"]),
     ("gateway", &["client", "protocol"]),
@@ -23,23 +23,28 @@ const DRAWING: &[(&str, &[&str])] = &[
 ];
 
 /// What tests may name beside: they ask a member as its clients do.
-const FOR_TESTS: &str = "client";
+const ALLOWED_DEV_DEPENDENCY: &str = "client";
 
 /// The chinwag crates that a manifest depends on.
-fn named(manifest: &Path) -> BTreeSet<String> {
+fn dependencies_of(manifest: &Path) -> BTreeSet<String> {
     let text = std::fs::read_to_string(manifest).expect("every crate has a manifest");
     let manifest: toml::Table = text.parse().expect("cargo has read this manifest before");
-    let of = |section: &str| {
+    let in_section = |section: &str| {
         let names =
             manifest.get(section).and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys);
         names.filter_map(|name| name.strip_prefix("chinwag-").map(str::to_owned)).collect::<Vec<_>>()
     };
-    let for_tests = of("dev-dependencies").into_iter().filter(|name| name != FOR_TESTS);
-    of("dependencies").into_iter().chain(of("build-dependencies")).chain(for_tests).collect()
+    let dev_dependencies =
+        in_section("dev-dependencies").into_iter().filter(|name| name != ALLOWED_DEV_DEPENDENCY);
+    in_section("dependencies")
+        .into_iter()
+        .chain(in_section("build-dependencies"))
+        .chain(dev_dependencies)
+        .collect()
 }
 
 #[test]
-fn manifests_follow_the_drawing() {
+fn crate_dependencies_match_the_architecture() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let folders: BTreeSet<String> = std::fs::read_dir(root.join("crates"))
         .unwrap()
@@ -47,24 +52,26 @@ fn manifests_follow_the_drawing() {
         .filter(|entry| entry.path().is_dir())
         .map(|entry| entry.file_name().into_string().unwrap())
         .collect();
-    let drawing: BTreeMap<&str, BTreeSet<String>> =
-        DRAWING.iter().map(|(name, may)| (*name, may.iter().map(|it| (*it).to_owned()).collect())).collect();
-    let drawn: BTreeSet<String> =
-        drawing.keys().filter(|name| **name != "chinwag").map(|name| (*name).to_owned()).collect();
-    assert_eq!(folders, drawn, "every crate is in the drawing and nothing else is");
-    for (name, may) in &drawing {
+    let rules: BTreeMap<&str, BTreeSet<String>> = CRATE_DEPENDENCIES
+        .iter()
+        .map(|(name, allowed)| (*name, allowed.iter().map(|dependency| (*dependency).to_owned()).collect()))
+        .collect();
+    let declared: BTreeSet<String> =
+        rules.keys().filter(|name| **name != "chinwag").map(|name| (*name).to_owned()).collect();
+    assert_eq!(folders, declared, "every crate is in the drawing and nothing else is");
+    for (name, allowed) in &rules {
         let manifest = match *name {
             "chinwag" => root.join("Cargo.toml"),
             folder => root.join("crates").join(folder).join("Cargo.toml"),
         };
-        let forbidden: Vec<_> = named(&manifest).difference(may).cloned().collect();
+        let forbidden: Vec<_> = dependencies_of(&manifest).difference(allowed).cloned().collect();
         assert!(forbidden.is_empty(), "{name} may not name {forbidden:?}");
     }
 }
 
 /// The parts of `node`, as (folder, folders it may name). All may name the files beside them, and those name no folder; only
 /// `node.rs`, which puts a member together, and the front page name everything.
-const PARTS: &[(&str, &[&str])] = &[
+const NODE_MODULE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport", &[]),
     ("replica", &[]),
     ("cluster", &["transport"]),
@@ -74,35 +81,39 @@ const PARTS: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn parts_of_a_member_name_only_whom_they_may() {
+fn node_module_dependencies_match_the_architecture() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/node/src");
-    let folders: BTreeSet<&str> = PARTS.iter().map(|(folder, _)| *folder).collect();
-    let mut named = BTreeSet::new();
+    let folders: BTreeSet<&str> = NODE_MODULE_DEPENDENCIES.iter().map(|(folder, _)| *folder).collect();
+    let mut used = BTreeSet::new();
     for path in files(&root).iter().filter(|path| path.extension().is_some_and(|it| it == "rs")) {
         let part = path.strip_prefix(&root).unwrap().iter().next().unwrap().to_str().unwrap();
         if ["node", "node.rs", "lib.rs"].contains(&part) {
             continue;
         }
-        let may = PARTS.iter().find(|(folder, _)| *folder == part).map_or(&[][..], |(_, may)| *may);
+        let allowed = NODE_MODULE_DEPENDENCIES
+            .iter()
+            .find(|(folder, _)| *folder == part)
+            .map_or(&[][..], |(_, allowed)| *allowed);
         let text = std::fs::read_to_string(path).unwrap();
         for name in text.split("crate::").skip(1) {
             let name = name.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
             assert_ne!(name, "node", "{} names what puts it together", path.display());
             if name != part && folders.contains(name) {
-                assert!(may.contains(&name), "{} may not name {name}", path.display());
-                named.insert((part.to_owned(), name.to_owned()));
+                assert!(allowed.contains(&name), "{} may not name {name}", path.display());
+                used.insert((part.to_owned(), name.to_owned()));
             }
         }
     }
-    let drawn =
-        PARTS.iter().flat_map(|(folder, may)| may.iter().map(|it| ((*folder).to_owned(), (*it).to_owned())));
-    assert_eq!(named, drawn.collect(), "nothing is drawn that is not so");
+    let declared = NODE_MODULE_DEPENDENCIES.iter().flat_map(|(folder, allowed)| {
+        allowed.iter().map(|dependency| ((*folder).to_owned(), (*dependency).to_owned()))
+    });
+    assert_eq!(used, declared.collect(), "nothing is drawn that is not so");
 }
 
 #[test]
-fn seeded_handshakes_are_for_the_observer_alone() {
+fn only_the_observer_enables_seeded_handshakes() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for (name, _) in DRAWING {
+    for (name, _) in CRATE_DEPENDENCIES {
         let manifest = match *name {
             "chinwag" => root.join("Cargo.toml"),
             folder => root.join("crates").join(folder).join("Cargo.toml"),

@@ -8,12 +8,12 @@ use chinwag_protocol::register::RegisterVersion;
 use chinwag_protocol::wire::{Request, Response};
 use futures_util::{Stream, StreamExt, stream};
 
-use super::request::Answer;
-use super::{Client, Receipt, RequestError, Value, unexpected, whole_milliseconds};
+use super::request::ResponseFuture;
+use super::{Client, GetResult, PutResult, RequestError, to_timeout_ms, unexpected_response};
 use crate::Context;
 
 /// Most requests of a batch that are under way. Those for one member travel together.
-const AT_ONCE: usize = 32;
+const BATCH_CONCURRENCY: usize = 32;
 
 /// A listing in preparation; await it for one page.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct List<'a> {
 
 /// Keys that have a value, in the order of their bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub struct KeyPage {
     /// Fewer than were asked for, or none, do not mean that the listing has ended.
     pub keys: Vec<Bytes>,
     /// What to give [`List::after`] for the next page; `None` at the end.
@@ -36,7 +36,7 @@ pub struct Page {
 
 /// A key of any kind of bucket, and what it holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct KeyEntry {
     /// The key.
     pub key: Bytes,
     /// None if it is absent, several if it has siblings.
@@ -52,20 +52,20 @@ impl Client {
     pub async fn get_many<K: Into<Bytes>>(
         &self,
         keys: impl IntoIterator<Item = K>,
-    ) -> Vec<Result<Value, RequestError>> {
+    ) -> Vec<Result<GetResult, RequestError>> {
         let gets = Vec::from_iter(keys.into_iter().map(|key| self.get(key).into_future()));
-        stream::iter(gets).buffered(AT_ONCE).collect().await
+        stream::iter(gets).buffered(BATCH_CONCURRENCY).collect().await
     }
 
     /// Puts values side by side, each given as key, value and what it replaces. Each succeeds or fails for itself.
     pub async fn put_many<K: Into<Bytes>, V: Into<Bytes>>(
         &self,
         puts: impl IntoIterator<Item = (K, V, Option<Context>)>,
-    ) -> Vec<Result<Receipt, RequestError>> {
+    ) -> Vec<Result<PutResult, RequestError>> {
         let put = |(key, value, context): (K, V, _)| {
             super::Put::new(self, key.into(), Some(value.into()), context).into_future()
         };
-        stream::iter(Vec::from_iter(puts.into_iter().map(put))).buffered(AT_ONCE).collect().await
+        stream::iter(Vec::from_iter(puts.into_iter().map(put))).buffered(BATCH_CONCURRENCY).collect().await
     }
 
     /// The keys that begin with `prefix`. All owners are asked; the client's [consistency](Self::consistency) says how many of each
@@ -99,30 +99,31 @@ impl Client {
         Coverage {
             bucket: self.bucket.clone(),
             consistency: self.consistency,
-            timeout_ms: whole_milliseconds(self.timeout),
+            timeout_ms: to_timeout_ms(self.timeout),
         }
     }
 
     /// Reads keys from their owners, a few ahead of whoever takes them. A fallback would say that a key is absent.
-    pub(super) fn entries(
+    pub(super) fn read_entries(
         &self,
         keys: Vec<Bytes>,
         are_registers: bool,
-    ) -> impl Stream<Item = Result<Entry, RequestError>> + Send + Unpin {
+    ) -> impl Stream<Item = Result<KeyEntry, RequestError>> + Send + Unpin {
         let read = move |key: Bytes| async move {
             if are_registers {
-                let (value, version) = self.read(key.clone()).await?.map(|it| (it.value, it.version)).unzip();
-                return Ok(Entry { key, values: Vec::from_iter(value), context: None, version });
+                let (value, version) =
+                    self.read(key.clone()).await?.map(|register| (register.value, register.version)).unzip();
+                return Ok(KeyEntry { key, values: Vec::from_iter(value), context: None, version });
             }
-            Ok(Entry::of(key.clone(), self.get(key).primaries(true).await?))
+            Ok(KeyEntry::from_get(key.clone(), self.get(key).primaries(true).await?))
         };
-        stream::iter(keys).map(read).buffered(AT_ONCE)
+        stream::iter(keys).map(read).buffered(BATCH_CONCURRENCY)
     }
 }
 
-impl Entry {
+impl KeyEntry {
     /// What a get of `key` has found.
-    pub fn of(key: Bytes, Value { siblings, context, .. }: Value) -> Self {
+    pub fn from_get(key: Bytes, GetResult { siblings, context, .. }: GetResult) -> Self {
         Self {
             key,
             values: siblings.into_iter().map(|it| it.value).collect(),
@@ -147,23 +148,24 @@ impl List<'_> {
 
     /// The keys that any owner holds.
     pub(super) async fn candidates(self) -> Result<ListResponse, RequestError> {
-        match self.client.ask(Request::List(self.request), self.client.timeout).await? {
+        match self.client.send(Request::List(self.request), self.client.timeout).await? {
             Response::List(listed) => Ok(listed),
-            other => Err(unexpected(other)),
+            other => Err(unexpected_response(other)),
         }
     }
 }
 
 impl<'a> IntoFuture for List<'a> {
-    type Output = Result<Page, RequestError>;
-    type IntoFuture = Answer<'a, Page>;
+    type Output = Result<KeyPage, RequestError>;
+    type IntoFuture = ResponseFuture<'a, KeyPage>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let client = self.client;
             let ListResponse { mut keys, next, mut incomplete, has_registers } = self.candidates().await?;
-            let disputed = keys.iter().filter(|(_, is_sure)| !is_sure).map(|(key, _)| key.clone()).collect();
-            let mut entries = client.entries(disputed, has_registers);
+            let disputed =
+                keys.iter().filter(|(_, is_unanimous)| !is_unanimous).map(|(key, _)| key.clone()).collect();
+            let mut entries = client.read_entries(disputed, has_registers);
             while incomplete.is_none()
                 && let Some(entry) = entries.next().await
             {
@@ -173,7 +175,7 @@ impl<'a> IntoFuture for List<'a> {
                     Err(error) => incomplete = Some(error.to_string()),
                 }
             }
-            Ok(Page { keys: keys.into_iter().map(|(key, _)| key).collect(), next, incomplete })
+            Ok(KeyPage { keys: keys.into_iter().map(|(key, _)| key).collect(), next, incomplete })
         })
     }
 }

@@ -11,39 +11,41 @@ use parking_lot::Mutex;
 use crate::routes::ROUTES;
 
 #[derive(Debug)]
-pub(crate) struct Meters {
+pub(crate) struct GatewayMetrics {
     /// In the order of the routes.
     durations: Vec<Histogram>,
     statuses: Mutex<BTreeMap<StatusCode, u64>>,
-    pub(crate) turned_away: AtomicU64,
+    pub(crate) rejected_connections: AtomicU64,
 }
 
-impl Meters {
+impl GatewayMetrics {
     pub(crate) fn new() -> Self {
         Self {
             durations: ROUTES.iter().map(|_| Histogram::default()).collect(),
             statuses: Mutex::default(),
-            turned_away: 0.into(),
+            rejected_connections: 0.into(),
         }
     }
 
     /// Notes an answer, and how long it took if it is of the route with this number.
-    pub(crate) fn answered(&self, route: Option<usize>, took: Duration, status: StatusCode) {
+    pub(crate) fn record_response(&self, route: Option<usize>, latency: Duration, status: StatusCode) {
         if let Some(route) = route {
-            self.durations[route].observe(took);
+            self.durations[route].observe(latency);
         }
         *self.statuses.lock().entry(status).or_default() += 1;
     }
 
-    pub(crate) fn metrics(&self, connections: usize, certificate_expires: Option<u64>) -> Vec<Metric> {
+    pub(crate) fn collect(&self, connections: usize, certificate_expires: Option<u64>) -> Vec<Metric> {
         let metric = |name: &str, help: &str, kind, samples| Metric {
             name: name.into(),
             help: help.into(),
             kind,
             samples,
         };
-        let durations =
-            ROUTES.iter().zip(&self.durations).flat_map(|(route, it)| it.samples(&[("handler", route.id)]));
+        let durations = ROUTES
+            .iter()
+            .zip(&self.durations)
+            .flat_map(|(route, histogram)| histogram.samples(&[("handler", route.id)]));
         let statuses = self
             .statuses
             .lock()
@@ -73,13 +75,13 @@ impl Meters {
                 "chinwag_http_connections_refused_total",
                 "Connections that were closed at once: there were too many, in all or from their address.",
                 MetricKind::Counter,
-                vec![sample(&[], self.turned_away.load(Relaxed))],
+                vec![sample(&[], self.rejected_connections.load(Relaxed))],
             ),
             metric(
                 "chinwag_http_certificate_expiry_timestamp_seconds",
                 "When the certificate of --http-cert ends, since 1970.",
                 MetricKind::Gauge,
-                Vec::from_iter(certificate_expires.map(|it| sample(&[], it))),
+                Vec::from_iter(certificate_expires.map(|expires| sample(&[], expires))),
             ),
         ]
     }

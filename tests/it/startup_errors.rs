@@ -4,54 +4,57 @@ use std::fs::File;
 use std::net::UdpSocket;
 use std::process::Stdio;
 
-use crate::cluster::Cluster;
-use crate::process::{Process, Ran, chinwag, satisfied, wait_until};
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, Process, chinwag, satisfied, wait_until};
 
 #[tokio::test]
-async fn another_secret_opens_nothing() {
-    let cluster = Cluster::start(&["a"], &["--n", "1"]).await;
-    let mut stranger = Cluster::empty().await;
+async fn wrong_secret_is_rejected_for_clients_and_nodes() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    let mut other_cluster = TestCluster::empty().await;
     let address = cluster.address("a").to_string();
     for arguments in [&["put", "k", "v"][..], &["get", "k"], &["members"], &["dump"]] {
         let mut command = chinwag();
-        command.env("CHINWAG_CONNECT", &address).env("CHINWAG_SECRET", stranger.secret()).args(arguments);
-        let refused = Ran::to_end(&mut command, b"").await;
-        refused.assert_failed(2, &[&address, "is it the same cluster secret?"]);
+        command
+            .env("CHINWAG_CONNECT", &address)
+            .env("CHINWAG_SECRET", other_cluster.secret_path())
+            .args(arguments);
+        let rejected = CommandOutput::run(&mut command, b"").await;
+        rejected.assert_failed(2, &[&address, "is it the same cluster secret?"]);
     }
 
-    stranger.add("b", &["--n", "1", "--seed", &address]).await;
-    let (status, log) = stranger.end("b").await;
+    other_cluster.add("b", &["--n", "1", "--seed", &address]).await;
+    let (status, log) = other_cluster.wait_for_exit("b").await;
     assert_eq!(status.code(), Some(2), "{log}");
     assert_last_line(&log, &["error: ", &address, "is it the same cluster secret?"]);
-    assert_eq!(cluster.states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
+    assert_eq!(cluster.member_states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
     assert_eq!(cluster.dump("a").await, []);
 }
 
 #[tokio::test]
-async fn a_stranger_at_a_seeds_address_stops_nobody() {
-    let mut cluster = Cluster::start(&["a", "b"], &[]).await;
+async fn foreign_node_at_a_seed_address_does_not_stop_the_cluster() {
+    let mut cluster = TestCluster::start(&["a", "b"], &[]).await;
     cluster.kill("a");
-    let mut stranger = Cluster::empty().await;
-    stranger.add_at("x", cluster.address("a"), &[]).await;
+    let mut other_cluster = TestCluster::empty().await;
+    other_cluster.add_at("x", cluster.address("a"), &[]).await;
     wait_until("the member says whom it has met", async || {
         let log = cluster.log("b");
         satisfied(log.contains("is it the same cluster secret?"), log)
     })
     .await;
     cluster.run("b", &["put", "k", "v", "--consistency", "one"]).await.text();
-    assert_eq!(cluster.states("b").await.len(), 2, "the stranger is no member");
+    assert_eq!(cluster.member_states("b").await.len(), 2, "the stranger is no member");
 
-    stranger.kill("x");
+    other_cluster.kill("x");
     cluster.restart(&["a"]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
 }
 
 #[tokio::test]
-async fn a_seed_without_an_address_stops_nobody() {
-    let mut cluster = Cluster::start(&["a"], &[]).await;
+async fn unresolvable_seed_does_not_prevent_startup() {
+    let mut cluster = TestCluster::start(&["a"], &[]).await;
     let seeds = format!("nobody.invalid,localhost:{}", cluster.address("a").port());
     cluster.add("b", &["--seed", &seeds]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     let log = cluster.log("b");
     assert!(log.contains("nobody.invalid:7001") && log.contains("seed has no address"), "{log}");
 }
@@ -66,8 +69,8 @@ fn assert_last_line(log: &str, words: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_member_that_was_founded_otherwise_is_refused() {
-    let mut cluster = Cluster::start(&["a"], &[]).await;
+async fn node_with_different_cluster_parameters_is_rejected() {
+    let mut cluster = TestCluster::start(&["a"], &[]).await;
     let seed = cluster.address("a").to_string();
     for (name, flag, value, theirs) in [
         ("b", "--partitions", "128", "256"),
@@ -75,30 +78,30 @@ async fn a_member_that_was_founded_otherwise_is_refused() {
         ("d", "--partitioner", "byte-ordered", "md5"),
     ] {
         cluster.add(name, &["--seed", &seed, flag, value]).await;
-        let (status, log) = cluster.end(name).await;
+        let (status, log) = cluster.wait_for_exit(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
         assert_last_line(&log, &["error: ", &flag[2..], value, theirs, &seed]);
-        assert_eq!(cluster.states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
+        assert_eq!(cluster.member_states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
     }
     // The refused start made the directory, and is not held against it.
-    let mut command = cluster.node("b");
-    command.args(["--listen", "127.0.0.1:0", "--seed", &seed, "--data"]).arg(cluster.data("b"));
+    let mut command = cluster.node_command("b");
+    command.args(["--listen", "127.0.0.1:0", "--seed", &seed, "--data"]).arg(cluster.data_dir("b"));
     let _running = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
-    cluster.seen_by("a", "b", "alive").await;
+    cluster.wait_until_seen_by("a", "b", "alive").await;
 }
 
 #[tokio::test]
-async fn a_refused_start_does_not_lock_a_member_out_of_its_directory() {
-    let mut cluster = Cluster::start(&["a", "b"], &["--n", "2"]).await;
+async fn rejected_start_leaves_the_data_directory_usable() {
+    let mut cluster = TestCluster::start(&["a", "b"], &["--n", "2"]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     cluster.interrupt("b").await;
-    let (seed, data) = (cluster.address("a").to_string(), cluster.data("b"));
+    let (seed, data) = (cluster.address("a").to_string(), cluster.data_dir("b"));
     std::fs::write(cluster.path("more.toml"), "[buckets.default]\nkind = \"lww\"\n").unwrap();
-    let mut command = cluster.node("b");
+    let mut command = cluster.node_command("b");
     command.args(["--n", "2", "--listen", "127.0.0.1:0", "--seed", &seed, "--config"]);
     command.arg(cluster.path("more.toml")).arg("--data").arg(&data);
-    let refused = Ran::to_end(&mut command, b"").await;
-    refused.assert_failed(2, &["this member is started with kind lww and n 2"]);
+    let rejected = CommandOutput::run(&mut command, b"").await;
+    rejected.assert_failed(2, &["this member is started with kind lww and n 2"]);
 
     // Neither the directory nor a copy of it insists on the bucket.
     let path = |name: &str| cluster.path(name).to_str().unwrap().to_owned();
@@ -106,20 +109,20 @@ async fn a_refused_start_does_not_lock_a_member_out_of_its_directory() {
     cluster.run("a", &["backup", "--data", &data, "--out", &backup]).await.text();
     cluster.run("a", &["restore", "--from", &backup, "--data", &copy]).await.text();
     cluster.restart(&["b"]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     assert_eq!(cluster.dump("b").await.len(), 1);
     cluster.interrupt("b").await;
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&copy, &data).unwrap();
     cluster.restart(&["b"]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     assert_eq!(cluster.dump("b").await.len(), 1);
 }
 
 #[tokio::test]
-async fn a_member_takes_the_clusters_buckets_unless_it_was_told_another_kind_or_n() {
-    let mut cluster = Cluster::empty().await;
-    let file = |cluster: &Cluster, name: &str, text: &str| {
+async fn node_adopts_cluster_buckets_unless_its_config_conflicts() {
+    let mut cluster = TestCluster::empty().await;
+    let file = |cluster: &TestCluster, name: &str, text: &str| {
         let path = cluster.path(name);
         std::fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
@@ -133,20 +136,20 @@ async fn a_member_takes_the_clusters_buckets_unless_it_was_told_another_kind_or_
         ("c", &["--last-write-wins"], "kind lww and n 3", "default with kind siblings and n 3"),
     ] {
         cluster.add(name, &[&["--seed", &seed], flags].concat()).await;
-        let (status, log) = cluster.end(name).await;
+        let (status, log) = cluster.wait_for_exit(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
         assert_last_line(&log, &["error: ", ours, theirs, "so leave [buckets."]);
     }
     cluster.add("d", &["--seed", &seed]).await;
-    cluster.settled().await;
+    cluster.wait_until_stable().await;
 
     let run = async |arguments: &[&str]| cluster.run("d", arguments).await;
     run(&["put", "k", "v", "--bucket", "carts"]).await.text();
     let got = run(&["get", "k", "--bucket", "carts"]).await;
     assert!(got.text().starts_with("value    v\ncontext  "), "{got:?}");
     assert_eq!(run(&["get", "k"]).await.code, Some(1), "in another bucket it is another key");
-    let refused = run(&["put", "k", "v", "--bucket", "cart"]).await;
-    refused.assert_failed(2, &["there is no bucket \"cart\"", "carts, default, seen"]);
+    let rejected = run(&["put", "k", "v", "--bucket", "cart"]).await;
+    rejected.assert_failed(2, &["there is no bucket \"cart\"", "carts, default, seen"]);
     let written = run(&["put", "k", "v", "--bucket", "seen", "--consistency", "one"]).await;
     assert!(!written.text().contains("context"), "{written:?}");
     run(&["delete", "k", "--bucket", "seen", "--consistency", "one"]).await.text();
@@ -155,38 +158,38 @@ async fn a_member_takes_the_clusters_buckets_unless_it_was_told_another_kind_or_
 }
 
 #[tokio::test]
-async fn a_name_a_directory_and_a_port_have_one_holder() {
-    let mut cluster = Cluster::start(&["a", "b"], &[]).await;
+async fn duplicate_name_data_directory_or_port_is_rejected() {
+    let mut cluster = TestCluster::start(&["a", "b"], &[]).await;
     let address = cluster.address("a").to_string();
 
     let second = cluster.path("second");
-    let mut command = cluster.node("b");
+    let mut command = cluster.node_command("b");
     command.args(["--listen", "127.0.0.1:0", "--seed", &address, "--data"]).arg(&second);
-    let same_name = Ran::to_end(&mut command, b"").await;
+    let same_name = CommandOutput::run(&mut command, b"").await;
     same_name.assert_failed(2, &["the name b is in use", &cluster.address("b").to_string()]);
 
-    let mut command = cluster.node("c");
-    command.args(["--listen", "127.0.0.1:0", "--data"]).arg(cluster.data("a"));
-    let same_directory = Ran::to_end(&mut command, b"").await;
-    let path = cluster.data("a");
+    let mut command = cluster.node_command("c");
+    command.args(["--listen", "127.0.0.1:0", "--data"]).arg(cluster.data_dir("a"));
+    let same_directory = CommandOutput::run(&mut command, b"").await;
+    let path = cluster.data_dir("a");
     same_directory.assert_failed(2, &[path.to_str().unwrap(), "in use by another process"]);
     assert!(same_directory.stdout.is_empty());
 
-    let mut command = cluster.node("c");
+    let mut command = cluster.node_command("c");
     command.args(["--listen", &address, "--data"]).arg(cluster.path("third"));
-    let same_port = Ran::to_end(&mut command, b"").await;
+    let same_port = CommandOutput::run(&mut command, b"").await;
     same_port.assert_failed(2, &["cannot listen on", &address, "another process listens there"]);
     assert!(same_port.stdout.is_empty());
 
     // None of this has disturbed who was there.
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     let status = cluster.interrupt("a").await;
     assert_eq!(status.code(), Some(0));
 }
 
 #[tokio::test]
-async fn settings_that_make_no_sense_are_refused_with_their_place() {
-    let cluster = Cluster::empty().await;
+async fn invalid_settings_are_rejected_with_their_location() {
+    let cluster = TestCluster::empty().await;
     let file = |name: &str, text: &str| {
         let path = cluster.path(name);
         std::fs::write(&path, text).unwrap();
@@ -227,28 +230,28 @@ async fn settings_that_make_no_sense_are_refused_with_their_place() {
         (&["--listen", "192.0.2.1:0"], &["cannot listen on 192.0.2.1:0", "this machine has no such address"]),
         (&["--seed", "127.0.0.1:port"], &["`127.0.0.1:port` is not an address", "HOST:PORT"]),
     ] {
-        let mut command = cluster.node("x");
+        let mut command = cluster.node_command("x");
         if !flags.contains(&"--data") {
-            command.arg("--data").arg(cluster.data("x"));
+            command.arg("--data").arg(cluster.data_dir("x"));
         }
         if !flags.contains(&"--listen") {
             command.args(["--listen", "127.0.0.1:0"]);
         }
-        let refused = Ran::to_end(command.args(flags), b"").await;
-        refused.assert_failed(2, words);
-        assert!(refused.stdout.is_empty(), "{flags:?} were served: {refused:?}");
+        let rejected = CommandOutput::run(command.args(flags), b"").await;
+        rejected.assert_failed(2, words);
+        assert!(rejected.stdout.is_empty(), "{flags:?} were served: {rejected:?}");
     }
-    secrets_and_names_are_needed(&cluster).await;
+    assert_secret_and_name_are_required(&cluster).await;
 }
 
-async fn secrets_and_names_are_needed(cluster: &Cluster) {
+async fn assert_secret_and_name_are_required(cluster: &TestCluster) {
     let node = |flags: &[&str]| {
         let mut command = chinwag();
         command.current_dir(cluster.path("")).args(["node", "--listen", "127.0.0.1:0"]).args(flags);
         command
     };
     std::fs::write(cluster.path("no.secret"), "hello\n").unwrap();
-    let whole = std::fs::read_to_string(cluster.secret()).unwrap();
+    let whole = std::fs::read_to_string(cluster.secret_path()).unwrap();
     std::fs::write(cluster.path("half.secret"), &whole[..whole.len() / 2]).unwrap();
     for (flags, words) in [
         (&["--secret", "cluster.secret"][..], &["needs a name", "--name"][..]),
@@ -257,13 +260,13 @@ async fn secrets_and_names_are_needed(cluster: &Cluster) {
         (&["--secret", "no.secret", "--name", "a"], &["no.secret", "not a cluster secret"]),
         (&["--secret", "half.secret", "--name", "a"], &["half.secret", "not whole"]),
     ] {
-        Ran::to_end(&mut node(flags), b"").await.assert_failed(2, words);
+        CommandOutput::run(&mut node(flags), b"").await.assert_failed(2, words);
     }
 }
 
 #[tokio::test]
-async fn a_file_of_settings_stands_in_for_flags_and_flags_win() {
-    let mut cluster = Cluster::start(&["a"], &[]).await;
+async fn config_file_supplies_settings_and_flags_override_it() {
+    let mut cluster = TestCluster::start(&["a"], &[]).await;
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let settings = format!(
         "name = \"not-this\"\nsecret = \"/absent\"\nlisten = \"{}\"\ndata = \"/proc/absent\"\nseed = [\"{}\"]\n",
@@ -274,7 +277,7 @@ async fn a_file_of_settings_stands_in_for_flags_and_flags_win() {
     let file = cluster.path("half.toml");
     // Name, secret, directory and address come from flags, the seed from the file.
     cluster.add("b", &["--config", file.to_str().unwrap()]).await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
 
     let settings = format!(
         "name = \"c\"\nsecret = \"cluster.secret\"\nlisten = \"127.0.0.1:0\"\ndata = \"c.data\"\n\
@@ -287,10 +290,10 @@ async fn a_file_of_settings_stands_in_for_flags_and_flags_win() {
     command.current_dir(cluster.path("")).args(["node", "--config", "whole.toml"]);
     let _running = Process::spawn(command.stdout(Stdio::null()).stderr(File::create(&log).unwrap()));
     wait_until("the member of the file joins", async || {
-        let seen = cluster.states("a").await;
+        let seen = cluster.member_states("a").await;
         let log = std::fs::read_to_string(&log).unwrap();
         satisfied(seen.get("c").is_some_and(|state| state == "alive"), (seen, log))
     })
     .await;
-    assert!(cluster.data("c").is_dir());
+    assert!(cluster.data_dir("c").is_dir());
 }

@@ -6,9 +6,9 @@ use std::process::Command;
 /// All files in a folder and below it, but what was built.
 pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let is_ours = |path: &PathBuf| ![".git", "target", "chinwag-out"].iter().any(|it| path.ends_with(it));
+    let is_source = |path: &PathBuf| ![".git", "target", "chinwag-out"].iter().any(|it| path.ends_with(it));
     let below = |path: PathBuf| if path.is_dir() { files(&path) } else { vec![path] };
-    entries.filter(is_ours).flat_map(below).collect()
+    entries.filter(is_source).flat_map(below).collect()
 }
 
 /// Each document with its text.
@@ -18,7 +18,7 @@ fn documents(files: &[PathBuf]) -> impl Iterator<Item = (&Path, String)> {
 }
 
 #[test]
-fn documents_name_what_exists() {
+fn documented_files_and_links_exist() {
     let files = files(Path::new(env!("CARGO_MANIFEST_DIR")));
     let mut wrong = Vec::new();
     for (document, text) in documents(&files) {
@@ -65,25 +65,25 @@ fn command_lines(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn documents_show_commands_that_are_taken() {
-    let somewhere = tempfile::tempdir().unwrap();
-    let (mut shown, mut wrong) = (0, Vec::new());
+fn documented_commands_parse() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut checked, mut wrong) = (0, Vec::new());
     for (document, text) in documents(&files(Path::new(env!("CARGO_MANIFEST_DIR")))) {
         let is_built_in = |line: &String| cfg!(feature = "parquet") || !line.starts_with("export");
         for line in command_lines(&text).into_iter().filter(is_built_in) {
             // The flags before it are read first, and refused if there are none such.
             let (own, _of_another_program) = line.split_once(" -- ").unwrap_or((&line, ""));
-            let asked = format!("exec \"$0\" {own} --help");
+            let script = format!("exec \"$0\" {own} --help");
             let mut command = Command::new("sh");
-            command.args(["-c", &asked, env!("CARGO_BIN_EXE_chinwag")]).current_dir(&somewhere);
-            let ran = command.output().expect("there is a shell");
-            shown += 1;
-            if !ran.status.success() {
-                let said = String::from_utf8_lossy(&ran.stderr).into_owned();
-                wrong.push(format!("{}: chinwag {line}\n{said}", document.display()));
+            command.args(["-c", &script, env!("CARGO_BIN_EXE_chinwag")]).current_dir(&directory);
+            let output = command.output().expect("there is a shell");
+            checked += 1;
+            if !output.status.success() {
+                let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+                wrong.push(format!("{}: chinwag {line}\n{stderr}", document.display()));
             }
         }
     }
-    assert!(shown > 100, "only {shown} were found");
+    assert!(checked > 100, "only {checked} were found");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

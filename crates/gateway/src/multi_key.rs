@@ -15,8 +15,8 @@ use hyper::http::header::{ACCEPT, CONTENT_TYPE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::call::{Answer, Call, json};
-use crate::keys::{SESSION, Timeout, client_for};
+use crate::call::{ApiCall, HandlerResult, json};
+use crate::keys::{DurationParameter, SESSION, client_for};
 use crate::problem::{Code, Problem};
 use crate::routes::Access;
 
@@ -28,8 +28,8 @@ const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering")
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const BATCH_KEYS_MAX: usize = 1000;
 /// A batch of gets reads so many keys at once, and no more once their values have so many bytes.
-const GETS_AT_ONCE: usize = 16;
-const GETS_BYTES: usize = 4 << 20;
+const BATCH_GET_CONCURRENCY: usize = 16;
+const BATCH_GET_BYTES: usize = 4 << 20;
 
 /// Bytes: a string if they are UTF-8.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -42,12 +42,12 @@ pub(crate) enum Data {
 impl From<Bytes> for Data {
     fn from(bytes: Bytes) -> Self {
         String::from_utf8(bytes.into())
-            .map_or_else(|it| Self::Binary { base64: STANDARD.encode(it.as_bytes()) }, Self::Text)
+            .map_or_else(|error| Self::Binary { base64: STANDARD.encode(error.as_bytes()) }, Self::Text)
     }
 }
 
 impl Data {
-    fn bytes(self) -> Result<Bytes, Problem> {
+    fn into_bytes(self) -> Result<Bytes, Problem> {
         match self {
             Self::Text(text) => Ok(text.into()),
             Self::Binary { base64 } => STANDARD
@@ -85,8 +85,8 @@ pub(crate) struct Entry {
     version: Option<u64>,
 }
 
-impl From<chinwag_client::Entry> for Entry {
-    fn from(chinwag_client::Entry { key, values, context, version }: chinwag_client::Entry) -> Self {
+impl From<chinwag_client::KeyEntry> for Entry {
+    fn from(chinwag_client::KeyEntry { key, values, context, version }: chinwag_client::KeyEntry) -> Self {
         Self {
             key: key.into(),
             values: values.into_iter().map(Data::from).collect(),
@@ -140,8 +140,8 @@ pub(crate) struct Changes {
     cursor: String,
 }
 
-impl From<chinwag_client::Changes> for Changes {
-    fn from(chinwag_client::Changes { is_reset, entries, cursor }: chinwag_client::Changes) -> Self {
+impl From<chinwag_client::ChangeBatch> for Changes {
+    fn from(chinwag_client::ChangeBatch { is_reset, entries, cursor }: chinwag_client::ChangeBatch) -> Self {
         Self {
             reset: is_reset,
             listing: cursor.is_listing(),
@@ -152,7 +152,7 @@ impl From<chinwag_client::Changes> for Changes {
 }
 
 /// A client of the request's bucket, if there is such a bucket.
-async fn client(call: &Call) -> Result<Client, Problem> {
+async fn sessionless_client(call: &ApiCall) -> Result<Client, Problem> {
     if call.header::<String>(&SESSION)?.is_some() {
         return Err(Problem::new(Code::Refused, "a session asks for one key at a time"));
     }
@@ -160,7 +160,7 @@ async fn client(call: &Call) -> Result<Client, Problem> {
     Ok(client)
 }
 
-fn batch<T: serde::de::DeserializeOwned>(call: &Call) -> Result<Vec<T>, Problem> {
+fn parse_batch<T: serde::de::DeserializeOwned>(call: &ApiCall) -> Result<Vec<T>, Problem> {
     let Batch(items) = call.json()?;
     if items.len() > BATCH_KEYS_MAX {
         return Err(Problem::new(Code::Invalid, format!("a batch has {BATCH_KEYS_MAX} keys at most")));
@@ -168,13 +168,19 @@ fn batch<T: serde::de::DeserializeOwned>(call: &Call) -> Result<Vec<T>, Problem>
     Ok(items)
 }
 
-pub(crate) async fn list(call: Call) -> Answer {
-    let [prefix, after] = ["prefix", "after"].map(|it| call.query_bytes(it).unwrap_or_default());
+pub(crate) async fn list(call: ApiCall) -> HandlerResult {
+    let [prefix, after] = ["prefix", "after"].map(|name| call.query_bytes(name).unwrap_or_default());
     let limit = call.query("limit")?.unwrap_or(PAGE_KEYS_MAX);
     if !(1..=PAGE_KEYS_MAX).contains(&limit) {
         return Err(Problem::new(Code::Invalid, format!("limit: give 1 to {PAGE_KEYS_MAX}")));
     }
-    let page = client(&call).await?.list(prefix).after(after).limit(limit).await.map_err(Problem::of_read)?;
+    let page = sessionless_client(&call)
+        .await?
+        .list(prefix)
+        .after(after)
+        .limit(limit)
+        .await
+        .map_err(Problem::from_read_error)?;
     Ok(json(&Page {
         keys: page.keys.into_iter().map(Data::from).collect(),
         next: page.next.map(Data::from),
@@ -183,20 +189,20 @@ pub(crate) async fn list(call: Call) -> Answer {
     }))
 }
 
-pub(crate) async fn get(call: Call) -> Answer {
-    let (keys, client) = (batch(&call)?, client(&call).await?);
-    let keys = keys.into_iter().map(Data::bytes).collect::<Result<Vec<_>, _>>()?;
+pub(crate) async fn get(call: ApiCall) -> HandlerResult {
+    let (keys, client) = (parse_batch(&call)?, sessionless_client(&call).await?);
+    let keys = keys.into_iter().map(Data::into_bytes).collect::<Result<Vec<_>, _>>()?;
     let (mut items, mut bytes) = (Vec::new(), 0);
-    for some in keys.chunks(GETS_AT_ONCE) {
-        let values = if bytes < GETS_BYTES { client.get_many(some.to_vec()).await } else { break };
-        for (key, value) in some.iter().zip(values) {
+    for chunk in keys.chunks(BATCH_GET_CONCURRENCY) {
+        let values = if bytes < BATCH_GET_BYTES { client.get_many(chunk.to_vec()).await } else { break };
+        for (key, value) in chunk.iter().zip(values) {
             items.push(match value {
-                _ if bytes >= GETS_BYTES => break,
+                _ if bytes >= BATCH_GET_BYTES => break,
                 Ok(value) => {
-                    bytes += value.siblings.iter().map(|it| it.value.len()).sum::<usize>();
-                    Item::Done(Entry::from(chinwag_client::Entry::of(key.clone(), value)))
+                    bytes += value.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>();
+                    Item::Done(Entry::from(chinwag_client::KeyEntry::from_get(key.clone(), value)))
                 }
-                Err(error) => Item::Failed { error: Problem::of_read(error) },
+                Err(error) => Item::Failed { error: Problem::from_read_error(error) },
             });
         }
     }
@@ -206,26 +212,28 @@ pub(crate) async fn get(call: Call) -> Answer {
     Ok(json(&items))
 }
 
-pub(crate) async fn put(call: Call) -> Answer {
-    let (puts, client) = (batch(&call)?, client(&call).await?);
+pub(crate) async fn put(call: ApiCall) -> HandlerResult {
+    let (puts, client) = (parse_batch(&call)?, sessionless_client(&call).await?);
     let decode = |Put { key, value, context }| {
         let context = context
             .map(|it| it.parse())
             .transpose()
             .map_err(|error: ContextError| Problem::new(Code::Refused, error.to_string()))?;
-        Ok((key.bytes()?, value.bytes()?, context))
+        Ok((key.into_bytes()?, value.into_bytes()?, context))
     };
     let puts = puts.into_iter().map(decode).collect::<Result<Vec<_>, Problem>>()?;
-    let items = client.put_many(puts).await.into_iter().map(|receipt| match receipt {
-        Ok(it) => Item::Done(Written { context: (!it.context.is_empty()).then(|| it.context.to_string()) }),
-        Err(error) => Item::Failed { error: Problem::of_write(error) },
+    let items = client.put_many(puts).await.into_iter().map(|result| match result {
+        Ok(written) => Item::Done(Written {
+            context: (!written.context.is_empty()).then(|| written.context.to_string()),
+        }),
+        Err(error) => Item::Failed { error: Problem::from_write_error(error) },
     });
     Ok(json(&Vec::from_iter(items)))
 }
 
-pub(crate) async fn watch(call: Call) -> Answer {
-    let wait = call.query("wait")?.map_or(WAIT_DEFAULT, |Timeout(it)| it);
-    let client = client(&call).await?;
+pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
+    let wait = call.query("wait")?.map_or(WAIT_DEFAULT, |DurationParameter(duration)| duration);
+    let client = sessionless_client(&call).await?;
     let keys = match (call.query_bytes("key"), call.query_bytes("prefix")) {
         (Some(key), None) => KeySelector::One(key),
         (None, prefix) => KeySelector::Prefix(prefix.unwrap_or_default()),
@@ -236,7 +244,7 @@ pub(crate) async fn watch(call: Call) -> Answer {
     let cursor = cursors.into_iter().flatten().next().map(|it| it.parse()).transpose();
     let cursor = cursor.map_err(|error: CursorError| Problem::new(Code::Refused, error.to_string()))?;
     let mut watch = client.watch(keys).after(cursor.unwrap_or_default());
-    if !call.list(ACCEPT).any(|it| it.starts_with(EVENT_STREAM)) {
+    if !call.header_items(ACCEPT).any(|it| it.starts_with(EVENT_STREAM)) {
         return Ok(json(&poll(&call, &mut watch, wait).await?));
     }
     // A browser comes back after a stream that ended, and never after a status that is not 200.
@@ -247,24 +255,24 @@ pub(crate) async fn watch(call: Call) -> Answer {
     let rest = stream::unfold(first.is_ok().then_some((call, watch)), move |state| async move {
         let (call, mut watch) = state?;
         let changes = poll(&call, &mut watch, wait).await;
-        Some((event(&changes), changes.is_ok().then_some((call, watch))))
+        Some((format_event(&changes), changes.is_ok().then_some((call, watch))))
     });
-    let events = stream::iter([event(&first)]).chain(rest).map(Ok::<_, Infallible>);
+    let events = stream::iter([format_event(&first)]).chain(rest).map(Ok::<_, Infallible>);
     Ok(([(CONTENT_TYPE, EVENT_STREAM), (ACCEL_BUFFERING, "no")], Body::from_stream(events)).into_response())
 }
 
-async fn poll(call: &Call, watch: &mut Watch, wait: Duration) -> Result<Changes, Problem> {
-    let changes = call.shared.stop.run_until_cancelled(Box::pin(watch.poll(wait))).await;
+async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<Changes, Problem> {
+    let changes = call.gateway.stop.run_until_cancelled(Box::pin(watch.poll(wait))).await;
     // The token may have expired meanwhile.
     call.authorize(Access::Read)?;
     changes
         .ok_or_else(|| Problem::new(Code::Unavailable, "this gateway is stopping"))?
         .map(Changes::from)
-        .map_err(Problem::of_read)
+        .map_err(Problem::from_read_error)
 }
 
 /// A server-sent event, as the HTML standard has it.
-fn event(changes: &Result<Changes, Problem>) -> String {
+fn format_event(changes: &Result<Changes, Problem>) -> String {
     let (field, data) = match changes {
         Ok(changes) => (format!("id: {}", changes.cursor), serde_json::to_string(changes)),
         Err(problem) => ("event: problem".to_owned(), serde_json::to_string(problem)),

@@ -14,45 +14,45 @@ use tokio::time::timeout;
 use crate::SetupError;
 
 /// How long a name may take to be looked up again.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a client finds its cluster. Both may change while it runs.
 #[derive(Debug)]
-pub(crate) struct Whereabouts {
+pub(crate) struct ConnectConfig {
     /// `HOST:PORT`, with commas between several.
-    pub(crate) members: String,
+    pub(crate) nodes: String,
     pub(crate) secret: PathBuf,
 }
 
-impl Whereabouts {
+impl ConnectConfig {
     /// A new key and its certificate, of the secret as it is now.
     #[expect(clippy::disallowed_methods, reason = "see the top of the file")]
     pub(crate) fn credential(&self) -> Result<Credential, SetupError> {
         let secret =
-            std::fs::read_to_string(&self.secret).and_then(|it| it.parse().map_err(io::Error::other));
+            std::fs::read_to_string(&self.secret).and_then(|text| text.parse().map_err(io::Error::other));
         let secret = secret.map_err(|error| SetupError::Secret(self.secret.clone(), error))?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Credential::mint(&secret, Role::Client, random(), now)?)
     }
 
     /// The addresses of those members that have any. Blocks.
-    pub(crate) fn addresses(&self) -> Result<Vec<SocketAddr>, SetupError> {
+    pub(crate) fn resolve_blocking(&self) -> Result<Vec<SocketAddr>, SetupError> {
         let (found, failed): (Vec<_>, Vec<_>) =
             self.names().map(str::to_socket_addrs).partition(Result::is_ok);
         match failed.into_iter().find_map(Result::err) {
-            Some(error) if found.is_empty() => Err(SetupError::Resolve(self.members.clone(), error)),
+            Some(error) if found.is_empty() => Err(SetupError::Resolve(self.nodes.clone(), error)),
             _ => Ok(found.into_iter().flatten().flatten().collect()),
         }
     }
 
     /// The same without blocking; none if no name has any.
-    pub(crate) async fn look_up(&self) -> Vec<SocketAddr> {
-        let found = join_all(self.names().map(|it| timeout(PATIENCE, lookup_host(it)))).await;
+    pub(crate) async fn resolve(&self) -> Vec<SocketAddr> {
+        let found = join_all(self.names().map(|name| timeout(RESOLVE_TIMEOUT, lookup_host(name)))).await;
         found.into_iter().flatten().flatten().flatten().collect()
     }
 
     fn names(&self) -> impl Iterator<Item = &str> {
-        self.members.split(',').map(str::trim)
+        self.nodes.split(',').map(str::trim)
     }
 }
 

@@ -5,43 +5,46 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::cluster::Cluster;
-use crate::process::{LIMIT, Process, Ran, chinwag, satisfied, wait_until};
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
 /// A `chinwag members --watch` that runs, and where what it says goes.
-struct Watch {
+struct MembersWatch {
     process: Process,
-    out: std::path::PathBuf,
-    said: std::path::PathBuf,
+    stdout_path: std::path::PathBuf,
+    stderr_path: std::path::PathBuf,
 }
 
-impl Watch {
-    fn start(cluster: &Cluster, member: &str) -> Self {
-        let (out, said) = (cluster.path("watch.out"), cluster.path("watch.said"));
+impl MembersWatch {
+    fn start(cluster: &TestCluster, node: &str) -> Self {
+        let (stdout_path, stderr_path) = (cluster.path("watch.out"), cluster.path("watch.said"));
         let mut command = chinwag();
-        command.args(["members", "--watch", "--json", "--secret"]).arg(cluster.secret());
-        command.args(["--connect", &cluster.address(member).to_string()]);
-        command.stdin(Stdio::null()).stdout(File::create(&out).unwrap()).stderr(File::create(&said).unwrap());
-        Self { process: Process::spawn(&mut command), out, said }
+        command.args(["members", "--watch", "--json", "--secret"]).arg(cluster.secret_path());
+        command.args(["--connect", &cluster.address(node).to_string()]);
+        command
+            .stdin(Stdio::null())
+            .stdout(File::create(&stdout_path).unwrap())
+            .stderr(File::create(&stderr_path).unwrap());
+        Self { process: Process::spawn(&mut command), stdout_path, stderr_path }
     }
 
     fn lines(&self) -> Vec<Value> {
-        let text = std::fs::read_to_string(&self.out).unwrap();
+        let text = std::fs::read_to_string(&self.stdout_path).unwrap();
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// Waits until a line says this of a member; gives the line.
-    async fn told(&self, name: &str, change: &str) -> Value {
-        let is_it = |line: &Value| line["name"] == name && line["change"] == change;
+    async fn wait_for_change(&self, name: &str, change: &str) -> Value {
+        let is_match = |line: &Value| line["name"] == name && line["change"] == change;
         wait_until(&format!("it is told that {name} is {change}"), async || {
-            satisfied(self.lines().iter().any(is_it), self.lines())
+            satisfied(self.lines().iter().any(is_match), self.lines())
         })
         .await;
-        self.lines().into_iter().find(is_it).unwrap()
+        self.lines().into_iter().find(is_match).unwrap()
     }
 
     /// Waits until there are this many tables.
-    async fn tables(&self, count: usize) -> Vec<Value> {
+    async fn wait_for_tables(&self, count: usize) -> Vec<Value> {
         let tables =
             || -> Vec<Value> { self.lines().into_iter().filter(|it| it["members"].is_array()).collect() };
         wait_until(&format!("there are {count} tables"), async || {
@@ -53,58 +56,58 @@ impl Watch {
 }
 
 #[tokio::test]
-async fn a_watcher_sees_members_come_and_go_outlives_a_restart_and_ends_with_ctrl_c() {
-    let mut cluster = Cluster::start(&["a", "b"], &[]).await;
-    let mut watch = Watch::start(&cluster, "a");
-    let tables = watch.tables(1).await;
+async fn members_watch_reports_changes_survives_a_restart_and_exits_on_sigint() {
+    let mut cluster = TestCluster::start(&["a", "b"], &[]).await;
+    let mut watch = MembersWatch::start(&cluster, "a");
+    let tables = watch.wait_for_tables(1).await;
     assert_eq!(tables[0]["members"].as_array().unwrap().len(), 2, "first of all the members as they are");
 
     let seed = cluster.address("a").to_string();
     cluster.add("c", &["--seed", &seed]).await;
-    let up = watch.told("c", "up").await;
+    let up = watch.wait_for_change("c", "up").await;
     assert_eq!(up["address"], cluster.address("c").to_string());
     assert!(up["time"].as_str().unwrap().ends_with('Z'), "{up}");
-    cluster.seen_as("c", "alive").await;
+    cluster.wait_until_seen_as("c", "alive").await;
     assert_eq!(cluster.interrupt("c").await.code(), Some(0));
-    watch.told("c", "left").await;
+    watch.wait_for_change("c", "left").await;
     cluster.kill("b");
-    let suspect = watch.told("b", "suspect").await;
-    let down = watch.told("b", "down").await;
+    let suspect = watch.wait_for_change("b", "suspect").await;
+    let down = watch.wait_for_change("b", "down").await;
     assert!(suspect["time"].as_str().unwrap() < down["time"].as_str().unwrap());
     assert_eq!(down["by"], "a", "nobody else is left to find it out");
     // The log has the same facts, in fields.
     let log = cluster.log("a");
-    let logged = log.lines().any(|it| it.contains(": down member=b address=") && it.ends_with(" by=a"));
+    let logged = log.lines().any(|line| line.contains(": down member=b address=") && line.ends_with(" by=a"));
     assert!(logged, "{log}");
 
     cluster.kill("a");
     wait_until("the loss of the member is spoken of", async || {
-        let said = std::fs::read_to_string(&watch.said).unwrap();
-        satisfied(said.contains("trying again"), said)
+        let stderr = std::fs::read_to_string(&watch.stderr_path).unwrap();
+        satisfied(stderr.contains("trying again"), stderr)
     })
     .await;
     cluster.restart(&["a"]).await;
-    let tables = watch.tables(2).await;
+    let tables = watch.wait_for_tables(2).await;
     assert_eq!(tables[1]["members"].as_array().unwrap().len(), 3, "what was missed is in a new table");
     cluster.restart(&["b"]).await;
     wait_until("b is told to be back", async || {
-        let told = watch.lines();
-        let table = told.iter().rposition(|it| it["members"].is_array()).unwrap();
-        satisfied(told[table..].iter().any(|it| it["name"] == "b" && it["change"] == "up"), told)
+        let lines = watch.lines();
+        let table = lines.iter().rposition(|it| it["members"].is_array()).unwrap();
+        satisfied(lines[table..].iter().any(|line| line["name"] == "b" && line["change"] == "up"), lines)
     })
     .await;
 
     let interrupt = format!("kill -INT {}", watch.process.id());
-    Ran::to_end(Command::new("sh").args(["-c", &interrupt]), b"").await;
-    assert_eq!(watch.process.end(LIMIT).await.code(), Some(0));
+    CommandOutput::run(Command::new("sh").args(["-c", &interrupt]), b"").await;
+    assert_eq!(watch.process.wait(WAIT_TIMEOUT).await.code(), Some(0));
 }
 
 #[tokio::test]
-async fn a_member_tells_what_it_counts_in_prometheus_form_and_as_json() {
-    let cluster = Cluster::start(&["a", "b"], &["--n", "2"]).await;
+async fn metrics_are_available_in_prometheus_format_and_as_json() {
+    let cluster = TestCluster::start(&["a", "b"], &["--n", "2"]).await;
     cluster.run("a", &["put", "key", "value", "--consistency", "all"]).await.text();
-    let ran = cluster.run("a", &["metrics"]).await;
-    let text = ran.text();
+    let output = cluster.run("a", &["metrics"]).await;
+    let text = output.text();
     for line in [
         "# TYPE chinwag_membership_members gauge",
         "chinwag_membership_members{state=\"alive\"} 2",
@@ -128,26 +131,26 @@ async fn a_member_tells_what_it_counts_in_prometheus_form_and_as_json() {
 }
 
 #[tokio::test]
-async fn a_bench_measures_gets_and_puts_and_ends_in_time_or_when_it_is_asked_to() {
-    let cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
+    let cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     let all = ["bench", "--duration", "300ms", "--records", "50", "--sessions", "8", "--json"];
-    let told = cluster.run("b", &all).await.json();
+    let report = cluster.run("b", &all).await.json();
     for kind in ["get", "put"] {
-        let of_kind = &told[kind];
-        assert!(of_kind["answered"].as_u64() > Some(0) && of_kind["failed"] == 0, "{told}");
+        let of_kind = &report[kind];
+        assert!(of_kind["answered"].as_u64() > Some(0) && of_kind["failed"] == 0, "{report}");
         assert!(
             of_kind["p50_ms"].as_f64() > Some(0.0)
                 && of_kind["max_ms"].as_f64() >= of_kind["p99_ms"].as_f64()
         );
     }
     let few = [&all[..], &["--rate", "20", "--reads", "100"]].concat();
-    let told = cluster.run("b", &few).await.json();
+    let report = cluster.run("b", &few).await.json();
     // What was due in that time, however long it took.
-    assert_eq!((&told["get"]["answered"], &told["put"]["answered"]), (&6.into(), &0.into()), "{told}");
+    assert_eq!((&report["get"]["answered"], &report["put"]["answered"]), (&6.into(), &0.into()), "{report}");
     // More puts at once than a key may have siblings, and no get that would reconcile them.
     let crowded = "bench --json --records 1 --reads 0 --sessions 150 --rate 500000 --duration 1ms";
-    let told = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();
-    assert_eq!((&told["put"]["answered"], &told["put"]["failed"]), (&500.into(), &0.into()), "{told}");
+    let report = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();
+    assert_eq!((&report["put"]["answered"], &report["put"]["failed"]), (&500.into(), &0.into()), "{report}");
     wait_until("all keys are there, and no others", async || {
         let keys = cluster.dump("a").await.len();
         satisfied(keys == 50, keys)
@@ -155,7 +158,7 @@ async fn a_bench_measures_gets_and_puts_and_ends_in_time_or_when_it_is_asked_to(
     .await;
 
     let mut endless = chinwag();
-    endless.args(["bench", "--duration", "1h", "--records", "50", "--secret"]).arg(cluster.secret());
+    endless.args(["bench", "--duration", "1h", "--records", "50", "--secret"]).arg(cluster.secret_path());
     endless.args(["--connect", &cluster.address("a").to_string()]);
     let out = cluster.path("bench.out");
     endless.stdin(Stdio::null()).stdout(File::create(&out).unwrap());
@@ -169,8 +172,8 @@ async fn a_bench_measures_gets_and_puts_and_ends_in_time_or_when_it_is_asked_to(
     })
     .await;
     let interrupt = format!("kill -INT {}", process.id());
-    Ran::to_end(Command::new("sh").args(["-c", &interrupt]), b"").await;
-    assert_eq!(process.end(LIMIT).await.code(), Some(0));
+    CommandOutput::run(Command::new("sh").args(["-c", &interrupt]), b"").await;
+    assert_eq!(process.wait(WAIT_TIMEOUT).await.code(), Some(0));
     let table = std::fs::read_to_string(&out).unwrap();
     assert!(table.contains("per second") && table.lines().count() == 4, "{table}");
 }

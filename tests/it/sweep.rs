@@ -4,17 +4,17 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::process::{Ran, chinwag};
+use crate::process::{CommandOutput, chinwag};
 
-async fn sweep(directory: &Path, file: &str, flags: &[&str]) -> Ran {
+async fn sweep(directory: &Path, file: &str, flags: &[&str]) -> CommandOutput {
     let path = directory.join("small.toml");
     std::fs::write(&path, file).unwrap();
     let out = directory.join("out");
-    Ran::to_end(chinwag().arg("sweep").arg(path).arg("--out").arg(out).args(flags), b"").await
+    CommandOutput::run(chinwag().arg("sweep").arg(path).arg("--out").arg(out).args(flags), b"").await
 }
 
 #[tokio::test]
-async fn a_sweep_goes_on_where_it_stopped_and_is_refused_once_it_is_another() {
+async fn sweep_resumes_and_rejects_results_of_a_different_sweep() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let file = "gets = 20\nseeds = 2\nnodes = 3\nn = [1, 3, 5]\n";
@@ -25,40 +25,40 @@ async fn a_sweep_goes_on_where_it_stopped_and_is_refused_once_it_is_another() {
 
     // Half a line is what a kill leaves of a result; the first one is whole.
     let results = directory.join("out/results.jsonl");
-    let whole = std::fs::read_to_string(&results).unwrap();
-    let end = whole.find('\n').unwrap() + 30;
-    std::fs::write(&results, &whole[..end]).unwrap();
+    let complete = std::fs::read_to_string(&results).unwrap();
+    let end = complete.find('\n').unwrap() + 30;
+    std::fs::write(&results, &complete[..end]).unwrap();
     let again = sweep(directory, file, &["--json"]).await;
     assert!(again.stderr.contains("1 of 2 configurations are there from before"), "{}", again.stderr);
     assert_eq!(again.json_lines().len(), 2);
-    assert_eq!(std::fs::read_to_string(&results).unwrap(), whole, "the same seeds give the same results");
+    assert_eq!(std::fs::read_to_string(&results).unwrap(), complete, "the same seeds give the same results");
 
     let other = sweep(directory, "gets = 30\nseeds = 2\nnodes = 3\n", &[]).await;
     other.assert_failed(2, &["results.jsonl", "line 1", "--out"]);
-    assert_eq!(std::fs::read_to_string(&results).unwrap(), whole);
+    assert_eq!(std::fs::read_to_string(&results).unwrap(), complete);
     sweep(directory, "gets = 30\nknodes = 3\n", &[])
         .await
         .assert_failed(2, &["small.toml", "line 2", "knodes"]);
 }
 
 #[tokio::test]
-async fn advice_names_the_cheapest_choice_that_will_do_or_exits_with_1() {
+async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_1() {
     let directory = tempfile::tempdir().unwrap();
     let scenario = directory.path().join("slow.toml");
     std::fs::write(&scenario, "name = 'slow'\nduration = '5s'\n[links]\nlatency = '20ms'\n").unwrap();
-    let advise = async |more: &[&str]| {
+    let advise = async |extra_arguments: &[&str]| {
         let mut command = chinwag();
         command.args(["advise", "--fresh", "90%", "--within", "1ms", "--members", "3", "--json", "--from"]);
-        Ran::to_end(command.arg(&scenario).args(more), b"").await
+        CommandOutput::run(command.arg(&scenario).args(extra_arguments), b"").await
     };
     let found = advise(&[]).await;
     assert_eq!(found.code, Some(0), "{}", found.stderr);
-    let told = found.json();
-    let tried = told["tried"].as_array().unwrap();
+    let report = found.json();
+    let tried = report["tried"].as_array().unwrap();
     let (chosen, cheaper) = tried.split_last().unwrap();
-    assert!(!cheaper.is_empty() && cheaper.iter().all(|it| it["meets"] == json!(false)), "{told}");
-    assert_eq!((&chosen["n"], &chosen["meets"]), (&json!(3), &json!(true)), "{told}");
-    assert!(told["command"].as_str().unwrap().contains("--only 3,"), "{told}");
+    assert!(!cheaper.is_empty() && cheaper.iter().all(|it| it["meets"] == json!(false)), "{report}");
+    assert_eq!((&chosen["n"], &chosen["meets"]), (&json!(3), &json!(true)), "{report}");
+    assert!(report["command"].as_str().unwrap().contains("--only 3,"), "{report}");
 
     let none = advise(&["--only", "3,1,1"]).await;
     assert_eq!((none.code, &none.json()["meets"]), (Some(1), &json!(false)), "{}", none.stderr);

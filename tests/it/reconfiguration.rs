@@ -2,34 +2,39 @@
 
 use serde_json::Value;
 
-use crate::cluster::Cluster;
-use crate::process::Ran;
-use crate::turnover::turn_over;
+use crate::cluster::TestCluster;
+use crate::process::CommandOutput;
+use crate::turnover::replace_all_nodes;
 
 /// One field of each member, in name order.
-async fn column(cluster: &Cluster, asked: &str, field: &str) -> Vec<Value> {
+async fn status_column(cluster: &TestCluster, node: &str, field: &str) -> Vec<Value> {
     let status: Value =
-        serde_json::from_slice(&cluster.run(asked, &["status", "--json"]).await.stdout).unwrap();
+        serde_json::from_slice(&cluster.run(node, &["status", "--json"]).await.stdout).unwrap();
     status["members"].as_array().unwrap().iter().map(|it| it[field].clone()).collect()
 }
 
-fn assert_says(ran: &Ran, code: i32, words: &str) {
-    let said = String::from_utf8_lossy(&ran.stdout);
-    assert!(ran.code == Some(code) && said.contains(words), "{:?}: {said}{}", ran.code, ran.stderr);
+fn assert_output(output: &CommandOutput, code: i32, expected_text: &str) {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.code == Some(code) && stdout.contains(expected_text),
+        "{:?}: {stdout}{}",
+        output.code,
+        output.stderr
+    );
 }
 
 #[tokio::test]
-async fn all_machines_are_replaced_under_load_and_no_key_is_missed() {
-    let seen = Box::pin(turn_over(3)).await;
-    assert_eq!((seen.missing, seen.refused), (0, Vec::new()));
-    assert!(seen.unanswered * 100 < seen.latencies.len() as u64, "{} had no answer", seen.unanswered);
+async fn replacing_all_nodes_under_load_loses_no_key() {
+    let results = Box::pin(replace_all_nodes(3)).await;
+    assert_eq!((results.missing, results.rejected), (0, Vec::new()));
+    assert!(results.unknown * 100 < results.latencies.len() as u64, "{} had no answer", results.unknown);
 }
 
 #[tokio::test]
-async fn a_newcomer_owns_nothing_until_it_is_admitted_and_then_replaces_a_member() {
-    let mut cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
-    assert_says(&cluster.run("a", &["status"]).await, 0, "safe to stop a    yes");
+    assert_output(&cluster.run("a", &["status"]).await, 0, "safe to stop a    yes");
     cluster.run("a", &["leave"]).await.assert_failed(2, &["add one first"]);
     cluster.run("a", &["remove", "b"]).await.assert_failed(2, &["chinwag leave b"]);
     cluster.run("a", &["replace", "a", "d"]).await.assert_failed(2, &["d does not wait"]);
@@ -37,67 +42,67 @@ async fn a_newcomer_owns_nothing_until_it_is_admitted_and_then_replaces_a_member
     cluster
         .add("d", &["--seed", &cluster.address("a").to_string(), "--join", "manual", "--zone", "east"])
         .await;
-    cluster.all_alive().await;
+    cluster.wait_until_all_alive().await;
     let plan = cluster.run("b", &["replace", "a", "d", "--dry-run", "--json"]).await.json();
     assert_eq!(
         plan["moves"][1],
         serde_json::json!({ "member": "d", "gains": 256, "loses": 0, "keys": 1, "bytes": 2 })
     );
-    assert_eq!(column(&cluster, "d", "standing").await, ["member", "member", "member", "waiting"]);
+    assert_eq!(status_column(&cluster, "d", "standing").await, ["member", "member", "member", "waiting"]);
     assert_eq!(cluster.run("d", &["get", "k", "--raw"]).await.text(), "v", "it asks the owners");
 
     cluster.run("a", &["replace", "a", "d"]).await.text();
-    let (ended, log) = cluster.end("a").await;
-    assert!(ended.success() && log.contains("keys=1 bytes=2"), "{log}");
+    let (exit_status, log) = cluster.wait_for_exit("a").await;
+    assert!(exit_status.success() && log.contains("keys=1 bytes=2"), "{log}");
     assert_eq!(cluster.run("d", &["get", "k", "--local", "--raw"]).await.text(), "v");
-    assert_says(&cluster.run("b", &["replace", "a", "d"]).await, 0, "no partition moves");
-    assert_eq!(column(&cluster, "b", "zone").await, [Value::Null, Value::Null, "east".into()]);
+    assert_output(&cluster.run("b", &["replace", "a", "d"]).await, 0, "no partition moves");
+    assert_eq!(status_column(&cluster, "b", "zone").await, [Value::Null, Value::Null, "east".into()]);
 }
 
 #[tokio::test]
-async fn one_survivor_of_three_recovers_and_gives_the_others_up() {
-    let mut cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+async fn one_survivor_of_three_recovers_and_removes_the_others() {
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     cluster.interrupt("b").await;
-    assert_says(&cluster.run("a", &["status"]).await, 1, "256 partitions have no quorum without it");
+    assert_output(&cluster.run("a", &["status"]).await, 1, "256 partitions have no quorum without it");
     cluster.run("a", &["recover", "--yes"]).await.assert_failed(2, &["nothing to recover"]);
     cluster.interrupt("c").await;
-    assert_says(&cluster.run("a", &["recover"]).await, 1, "These guarantees end");
+    assert_output(&cluster.run("a", &["recover"]).await, 1, "These guarantees end");
     cluster.run("a", &["remove", "b"]).await.assert_failed(2, &["majority", "chinwag recover"]);
     cluster.run("a", &["join", "a"]).await.assert_failed(2, &["majority"]);
     cluster.run("a", &["recover", "--yes"]).await.text();
     cluster.run("a", &["remove", "b", "c"]).await.assert_failed(2, &["256 partitions", "--data-is-lost"]);
-    assert_says(&cluster.run("a", &["remove", "b", "c", "--data-is-lost"]).await, 0, "partitions 0-255");
+    assert_output(&cluster.run("a", &["remove", "b", "c", "--data-is-lost"]).await, 0, "partitions 0-255");
     assert_eq!(
         cluster.run("a", &["get", "k", "--raw", "--consistency", "one", "--primaries"]).await.text(),
         "v"
     );
     cluster.restart(&["b"]).await;
-    let (ended, log) = cluster.end("b").await;
-    assert!(ended.success() && log.contains("b was removed"), "{log}");
+    let (exit_status, log) = cluster.wait_for_exit("b").await;
+    assert!(exit_status.success() && log.contains("b was removed"), "{log}");
 }
 
 #[tokio::test]
-async fn a_founder_that_lost_its_disk_joins_again() {
-    let mut cluster = Cluster::start(&["a", "b", "c"], &[]).await;
+async fn bootstrap_node_rejoins_after_losing_its_disk() {
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     cluster.kill("a");
-    std::fs::remove_dir_all(cluster.data("a")).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir("a")).unwrap();
     cluster.restart(&["a"]).await;
-    cluster.settled().await;
+    cluster.wait_until_stable().await;
     assert_eq!(cluster.run("a", &["get", "k", "--local", "--raw"]).await.text(), "v");
-    assert_says(&cluster.run("b", &["status"]).await, 0, "safe to stop b    yes");
+    assert_output(&cluster.run("b", &["status"]).await, 0, "safe to stop b    yes");
 }
 
 #[tokio::test]
-async fn members_that_are_started_alike_found_one_cluster() {
-    let mut cluster = Cluster::empty().await;
+async fn nodes_with_identical_seeds_bootstrap_one_cluster() {
+    let mut cluster = TestCluster::empty().await;
     let sockets = [(); 3].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
-    let named = sockets.each_ref().map(|it| format!("localhost:{}", it.local_addr().unwrap().port()));
-    for ((name, socket), own) in ["a", "b", "c"].into_iter().zip(sockets).zip(&named) {
+    let seeds = sockets.each_ref().map(|socket| format!("localhost:{}", socket.local_addr().unwrap().port()));
+    for ((name, socket), advertised) in ["a", "b", "c"].into_iter().zip(sockets).zip(&seeds) {
         let address = socket.local_addr().unwrap();
         drop(socket);
-        cluster.add_at(name, address, &["--seed", &named.join(","), "--advertise", own]).await;
+        cluster.add_at(name, address, &["--seed", &seeds.join(","), "--advertise", advertised]).await;
         if name == "a" {
             cluster
                 .run("a", &["put", "k", "v", "--consistency", "one"])
@@ -105,13 +110,13 @@ async fn members_that_are_started_alike_found_one_cluster() {
                 .assert_failed(2, &["waits to be admitted"]);
         }
     }
-    cluster.settled().await;
-    assert_eq!(column(&cluster, "a", "partitions").await, [256; 3]);
+    cluster.wait_until_stable().await;
+    assert_eq!(status_column(&cluster, "a", "partitions").await, [256; 3]);
 }
 
 #[tokio::test]
-async fn buckets_are_made_and_changed_while_a_member_is_away() {
-    let mut cluster = Cluster::start(&["a", "b", "c"], &["--n", "2"]).await;
+async fn buckets_can_be_created_and_changed_while_a_node_is_down() {
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &["--n", "2"]).await;
     cluster.interrupt("c").await;
     for _again in 0..2 {
         cluster.run("a", &["bucket", "create", "seen", "--kind", "lww", "--n", "3"]).await.text();
@@ -127,7 +132,7 @@ async fn buckets_are_made_and_changed_while_a_member_is_away() {
     );
     cluster.run("b", &["bucket", "set", "seen", "--value-bytes-max", "4"]).await.text();
     cluster.restart(&["c"]).await;
-    cluster.settled().await;
+    cluster.wait_until_stable().await;
     cluster.run("c", &["put", "k", "longer", "--bucket", "seen"]).await.assert_failed(2, &["the limit is 4"]);
     assert_eq!(cluster.run("c", &["bucket", "list", "--json"]).await.json()["buckets"][1]["kind"], "lww");
 }
