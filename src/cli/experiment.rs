@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use chinwag_fuzz_net::{LoadError, Scenario, ScenarioError};
+use chinwag_fuzz_net::{Scenario, ScenarioError, ScenarioLoadError};
 use chinwag_node::{ConflictPolicy, WallClock};
 use chinwag_observer::beliefs::Beliefs;
 use chinwag_observer::history::History;
@@ -57,7 +57,7 @@ enum BucketKind {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LabError {
     #[error(transparent)]
-    Load(#[from] LoadError),
+    Load(#[from] ScenarioLoadError),
     #[error("there is no scenario {}: give a file, or one of {}", .0.display(), super::scenario::shipped())]
     NoScenario(PathBuf),
     #[error("the scenario does not fit the cluster: {0}")]

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use chinwag_fuzz_net::{LoadError, Scenario};
+use chinwag_fuzz_net::{Scenario, ScenarioLoadError};
 use chinwag_node::membership::Preset;
 use chinwag_observer::lab::Shape;
 
@@ -31,7 +31,7 @@ const SHIPPED: [(&str, &str); 14] = [
 /// Reads a scenario. A file goes before a shipped one of the same name.
 pub(crate) fn load(given: &Path) -> Result<Scenario, LabError> {
     match Scenario::load(given) {
-        Err(LoadError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+        Err(ScenarioLoadError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
             let shipped = SHIPPED.iter().find(|(name, _)| Path::new(name) == given);
             let (_, text) = shipped.ok_or_else(|| LabError::NoScenario(given.to_owned()))?;
             Ok(Scenario::parse(text)?)

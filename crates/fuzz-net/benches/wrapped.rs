@@ -4,7 +4,7 @@
 //! are in one thread, whose CPU time is read from Linux's `/proc`. The kinds of socket take turns, so that a machine that
 //! becomes slower does so for all of them.
 
-use chinwag_fuzz_net::{FaultTable, FaultySocket, LinkFaults, Selector};
+use chinwag_fuzz_net::{FaultTable, FaultySocket, LinkFaults, NodeSelector};
 use pinned::{SERVER_NAME, configs};
 use quinn::{AsyncUdpSocket, Connection, Endpoint, Runtime, TokioRuntime, TransportConfig, VarInt};
 use std::error::Error;
@@ -24,16 +24,16 @@ const MIB: usize = 1 << 20;
 const WINDOW: u32 = 8 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Kind {
+enum SocketKind {
     Bare,
     Wrapped,
-    Judged,
+    Evaluated,
 }
 
-const KINDS: [(Kind, &str); 3] = [
-    (Kind::Bare, "bare"),
-    (Kind::Wrapped, "wrapped, no fault active"),
-    (Kind::Judged, "wrapped, every packet judged and left alone"),
+const KINDS: [(SocketKind, &str); 3] = [
+    (SocketKind::Bare, "bare"),
+    (SocketKind::Wrapped, "wrapped, no fault active"),
+    (SocketKind::Evaluated, "wrapped, every packet judged and left alone"),
 ];
 
 fn main() -> Result<()> {
@@ -61,11 +61,11 @@ fn main() -> Result<()> {
 }
 
 /// Megabytes per second of CPU time.
-async fn throughput(kind: Kind, mib: usize) -> Result<f64> {
+async fn throughput(kind: SocketKind, mib: usize) -> Result<f64> {
     let table = FaultTable::new(1);
-    if kind == Kind::Judged {
+    if kind == SocketKind::Evaluated {
         let harmless = LinkFaults { mtu: Some(1 << 16), ..LinkFaults::default() };
-        table.set_links(&Selector::All, &Selector::All, harmless);
+        table.set_links(&NodeSelector::All, &NodeSelector::All, harmless);
     }
     let (sender, receiver) = (endpoint(kind, &table, 0)?, endpoint(kind, &table, 1)?);
     let (from, to) = tokio::try_join!(biased; dial(&sender, &receiver), accept(&receiver))?;
@@ -74,14 +74,16 @@ async fn throughput(kind: Kind, mib: usize) -> Result<f64> {
     Ok((mib * MIB) as f64 / 1e6 / (cpu_seconds()? - before))
 }
 
-fn endpoint(kind: Kind, table: &FaultTable, node: u64) -> Result<Endpoint> {
+fn endpoint(kind: SocketKind, table: &FaultTable, node: u64) -> Result<Endpoint> {
     let mut transport = TransportConfig::default();
     transport.stream_receive_window(VarInt::from_u32(WINDOW)).send_window(WINDOW.into());
     let configs = configs(1, node, 0, transport);
     let bare = TokioRuntime.wrap_udp_socket(std::net::UdpSocket::bind("127.0.0.1:0")?)?;
     let socket: Arc<dyn AsyncUdpSocket> = match kind {
-        Kind::Bare => bare,
-        Kind::Wrapped | Kind::Judged => FaultySocket::wrap(bare, table, &format!("node{node}"))?,
+        SocketKind::Bare => bare,
+        SocketKind::Wrapped | SocketKind::Evaluated => {
+            FaultySocket::wrap(bare, table, &format!("node{node}"))?
+        }
     };
     let runtime = Arc::new(TokioRuntime);
     let mut endpoint =

@@ -69,14 +69,14 @@ impl<'de> Deserialize<'de> for ClockOffset {
             }
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<ClockOffset, E> {
-                read(text).map(ClockOffset).map_err(E::custom)
+                parse_offset_ns(text).map(ClockOffset).map_err(E::custom)
             }
         }
         deserializer.deserialize_str(OffsetVisitor)
     }
 }
 
-fn read(text: &str) -> Result<i64, String> {
+fn parse_offset_ns(text: &str) -> Result<i64, String> {
     let (behind, amount) = match text.strip_prefix('-') {
         Some(amount) => (true, amount),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused_with_advice() {
+    fn invalid_offsets_are_rejected_with_a_hint() {
         for text in ["soon", "", "-", "--2s"] {
             let error = parse(text).unwrap_err();
             assert!(error.contains("write it like \"2s\" or \"-300ms\""), "{text:?}: {error}");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_before_1970_shows_1970() {
+    fn skewed_time_saturates_at_the_unix_epoch() {
         let at = |nanos| ClockOffset::from_nanos(nanos).applied_to(Duration::from_secs(1));
         assert_eq!(at(-300 * MS), Duration::from_millis(700));
         assert_eq!(at(300 * MS), Duration::from_millis(1300));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_add_up_to_their_limit() {
+    fn offset_addition_saturates() {
         let sum = |a, b| (ClockOffset(a) + ClockOffset(b)).as_nanos();
         assert_eq!(sum(5, -7), -2);
         assert_eq!(sum(i64::MAX, 1), i64::MAX);

@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 256 << 20;
 const BATCH_MAX: usize = 256;
 
 /// What can be held until it is due.
-pub(crate) trait Parcel: Send + 'static {
+pub(crate) trait DelayedItem: Send + 'static {
     /// Memory it takes, near enough.
     fn bytes(&self) -> usize;
     /// Called when it is due, on the delay thread: must neither block nor panic.
@@ -25,32 +25,32 @@ pub(crate) trait Parcel: Send + 'static {
 }
 
 /// Gives all users of a process the same line, which lives as long as one of them holds it.
-pub(crate) struct SharedLine<T: Parcel>(Mutex<Weak<DelayLine<T>>>);
+pub(crate) struct SharedDelayLine<T: DelayedItem>(Mutex<Weak<DelayLine<T>>>);
 
 /// A queue of parcels in the order they are due, and the thread that releases them. Dropping it stops the thread, and
 /// loses what is still under way.
 #[derive(Debug)]
-pub(crate) struct DelayLine<T: Parcel> {
-    shared: Arc<Shared<T>>,
+pub(crate) struct DelayLine<T: DelayedItem> {
+    shared: Arc<DelayShared<T>>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Shared<T> {
-    queue: Mutex<Queue<T>>,
+struct DelayShared<T> {
+    queue: Mutex<DelayQueue<T>>,
     changed: Condvar,
 }
 
 #[derive(Debug)]
-struct Queue<T> {
+struct DelayQueue<T> {
     /// By due time, then by order of arrival.
-    parcels: BTreeMap<(Instant, u64), T>,
-    arrivals: u64,
+    items: BTreeMap<(Instant, u64), T>,
+    next_sequence: u64,
     bytes: usize,
     closed: bool,
 }
 
-impl<T: Parcel> SharedLine<T> {
+impl<T: DelayedItem> SharedDelayLine<T> {
     pub(crate) const fn new() -> Self {
         Self(Mutex::new(Weak::new()))
     }
@@ -67,9 +67,9 @@ impl<T: Parcel> SharedLine<T> {
     }
 }
 
-impl<T: Parcel> DelayLine<T> {
+impl<T: DelayedItem> DelayLine<T> {
     fn start() -> io::Result<Self> {
-        let shared = Arc::new(Shared { queue: Mutex::new(Queue::new()), changed: Condvar::new() });
+        let shared = Arc::new(DelayShared { queue: Mutex::new(DelayQueue::new()), changed: Condvar::new() });
         let thread = thread::Builder::new().name("chinwag-delay".to_owned()).spawn({
             let shared = Arc::clone(&shared);
             move || shared.run()
@@ -77,11 +77,11 @@ impl<T: Parcel> DelayLine<T> {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Holds `parcel` until `due`, in real time. Gives it back if the queue is full.
-    pub(crate) fn push(&self, due: Instant, parcel: T) -> Result<(), T> {
+    /// Holds `item` until `due`, in real time. Gives it back if the queue is full.
+    pub(crate) fn push(&self, due: Instant, item: T) -> Result<(), T> {
         let mut queue = self.shared.queue.lock();
         let is_first = queue.first_due().is_none_or(|first| due < first);
-        queue.insert(due, parcel)?;
+        queue.insert(due, item)?;
         drop(queue);
         if is_first {
             self.shared.changed.notify_one();
@@ -90,7 +90,7 @@ impl<T: Parcel> DelayLine<T> {
     }
 }
 
-impl<T: Parcel> Drop for DelayLine<T> {
+impl<T: DelayedItem> Drop for DelayLine<T> {
     fn drop(&mut self) {
         self.shared.queue.lock().closed = true;
         self.shared.changed.notify_one();
@@ -102,7 +102,7 @@ impl<T: Parcel> Drop for DelayLine<T> {
     }
 }
 
-impl<T: Parcel> Shared<T> {
+impl<T: DelayedItem> DelayShared<T> {
     /// The thread.
     fn run(&self) {
         let mut due = Vec::with_capacity(BATCH_MAX);
@@ -121,7 +121,7 @@ impl<T: Parcel> Shared<T> {
     }
 
     /// Until the first parcel is due or something changes.
-    fn wait(&self, queue: &mut MutexGuard<'_, Queue<T>>) {
+    fn wait(&self, queue: &mut MutexGuard<'_, DelayQueue<T>>) {
         match queue.first_due() {
             Some(due) => {
                 self.changed.wait_until(queue, due.into_std());
@@ -131,33 +131,33 @@ impl<T: Parcel> Shared<T> {
     }
 }
 
-impl<T: Parcel> Queue<T> {
+impl<T: DelayedItem> DelayQueue<T> {
     fn new() -> Self {
-        Self { parcels: BTreeMap::new(), arrivals: 0, bytes: 0, closed: false }
+        Self { items: BTreeMap::new(), next_sequence: 0, bytes: 0, closed: false }
     }
 
-    fn insert(&mut self, due: Instant, parcel: T) -> Result<(), T> {
-        if self.bytes + parcel.bytes() > BYTES_MAX {
-            return Err(parcel);
+    fn insert(&mut self, due: Instant, item: T) -> Result<(), T> {
+        if self.bytes + item.bytes() > BYTES_MAX {
+            return Err(item);
         }
-        self.bytes += parcel.bytes();
-        self.parcels.insert((due, self.arrivals), parcel);
-        self.arrivals += 1;
+        self.bytes += item.bytes();
+        self.items.insert((due, self.next_sequence), item);
+        self.next_sequence += 1;
         Ok(())
     }
 
     fn take_due(&mut self, now: Instant, due: &mut Vec<T>) {
         while due.len() < BATCH_MAX
             && self.first_due().is_some_and(|first| first <= now)
-            && let Some((_, parcel)) = self.parcels.pop_first()
+            && let Some((_, item)) = self.items.pop_first()
         {
-            self.bytes -= parcel.bytes();
-            due.push(parcel);
+            self.bytes -= item.bytes();
+            due.push(item);
         }
     }
 
     fn first_due(&self) -> Option<Instant> {
-        self.parcels.first_key_value().map(|(&(due, _), _)| due)
+        self.items.first_key_value().map(|(&(due, _), _)| due)
     }
 }
 

@@ -44,7 +44,7 @@ pub enum DiskFault {
     /// A random file of a stopped node is damaged at a random place.
     Damage {
         /// The kind of damage that is done to the file.
-        damage: FileDamage,
+        damage: FileCorruption,
         /// The kind of file.
         file: DiskFile,
         /// If true, the place holds no record that is damaged on another node.
@@ -57,7 +57,7 @@ pub enum DiskFault {
     /// The disk misbehaves for some time.
     Io {
         /// How the disk misbehaves.
-        problem: IoProblem,
+        problem: IoFaultKind,
         /// For how long.
         lasting: Duration,
     },
@@ -65,7 +65,7 @@ pub enum DiskFault {
 
 /// A way to damage a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileDamage {
+pub enum FileCorruption {
     /// One bit is inverted.
     FlipBit,
     /// One page of 4 KiB is overwritten with zeros.
@@ -92,7 +92,7 @@ pub enum DiskFile {
 
 /// A way in which a running disk misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IoProblem {
+pub enum IoFaultKind {
     /// The disk has no free space.
     Full,
     /// Some reads fail.
@@ -108,7 +108,7 @@ pub enum IoProblem {
 /// The name of a disk fault in a scenario file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum FaultName {
+pub(crate) enum DiskFaultName {
     PowerLoss,
     FlipBit,
     ZeroPage,
@@ -123,22 +123,22 @@ pub(crate) enum FaultName {
     Stall,
 }
 
-impl FaultName {
-    /// The fault of this name. `file` and `distinct` apply to damage, and `lasting` to an [`IoProblem`].
+impl DiskFaultName {
+    /// The fault of this name. `file` and `distinct` apply to damage, and `lasting` to an [`IoFaultKind`].
     pub(crate) const fn fault(self, file: DiskFile, distinct: bool, lasting: Duration) -> DiskFault {
         match self {
             Self::PowerLoss => DiskFault::PowerLoss,
-            Self::FlipBit => DiskFault::Damage { damage: FileDamage::FlipBit, file, distinct },
-            Self::ZeroPage => DiskFault::Damage { damage: FileDamage::ZeroPage, file, distinct },
-            Self::Truncate => DiskFault::Damage { damage: FileDamage::Truncate, file, distinct },
-            Self::Delete => DiskFault::Damage { damage: FileDamage::Delete, file, distinct },
+            Self::FlipBit => DiskFault::Damage { damage: FileCorruption::FlipBit, file, distinct },
+            Self::ZeroPage => DiskFault::Damage { damage: FileCorruption::ZeroPage, file, distinct },
+            Self::Truncate => DiskFault::Damage { damage: FileCorruption::Truncate, file, distinct },
+            Self::Delete => DiskFault::Damage { damage: FileCorruption::Delete, file, distinct },
             Self::Snapshot => DiskFault::Snapshot,
             Self::Rollback => DiskFault::Rollback,
-            Self::Full => DiskFault::Io { problem: IoProblem::Full, lasting },
-            Self::ReadErrors => DiskFault::Io { problem: IoProblem::ReadErrors, lasting },
-            Self::WriteErrors => DiskFault::Io { problem: IoProblem::WriteErrors, lasting },
-            Self::SyncErrors => DiskFault::Io { problem: IoProblem::SyncErrors, lasting },
-            Self::Stall => DiskFault::Io { problem: IoProblem::Stall, lasting },
+            Self::Full => DiskFault::Io { problem: IoFaultKind::Full, lasting },
+            Self::ReadErrors => DiskFault::Io { problem: IoFaultKind::ReadErrors, lasting },
+            Self::WriteErrors => DiskFault::Io { problem: IoFaultKind::WriteErrors, lasting },
+            Self::SyncErrors => DiskFault::Io { problem: IoFaultKind::SyncErrors, lasting },
+            Self::Stall => DiskFault::Io { problem: IoFaultKind::Stall, lasting },
         }
     }
 }
@@ -153,20 +153,20 @@ impl DiskFault {
         }
     }
 
-    pub(crate) const fn name(&self) -> FaultName {
+    pub(crate) const fn name(&self) -> DiskFaultName {
         match self {
-            Self::PowerLoss => FaultName::PowerLoss,
-            Self::Damage { damage: FileDamage::FlipBit, .. } => FaultName::FlipBit,
-            Self::Damage { damage: FileDamage::ZeroPage, .. } => FaultName::ZeroPage,
-            Self::Damage { damage: FileDamage::Truncate, .. } => FaultName::Truncate,
-            Self::Damage { damage: FileDamage::Delete, .. } => FaultName::Delete,
-            Self::Snapshot => FaultName::Snapshot,
-            Self::Rollback => FaultName::Rollback,
-            Self::Io { problem: IoProblem::Full, .. } => FaultName::Full,
-            Self::Io { problem: IoProblem::ReadErrors, .. } => FaultName::ReadErrors,
-            Self::Io { problem: IoProblem::WriteErrors, .. } => FaultName::WriteErrors,
-            Self::Io { problem: IoProblem::SyncErrors, .. } => FaultName::SyncErrors,
-            Self::Io { problem: IoProblem::Stall, .. } => FaultName::Stall,
+            Self::PowerLoss => DiskFaultName::PowerLoss,
+            Self::Damage { damage: FileCorruption::FlipBit, .. } => DiskFaultName::FlipBit,
+            Self::Damage { damage: FileCorruption::ZeroPage, .. } => DiskFaultName::ZeroPage,
+            Self::Damage { damage: FileCorruption::Truncate, .. } => DiskFaultName::Truncate,
+            Self::Damage { damage: FileCorruption::Delete, .. } => DiskFaultName::Delete,
+            Self::Snapshot => DiskFaultName::Snapshot,
+            Self::Rollback => DiskFaultName::Rollback,
+            Self::Io { problem: IoFaultKind::Full, .. } => DiskFaultName::Full,
+            Self::Io { problem: IoFaultKind::ReadErrors, .. } => DiskFaultName::ReadErrors,
+            Self::Io { problem: IoFaultKind::WriteErrors, .. } => DiskFaultName::WriteErrors,
+            Self::Io { problem: IoFaultKind::SyncErrors, .. } => DiskFaultName::SyncErrors,
+            Self::Io { problem: IoFaultKind::Stall, .. } => DiskFaultName::Stall,
         }
     }
 }
@@ -178,10 +178,10 @@ impl fmt::Display for DiskFault {
             Self::PowerLoss => f.write_str("loses power"),
             Self::Damage { damage, file, distinct: _ } => {
                 let damage = match damage {
-                    FileDamage::FlipBit => "flips a bit in",
-                    FileDamage::ZeroPage => "zeroes a page of",
-                    FileDamage::Truncate => "truncates",
-                    FileDamage::Delete => "loses",
+                    FileCorruption::FlipBit => "flips a bit in",
+                    FileCorruption::ZeroPage => "zeroes a page of",
+                    FileCorruption::Truncate => "truncates",
+                    FileCorruption::Delete => "loses",
                 };
                 let file = match file {
                     DiskFile::Wal => "a WAL segment",
@@ -195,11 +195,11 @@ impl fmt::Display for DiskFault {
             Self::Rollback => f.write_str("is rolled back to its snapshot"),
             Self::Io { problem, lasting } => {
                 let problem = match problem {
-                    IoProblem::Full => "is full",
-                    IoProblem::ReadErrors => "fails reads",
-                    IoProblem::WriteErrors => "fails writes",
-                    IoProblem::SyncErrors => "fails syncs",
-                    IoProblem::Stall => "stalls",
+                    IoFaultKind::Full => "is full",
+                    IoFaultKind::ReadErrors => "fails reads",
+                    IoFaultKind::WriteErrors => "fails writes",
+                    IoFaultKind::SyncErrors => "fails syncs",
+                    IoFaultKind::Stall => "stalls",
                 };
                 write!(f, "{problem} for {}", human(*lasting))
             }

@@ -131,9 +131,9 @@ impl fmt::Display for LinkFaults {
             let within = percent(enter / (enter + leave));
             write!(f, ", {} % dropped in bursts over {within:.1} % of the time", percent(drop))?;
         }
-        for (probability, what) in [(self.duplicate, "duplicated"), (self.corrupt, "corrupted")] {
+        for (probability, label) in [(self.duplicate, "duplicated"), (self.corrupt, "corrupted")] {
             if probability > 0.0 {
-                write!(f, ", {} % {what}", percent(probability))?;
+                write!(f, ", {} % {label}", percent(probability))?;
             }
         }
         if self.reorder > 0.0 {
@@ -164,7 +164,7 @@ pub(crate) fn probability<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
 /// Reads a time a packet may travel.
 pub(crate) fn travel_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     let time = duration::deserialize(deserializer)?;
-    latency::check_longest(time).map_err(D::Error::custom)?;
+    latency::check_max_latency(time).map_err(D::Error::custom)?;
     Ok(time)
 }
 

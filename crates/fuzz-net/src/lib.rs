@@ -6,7 +6,7 @@
 //! | `faults` | [`LinkFaults`]: what one directed link does to packets |
 //! | `link` | [`Link`]: the verdict on one packet, from the link's own random stream |
 //! | `plan`, `table` | [`FaultTable`]: the faults in force between all nodes |
-//! | `watch` | [`Passage`], [`Condition`]: what became of packets, and why |
+//! | `packet_log` | [`LinkWindowStats`], [`LinkFaultCondition`]: what became of packets, and why |
 //! | `socket`, `delay` | [`FaultySocket`]: a real UDP socket under such a table |
 //! | `relay` | [`TcpRelay`]: a TCP connection under such a table, for processes that are not ours |
 //! | `sim` | [`SimNet`]: a simulated network under such a table; the same seed gives the same bytes |
@@ -28,7 +28,7 @@
 //! let socket = FaultySocket::wrap(socket, &table, "replica0")?; // for quinn::Endpoint::new_with_abstract_socket
 //!
 //! let lossy = LinkFaults { drop: 0.1, ..LinkFaults::default() };
-//! table.set_links(&Selector::nodes(["replica0"]), &Selector::All, lossy);
+//! table.set_links(&NodeSelector::nodes(["replica0"]), &NodeSelector::All, lossy);
 //! table.partition([vec!["replica0"], vec!["replica1", "replica2"]]);
 //!
 //! // The same without the machine's network, reproducible under tokio's paused clock:
@@ -50,24 +50,27 @@ mod table;
 mod delay;
 mod disk;
 mod duration;
+mod packet_log;
 mod plan;
 mod play;
 mod random;
 mod relay;
 mod sim;
 mod socket;
-mod watch;
 
 pub use clock::ClockOffset;
-pub use disk::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileDamage, IoProblem};
+pub use disk::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind};
 pub use faults::{Bandwidth, GilbertElliott, Latency, LinkFaults};
-pub use link::{Corruption, Link, LinkStats, Verdict};
+pub use link::{Link, LinkStats, PacketCorruption, PacketVerdict};
 pub use nemesis::Nemesis;
-pub use play::{Host, PlayError, play};
+pub use packet_log::{LinkFaultChange, LinkFaultCondition, LinkWindowStats};
+pub use play::{NodeSupervisor, PlayError, play};
 pub use relay::TcpRelay;
-pub use scenario::{Action, LoadError, Phase, Problem, RingChange, Scenario, ScenarioError, Step};
-pub use selector::Selector;
+pub use scenario::{
+    RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioLoadError, ScenarioPhase, ScenarioProblem,
+    ScenarioStep,
+};
+pub use selector::NodeSelector;
 pub use sim::{SimNet, SimRuntime, SimSocket, SimStats};
 pub use socket::FaultySocket;
 pub use table::{FaultTable, LinkReport};
-pub use watch::{Condition, LinkChange, Passage};

@@ -24,7 +24,7 @@ pub struct Link {
 
 /// What becomes of one packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum PacketVerdict {
     /// The link is cut.
     Blocked,
     /// Lost by chance.
@@ -40,13 +40,13 @@ pub enum Verdict {
         /// How long from now a second copy follows, if one does.
         again_after: Option<Duration>,
         /// What has become of its bytes, and of its copy's, if they are not the same any more.
-        corruption: Option<Corruption>,
+        corruption: Option<PacketCorruption>,
     },
 }
 
 /// One byte that arrives as another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Corruption {
+pub struct PacketCorruption {
     /// Which byte, from 0; within the packet that was judged.
     pub offset: usize,
     /// The bits of it that flip.
@@ -78,13 +78,13 @@ pub struct LinkStats {
     pub reordered: u64,
 }
 
-impl Verdict {
-    /// The same, but nothing is delivered before `earliest` from now.
-    pub(crate) fn not_before(self, earliest: Duration) -> Self {
+impl PacketVerdict {
+    /// The same, but nothing is delivered before `min_delay` from now.
+    pub(crate) fn with_min_delay(self, min_delay: Duration) -> Self {
         match self {
             Self::Deliver { after, again_after, corruption } => Self::Deliver {
-                after: after.max(earliest),
-                again_after: again_after.map(|after| after.max(earliest)),
+                after: after.max(min_delay),
+                again_after: again_after.map(|after| after.max(min_delay)),
                 corruption,
             },
             Self::Blocked | Self::Dropped | Self::TooLarge | Self::Overflowed => self,
@@ -92,9 +92,9 @@ impl Verdict {
     }
 }
 
-impl Corruption {
+impl PacketCorruption {
     /// Any byte of a packet of `len` bytes and any change of it, all equally likely.
-    fn of(len: usize, (u1, u2): (f64, f64)) -> Option<Self> {
+    fn sample(len: usize, (u1, u2): (f64, f64)) -> Option<Self> {
         let offset = below(len as u64, u1);
         let mask = NonZeroU8::MIN.saturating_add(u8::try_from(below(255, u2)).unwrap_or(u8::MAX));
         (len > 0).then(|| Self { offset: usize::try_from(offset).unwrap_or(usize::MAX), mask })
@@ -138,16 +138,20 @@ impl Link {
     /// Every packet takes the same number of draws, even if it is blocked or dropped, so that a change of one parameter
     /// leaves the fates of later packets as they were. `now_ns` is in nanoseconds since any fixed moment, and does not
     /// go backwards.
-    pub fn judge(&mut self, now_ns: u64, len: usize) -> Verdict {
-        self.judge_segment(now_ns, len, &mut None)
+    pub fn evaluate(&mut self, now_ns: u64, len: usize) -> PacketVerdict {
+        self.evaluate_segment(now_ns, len, &mut None)
     }
 
     /// Decides the fates of packets sent as one burst (generic segmentation offload), given their lengths.
     ///
     /// Loss and duplication strike each packet for itself; those that arrive do so together, after one latency.
-    pub fn judge_burst(&mut self, now_ns: u64, lens: impl IntoIterator<Item = usize>) -> Vec<Verdict> {
+    pub fn evaluate_burst(
+        &mut self,
+        now_ns: u64,
+        lens: impl IntoIterator<Item = usize>,
+    ) -> Vec<PacketVerdict> {
         let mut burst_latency = None;
-        lens.into_iter().map(|len| self.judge_segment(now_ns, len, &mut burst_latency)).collect()
+        lens.into_iter().map(|len| self.evaluate_segment(now_ns, len, &mut burst_latency)).collect()
     }
 
     /// The faults now in force.
@@ -169,51 +173,57 @@ impl Link {
     }
 
     /// `burst_latency` is that of the burst's packets judged before, if one of them is to be delivered.
-    fn judge_segment(&mut self, now_ns: u64, len: usize, burst_latency: &mut Option<Duration>) -> Verdict {
-        let draws = Draws::take(&mut self.random);
+    fn evaluate_segment(
+        &mut self,
+        now_ns: u64,
+        len: usize,
+        burst_latency: &mut Option<Duration>,
+    ) -> PacketVerdict {
+        let draws = PacketDraws::draw(&mut self.random);
         self.stats.sent += 1;
         self.stats.bytes += len as u64;
         // Asked of every packet, as every packet moves the chain.
-        let lost_in_burst = self.strikes_in_burst(&draws);
+        let lost_in_burst = self.advance_burst_loss(&draws);
         if self.blocked {
             self.stats.blocked += 1;
-            return Verdict::Blocked;
+            return PacketVerdict::Blocked;
         }
         if self.faults.mtu.is_some_and(|mtu| len > mtu) {
             self.stats.too_large += 1;
-            return Verdict::TooLarge;
+            return PacketVerdict::TooLarge;
         }
         if lost_in_burst || draws.drop < self.faults.drop {
             self.stats.dropped += 1;
-            return Verdict::Dropped;
+            return PacketVerdict::Dropped;
         }
-        let Some(queued) = self.enqueue(now_ns, len) else {
+        let Some(queue_delay) = self.enqueue(now_ns, len) else {
             self.stats.overflowed += 1;
-            return Verdict::Overflowed;
+            return PacketVerdict::Overflowed;
         };
         let sample = |(u1, u2)| self.faults.latency.sample(u1, u2);
         let latency = *burst_latency.get_or_insert_with(|| sample(draws.latency));
         let again_after =
-            (draws.duplicate < self.faults.duplicate).then(|| queued + sample(draws.again_latency));
-        let corruption =
-            (draws.corrupt < self.faults.corrupt).then(|| Corruption::of(len, draws.corrupt_where)).flatten();
-        let held_back = draws.reorder < self.faults.reorder && !self.faults.reorder_by.is_zero();
-        let mut after = self.schedule(now_ns, queued + latency);
-        if held_back {
+            (draws.duplicate < self.faults.duplicate).then(|| queue_delay + sample(draws.duplicate_latency));
+        let corruption = (draws.corrupt < self.faults.corrupt)
+            .then(|| PacketCorruption::sample(len, draws.corrupt_position))
+            .flatten();
+        let reordered = draws.reorder < self.faults.reorder && !self.faults.reorder_by.is_zero();
+        let mut after = self.schedule(now_ns, queue_delay + latency);
+        if reordered {
             after += self.faults.reorder_by.min(LATENCY_MAX);
         }
         self.stats.delayed += u64::from(!after.is_zero());
         self.stats.duplicated += u64::from(again_after.is_some());
         self.stats.corrupted += u64::from(corruption.is_some());
-        self.stats.reordered += u64::from(held_back);
-        Verdict::Deliver { after, again_after, corruption }
+        self.stats.reordered += u64::from(reordered);
+        PacketVerdict::Deliver { after, again_after, corruption }
     }
 
     /// Moves the chain of burst losses by one packet; whether that packet is lost.
     ///
     /// Written so that a burst goes on for the same low draws that begin one: links that differ in their past but not in
     /// their draws soon agree again.
-    fn strikes_in_burst(&mut self, draws: &Draws) -> bool {
+    fn advance_burst_loss(&mut self, draws: &PacketDraws) -> bool {
         let Some(GilbertElliott { enter, leave, drop }) = self.faults.burst_loss else {
             self.in_burst = false;
             return false;
@@ -240,8 +250,8 @@ impl Link {
     }
 
     /// When a packet that takes this long arrives, from now, given those sent before it.
-    fn schedule(&mut self, now_ns: u64, takes: Duration) -> Duration {
-        let mut due_ns = now_ns.saturating_add(nanos(takes));
+    fn schedule(&mut self, now_ns: u64, delay: Duration) -> Duration {
+        let mut due_ns = now_ns.saturating_add(nanos(delay));
         if self.faults.fifo {
             due_ns = due_ns.max(self.last_due_ns);
         }
@@ -265,30 +275,30 @@ pub(crate) fn nanos(duration: Duration) -> u64 {
 }
 
 /// All the randomness one packet can need, drawn before anything is decided.
-struct Draws {
+struct PacketDraws {
     drop: f64,
     latency: (f64, f64),
     duplicate: f64,
-    again_latency: (f64, f64),
+    duplicate_latency: (f64, f64),
     burst: f64,
     burst_drop: f64,
     reorder: f64,
     corrupt: f64,
-    corrupt_where: (f64, f64),
+    corrupt_position: (f64, f64),
 }
 
-impl Draws {
-    fn take(random: &mut RandomStream) -> Self {
+impl PacketDraws {
+    fn draw(random: &mut RandomStream) -> Self {
         Self {
             drop: random.unit(),
             latency: (random.unit(), random.unit()),
             duplicate: random.unit(),
-            again_latency: (random.unit(), random.unit()),
+            duplicate_latency: (random.unit(), random.unit()),
             burst: random.unit(),
             burst_drop: random.unit(),
             reorder: random.unit(),
             corrupt: random.unit(),
-            corrupt_where: (random.unit(), random.unit()),
+            corrupt_position: (random.unit(), random.unit()),
         }
     }
 }

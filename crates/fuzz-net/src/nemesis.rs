@@ -2,9 +2,9 @@
 //! strikes when is drawn in `draw`.
 
 mod draw;
-mod trouble;
+mod link_faults;
 
-pub(crate) use draw::Field;
+pub(crate) use draw::DrawContext;
 
 use crate::duration::{self, human};
 use crate::faults::probability;
@@ -60,30 +60,30 @@ pub struct Nemesis {
     #[serde(default = "quiet", with = "duration")]
     pub(crate) quiet: Duration,
     #[serde(skip_serializing_if = "Option::is_none")]
-    links: Option<Episodes>,
+    links: Option<EpisodeRate>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    partition: Option<Episodes>,
+    partition: Option<EpisodeRate>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    block: Option<Episodes>,
+    block: Option<EpisodeRate>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    crash: Option<Crashes>,
+    crash: Option<CrashSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pause: Option<Episodes>,
+    pause: Option<EpisodeRate>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    clock_skew: Option<Skews>,
+    clock_skew: Option<ClockSkewSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    clock_jump: Option<Jumps>,
+    clock_jump: Option<ClockJumpSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    ring: Option<Changes>,
+    ring: Option<RingChangeSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    disk: Option<DiskFaults>,
+    disk: Option<DiskFaultSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    outage: Option<Outage>,
+    outage: Option<OutageSettings>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct DiskFaults {
+struct DiskFaultSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
@@ -94,7 +94,7 @@ struct DiskFaults {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Outage {
+struct OutageSettings {
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
     mean: Duration,
     #[serde(default)]
@@ -103,7 +103,7 @@ struct Outage {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Changes {
+struct RingChangeSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(default)]
@@ -112,7 +112,7 @@ struct Changes {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Episodes {
+struct EpisodeRate {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
@@ -121,7 +121,7 @@ struct Episodes {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Crashes {
+struct CrashSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
@@ -138,7 +138,7 @@ struct Crashes {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Skews {
+struct ClockSkewSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
@@ -149,49 +149,49 @@ struct Skews {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Jumps {
+struct ClockJumpSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
     max: Duration,
 }
 
-impl Crashes {
-    fn episodes(&self) -> Episodes {
-        Episodes { per_minute: self.per_minute, mean: self.mean }
+impl CrashSettings {
+    fn rate(&self) -> EpisodeRate {
+        EpisodeRate { per_minute: self.per_minute, mean: self.mean }
     }
 }
 
-impl DiskFaults {
-    fn episodes(&self) -> Episodes {
-        Episodes { per_minute: self.per_minute, mean: self.mean }
+impl DiskFaultSettings {
+    fn rate(&self) -> EpisodeRate {
+        EpisodeRate { per_minute: self.per_minute, mean: self.mean }
     }
 }
 
-impl Skews {
-    fn episodes(&self) -> Episodes {
-        Episodes { per_minute: self.per_minute, mean: self.mean }
+impl ClockSkewSettings {
+    fn rate(&self) -> EpisodeRate {
+        EpisodeRate { per_minute: self.per_minute, mean: self.mean }
     }
 }
 
-impl Jumps {
+impl ClockJumpSettings {
     /// A jump takes no time.
-    fn episodes(&self) -> Episodes {
-        Episodes { per_minute: self.per_minute, mean: Duration::ZERO }
+    fn rate(&self) -> EpisodeRate {
+        EpisodeRate { per_minute: self.per_minute, mean: Duration::ZERO }
     }
 }
 
-impl Changes {
+impl RingChangeSettings {
     /// Asking takes no time.
-    fn episodes(self) -> Episodes {
-        Episodes { per_minute: self.per_minute, mean: Duration::ZERO }
+    fn rate(self) -> EpisodeRate {
+        EpisodeRate { per_minute: self.per_minute, mean: Duration::ZERO }
     }
 }
 
 impl Nemesis {
     /// One that does nothing but crash nodes, to the very end.
-    pub(crate) fn crashes(per_minute: f64, mean: Duration) -> Self {
-        let crash = Crashes {
+    pub(crate) fn crashes_only(per_minute: f64, mean: Duration) -> Self {
+        let crash = CrashSettings {
             per_minute,
             mean,
             at_once: usize::MAX,
@@ -231,20 +231,20 @@ impl Nemesis {
             disk,
             outage,
         } = self;
-        let crash = crash.map(|it| it.episodes());
-        let clocks = [clock_skew.map(|it| it.episodes()), clock_jump.map(|it| it.episodes())];
+        let crash = crash.map(|it| it.rate());
+        let clocks = [clock_skew.map(|it| it.rate()), clock_jump.map(|it| it.rate())];
         let all = [
             *links,
             *partition,
             *block,
             crash,
             *pause,
-            ring.map(Changes::episodes),
-            disk.map(|it| it.episodes()),
+            ring.map(RingChangeSettings::rate),
+            disk.map(|it| it.rate()),
         ]
         .into_iter()
         .chain(clocks);
-        outage.is_none() && all.flatten().all(|episodes| episodes.per_minute == 0.0)
+        outage.is_none() && all.flatten().all(|rate| rate.per_minute == 0.0)
     }
 
     /// Whether it may draw a disk fault.

@@ -4,32 +4,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::faults::LinkFaults;
-use crate::selector::Selector;
+use crate::selector::NodeSelector;
 
 /// The faults in force. Nodes need not exist yet: whoever joins is treated as its name asks.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct FaultPlan {
     /// The last rule that matches a link wins.
-    rules: Vec<Rule>,
+    rules: Vec<LinkRule>,
     partition: Vec<BTreeSet<String>>,
-    blocks: Vec<(Selector, Selector)>,
+    blocks: Vec<(NodeSelector, NodeSelector)>,
     unplugged: BTreeSet<String>,
     /// Until when each node is held, in nanoseconds; past times too.
-    paused: BTreeMap<String, u64>,
+    paused_until_ns: BTreeMap<String, u64>,
 }
 
 #[derive(Debug)]
-struct Rule {
-    from: Selector,
-    to: Selector,
+struct LinkRule {
+    from: NodeSelector,
+    to: NodeSelector,
     faults: LinkFaults,
 }
 
-impl Plan {
-    pub(crate) fn set_links(&mut self, from: &Selector, to: &Selector, faults: LinkFaults) {
-        let covers_all = (from, to) == (&Selector::All, &Selector::All);
+impl FaultPlan {
+    pub(crate) fn set_links(&mut self, from: &NodeSelector, to: &NodeSelector, faults: LinkFaults) {
+        let covers_all = (from, to) == (&NodeSelector::All, &NodeSelector::All);
         self.rules.retain(|rule| !covers_all && (&rule.from, &rule.to) != (from, to));
-        self.rules.push(Rule { from: from.clone(), to: to.clone(), faults });
+        self.rules.push(LinkRule { from: from.clone(), to: to.clone(), faults });
     }
 
     pub(crate) fn clear_links(&mut self) {
@@ -40,7 +40,7 @@ impl Plan {
         self.partition = groups;
     }
 
-    pub(crate) fn block(&mut self, from: &Selector, to: &Selector) {
+    pub(crate) fn block(&mut self, from: &NodeSelector, to: &NodeSelector) {
         let block = (from.clone(), to.clone());
         if !self.blocks.contains(&block) {
             self.blocks.push(block);
@@ -55,7 +55,7 @@ impl Plan {
     /// Ends a pause, too.
     pub(crate) fn unplug(&mut self, node: &str) {
         self.unplugged.insert(node.to_owned());
-        self.paused.remove(node);
+        self.paused_until_ns.remove(node);
     }
 
     pub(crate) fn plug(&mut self, node: &str) {
@@ -63,7 +63,7 @@ impl Plan {
     }
 
     pub(crate) fn pause(&mut self, node: &str, until_ns: u64) {
-        let paused = self.paused.entry(node.to_owned()).or_default();
+        let paused = self.paused_until_ns.entry(node.to_owned()).or_default();
         *paused = until_ns.max(*paused);
     }
 
@@ -72,7 +72,7 @@ impl Plan {
         rule.map_or_else(LinkFaults::default, |rule| rule.faults.clone())
     }
 
-    pub(crate) fn blocks(&self, from: &str, to: &str) -> bool {
+    pub(crate) fn is_blocked(&self, from: &str, to: &str) -> bool {
         self.is_unplugged(from)
             || self.is_unplugged(to)
             || self.partition_separates(from, to)
@@ -85,7 +85,7 @@ impl Plan {
 
     /// 0 for a node that was never paused.
     pub(crate) fn paused_until_ns(&self, node: &str) -> u64 {
-        self.paused.get(node).copied().unwrap_or_default()
+        self.paused_until_ns.get(node).copied().unwrap_or_default()
     }
 
     /// Nodes are apart if both are in some group and no group has both.
@@ -110,50 +110,50 @@ mod tests {
 
     #[test]
     fn the_last_matching_rule_wins_in_its_direction_only() {
-        let mut plan = Plan::default();
-        plan.set_links(&Selector::All, &Selector::All, lossy(0.1));
-        plan.set_links(&Selector::nodes(["a"]), &Selector::All, lossy(0.2));
-        plan.set_links(&Selector::nodes(["a"]), &Selector::nodes(["b"]), lossy(0.3));
+        let mut plan = FaultPlan::default();
+        plan.set_links(&NodeSelector::All, &NodeSelector::All, lossy(0.1));
+        plan.set_links(&NodeSelector::nodes(["a"]), &NodeSelector::All, lossy(0.2));
+        plan.set_links(&NodeSelector::nodes(["a"]), &NodeSelector::nodes(["b"]), lossy(0.3));
         assert_eq!(plan.faults("a", "b"), lossy(0.3));
         assert_eq!(plan.faults("a", "c"), lossy(0.2));
         assert_eq!(plan.faults("b", "a"), lossy(0.1));
     }
 
     #[test]
-    fn a_rule_replaces_those_it_covers() {
-        let mut plan = Plan::default();
+    fn rule_replaces_the_rules_it_covers() {
+        let mut plan = FaultPlan::default();
         for drop in [0.1, 0.2, 0.3] {
-            plan.set_links(&Selector::nodes(["a"]), &Selector::All, lossy(drop));
+            plan.set_links(&NodeSelector::nodes(["a"]), &NodeSelector::All, lossy(drop));
         }
         assert_eq!(plan.rules.len(), 1);
-        plan.set_links(&Selector::All, &Selector::All, lossy(0.4));
+        plan.set_links(&NodeSelector::All, &NodeSelector::All, lossy(0.4));
         assert_eq!(plan.rules.len(), 1);
         assert_eq!(plan.faults("a", "b"), lossy(0.4));
     }
 
     #[test]
-    fn a_partition_spares_those_it_does_not_name() {
-        let mut plan = Plan::default();
+    fn network_partition_does_not_affect_unlisted_nodes() {
+        let mut plan = FaultPlan::default();
         plan.partition(groups(&[&["a", "b"], &["c"]]));
-        assert!(plan.blocks("a", "c") && plan.blocks("c", "b"));
-        assert!(!plan.blocks("a", "b"));
-        assert!(!plan.blocks("a", "bridge") && !plan.blocks("bridge", "c"));
+        assert!(plan.is_blocked("a", "c") && plan.is_blocked("c", "b"));
+        assert!(!plan.is_blocked("a", "b"));
+        assert!(!plan.is_blocked("a", "bridge") && !plan.is_blocked("bridge", "c"));
     }
 
     #[test]
     fn a_new_partition_replaces_the_old_and_leaves_blocks() {
-        let mut plan = Plan::default();
-        plan.block(&Selector::nodes(["a"]), &Selector::nodes(["b"]));
+        let mut plan = FaultPlan::default();
+        plan.block(&NodeSelector::nodes(["a"]), &NodeSelector::nodes(["b"]));
         plan.partition(groups(&[&["a"], &["c"]]));
         plan.partition(groups(&[&["b"], &["c"]]));
-        assert!(!plan.blocks("a", "c"));
-        assert!(plan.blocks("b", "c"));
-        assert!(plan.blocks("a", "b") && !plan.blocks("b", "a"));
+        assert!(!plan.is_blocked("a", "c"));
+        assert!(plan.is_blocked("b", "c"));
+        assert!(plan.is_blocked("a", "b") && !plan.is_blocked("b", "a"));
     }
 
     #[test]
-    fn the_longest_pause_counts_and_unplugging_ends_it() {
-        let mut plan = Plan::default();
+    fn longest_pause_wins_and_unplugging_ends_it() {
+        let mut plan = FaultPlan::default();
         assert_eq!(plan.paused_until_ns("a"), 0);
         plan.pause("a", 9);
         plan.pause("a", 5);
@@ -164,15 +164,15 @@ mod tests {
 
     #[test]
     fn healing_leaves_faults_and_unplugged_nodes() {
-        let mut plan = Plan::default();
-        plan.set_links(&Selector::All, &Selector::All, lossy(0.1));
-        plan.block(&Selector::All, &Selector::nodes(["a"]));
+        let mut plan = FaultPlan::default();
+        plan.set_links(&NodeSelector::All, &NodeSelector::All, lossy(0.1));
+        plan.block(&NodeSelector::All, &NodeSelector::nodes(["a"]));
         plan.unplug("c");
         plan.heal();
-        assert!(!plan.blocks("b", "a"));
-        assert!(plan.blocks("a", "c") && plan.blocks("c", "a"));
+        assert!(!plan.is_blocked("b", "a"));
+        assert!(plan.is_blocked("a", "c") && plan.is_blocked("c", "a"));
         assert_eq!(plan.faults("a", "b"), lossy(0.1));
         plan.plug("c");
-        assert!(!plan.blocks("a", "c"));
+        assert!(!plan.is_blocked("a", "c"));
     }
 }

@@ -3,8 +3,8 @@
 
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
-use crate::scenario::{Action, RingChange, Scenario, Step};
-use crate::selector::Selector;
+use crate::scenario::{RingAction, Scenario, ScenarioAction, ScenarioStep};
+use crate::selector::NodeSelector;
 use crate::table::FaultTable;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep_until};
 
 /// Who runs the nodes of an experiment.
-pub trait Host {
+pub trait NodeSupervisor {
     /// Why something could not be done to a node.
     type Error: std::error::Error + 'static;
 
@@ -42,7 +42,7 @@ pub trait Host {
     fn restart(&mut self, node: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Asks the cluster for a change of its ring, without waiting for it. A host whose nodes have no ring does nothing.
-    fn change_ring(&mut self, _change: &RingChange) -> impl Future<Output = Result<(), Self::Error>> + Send {
+    fn change_ring(&mut self, _change: &RingAction) -> impl Future<Output = Result<(), Self::Error>> + Send {
         async { Ok(()) }
     }
 
@@ -141,73 +141,73 @@ pub enum PlayError<E: std::error::Error + 'static> {
 /// # Errors
 ///
 /// If the host fails, and the remaining steps are not taken; or if the scenario has a nemesis that is not drawn.
-pub async fn play<H: Host>(
+pub async fn play<H: NodeSupervisor>(
     scenario: &Scenario,
     table: &FaultTable,
-    host: &mut H,
-    mut on_step: impl FnMut(&Step),
+    supervisor: &mut H,
+    mut on_step: impl FnMut(&ScenarioStep),
 ) -> Result<(), PlayError<H::Error>> {
     if scenario.nemesis().is_some() {
         return Err(PlayError::NotDrawn);
     }
     let start = Instant::now();
-    let mut clocks = BTreeMap::new();
-    table.set_links(&Selector::All, &Selector::All, scenario.links().clone());
+    let mut clock_offsets = BTreeMap::new();
+    table.set_links(&NodeSelector::All, &NodeSelector::All, scenario.links().clone());
     for step in scenario.steps() {
-        host.wait_until(start + step.at()).await.map_err(PlayError::Supervise)?;
+        supervisor.wait_until(start + step.at()).await.map_err(PlayError::Supervise)?;
         tracing::debug!(at = ?step.at(), phase = step.phase(), action = ?step.action(), "scenario step");
         on_step(step);
-        take(step, table, host, &mut clocks).await?;
+        execute_step(step, table, supervisor, &mut clock_offsets).await?;
     }
-    host.wait_until(start + scenario.duration()).await.map_err(PlayError::Supervise)
+    supervisor.wait_until(start + scenario.duration()).await.map_err(PlayError::Supervise)
 }
 
-/// `clocks` is how far those of the nodes are off.
-async fn take<H: Host>(
-    step: &Step,
+/// `clock_offsets` is how far those of the nodes are off.
+async fn execute_step<H: NodeSupervisor>(
+    step: &ScenarioStep,
     table: &FaultTable,
-    host: &mut H,
-    clocks: &mut BTreeMap<String, ClockOffset>,
+    supervisor: &mut H,
+    clock_offsets: &mut BTreeMap<String, ClockOffset>,
 ) -> Result<(), PlayError<H::Error>> {
     let at = step.at();
     match step.action() {
-        Action::Links { from, to, faults } => table.set_links(from, to, faults.clone()),
-        Action::ClearLinks => table.clear_links(),
-        Action::Partition(groups) => table.partition(groups.iter().cloned()),
-        Action::Block { from, to } => table.block(from, to),
-        Action::Ring(change) => {
-            host.change_ring(change).await.map_err(|source| PlayError::Ring { at, source })?
+        ScenarioAction::Links { from, to, faults } => table.set_links(from, to, faults.clone()),
+        ScenarioAction::ClearLinks => table.clear_links(),
+        ScenarioAction::Partition(groups) => table.partition(groups.iter().cloned()),
+        ScenarioAction::Block { from, to } => table.block(from, to),
+        ScenarioAction::Ring(change) => {
+            supervisor.change_ring(change).await.map_err(|source| PlayError::Ring { at, source })?
         }
-        Action::Heal => table.heal(),
-        Action::Crash { node, lose_disk } => {
+        ScenarioAction::Heal => table.heal(),
+        ScenarioAction::Crash { node, lose_disk } => {
             table.unplug(node);
-            let crashed = host.crash(node).await;
+            let crashed = supervisor.crash(node).await;
             crashed.map_err(|source| PlayError::Crash { node: node.clone(), at, source })?;
             if *lose_disk {
-                let lost = host.lose_disk(node).await;
+                let lost = supervisor.lose_disk(node).await;
                 lost.map_err(|source| PlayError::LoseDisk { node: node.clone(), at, source })?;
             }
         }
-        Action::Restart(node) => {
+        ScenarioAction::Restart(node) => {
             table.plug(node);
-            let restarted = host.restart(node).await;
+            let restarted = supervisor.restart(node).await;
             restarted.map_err(|source| PlayError::Restart { node: node.clone(), at, source })?;
         }
-        Action::Disk { node, fault } => {
-            let injected = host.disk_fault(node, *fault);
+        ScenarioAction::Disk { node, fault } => {
+            let injected = supervisor.disk_fault(node, *fault);
             if !injected.map_err(|source| PlayError::Disk { node: node.clone(), at, source })? {
                 return Err(PlayError::NoDiskFaults);
             }
         }
-        Action::Pause { node, lasting } => {
+        ScenarioAction::Pause { node, lasting } => {
             table.pause(node, *lasting);
-            host.pause(node, *lasting);
+            supervisor.pause(node, *lasting);
         }
-        Action::ClockSkew { node, by } | Action::ClockJump { node, by } => {
-            let offset = clocks.entry(node.clone()).or_default();
-            let jumps = matches!(step.action(), Action::ClockJump { .. });
+        ScenarioAction::ClockSkew { node, by } | ScenarioAction::ClockJump { node, by } => {
+            let offset = clock_offsets.entry(node.clone()).or_default();
+            let jumps = matches!(step.action(), ScenarioAction::ClockJump { .. });
             *offset = if jumps { *offset + *by } else { *by };
-            let set = host.set_clock(node, *offset).await;
+            let set = supervisor.set_clock(node, *offset).await;
             set.map_err(|source| PlayError::SetClock { node: node.clone(), at, source })?;
         }
     }

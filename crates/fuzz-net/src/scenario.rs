@@ -5,14 +5,14 @@ mod error;
 mod shrink;
 mod wire;
 
-pub use error::{LoadError, Problem, ScenarioError};
+pub use error::{ScenarioError, ScenarioLoadError, ScenarioProblem};
 
 use crate::clock::ClockOffset;
 use crate::disk::{DiskFault, DiskSettings};
 use crate::faults::LinkFaults;
-use crate::nemesis::{Field, Nemesis};
-use crate::plan::Plan;
-use crate::selector::Selector;
+use crate::nemesis::{DrawContext, Nemesis};
+use crate::plan::FaultPlan;
+use crate::selector::NodeSelector;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -42,7 +42,7 @@ use std::time::Duration;
 /// restart = "replica2"
 /// ```
 ///
-/// Every step has exactly one action; [`Action`] lists them with their TOML. In their place a [`Nemesis`] draws steps at
+/// Every step has exactly one action; [`ScenarioAction`] lists them with their TOML. In their place a [`Nemesis`] draws steps at
 /// random. Unknown fields are refused. It serializes to the same form.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Scenario {
@@ -68,32 +68,32 @@ pub struct Scenario {
     #[serde(skip_serializing_if = "Option::is_none")]
     nemesis: Option<Nemesis>,
     #[serde(rename = "step", skip_serializing_if = "Vec::is_empty")]
-    steps: Vec<Step>,
+    steps: Vec<ScenarioStep>,
 }
 
 /// The phase in which no fault is drawn.
-const QUIET: &str = "quiet";
+const QUIET_PHASE: &str = "quiet";
 
 /// One action at one time.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Step {
+pub struct ScenarioStep {
     at: Duration,
     phase: Option<String>,
-    action: Action,
+    action: ScenarioAction,
     /// Where the scenario says so, for errors found later. Counted from 1.
     line: usize,
 }
 
 /// What a step does.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
+pub enum ScenarioAction {
     /// `links = { from = "all", to = ["a", "b"], latency = "5ms", drop = 0.01 }`: replaces the faults of these links;
     /// `from` and `to` are `"all"` if left out, and faults left out are off.
     Links {
         /// The nodes that send.
-        from: Selector,
+        from: NodeSelector,
         /// The nodes they send to.
-        to: Selector,
+        to: NodeSelector,
         /// The faults from now on.
         faults: LinkFaults,
     },
@@ -105,9 +105,9 @@ pub enum Action {
     /// `block = { from = "a", to = ["b", "c"] }`: cuts these links, this way only.
     Block {
         /// The nodes that send.
-        from: Selector,
+        from: NodeSelector,
         /// The nodes that no longer hear them.
-        to: Selector,
+        to: NodeSelector,
     },
     /// `heal = true`: ends partition and blocks.
     Heal,
@@ -144,7 +144,7 @@ pub enum Action {
         by: ClockOffset,
     },
     /// `ring = { join = ["a"], leave = ["b"], remove = ["c"] }`, any of the three: an operator asks for this.
-    Ring(RingChange),
+    Ring(RingAction),
     /// `disk = { node = "a", fault = "flip_bit", file = "wal" }` or `disk = { node = "a", fault = "stall", for = "2s" }`:
     /// something happens to the node's simulated disk.
     Disk {
@@ -158,7 +158,7 @@ pub enum Action {
 /// Which nodes are to own keys from now on, and which no longer. The cluster may refuse, as it may an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct RingChange {
+pub struct RingAction {
     /// They have left or were removed, and come back with an empty disk.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub join: Vec<String>,
@@ -172,7 +172,7 @@ pub struct RingChange {
 
 /// A span of an experiment with one label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Phase<'a> {
+pub struct ScenarioPhase<'a> {
     /// When it begins, counted from the start of the experiment.
     pub begins: Duration,
     /// When the next begins, or the experiment ends.
@@ -204,8 +204,8 @@ impl Scenario {
     /// The same, in which nodes crash at random and come back: so many times a minute, any number of them at once, for so
     /// long on average. The crashes are yet to be [drawn](Self::with_nemesis). Steps are left out.
     #[must_use]
-    pub fn with_crashes(self, per_minute: f64, away: Duration) -> Self {
-        Self { nemesis: Some(Nemesis::crashes(per_minute, away)), steps: Vec::new(), ..self }
+    pub fn with_crashes(self, per_minute: f64, mean_downtime: Duration) -> Self {
+        Self { nemesis: Some(Nemesis::crashes_only(per_minute, mean_downtime)), steps: Vec::new(), ..self }
     }
 
     /// Reads a scenario from its TOML.
@@ -214,7 +214,7 @@ impl Scenario {
     ///
     /// Names the line that is wrong and says what to do about it.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
-        let scenario = wire::read(text)?;
+        let scenario = wire::parse(text)?;
         scenario.check_order()?;
         Ok(scenario)
     }
@@ -224,11 +224,11 @@ impl Scenario {
     /// # Errors
     ///
     /// If the file cannot be read, or as [`parse`](Self::parse).
-    pub fn load(path: impl AsRef<Path>) -> Result<Self, LoadError> {
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, ScenarioLoadError> {
         let path = path.as_ref();
-        let text =
-            fs::read_to_string(path).map_err(|source| LoadError::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|source| LoadError::Invalid { path: path.to_owned(), source })
+        let text = fs::read_to_string(path)
+            .map_err(|source| ScenarioLoadError::Read { path: path.to_owned(), source })?;
+        Self::parse(&text).map_err(|source| ScenarioLoadError::Invalid { path: path.to_owned(), source })
     }
 
     /// The same scenario with its nemesis drawn into ordinary steps, for these nodes, and with this seed, which from now on
@@ -245,12 +245,13 @@ impl Scenario {
         let nodes =
             nodes.into_iter().map(Into::into).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>();
         let quiet_begins = self.duration - nemesis.quiet;
-        let field = Field { seed, nodes: &nodes, links: &self.links, end: quiet_begins, calm: &[] };
+        let context =
+            DrawContext { seed, nodes: &nodes, links: &self.links, end: quiet_begins, exclusions: &[] };
         let line = nemesis.line;
-        let step = |(at, action)| Step { at, phase: None, action, line };
-        drawn.steps = nemesis.draw(&field).into_iter().map(step).collect();
-        let phase = Some(QUIET.to_owned());
-        drawn.steps.push(Step { at: quiet_begins, phase, action: Action::Heal, line });
+        let step = |(at, action)| ScenarioStep { at, phase: None, action, line };
+        drawn.steps = nemesis.draw(&context).into_iter().map(step).collect();
+        let phase = Some(QUIET_PHASE.to_owned());
+        drawn.steps.push(ScenarioStep { at: quiet_begins, phase, action: ScenarioAction::Heal, line });
         // A clock that has jumped twice is set right once.
         drawn.without_faults(&BTreeSet::new())
     }
@@ -273,8 +274,10 @@ impl Scenario {
         let known: BTreeSet<String> = known.into_iter().map(|name| name.as_ref().to_owned()).collect();
         for step in &self.steps {
             if let Some(node) = step.action.nodes().into_iter().find(|&node| !known.contains(node)) {
-                let problem =
-                    Problem::UnknownNode { node: node.to_owned(), known: known.iter().cloned().collect() };
+                let problem = ScenarioProblem::UnknownNode {
+                    node: node.to_owned(),
+                    known: known.iter().cloned().collect(),
+                };
                 return Err(ScenarioError { line: step.line, problem });
             }
         }
@@ -291,7 +294,7 @@ impl Scenario {
     #[must_use]
     pub fn disk(&self) -> Option<DiskSettings> {
         let has_faults = self.nemesis.as_ref().is_some_and(Nemesis::has_disk_faults)
-            || self.steps.iter().any(|step| matches!(step.action, Action::Disk { .. }));
+            || self.steps.iter().any(|step| matches!(step.action, ScenarioAction::Disk { .. }));
         self.disk.or_else(|| has_faults.then(DiskSettings::default))
     }
 
@@ -315,19 +318,19 @@ impl Scenario {
 
     /// The steps in the order of their times, those of one time in the order of the file.
     #[must_use]
-    pub fn steps(&self) -> &[Step] {
+    pub fn steps(&self) -> &[ScenarioStep] {
         &self.steps
     }
 
     /// The phases in order, without gaps, from the start to the end. A step without a label belongs to the phase that
     /// is on; of several labels at one time the last counts.
     #[must_use]
-    pub fn phases(&self) -> Vec<Phase<'_>> {
+    pub fn phases(&self) -> Vec<ScenarioPhase<'_>> {
         let mut starts = BTreeMap::from([(Duration::ZERO, self.phase.as_str())]);
         starts.extend(self.steps.iter().filter_map(|step| Some((step.at, step.phase()?))));
         let ends = starts.keys().copied().skip(1).chain([self.duration]).collect::<Vec<_>>();
         let phases =
-            starts.into_iter().zip(ends).map(|((begins, label), ends)| Phase { begins, ends, label });
+            starts.into_iter().zip(ends).map(|((begins, label), ends)| ScenarioPhase { begins, ends, label });
         phases.filter(|phase| phase.begins < phase.ends).collect()
     }
 
@@ -338,96 +341,98 @@ impl Scenario {
     /// `None` if nothing ever was, or if something still is at the end. Loss, latency and wrong clocks do not count.
     #[must_use]
     pub fn last_heal(&self) -> Option<Duration> {
-        let mut cut = false;
+        let mut blocked = false;
         let mut down = BTreeSet::new();
         let mut paused_until = None;
         let mut last_heal = None;
         for step in &self.steps {
-            let was_whole = !cut && down.is_empty();
+            let was_healthy = !blocked && down.is_empty();
             match &step.action {
-                Action::Partition(_) | Action::Block { .. } => cut = true,
-                Action::Heal => cut = false,
-                Action::Crash { node, .. } => _ = down.insert(node),
-                Action::Restart(node) => _ = down.remove(node),
-                Action::Pause { lasting, .. } | Action::Disk { fault: DiskFault::Io { lasting, .. }, .. } => {
+                ScenarioAction::Partition(_) | ScenarioAction::Block { .. } => blocked = true,
+                ScenarioAction::Heal => blocked = false,
+                ScenarioAction::Crash { node, .. } => _ = down.insert(node),
+                ScenarioAction::Restart(node) => _ = down.remove(node),
+                ScenarioAction::Pause { lasting, .. }
+                | ScenarioAction::Disk { fault: DiskFault::Io { lasting, .. }, .. } => {
                     paused_until = paused_until.max(Some(step.at + *lasting));
                 }
-                Action::Links { .. }
-                | Action::Disk { .. }
-                | Action::ClearLinks
-                | Action::ClockSkew { .. }
-                | Action::ClockJump { .. }
-                | Action::Ring(_) => {}
+                ScenarioAction::Links { .. }
+                | ScenarioAction::Disk { .. }
+                | ScenarioAction::ClearLinks
+                | ScenarioAction::ClockSkew { .. }
+                | ScenarioAction::ClockJump { .. }
+                | ScenarioAction::Ring(_) => {}
             }
-            match (was_whole, !cut && down.is_empty()) {
+            match (was_healthy, !blocked && down.is_empty()) {
                 (false, true) => last_heal = Some(step.at),
                 (_, false) => last_heal = None,
                 (true, true) => {}
             }
         }
-        if cut || !down.is_empty() { None } else { last_heal.max(paused_until) }
+        if blocked || !down.is_empty() { None } else { last_heal.max(paused_until) }
     }
 
     /// Whether anything kept two nodes from each other at any moment of `when`: a cut in either direction, or a pause of
     /// either. Loss, latency and crashes do not count.
     #[must_use]
-    pub fn apart(&self, one: &str, other: &str, when: RangeInclusive<Duration>) -> bool {
-        let mut plan = Plan::default();
-        let cut = |plan: &Plan| plan.blocks(one, other) || plan.blocks(other, one);
+    pub fn were_separated(&self, one: &str, other: &str, when: RangeInclusive<Duration>) -> bool {
+        let mut plan = FaultPlan::default();
+        let is_blocked = |plan: &FaultPlan| plan.is_blocked(one, other) || plan.is_blocked(other, one);
         for step in self.steps.iter().take_while(|step| step.at <= *when.end()) {
             // What was in force until this step.
-            if step.at >= *when.start() && cut(&plan) {
+            if step.at >= *when.start() && is_blocked(&plan) {
                 return true;
             }
             match &step.action {
-                Action::Partition(groups) => {
+                ScenarioAction::Partition(groups) => {
                     plan.partition(groups.iter().map(|group| group.iter().cloned().collect()).collect());
                 }
-                Action::Block { from, to } => plan.block(from, to),
-                Action::Heal => plan.heal(),
-                Action::Pause { node, lasting } if node == one || node == other => {
+                ScenarioAction::Block { from, to } => plan.block(from, to),
+                ScenarioAction::Heal => plan.heal(),
+                ScenarioAction::Pause { node, lasting } if node == one || node == other => {
                     if step.at.saturating_add(*lasting) >= *when.start() {
                         return true;
                     }
                 }
-                Action::Links { .. }
-                | Action::ClearLinks
-                | Action::Crash { .. }
-                | Action::Restart(_)
-                | Action::Pause { .. }
-                | Action::Disk { .. }
-                | Action::ClockSkew { .. }
-                | Action::ClockJump { .. }
-                | Action::Ring(_) => {}
+                ScenarioAction::Links { .. }
+                | ScenarioAction::ClearLinks
+                | ScenarioAction::Crash { .. }
+                | ScenarioAction::Restart(_)
+                | ScenarioAction::Pause { .. }
+                | ScenarioAction::Disk { .. }
+                | ScenarioAction::ClockSkew { .. }
+                | ScenarioAction::ClockJump { .. }
+                | ScenarioAction::Ring(_) => {}
             }
         }
-        cut(&plan)
+        is_blocked(&plan)
     }
 
     fn check_order(&self) -> Result<(), ScenarioError> {
         let mut down = BTreeMap::new();
         for step in &self.steps {
             let is_down = |node: &String| down.get(node).map(|&crashed_line| (node.clone(), crashed_line));
-            let problem =
-                match &step.action {
-                    Action::Crash { node, .. } => is_down(node)
-                        .map(|(node, crashed_line)| Problem::AlreadyCrashed { node, crashed_line }),
-                    Action::Pause { node, .. } => is_down(node)
-                        .map(|(node, crashed_line)| Problem::PausedWhileDown { node, crashed_line }),
-                    Action::Restart(node) if is_down(node).is_none() => {
-                        Some(Problem::NotCrashed { node: node.clone() })
-                    }
-                    Action::Disk { node, fault } if fault.needs_stopped_node() && is_down(node).is_none() => {
-                        Some(Problem::DiskInUse { node: node.clone() })
-                    }
-                    _ => None,
-                };
+            let problem = match &step.action {
+                ScenarioAction::Crash { node, .. } => is_down(node)
+                    .map(|(node, crashed_line)| ScenarioProblem::AlreadyCrashed { node, crashed_line }),
+                ScenarioAction::Pause { node, .. } => is_down(node)
+                    .map(|(node, crashed_line)| ScenarioProblem::PausedWhileDown { node, crashed_line }),
+                ScenarioAction::Restart(node) if is_down(node).is_none() => {
+                    Some(ScenarioProblem::NotCrashed { node: node.clone() })
+                }
+                ScenarioAction::Disk { node, fault }
+                    if fault.needs_stopped_node() && is_down(node).is_none() =>
+                {
+                    Some(ScenarioProblem::DiskInUse { node: node.clone() })
+                }
+                _ => None,
+            };
             if let Some(problem) = problem {
                 return Err(ScenarioError { line: step.line, problem });
             }
             match &step.action {
-                Action::Crash { node, .. } => _ = down.insert(node.clone(), step.line),
-                Action::Restart(node) => _ = down.remove(node),
+                ScenarioAction::Crash { node, .. } => _ = down.insert(node.clone(), step.line),
+                ScenarioAction::Restart(node) => _ = down.remove(node),
                 _ => {}
             }
         }
@@ -435,7 +440,7 @@ impl Scenario {
     }
 }
 
-impl Step {
+impl ScenarioStep {
     /// When it happens, counted from the start of the experiment.
     #[must_use]
     pub fn at(&self) -> Duration {
@@ -450,12 +455,12 @@ impl Step {
 
     /// What it does.
     #[must_use]
-    pub fn action(&self) -> &Action {
+    pub fn action(&self) -> &ScenarioAction {
         &self.action
     }
 }
 
-impl Action {
+impl ScenarioAction {
     /// The nodes it names.
     fn nodes(&self) -> Vec<&str> {
         match self {
@@ -469,7 +474,7 @@ impl Action {
             | Self::Disk { node, .. }
             | Self::ClockSkew { node, .. }
             | Self::ClockJump { node, .. } => vec![node],
-            Self::Ring(RingChange { join, leave, remove }) => {
+            Self::Ring(RingAction { join, leave, remove }) => {
                 join.iter().chain(leave).chain(remove).map(String::as_str).collect()
             }
             Self::ClearLinks | Self::Heal => Vec::new(),

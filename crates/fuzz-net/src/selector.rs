@@ -7,7 +7,7 @@ use std::fmt;
 
 /// Which nodes a fault applies to. In TOML: `"all"`, one name, or a list of names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Selector {
+pub enum NodeSelector {
     /// Every node, also those that join later.
     All,
     /// The nodes of these names; a name may belong to a node that does not exist yet.
@@ -17,7 +17,7 @@ pub enum Selector {
 /// What a selector calls every node; no node can have this name in a scenario.
 pub(crate) const ALL: &str = "all";
 
-impl Selector {
+impl NodeSelector {
     /// The nodes of these names.
     pub fn nodes<S: Into<String>>(names: impl IntoIterator<Item = S>) -> Self {
         Self::Nodes(names.into_iter().map(Into::into).collect())
@@ -42,7 +42,7 @@ impl Selector {
     }
 }
 
-impl fmt::Display for Selector {
+impl fmt::Display for NodeSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::All => f.write_str("all"),
@@ -54,7 +54,7 @@ impl fmt::Display for Selector {
     }
 }
 
-impl Serialize for Selector {
+impl Serialize for NodeSelector {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::All => serializer.serialize_str(ALL),
@@ -63,21 +63,21 @@ impl Serialize for Selector {
     }
 }
 
-impl<'de> Deserialize<'de> for Selector {
+impl<'de> Deserialize<'de> for NodeSelector {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct SelectorVisitor;
         impl<'de> Visitor<'de> for SelectorVisitor {
-            type Value = Selector;
+            type Value = NodeSelector;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("\"all\", the name of a node, or a list of names")
             }
 
-            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Selector, E> {
-                Ok(if text == ALL { Selector::All } else { Selector::nodes([text]) })
+            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<NodeSelector, E> {
+                Ok(if text == ALL { NodeSelector::All } else { NodeSelector::nodes([text]) })
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Selector, A::Error> {
+            fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<NodeSelector, A::Error> {
                 let mut names = BTreeSet::new();
                 while let Some(name) = seq.next_element::<String>()? {
                     names.insert(name);
@@ -85,7 +85,7 @@ impl<'de> Deserialize<'de> for Selector {
                 if names.is_empty() {
                     return Err(A::Error::custom("an empty list chooses no node: name one, or say \"all\""));
                 }
-                Ok(Selector::Nodes(names))
+                Ok(NodeSelector::Nodes(names))
             }
         }
         deserializer.deserialize_any(SelectorVisitor)

@@ -10,12 +10,12 @@ mod trace;
 pub use runtime::SimRuntime;
 pub use socket::SimSocket;
 
-use crate::link::{Verdict, nanos};
+use crate::link::{PacketVerdict, nanos};
 use crate::socket::segments;
-use crate::table::{Ends, FaultTable, NodeId, Route, canonical};
-use packet::{Due, Packet, UnderWay};
+use crate::table::{BurstDecision, FaultTable, LinkEnds, NodeIndex, canonical};
+use packet::{DeliveryKey, InFlightQueue, SimPacket};
 use parking_lot::Mutex;
-use ports::{Owner, PortId, Ports, Received};
+use ports::{PortId, PortOwner, PortTable, ReceivedPacket};
 use quinn::udp::Transmit;
 use serde::Serialize;
 use std::future::poll_fn;
@@ -27,11 +27,11 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
-use trace::Trace;
+use trace::TraceHasher;
 
 /// No packet travels faster, whoever sends it. A tick of tokio's timers, which is how exact arrivals are anyway; and
 /// without it a client that asks again as soon as it is answered would stop the clock.
-const TRAVEL_TIME_MIN: Duration = Duration::from_millis(1);
+const LATENCY_MIN: Duration = Duration::from_millis(1);
 
 /// A network in memory, under the same faults and the same judge as real sockets are. A handle: clones share one network.
 ///
@@ -45,7 +45,7 @@ const TRAVEL_TIME_MIN: Duration = Duration::from_millis(1);
 /// - A receiver's buffer takes 1 MiB, and 256 MiB may be under way at once; what finds either full is lost, and counted.
 /// - Packets under way outlive the socket they are for: whoever binds its address next hears them, as on a real network.
 #[derive(Clone, Debug)]
-pub struct SimNet(Arc<Shared>);
+pub struct SimNet(Arc<NetShared>);
 
 /// What has crossed a simulated network so far. Counts are of packets (the segments of a burst, each for itself) unless
 /// they say otherwise; what each link did is in [`FaultTable::stats`].
@@ -68,18 +68,18 @@ pub struct SimStats {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct NetShared {
     table: FaultTable,
     /// Locked before the table's own, never after.
-    state: Mutex<State>,
+    state: Mutex<NetState>,
     dispatcher: OnceLock<AbortHandle>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    ports: Ports,
-    under_way: UnderWay,
-    trace: Trace,
+struct NetState {
+    ports: PortTable,
+    in_flight: InFlightQueue,
+    trace: TraceHasher,
     stats: SimStats,
     /// Wakes the dispatcher, which sleeps until the first packet it knows of is due.
     dispatcher: Option<Waker>,
@@ -87,11 +87,11 @@ struct State {
 
 /// Who sends.
 #[derive(Clone, Copy, Debug)]
-struct Source {
+struct PacketSource {
     address: SocketAddr,
     port: PortId,
     /// `None` for a client.
-    node: Option<NodeId>,
+    node: Option<NodeIndex>,
 }
 
 impl SimNet {
@@ -102,7 +102,7 @@ impl SimNet {
     /// Outside a tokio runtime: its packets are moved by a task, which ends with the last handle and socket.
     #[must_use]
     pub fn new(table: FaultTable) -> Self {
-        let shared = Arc::new(Shared { table, state: Mutex::default(), dispatcher: OnceLock::new() });
+        let shared = Arc::new(NetShared { table, state: Mutex::default(), dispatcher: OnceLock::new() });
         let dispatcher = tokio::spawn(tokio::task::unconstrained(dispatch(Arc::downgrade(&shared))));
         shared.dispatcher.get_or_init(|| dispatcher.abort_handle());
         Self(shared)
@@ -117,8 +117,8 @@ impl SimNet {
     /// ([`InvalidInput`](io::ErrorKind::InvalidInput)), or has no free port
     /// ([`AddrNotAvailable`](io::ErrorKind::AddrNotAvailable)).
     pub fn bind(&self, address: SocketAddr, node: &str) -> io::Result<Arc<SimSocket>> {
-        let (id, gate) = self.0.table.attach(node);
-        let owner = Owner { name: node.into(), id, gate };
+        let (id, flags) = self.0.table.attach(node);
+        let owner = PortOwner { name: node.into(), id, flags };
         let socket = SimSocket::bind(&self.0, address, Some(owner))?;
         self.0.table.register(socket.address(), node);
         Ok(socket)
@@ -157,31 +157,32 @@ impl SimNet {
     }
 }
 
-impl Shared {
+impl NetShared {
     /// Nothing, if the source has been closed.
-    fn send(&self, source: Source, transmit: &Transmit<'_>) {
+    fn send(&self, source: PacketSource, transmit: &Transmit<'_>) {
         let mut state = self.state.lock();
-        if state.ports.open(source.address, source.port).is_none() {
+        if state.ports.get_if_open(source.address, source.port).is_none() {
             return;
         }
         let destination = canonical(transmit.destination);
-        let (ends, now_ns, verdicts) = self.judge(source, destination, transmit);
+        let (ends, now_ns, verdicts) = self.evaluate(source, destination, transmit);
         for (segment, verdict) in segments(transmit).zip(&verdicts) {
             state.trace.record(now_ns, (source.address, destination), segment, verdict);
             state.stats.sent += 1;
             state.stats.bytes += segment.len() as u64;
         }
-        let first_due_ns = state.under_way.first_due_ns();
-        for (after, contents) in packet::copies(transmit, &verdicts) {
-            let due_ns = now_ns.saturating_add(nanos(after.max(TRAVEL_TIME_MIN)));
-            let packet = Packet { from: source.address, to: destination, ends, ecn: transmit.ecn, contents };
-            if !state.under_way.push(due_ns, packet) {
+        let first_due_ns = state.in_flight.first_due_ns();
+        for (after, contents) in packet::deliveries(transmit, &verdicts) {
+            let due_ns = now_ns.saturating_add(nanos(after.max(LATENCY_MIN)));
+            let packet =
+                SimPacket { from: source.address, to: destination, ends, ecn: transmit.ecn, contents };
+            if !state.in_flight.push(due_ns, packet) {
                 self.table.count_overflow(ends, 1);
                 state.stats.overflowed += 1;
             }
         }
-        state.stats.under_way_max = state.stats.under_way_max.max(state.under_way.len());
-        if state.under_way.first_due_ns() != first_due_ns
+        state.stats.under_way_max = state.stats.under_way_max.max(state.in_flight.len());
+        if state.in_flight.first_due_ns() != first_due_ns
             && let Some(dispatcher) = state.dispatcher.take()
         {
             drop(state);
@@ -190,20 +191,22 @@ impl Shared {
     }
 
     /// The fates of a burst's packets, and since when; between whom, unless a client sends.
-    fn judge(
+    fn evaluate(
         &self,
-        source: Source,
+        source: PacketSource,
         destination: SocketAddr,
         transmit: &Transmit<'_>,
-    ) -> (Option<Ends>, u64, Vec<Verdict>) {
+    ) -> (Option<LinkEnds>, u64, Vec<PacketVerdict>) {
         let lens = segments(transmit).map(<[u8]>::len);
         let all = |verdict| segments(transmit).map(|_| verdict).collect();
-        let at_once = Verdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
-        let route = source.node.map_or(Route::Open, |node| self.table.judge(node, destination, lens));
+        let immediate = PacketVerdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
+        let route = source
+            .node
+            .map_or(BurstDecision::PassThrough, |node| self.table.evaluate(node, destination, lens));
         let (to, at, verdicts) = match route {
-            Route::Judged { to, at, verdicts } => (to, at, verdicts),
-            Route::Open => (None, Instant::now(), all(at_once)),
-            Route::Unplugged => (None, Instant::now(), all(Verdict::Blocked)),
+            BurstDecision::Evaluated { to, at, verdicts } => (to, at, verdicts),
+            BurstDecision::PassThrough => (None, Instant::now(), all(immediate)),
+            BurstDecision::Unplugged => (None, Instant::now(), all(PacketVerdict::Blocked)),
         };
         (source.node.map(|node| (node, to)), self.table.nanos_at(at), verdicts)
     }
@@ -212,15 +215,15 @@ impl Shared {
     fn deliver_due(&self, dispatcher: &Waker, receivers: &mut Vec<Waker>) -> Option<u64> {
         let (_, now_ns) = self.table.now();
         let mut state = self.state.lock();
-        while let Some(packet) = state.under_way.pop_due(now_ns) {
+        while let Some(packet) = state.in_flight.pop_due(now_ns) {
             receivers.extend(state.deliver(&self.table, now_ns, packet));
         }
         state.dispatcher = Some(dispatcher.clone());
-        state.under_way.first_due_ns()
+        state.in_flight.first_due_ns()
     }
 }
 
-impl Drop for Shared {
+impl Drop for NetShared {
     fn drop(&mut self) {
         if let Some(dispatcher) = self.dispatcher.get() {
             dispatcher.abort();
@@ -228,22 +231,27 @@ impl Drop for Shared {
     }
 }
 
-impl State {
+impl NetState {
     /// Puts a packet that is due where it belongs. Whom to wake, if its receiver waits for it.
-    fn deliver(&mut self, table: &FaultTable, now_ns: u64, (due, packet): (Due, Packet)) -> Option<Waker> {
-        let Some(port) = self.ports.at(packet.to) else {
+    fn deliver(
+        &mut self,
+        table: &FaultTable,
+        now_ns: u64,
+        (due, packet): (DeliveryKey, SimPacket),
+    ) -> Option<Waker> {
+        let Some(port) = self.ports.get_mut(packet.to) else {
             self.stats.unreachable += 1;
             return None;
         };
         if let Some(until_ns) = port.paused_until_ns(now_ns) {
-            self.under_way.put_back((until_ns, due.1), packet);
+            self.in_flight.insert((until_ns, due.1), packet);
             return None;
         }
-        let Packet { from, ends, ecn, contents, .. } = packet;
-        if port.is_unplugged() || !ends.is_none_or(|ends| table.admits(ends, 1)) {
+        let SimPacket { from, ends, ecn, contents, .. } = packet;
+        if port.is_unplugged() || !ends.is_none_or(|ends| table.check_delivery(ends, 1)) {
             return None;
         }
-        let Ok(reader) = port.receive(Received { from, ecn, contents }) else {
+        let Ok(reader) = port.receive(ReceivedPacket { from, ecn, contents }) else {
             self.stats.overflowed += 1;
             table.count_overflow(ends, 1);
             return None;
@@ -255,7 +263,7 @@ impl State {
 }
 
 /// The one task that moves packets, in the order of their times.
-async fn dispatch(shared: Weak<Shared>) {
+async fn dispatch(shared: Weak<NetShared>) {
     let mut sleep = pin!(sleep_until(Instant::now()));
     let mut receivers = Vec::new();
     poll_fn(|cx| {

@@ -1,9 +1,9 @@
 //! Owns a real UDP socket that misbehaves as its table says, below QUIC. Refuses to decide: every fate comes from the
 //! table.
 
-use crate::delay::{DelayLine, Parcel, SharedLine};
-use crate::link::Verdict;
-use crate::table::{Ends, FaultTable, Gate, NodeId, Route};
+use crate::delay::{DelayLine, DelayedItem, SharedDelayLine};
+use crate::link::PacketVerdict;
+use crate::table::{BurstDecision, FaultTable, LinkEnds, NodeFlags, NodeIndex};
 use parking_lot::Mutex;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -33,19 +33,19 @@ pub struct FaultySocket {
     inner: Arc<dyn AsyncUdpSocket>,
     address: SocketAddr,
     table: FaultTable,
-    node: NodeId,
-    gate: Arc<Gate>,
+    node: NodeIndex,
+    flags: Arc<NodeFlags>,
     /// Taken when the first packet must wait.
     line: OnceLock<Arc<DelayLine<DelayedBurst>>>,
     /// Wakes the receiver when a pause ends; set while it waits for that.
-    resume: Mutex<Option<Pin<Box<Sleep>>>>,
+    resume_timer: Mutex<Option<Pin<Box<Sleep>>>>,
 }
 
 /// The delay line of the process.
-static DELAY_LINE: SharedLine<DelayedBurst> = SharedLine::new();
+static DELAY_LINE: SharedDelayLine<DelayedBurst> = SharedDelayLine::new();
 
 /// Receptions an unplugged node swallows before it lets other tasks run.
-const SWALLOWED_MAX: usize = 32;
+const DISCARDED_BATCHES_MAX: usize = 32;
 
 impl FaultySocket {
     /// Wraps a socket of `node`, and registers its local address for as long as it exists, unless that is a wildcard
@@ -59,46 +59,46 @@ impl FaultySocket {
         if !address.ip().is_unspecified() {
             table.register(address, node);
         }
-        let (node, gate) = table.attach(node);
+        let (node, flags) = table.attach(node);
         Ok(Arc::new(Self {
             inner,
             address,
             table: table.clone(),
             node,
-            gate,
+            flags,
             line: OnceLock::new(),
-            resume: Mutex::default(),
+            resume_timer: Mutex::default(),
         }))
     }
 
-    fn send_judged(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+    fn send_with_faults(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let lens = segments(transmit).map(<[u8]>::len);
-        let (to, at, verdicts) = match self.table.judge(self.node, transmit.destination, lens) {
-            Route::Open => return self.inner.try_send(transmit),
-            Route::Unplugged => return Ok(()),
-            Route::Judged { to, at, verdicts } => (to, at, verdicts),
+        let (to, at, verdicts) = match self.table.evaluate(self.node, transmit.destination, lens) {
+            BurstDecision::PassThrough => return self.inner.try_send(transmit),
+            BurstDecision::Unplugged => return Ok(()),
+            BurstDecision::Evaluated { to, at, verdicts } => (to, at, verdicts),
         };
-        let untouched = Verdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
+        let untouched = PacketVerdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
         if verdicts.iter().all(|&verdict| verdict == untouched) {
             return self.inner.try_send(transmit);
         }
         let ends = (self.node, to);
-        for (after, survivors) in survivors(transmit, &verdicts) {
-            self.send(at, after, self.burst(transmit, ends, survivors));
+        for (after, contents) in group_by_delay(transmit, &verdicts) {
+            self.send_after(at, after, self.delayed_burst(transmit, ends, contents));
         }
         for (segment, verdict) in segments(transmit).zip(&verdicts) {
-            if let Verdict::Deliver { again_after: Some(after), corruption, .. } = *verdict {
+            if let PacketVerdict::Deliver { again_after: Some(after), corruption, .. } = *verdict {
                 let mut copy = segment.to_vec();
                 if let Some(corruption) = corruption {
                     corruption.apply(&mut copy);
                 }
-                self.send(at, after, self.burst(transmit, ends, copy));
+                self.send_after(at, after, self.delayed_burst(transmit, ends, copy));
             }
         }
         Ok(())
     }
 
-    fn burst(&self, transmit: &Transmit<'_>, ends: Ends, contents: Vec<u8>) -> DelayedBurst {
+    fn delayed_burst(&self, transmit: &Transmit<'_>, ends: LinkEnds, contents: Vec<u8>) -> DelayedBurst {
         DelayedBurst {
             socket: Arc::downgrade(&self.inner),
             table: self.table.clone(),
@@ -111,29 +111,29 @@ impl FaultySocket {
         }
     }
 
-    fn send(&self, at: Instant, after: Duration, burst: DelayedBurst) {
+    fn send_after(&self, at: Instant, after: Duration, burst: DelayedBurst) {
         if after.is_zero() {
             return burst.release();
         }
-        let refused = match self.delay_line() {
+        let rejected = match self.delay_line() {
             Ok(line) => line.push(at + after, burst).err(),
             Err(error) => {
                 tracing::debug!(%error, "no thread for delayed packets; they are lost");
                 Some(burst)
             }
         };
-        if let Some(burst) = refused {
+        if let Some(burst) = rejected {
             burst.table.count_overflow(Some(burst.ends), burst.packets());
         }
     }
 
     /// Ready unless the node is paused.
-    fn poll_hears(&self, cx: &mut Context<'_>) -> Poll<()> {
-        while let Some(ends) = self.table.pause_ends(&self.gate) {
-            let mut resume = self.resume.lock();
-            let mut sleep = resume.take().unwrap_or_else(|| Box::pin(sleep_until(ends)));
-            if sleep.deadline() != ends {
-                sleep.as_mut().reset(ends);
+    fn poll_unpaused(&self, cx: &mut Context<'_>) -> Poll<()> {
+        while let Some(pause_end) = self.table.pause_ends(&self.flags) {
+            let mut resume = self.resume_timer.lock();
+            let mut sleep = resume.take().unwrap_or_else(|| Box::pin(sleep_until(pause_end)));
+            if sleep.deadline() != pause_end {
+                sleep.as_mut().reset(pause_end);
             }
             if sleep.as_mut().poll(cx).is_pending() {
                 *resume = Some(sleep);
@@ -158,7 +158,7 @@ impl AsyncUdpSocket for FaultySocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.gate.is_faulty() { self.send_judged(transmit) } else { self.inner.try_send(transmit) }
+        if self.flags.is_faulty() { self.send_with_faults(transmit) } else { self.inner.try_send(transmit) }
     }
 
     fn poll_recv(
@@ -167,10 +167,10 @@ impl AsyncUdpSocket for FaultySocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_hears(cx));
-        for _ in 0..SWALLOWED_MAX {
+        ready!(self.poll_unpaused(cx));
+        for _ in 0..DISCARDED_BATCHES_MAX {
             let received = ready!(self.inner.poll_recv(cx, bufs, meta))?;
-            if !self.gate.is_unplugged() {
+            if !self.flags.is_unplugged() {
                 return Poll::Ready(Ok(received));
             }
         }
@@ -208,7 +208,7 @@ struct DelayedBurst {
     /// Weak, so that packets under way do not keep a closed socket's port.
     socket: Weak<dyn AsyncUdpSocket>,
     table: FaultTable,
-    ends: Ends,
+    ends: LinkEnds,
     destination: SocketAddr,
     ecn: Option<EcnCodepoint>,
     src_ip: Option<IpAddr>,
@@ -222,14 +222,14 @@ impl DelayedBurst {
     }
 }
 
-impl Parcel for DelayedBurst {
+impl DelayedItem for DelayedBurst {
     fn bytes(&self) -> usize {
         size_of::<Self>() + self.contents.len()
     }
 
     fn release(self) {
         let Some(socket) = self.socket.upgrade() else { return };
-        if !self.table.admits(self.ends, self.packets()) {
+        if !self.table.check_delivery(self.ends, self.packets()) {
             return;
         }
         let sent = socket.try_send(&Transmit {
@@ -254,15 +254,15 @@ pub(crate) fn segments<'a>(transmit: &Transmit<'a>) -> impl Iterator<Item = &'a 
 
 /// What is left of a burst, as it arrives: a burst again for every time at which some of its packets do, mostly one. Only
 /// the last packet of a burst may be short, and it can only be the last of those it arrives with.
-fn survivors(transmit: &Transmit<'_>, verdicts: &[Verdict]) -> BTreeMap<Duration, Vec<u8>> {
+fn group_by_delay(transmit: &Transmit<'_>, verdicts: &[PacketVerdict]) -> BTreeMap<Duration, Vec<u8>> {
     let mut bursts = BTreeMap::<_, Vec<u8>>::new();
     for (segment, verdict) in segments(transmit).zip(verdicts) {
-        if let Verdict::Deliver { after, corruption, .. } = *verdict {
+        if let PacketVerdict::Deliver { after, corruption, .. } = *verdict {
             let burst = bursts.entry(after).or_default();
-            let begins = burst.len();
+            let offset = burst.len();
             burst.extend_from_slice(segment);
             if let Some(corruption) = corruption {
-                corruption.apply(&mut burst[begins..]);
+                corruption.apply(&mut burst[offset..]);
             }
         }
     }

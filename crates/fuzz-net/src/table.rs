@@ -2,10 +2,10 @@
 //! simulated network ask about each packet. Refuses sockets and payloads.
 
 use crate::faults::LinkFaults;
-use crate::link::{Link, LinkStats, Verdict, nanos};
-use crate::plan::Plan;
-use crate::selector::Selector;
-use crate::watch::{Condition, Fate, LinkChange, Passage, Watch};
+use crate::link::{Link, LinkStats, PacketVerdict, nanos};
+use crate::packet_log::{LinkFaultChange, LinkFaultCondition, LinkWindowStats, PacketLog, PacketOutcome};
+use crate::plan::FaultPlan;
+use crate::selector::NodeSelector;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 /// A cut acts at once: packets on their way over a link that is blocked, or to or from a node that is unplugged, are
 /// lost if the cut still stands when they are due.
 #[derive(Clone, Debug)]
-pub struct FaultTable(Arc<Shared>);
+pub struct FaultTable(Arc<TableShared>);
 
 /// What one directed link has done, as reported by [`FaultTable::stats`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -41,11 +41,11 @@ pub struct LinkReport {
 
 /// A node's place in its table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NodeId(usize);
+pub(crate) struct NodeIndex(usize);
 
 /// What a node's sockets must know of the table for every packet, at the price of one relaxed load.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct NodeFlags {
     /// Something may happen to what the node sends.
     faulty: AtomicBool,
     /// Nothing reaches the node.
@@ -56,45 +56,45 @@ pub(crate) struct Gate {
 
 /// What is to become of a burst.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum BurstDecision {
     /// The network's own affair: the destination is no node, or the sender itself.
-    Open,
+    PassThrough,
     /// As above, but the sender is unplugged.
     Unplugged,
     /// Each packet's fate, in order, from the time of judgement: a later reading of the clock would jumble packets that
     /// are due at the same time. `to` is a node, or `None` if what goes elsewhere must wait.
-    Judged { to: Option<NodeId>, at: Instant, verdicts: Vec<Verdict> },
+    Evaluated { to: Option<NodeIndex>, at: Instant, verdicts: Vec<PacketVerdict> },
 }
 
 /// The sender and the receiver of packets under way, if the receiver is another node.
-pub(crate) type Ends = (NodeId, Option<NodeId>);
+pub(crate) type LinkEnds = (NodeIndex, Option<NodeIndex>);
 
 #[derive(Debug)]
-struct Shared {
+struct TableShared {
     start: Instant,
-    state: Mutex<State>,
+    state: Mutex<TableState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct TableState {
     seed: u64,
-    plan: Plan,
-    nodes: Vec<Node>,
-    ids: BTreeMap<Arc<str>, NodeId>,
-    addresses: BTreeMap<SocketAddr, NodeId>,
+    plan: FaultPlan,
+    nodes: Vec<NodeEntry>,
+    ids: BTreeMap<Arc<str>, NodeIndex>,
+    addresses: BTreeMap<SocketAddr, NodeIndex>,
     /// One for each ordered pair of different nodes.
-    links: BTreeMap<(NodeId, NodeId), Link>,
+    links: BTreeMap<(NodeIndex, NodeIndex), Link>,
     /// Boxed, as hardly any table has one.
-    watch: Option<Box<Watch>>,
+    packet_log: Option<Box<PacketLog>>,
 }
 
 #[derive(Debug)]
-struct Node {
+struct NodeEntry {
     name: Arc<str>,
-    gate: Arc<Gate>,
+    flags: Arc<NodeFlags>,
     /// Set when the plan asks nothing of the node's links any more. Until then the gate goes on saying that it does, or
     /// what is sent next would overtake the packets under way.
-    rests_at_ns: Option<u64>,
+    fast_path_at_ns: Option<u64>,
 }
 
 impl FaultTable {
@@ -103,29 +103,29 @@ impl FaultTable {
     /// Time is tokio's: under a paused clock, create the table inside the runtime it serves.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let state = State {
+        let state = TableState {
             seed,
-            plan: Plan::default(),
+            plan: FaultPlan::default(),
             nodes: Vec::new(),
             ids: BTreeMap::new(),
             addresses: BTreeMap::new(),
             links: BTreeMap::new(),
-            watch: None,
+            packet_log: None,
         };
-        Self(Arc::new(Shared { start: Instant::now(), state: Mutex::new(state) }))
+        Self(Arc::new(TableShared { start: Instant::now(), state: Mutex::new(state) }))
     }
 
     /// Makes `address` one of `node`'s; packets sent to it are judged as sent to `node`. The last registration of an
     /// address counts.
     pub fn register(&self, address: SocketAddr, node: &str) {
         self.change(|state| {
-            let id = state.id_of(node);
+            let id = state.get_or_add_node(node);
             state.addresses.insert(canonical(address), id);
         });
     }
 
     /// Replaces the faults of every link from a node of `from` to a node of `to`: what `faults` does not name is off.
-    pub fn set_links(&self, from: &Selector, to: &Selector, faults: LinkFaults) {
+    pub fn set_links(&self, from: &NodeSelector, to: &NodeSelector, faults: LinkFaults) {
         self.change(|state| state.plan.set_links(from, to, faults));
     }
 
@@ -146,7 +146,7 @@ impl FaultTable {
     }
 
     /// Cuts the links from nodes of `from` to nodes of `to`, that way only, beside all other cuts.
-    pub fn block(&self, from: &Selector, to: &Selector) {
+    pub fn block(&self, from: &NodeSelector, to: &NodeSelector) {
         self.change(|state| state.plan.block(from, to));
     }
 
@@ -171,9 +171,9 @@ impl FaultTable {
     ///
     /// What arrives meanwhile waits in the receiver's buffer, and is lost if that is full. The node's own timers and
     /// tasks are not the table's: see [`SimRuntime::pause`](crate::SimRuntime::pause).
-    pub fn pause(&self, node: &str, lasting: Duration) {
+    pub fn pause(&self, node: &str, duration: Duration) {
         let (_, now_ns) = self.now();
-        self.change(|state| state.plan.pause(node, now_ns.saturating_add(nanos(lasting))));
+        self.change(|state| state.plan.pause(node, now_ns.saturating_add(nanos(duration))));
     }
 
     /// What the links have done so far, of those that judged a packet, ordered by the nodes' names.
@@ -182,7 +182,7 @@ impl FaultTable {
     #[must_use]
     pub fn stats(&self) -> Vec<LinkReport> {
         let state = self.0.state.lock();
-        let name = |id: NodeId| state.nodes[id.0].name.to_string();
+        let name = |id: NodeIndex| state.nodes[id.0].name.to_string();
         let mut reports: Vec<_> = state
             .links
             .iter()
@@ -194,31 +194,32 @@ impl FaultTable {
     }
 
     /// From now on remembers what is in force on links, and for some seconds what becomes of packets.
-    pub fn watch(&self) {
+    pub fn enable_packet_log(&self) {
         self.change(|state| {
-            state.watch.get_or_insert_default();
+            state.packet_log.get_or_insert_default();
         });
     }
 
     /// What became of the packets from one node to another in a stretch of time; `None` if that is not remembered: the table
-    /// is not [watched](Self::watch), it is too long ago, or there were too many.
+    /// is not [watched](Self::packet_log), it is too long ago, or there were too many.
     ///
     /// While a wrapped socket's node has no fault nothing befalls its packets, and so none is remembered.
     #[must_use]
-    pub fn passage(&self, from: &str, to: &str, during: Range<Instant>) -> Option<Passage> {
+    pub fn window_stats(&self, from: &str, to: &str, during: Range<Instant>) -> Option<LinkWindowStats> {
         let state = self.0.state.lock();
         let ends = (*state.ids.get(from)?, *state.ids.get(to)?);
-        state.watch.as_ref()?.passage(ends, self.nanos_at(during.start)..self.nanos_at(during.end))
+        state.packet_log.as_ref()?.window_stats(ends, self.nanos_at(during.start)..self.nanos_at(during.end))
     }
 
     /// What has come into force on links since the last call, in time order; nothing unless the table is
-    /// [watched](Self::watch).
+    /// [watched](Self::packet_log).
     #[must_use]
-    pub fn link_changes(&self) -> Vec<LinkChange> {
+    pub fn take_link_changes(&self) -> Vec<LinkFaultChange> {
         let mut state = self.0.state.lock();
-        let changes = state.watch.as_mut().map(|watch| watch.take_changes()).unwrap_or_default();
-        let name = |id: NodeId| state.nodes[id.0].name.to_string();
-        let change = |(at_ns, (from, to), condition)| LinkChange {
+        let changes =
+            state.packet_log.as_mut().map(|packet_log| packet_log.take_changes()).unwrap_or_default();
+        let name = |id: NodeIndex| state.nodes[id.0].name.to_string();
+        let change = |(at_ns, (from, to), condition)| LinkFaultChange {
             at: self.instant_at(at_ns),
             from: name(from),
             to: name(to),
@@ -228,7 +229,7 @@ impl FaultTable {
     }
 
     /// Ends a registration, if `address` is still `node`'s: the system may give the port to a client next.
-    pub(crate) fn unregister(&self, address: SocketAddr, node: NodeId) {
+    pub(crate) fn unregister(&self, address: SocketAddr, node: NodeIndex) {
         self.change(|state| {
             let address = canonical(address);
             if state.addresses.get(&address) == Some(&node) {
@@ -238,91 +239,98 @@ impl FaultTable {
     }
 
     /// The node of this name, known from now on, and its gate.
-    pub(crate) fn attach(&self, node: &str) -> (NodeId, Arc<Gate>) {
+    pub(crate) fn attach(&self, node: &str) -> (NodeIndex, Arc<NodeFlags>) {
         self.change(|state| {
-            let id = state.id_of(node);
-            (id, Arc::clone(&state.nodes[id.0].gate))
+            let id = state.get_or_add_node(node);
+            (id, Arc::clone(&state.nodes[id.0].flags))
         })
     }
 
     /// Judges a burst of packets of these lengths, sent by `from` now.
-    pub(crate) fn judge(
+    pub(crate) fn evaluate(
         &self,
-        from: NodeId,
+        from: NodeIndex,
         destination: SocketAddr,
         lens: impl IntoIterator<Item = usize>,
-    ) -> Route {
+    ) -> BurstDecision {
         let mut state = self.0.state.lock();
         let (at, now_ns) = self.now();
-        let State { plan, nodes, addresses, links, watch, .. } = &mut *state;
+        let TableState { plan, nodes, addresses, links, packet_log, .. } = &mut *state;
         let node = &mut nodes[from.0];
-        node.rest_if_due(now_ns);
-        let held = node.gate.paused_until_ns(now_ns).map_or(0, |until_ns| until_ns - now_ns);
-        let held = Duration::from_nanos(held);
+        node.enable_fast_path_if_due(now_ns);
+        let pause_left_ns = node.flags.paused_until_ns(now_ns).map_or(0, |until_ns| until_ns - now_ns);
+        let pause_left = Duration::from_nanos(pause_left_ns);
         let to = addresses.get(&canonical(destination)).copied();
         match to.and_then(|to| Some((to, links.get_mut(&(from, to))?))) {
             Some((to, link)) => {
-                let verdicts = link.judge_burst(now_ns, lens).into_iter().map(|it| it.not_before(held));
-                let verdicts: Vec<Verdict> = verdicts.collect();
-                if let Some(watch) = watch {
-                    watch.note((from, to), now_ns, verdicts.iter().filter_map(Fate::of));
+                let verdicts = link
+                    .evaluate_burst(now_ns, lens)
+                    .into_iter()
+                    .map(|verdict| verdict.with_min_delay(pause_left));
+                let verdicts: Vec<PacketVerdict> = verdicts.collect();
+                if let Some(packet_log) = packet_log {
+                    packet_log.record(
+                        (from, to),
+                        now_ns,
+                        verdicts.iter().filter_map(PacketOutcome::from_verdict),
+                    );
                 }
-                Route::Judged { to: Some(to), at, verdicts }
+                BurstDecision::Evaluated { to: Some(to), at, verdicts }
             }
-            None if plan.is_unplugged(&node.name) => Route::Unplugged,
-            None if held.is_zero() => Route::Open,
+            None if plan.is_unplugged(&node.name) => BurstDecision::Unplugged,
+            None if pause_left.is_zero() => BurstDecision::PassThrough,
             None => {
-                let wait = Verdict::Deliver { after: held, again_after: None, corruption: None };
-                Route::Judged { to: None, at, verdicts: lens.into_iter().map(|_| wait).collect() }
+                let wait = PacketVerdict::Deliver { after: pause_left, again_after: None, corruption: None };
+                BurstDecision::Evaluated { to: None, at, verdicts: lens.into_iter().map(|_| wait).collect() }
             }
         }
     }
 
     /// Judges a segment of a stream, sent now. What holds a paused node's packets is not asked.
-    pub(crate) fn judge_segment(&self, (from, to): Ends, len: usize) -> Verdict {
+    pub(crate) fn evaluate_segment(&self, (from, to): LinkEnds, len: usize) -> PacketVerdict {
         let mut state = self.0.state.lock();
         let (_, now_ns) = self.now();
         let link = to.and_then(|to| state.links.get_mut(&(from, to)));
-        let open = Verdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
-        link.map_or(open, |link| link.judge(now_ns, len))
+        let immediate = PacketVerdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
+        link.map_or(immediate, |link| link.evaluate(now_ns, len))
     }
 
     /// Whether packets that were under way may arrive; counts those that may not.
-    pub(crate) fn admits(&self, (from, to): Ends, packets: u64) -> bool {
+    pub(crate) fn check_delivery(&self, (from, to): LinkEnds, packets: u64) -> bool {
         let mut state = self.0.state.lock();
-        let State { plan, nodes, links, watch, .. } = &mut *state;
+        let TableState { plan, nodes, links, packet_log, .. } = &mut *state;
         let Some(link) = to.and_then(|to| links.get_mut(&(from, to))) else {
             return !plan.is_unplugged(&nodes[from.0].name);
         };
         if link.is_blocked() {
             link.stats_mut().blocked += packets;
-            if let Some((watch, to)) = watch.as_mut().zip(to) {
-                watch.note((from, to), self.now().1, (0..packets).map(|_| Fate::Cut));
+            if let Some((packet_log, to)) = packet_log.as_mut().zip(to) {
+                packet_log.record((from, to), self.now().1, (0..packets).map(|_| PacketOutcome::Blocked));
             }
         }
         !link.is_blocked()
     }
 
     /// Counts packets that met a full buffer.
-    pub(crate) fn count_overflow(&self, ends: Option<Ends>, packets: u64) {
+    pub(crate) fn count_overflow(&self, ends: Option<LinkEnds>, packets: u64) {
         let mut state = self.0.state.lock();
-        let State { links, watch, .. } = &mut *state;
+        let TableState { links, packet_log, .. } = &mut *state;
         if let Some((from, Some(to))) = ends
             && let Some(link) = links.get_mut(&(from, to))
         {
             link.stats_mut().overflowed += packets;
-            if let Some(watch) = watch {
-                watch.note((from, to), self.now().1, (0..packets).map(|_| Fate::Lost));
+            if let Some(packet_log) = packet_log {
+                packet_log.record((from, to), self.now().1, (0..packets).map(|_| PacketOutcome::Lost));
             }
         }
     }
 
     /// When what arrives for the gate's node may be heard, if that is later than now.
-    pub(crate) fn pause_ends(&self, gate: &Gate) -> Option<Instant> {
-        if gate.paused_until_ns.load(Relaxed) == 0 {
+    pub(crate) fn pause_ends(&self, flags: &NodeFlags) -> Option<Instant> {
+        if flags.paused_until_ns.load(Relaxed) == 0 {
             return None;
         }
-        gate.paused_until_ns(self.now().1).map(|until_ns| self.instant_at(until_ns))
+        flags.paused_until_ns(self.now().1).map(|until_ns| self.instant_at(until_ns))
     }
 
     /// Now, also in nanoseconds since the table was made.
@@ -342,16 +350,16 @@ impl FaultTable {
     }
 
     /// Changes the state and puts what follows from it into force.
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut TableState) -> T) -> T {
         let mut state = self.0.state.lock();
         let (_, now_ns) = self.now();
         let result = change(&mut state);
-        state.enforce(now_ns);
+        state.apply_plan(now_ns);
         result
     }
 }
 
-impl Gate {
+impl NodeFlags {
     /// Whether what the node sends must be judged.
     pub(crate) fn is_faulty(&self) -> bool {
         self.faulty.load(Relaxed)
@@ -368,58 +376,61 @@ impl Gate {
     }
 }
 
-impl State {
-    fn id_of(&mut self, name: &str) -> NodeId {
+impl TableState {
+    fn get_or_add_node(&mut self, name: &str) -> NodeIndex {
         if let Some(&id) = self.ids.get(name) {
             return id;
         }
-        let id = NodeId(self.nodes.len());
+        let id = NodeIndex(self.nodes.len());
         for (other, node) in self.nodes.iter().enumerate() {
-            self.links.insert((id, NodeId(other)), Link::new(self.seed, name, &node.name));
-            self.links.insert((NodeId(other), id), Link::new(self.seed, &node.name, name));
+            self.links.insert((id, NodeIndex(other)), Link::new(self.seed, name, &node.name));
+            self.links.insert((NodeIndex(other), id), Link::new(self.seed, &node.name, name));
         }
         let name: Arc<str> = name.into();
-        self.nodes.push(Node { name: Arc::clone(&name), gate: Arc::default(), rests_at_ns: None });
+        self.nodes.push(NodeEntry { name: Arc::clone(&name), flags: Arc::default(), fast_path_at_ns: None });
         self.ids.insert(name, id);
         id
     }
 
     /// Carries the plan over to every link and gate.
-    fn enforce(&mut self, now_ns: u64) {
-        let Self { plan, nodes, links, watch, .. } = self;
+    fn apply_plan(&mut self, now_ns: u64) {
+        let Self { plan, nodes, links, packet_log, .. } = self;
         for (&ends, link) in links.iter_mut() {
             let (from, to) = (&nodes[ends.0.0].name, &nodes[ends.1.0].name);
             link.set_faults(plan.faults(from, to));
-            link.set_blocked(plan.blocks(from, to));
-            if let Some(watch) = watch {
+            link.set_blocked(plan.is_blocked(from, to));
+            if let Some(packet_log) = packet_log {
                 let condition = match [from, to].into_iter().find(|node| plan.is_unplugged(node)) {
-                    Some(node) => Condition::Unplugged(node.to_string()),
-                    None if link.is_blocked() => Condition::Cut,
-                    None => Condition::Open(link.faults().clone()),
+                    Some(node) => LinkFaultCondition::Unplugged(node.to_string()),
+                    None if link.is_blocked() => LinkFaultCondition::Blocked,
+                    None => LinkFaultCondition::Open(link.faults().clone()),
                 };
-                watch.note_condition(ends, now_ns, condition);
+                packet_log.record_condition(ends, now_ns, condition);
             }
         }
         for (i, node) in nodes.iter_mut().enumerate() {
-            let own = links.range((NodeId(i), NodeId(0))..(NodeId(i + 1), NodeId(0))).map(|(_, link)| link);
+            let outgoing = links
+                .range((NodeIndex(i), NodeIndex(0))..(NodeIndex(i + 1), NodeIndex(0)))
+                .map(|(_, link)| link);
             let unplugged = plan.is_unplugged(&node.name);
-            let quiet = !unplugged && own.clone().all(|link| !link.is_blocked() && link.faults().is_clean());
+            let fault_free =
+                !unplugged && outgoing.clone().all(|link| !link.is_blocked() && link.faults().is_clean());
             let paused_until_ns = plan.paused_until_ns(&node.name);
-            node.gate.unplugged.store(unplugged, Relaxed);
-            node.gate.paused_until_ns.store(paused_until_ns, Relaxed);
-            node.gate.faulty.store(true, Relaxed);
-            let last_due_ns = own.map(Link::last_due_ns).max().unwrap_or(now_ns);
-            node.rests_at_ns = quiet.then(|| last_due_ns.max(paused_until_ns));
-            node.rest_if_due(now_ns);
+            node.flags.unplugged.store(unplugged, Relaxed);
+            node.flags.paused_until_ns.store(paused_until_ns, Relaxed);
+            node.flags.faulty.store(true, Relaxed);
+            let last_due_ns = outgoing.map(Link::last_due_ns).max().unwrap_or(now_ns);
+            node.fast_path_at_ns = fault_free.then(|| last_due_ns.max(paused_until_ns));
+            node.enable_fast_path_if_due(now_ns);
         }
     }
 }
 
-impl Node {
-    fn rest_if_due(&mut self, now_ns: u64) {
-        if self.rests_at_ns.is_some_and(|at| at <= now_ns) {
-            self.rests_at_ns = None;
-            self.gate.faulty.store(false, Relaxed);
+impl NodeEntry {
+    fn enable_fast_path_if_due(&mut self, now_ns: u64) {
+        if self.fast_path_at_ns.is_some_and(|at| at <= now_ns) {
+            self.fast_path_at_ns = None;
+            self.flags.faulty.store(false, Relaxed);
         }
     }
 }

@@ -15,37 +15,37 @@
 //!
 //! Cells are intervals of the position space, so the two directories may be cut differently. Hashes on the wire are
 //! short and salted anew for every exchange: a difference is missed about once in 20,000 times, and found by the next.
-//! Who cannot wait for the next asks for an [exact](Exchange::exact) one.
+//! Who cannot wait for the next asks for an [exact](MerkleExchange::exact) one.
 
 mod actions;
-mod answer;
 mod bits;
 mod error;
-mod holdings;
 mod lists;
 mod message;
 mod offers;
+mod response;
+mod scan_cache;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 
-use crate::cut::Cut;
-use crate::element::{KeyId, SCHEME, salted_root};
-use crate::entries::Entry;
-use crate::interval::Interval;
-use crate::roots::{MismatchError, TreeId, check_hashing};
-use crate::tree::Snapshot;
+use crate::cutoff::Cutoff;
+use crate::digest::{SCHEME, TreeKeyId, salted_hash};
+use crate::entries::TreeEntry;
+use crate::interval::PrefixInterval;
+use crate::roots::{TreeId, TreeMismatchError, check_hashing};
+use crate::tree::TreeSnapshot;
 use crate::wire::VERSION;
-use answer::{Answer, Limits, Terms, answer};
-use holdings::Holdings;
-use lists::Listed;
-use message::{Body, Open, Step};
-use offers::{Claim, Heard, Offer, hear};
+use lists::HashList;
+use message::{MessageBody, OpenPayload, TurnPayload};
+use offers::{DecodedTurn, PeerOffer, SentOffer, decode_turn};
+use response::{ExchangeLimits, ExchangeParams, TurnResponse, build_response};
+use scan_cache::ScanCache;
 
-pub use actions::{Action, Done, Input, Side, Stats};
+pub use actions::{MerkleAction, MerkleDiffResult, MerkleDiffStats, MerkleEvent, ReplicaSide};
 pub use error::ExchangeError;
-pub use message::Message;
+pub use message::MerkleMessage;
 pub use offers::DIFFERENCES_MAX;
 
 /// Scans asked for and not yet answered, at most.
@@ -57,93 +57,93 @@ const TURNS_MAX: u8 = 32;
 
 /// One side of an exchange over one tree.
 ///
-/// The host carries out every [`Action`] and feeds what comes of it to [`on`](Self::on), until [`Action::Done`] or an
+/// The host carries out every [`MerkleAction`] and feeds what comes of it to [`handle_event`](Self::handle_event), until [`MerkleAction::Done`] or an
 /// error. It works on a snapshot; scans read the store as it is, and the host makes of them what they would have been at
-/// the snapshot's cut ([`Tree::entries_at`](crate::Tree::entries_at)). Without a cut a write that lands meanwhile may
+/// the snapshot's cut ([`MerkleTree::entries_at`](crate::MerkleTree::entries_at)). Without a cut a write that lands meanwhile may
 /// show as a difference, or may settle one.
-pub struct Exchange {
+pub struct MerkleExchange {
     tree: TreeId,
-    cut: Cut,
-    key_id: KeyId,
-    role: Role,
-    terms: Terms,
-    holdings: Holdings,
-    state: State,
+    cutoff: Cutoff,
+    key_id: TreeKeyId,
+    role: ExchangeRole,
+    params: ExchangeParams,
+    scan_cache: ScanCache,
+    state: ExchangeState,
     /// Messages sent and received so far.
     turn: u8,
     /// What the last message sent offers.
-    offers: Vec<Offer>,
+    offers: Vec<SentOffer>,
     /// Positions this side holds that the other does not hold alike.
-    own: BTreeSet<u128>,
+    differing: BTreeSet<u128>,
     /// From this position on, a side has not looked.
     end: Option<u128>,
 }
 
 #[derive(Debug)]
-enum State {
+enum ExchangeState {
     /// The other side's turn.
-    Listening,
+    AwaitingPeer,
     /// This side's turn; scans may be awaited.
-    Answering(Vec<Claim>),
+    Responding(Vec<PeerOffer>),
     /// Done or failed.
-    Over,
+    Finished,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Role {
+enum ExchangeRole {
     Initiator,
     Responder,
 }
 
-impl Exchange {
+impl MerkleExchange {
     /// Begins an exchange over `tree`.
     ///
     /// `salt` is random and new for every exchange. `start` is the cursor a former exchange ended with
-    /// ([`Done::resume`]): differences below it are not reported; a cursor outside the tree means from its beginning.
+    /// ([`MerkleDiffResult::resume`]): differences below it are not reported; a cursor outside the tree means from its beginning.
     #[must_use]
     pub fn initiate(
         tree: TreeId,
-        snapshot: Snapshot,
-        key_id: KeyId,
+        snapshot: TreeSnapshot,
+        key_id: TreeKeyId,
         salt: u64,
         start: Option<u128>,
-    ) -> (Self, Vec<Action>) {
-        let interval = snapshot.directory.interval();
+    ) -> (Self, Vec<MerkleAction>) {
+        let interval = snapshot.leaf_index.interval();
         let start = start.filter(|start| interval.contains(*start));
-        let total = snapshot.directory.total();
-        let open = Open {
+        let total = snapshot.leaf_index.total();
+        let open = OpenPayload {
             scheme: SCHEME,
             key_id,
-            cut: snapshot.cut,
+            cutoff: snapshot.cutoff,
             depth: interval.depth(),
             start,
             count: total.count,
-            root: salted_root(&total, salt),
+            root: salted_hash(&total, salt),
         };
-        let mut exchange = Self::new(Role::Initiator, tree, snapshot, key_id);
-        exchange.terms.salt = salt;
-        exchange.terms.start = start.unwrap_or_else(|| interval.first());
+        let mut exchange = Self::new(ExchangeRole::Initiator, tree, snapshot, key_id);
+        exchange.params.salt = salt;
+        exchange.params.start = start.unwrap_or_else(|| interval.first());
         exchange.offers = vec![if total.is_empty() {
-            Offer::List { cell: interval, positions: Vec::new() }
+            SentOffer::List { cell: interval, positions: Vec::new() }
         } else {
-            Offer::Hash { cell: interval }
+            SentOffer::Hash { cell: interval }
         }];
-        let send = exchange.send(Body::Open(open));
+        let send = exchange.send(MessageBody::Open(open));
         (exchange, vec![send])
     }
 
     /// Waits for another replica to begin an exchange over `tree`. The snapshot has to be of the cut that its first
-    /// message names ([`Message::cut`]).
+    /// message names ([`Message::cutoff`]).
     #[must_use]
-    pub fn respond(tree: TreeId, snapshot: Snapshot, key_id: KeyId) -> Self {
-        Self::new(Role::Responder, tree, snapshot, key_id)
+    pub fn respond(tree: TreeId, snapshot: TreeSnapshot, key_id: TreeKeyId) -> Self {
+        Self::new(ExchangeRole::Responder, tree, snapshot, key_id)
     }
 
     /// Has it use hashes of 60 bits, which miss no difference in practice, at about four times the bytes. Both sides must say
     /// so, before they take any input.
     #[must_use]
     pub const fn exact(mut self, is_exact: bool) -> Self {
-        self.terms.is_exact = is_exact;
+        self.params.is_exact = is_exact;
         self
     }
 
@@ -151,167 +151,182 @@ impl Exchange {
     ///
     /// # Errors
     /// Whatever arrives that should not ends the exchange with an error, never with a false result.
-    pub fn on(&mut self, input: Input) -> Result<Vec<Action>, ExchangeError> {
-        let result = match input {
-            Input::Message(message) => self.on_message(message),
-            Input::Scanned { interval, entries } => self.on_scanned(interval, &entries),
+    pub fn handle_event(&mut self, event: MerkleEvent) -> Result<Vec<MerkleAction>, ExchangeError> {
+        let result = match event {
+            MerkleEvent::Message(message) => self.handle_message(message),
+            MerkleEvent::Scanned { interval, entries } => self.handle_scan(interval, &entries),
         };
         if result.is_err() {
-            self.state = State::Over;
+            self.state = ExchangeState::Finished;
         }
         result
     }
 
-    fn new(role: Role, tree: TreeId, snapshot: Snapshot, key_id: KeyId) -> Self {
-        let Snapshot { directory, cut } = snapshot;
-        let start = directory.interval().first();
-        let terms = Terms { salt: 0, start, other_count: 0, is_exact: false, limits: Limits::DEFAULT };
+    fn new(role: ExchangeRole, tree: TreeId, snapshot: TreeSnapshot, key_id: TreeKeyId) -> Self {
+        let TreeSnapshot { leaf_index, cutoff } = snapshot;
+        let start = leaf_index.interval().first();
+        let params = ExchangeParams {
+            salt: 0,
+            start,
+            peer_count: 0,
+            is_exact: false,
+            limits: ExchangeLimits::DEFAULT,
+        };
         Self {
             tree,
-            cut,
+            cutoff,
             key_id,
             role,
-            terms,
-            holdings: Holdings::new(directory),
-            state: State::Listening,
+            params,
+            scan_cache: ScanCache::new(leaf_index),
+            state: ExchangeState::AwaitingPeer,
             turn: 0,
             offers: Vec::new(),
-            own: BTreeSet::new(),
+            differing: BTreeSet::new(),
             end: None,
         }
     }
 
-    fn on_message(&mut self, message: Message) -> Result<Vec<Action>, ExchangeError> {
-        self.check(&message)?;
+    fn handle_message(&mut self, message: MerkleMessage) -> Result<Vec<MerkleAction>, ExchangeError> {
+        self.validate_message(&message)?;
         self.turn += 1;
         match (message.body, self.role, message.turn) {
-            (Body::Open(open), Role::Responder, 0) => {
-                self.terms.salt = message.salt;
-                self.on_open(&open)
+            (MessageBody::Open(open), ExchangeRole::Responder, 0) => {
+                self.params.salt = message.salt;
+                self.handle_open(&open)
             }
-            (Body::Equal, Role::Initiator, 1) => Ok(vec![self.done(true)]),
-            (Body::Step(step), _, 1..) => self.on_step(message.turn, &step),
-            (Body::Open(_) | Body::Equal | Body::Step(_), _, turn) => Err(ExchangeError::Unexpected(turn)),
+            (MessageBody::Equal, ExchangeRole::Initiator, 1) => Ok(vec![self.done(true)]),
+            (MessageBody::Turn(payload), _, 1..) => self.handle_turn(message.turn, &payload),
+            (MessageBody::Open(_) | MessageBody::Equal | MessageBody::Turn(_), _, turn) => {
+                Err(ExchangeError::Unexpected(turn))
+            }
         }
     }
 
-    fn check(&self, message: &Message) -> Result<(), ExchangeError> {
-        if matches!(self.state, State::Over) {
-            return Err(ExchangeError::Over);
+    fn validate_message(&self, message: &MerkleMessage) -> Result<(), ExchangeError> {
+        if matches!(self.state, ExchangeState::Finished) {
+            return Err(ExchangeError::Finished);
         }
         if message.version != VERSION {
-            return Err(MismatchError::Version(message.version).into());
+            return Err(TreeMismatchError::Version(message.version).into());
         }
         if message.tree != self.tree {
             return Err(ExchangeError::OtherTree(message.tree));
         }
         // The responder learns the salt from the first message.
-        if message.salt != self.terms.salt && self.turn > 0 {
+        if message.salt != self.params.salt && self.turn > 0 {
             return Err(ExchangeError::OtherExchange);
         }
         if message.turn != self.turn {
             return Err(ExchangeError::OutOfTurn { expected: self.turn, got: message.turn });
         }
-        if !matches!(self.state, State::Listening) {
+        if !matches!(self.state, ExchangeState::AwaitingPeer) {
             return Err(ExchangeError::Unexpected(message.turn));
         }
-        if self.turn >= TURNS_MAX { Err(ExchangeError::Endless) } else { Ok(()) }
+        if self.turn >= TURNS_MAX { Err(ExchangeError::TooManyTurns) } else { Ok(()) }
     }
 
-    fn on_open(&mut self, open: &Open) -> Result<Vec<Action>, ExchangeError> {
+    fn handle_open(&mut self, open: &OpenPayload) -> Result<Vec<MerkleAction>, ExchangeError> {
         check_hashing(open.scheme, open.key_id, self.key_id)?;
-        let cell = self.holdings.directory().interval();
+        let cell = self.scan_cache.leaf_index().interval();
         if open.depth != cell.depth() {
             return Err(ExchangeError::Depth { own: cell.depth(), other: open.depth });
         }
-        if open.cut != self.cut {
-            return Err(ExchangeError::Cut { own: self.cut, other: open.cut });
+        if open.cutoff != self.cutoff {
+            return Err(ExchangeError::Cutoff { own: self.cutoff, other: open.cutoff });
         }
         let start = open.start.unwrap_or_else(|| cell.first());
         if !cell.contains(start) {
-            return Err(ExchangeError::Garbled(0));
+            return Err(ExchangeError::Malformed(0));
         }
-        self.terms.start = start;
-        self.terms.other_count = open.count;
-        if salted_root(&self.holdings.directory().total(), self.terms.salt) == open.root {
-            return Ok(vec![self.send(Body::Equal), self.done(true)]);
+        self.params.start = start;
+        self.params.peer_count = open.count;
+        if salted_hash(&self.scan_cache.leaf_index().total(), self.params.salt) == open.root {
+            return Ok(vec![self.send(MessageBody::Equal), self.done(true)]);
         }
-        self.state = State::Answering(vec![if open.count == 0 {
-            Claim::List { cell, listed: Listed::EMPTY }
+        self.state = ExchangeState::Responding(vec![if open.count == 0 {
+            PeerOffer::List { cell, list: HashList::EMPTY }
         } else {
-            Claim::Unequal { cell }
+            PeerOffer::Unequal { cell }
         }]);
-        let mut actions = self.bulk();
-        actions.append(&mut self.proceed());
+        let mut actions = self.suggest_bulk();
+        actions.append(&mut self.advance());
         Ok(actions)
     }
 
-    fn on_step(&mut self, turn: u8, step: &Step) -> Result<Vec<Action>, ExchangeError> {
-        let whole = self.holdings.directory().interval();
-        let heard = hear(&step.packed, &self.offers, whole, self.terms.start, self.terms.is_exact);
-        let Ok(Heard { claims, own, end }) = heard else { return Err(ExchangeError::Garbled(turn)) };
+    fn handle_turn(&mut self, turn: u8, payload: &TurnPayload) -> Result<Vec<MerkleAction>, ExchangeError> {
+        let root = self.scan_cache.leaf_index().interval();
+        let decoded =
+            decode_turn(&payload.packed, &self.offers, root, self.params.start, self.params.is_exact);
+        let Ok(DecodedTurn { peer_offers, differing, end }) = decoded else {
+            return Err(ExchangeError::Malformed(turn));
+        };
         // An end at or below the start would begin the same exchange again, for ever.
-        if end.is_some_and(|end| end <= self.terms.start) {
-            return Err(ExchangeError::Garbled(turn));
+        if end.is_some_and(|end| end <= self.params.start) {
+            return Err(ExchangeError::Malformed(turn));
         }
-        self.own.extend(own);
+        self.differing.extend(differing);
         self.end = self.end.into_iter().chain(end).min();
-        self.terms.other_count = step.count;
-        let mut actions = if turn == 1 { self.bulk() } else { Vec::new() };
-        if claims.is_empty() {
+        self.params.peer_count = payload.count;
+        let mut actions = if turn == 1 { self.suggest_bulk() } else { Vec::new() };
+        if peer_offers.is_empty() {
             actions.append(&mut self.finish());
         } else {
-            self.state = State::Answering(claims);
-            actions.append(&mut self.proceed());
+            self.state = ExchangeState::Responding(peer_offers);
+            actions.append(&mut self.advance());
         }
         Ok(actions)
     }
 
     /// Says so if most of what one side holds is missing on the other. An exchange that goes on from a cursor has heard.
-    fn bulk(&self) -> Vec<Action> {
-        let whole = self.holdings.directory();
-        let (own, other) = (whole.total().count, self.terms.other_count);
-        if self.terms.start > whole.interval().first() || own.max(other) < BULK_KEYS_MIN {
+    fn suggest_bulk(&self) -> Vec<MerkleAction> {
+        let leaf_index = self.scan_cache.leaf_index();
+        let (local_count, peer_count) = (leaf_index.total().count, self.params.peer_count);
+        if self.params.start > leaf_index.interval().first() || local_count.max(peer_count) < BULK_KEYS_MIN {
             Vec::new()
-        } else if own / 2 > other {
-            vec![Action::Bulk(Side::Here)]
-        } else if other / 2 > own {
-            vec![Action::Bulk(Side::There)]
+        } else if local_count / 2 > peer_count {
+            vec![MerkleAction::SuggestBulk(ReplicaSide::Local)]
+        } else if peer_count / 2 > local_count {
+            vec![MerkleAction::SuggestBulk(ReplicaSide::Remote)]
         } else {
             Vec::new()
         }
     }
 
-    fn on_scanned(&mut self, interval: Interval, entries: &[Entry]) -> Result<Vec<Action>, ExchangeError> {
-        if matches!(self.state, State::Over) {
-            return Err(ExchangeError::Over);
+    fn handle_scan(
+        &mut self,
+        interval: PrefixInterval,
+        entries: &[TreeEntry],
+    ) -> Result<Vec<MerkleAction>, ExchangeError> {
+        if matches!(self.state, ExchangeState::Finished) {
+            return Err(ExchangeError::Finished);
         }
-        match self.holdings.accept(interval, entries) {
+        match self.scan_cache.record_scan(interval, entries) {
             None => Err(ExchangeError::UnexpectedScan(interval)),
             Some(Err(error)) => Err(ExchangeError::Scan(interval, error)),
-            Some(Ok(())) => Ok(self.proceed()),
+            Some(Ok(())) => Ok(self.advance()),
         }
     }
 
     /// Answers, or asks for the scans it takes to answer.
-    fn proceed(&mut self) -> Vec<Action> {
-        if !self.holdings.is_waiting()
-            && let State::Answering(claims) = &self.state
-            && let Some(answer) = answer(claims, self.terms, &mut self.holdings)
+    fn advance(&mut self) -> Vec<MerkleAction> {
+        if !self.scan_cache.is_waiting()
+            && let ExchangeState::Responding(peer_offers) = &self.state
+            && let Some(response) = build_response(peer_offers, self.params, &mut self.scan_cache)
         {
-            return self.answered(answer);
+            return self.send_response(response);
         }
-        self.holdings.ask(SCANS_AHEAD_MAX).into_iter().map(Action::Scan).collect()
+        self.scan_cache.request_scans(SCANS_AHEAD_MAX).into_iter().map(MerkleAction::Scan).collect()
     }
 
-    fn answered(&mut self, answer: Answer) -> Vec<Action> {
-        let Answer { packed, offers, found, end } = answer;
-        self.own.extend(found);
+    fn send_response(&mut self, response: TurnResponse) -> Vec<MerkleAction> {
+        let TurnResponse { packed, offers, found, end } = response;
+        self.differing.extend(found);
         self.end = self.end.into_iter().chain(end).min();
         self.offers = offers;
-        self.state = State::Listening;
-        let step = Step { count: self.holdings.directory().total().count, packed };
-        let mut actions = vec![self.send(Body::Step(step))];
+        self.state = ExchangeState::AwaitingPeer;
+        let payload = TurnPayload { count: self.scan_cache.leaf_index().total().count, packed };
+        let mut actions = vec![self.send(MessageBody::Turn(payload))];
         if self.offers.is_empty() {
             actions.append(&mut self.finish());
         }
@@ -319,9 +334,9 @@ impl Exchange {
     }
 
     /// Ends an exchange in which all was said.
-    fn finish(&mut self) -> Vec<Action> {
+    fn finish(&mut self) -> Vec<MerkleAction> {
         let found = self.differences();
-        let differ = (!found.is_empty()).then_some(Action::Differ(found));
+        let differ = (!found.is_empty()).then_some(MerkleAction::Differences(found));
         differ.into_iter().chain([self.done(false)]).collect()
     }
 
@@ -329,34 +344,40 @@ impl Exchange {
     /// responder has no say in it any more.
     fn differences(&mut self) -> Vec<u128> {
         let wanted =
-            |position: &u128| *position >= self.terms.start && self.end.is_none_or(|end| *position < end);
-        let mut found: Vec<u128> = self.own.iter().copied().filter(wanted).collect();
+            |position: &u128| *position >= self.params.start && self.end.is_none_or(|end| *position < end);
+        let mut found: Vec<u128> = self.differing.iter().copied().filter(wanted).collect();
         match self.role {
-            Role::Initiator => {
-                let limit = self.terms.limits.differences;
+            ExchangeRole::Initiator => {
+                let limit = self.params.limits.differences;
                 self.end = found.get(limit).copied().or(self.end);
                 found.truncate(limit);
             }
-            Role::Responder => self.end = None,
+            ExchangeRole::Responder => self.end = None,
         }
         found
     }
 
-    fn send(&mut self, body: Body) -> Action {
+    fn send(&mut self, body: MessageBody) -> MerkleAction {
         let turn = self.turn;
         self.turn += 1;
-        Action::Send(Message { version: VERSION, tree: self.tree, salt: self.terms.salt, turn, body })
+        MerkleAction::Send(MerkleMessage {
+            version: VERSION,
+            tree: self.tree,
+            salt: self.params.salt,
+            turn,
+            body,
+        })
     }
 
-    fn done(&mut self, clean: bool) -> Action {
-        self.state = State::Over;
-        let (leaves, keys_scanned) = self.holdings.scanned();
-        let stats = Stats { messages: self.turn, leaves, keys_scanned };
-        Action::Done(Done { clean, resume: self.end, stats })
+    fn done(&mut self, roots_equal: bool) -> MerkleAction {
+        self.state = ExchangeState::Finished;
+        let (leaves, keys_scanned) = self.scan_cache.scanned();
+        let stats = MerkleDiffStats { messages: self.turn, leaves, keys_scanned };
+        MerkleAction::Done(MerkleDiffResult { roots_equal, resume: self.end, stats })
     }
 }
 
-impl std::fmt::Debug for Exchange {
+impl std::fmt::Debug for MerkleExchange {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .debug_struct("Exchange")

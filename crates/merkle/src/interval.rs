@@ -10,12 +10,12 @@ pub(crate) const POSITION_BITS: u8 = 128;
 /// Intervals are absolute: a partition, its leaves and the cells of an exchange are all cut along the same lines, so
 /// any two of them either nest or do not touch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Interval {
+pub struct PrefixInterval {
     first: u128,
     depth: u8,
 }
 
-impl Interval {
+impl PrefixInterval {
     /// The whole position space.
     pub const WHOLE: Self = Self { first: 0, depth: 0 };
 
@@ -108,7 +108,7 @@ impl Interval {
     }
 }
 
-impl fmt::Debug for Interval {
+impl fmt::Debug for PrefixInterval {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:#034x}/{}", self.first, self.depth)
     }
@@ -129,21 +129,21 @@ mod tests {
 
     #[test]
     fn only_canonical_intervals_exist() {
-        assert_eq!(Interval::new(0, 0), Some(Interval::WHOLE));
-        assert_eq!(Interval::WHOLE.last(), u128::MAX);
-        assert_eq!(Interval::new(1, 0), None);
-        assert_eq!(Interval::new(1 << 127, 1).map(|half| half.last()), Some(u128::MAX));
-        assert_eq!(Interval::new(5, 128).map(|point| (point.first(), point.last())), Some((5, 5)));
-        assert_eq!(Interval::new(4, 127).map(|pair| pair.last()), Some(5));
-        assert_eq!(Interval::new(5, 127), None);
-        assert_eq!(Interval::new(0, 129), None);
+        assert_eq!(PrefixInterval::new(0, 0), Some(PrefixInterval::WHOLE));
+        assert_eq!(PrefixInterval::WHOLE.last(), u128::MAX);
+        assert_eq!(PrefixInterval::new(1, 0), None);
+        assert_eq!(PrefixInterval::new(1 << 127, 1).map(|half| half.last()), Some(u128::MAX));
+        assert_eq!(PrefixInterval::new(5, 128).map(|point| (point.first(), point.last())), Some((5, 5)));
+        assert_eq!(PrefixInterval::new(4, 127).map(|pair| pair.last()), Some(5));
+        assert_eq!(PrefixInterval::new(5, 127), None);
+        assert_eq!(PrefixInterval::new(0, 129), None);
     }
 
     proptest! {
         #[test]
         fn halves_tile_their_parent(position: u128, depth in 0u8..128) {
             let first = if depth == 0 { 0 } else { position >> (128 - depth) << (128 - depth) };
-            let interval = Interval::new(first, depth).unwrap();
+            let interval = PrefixInterval::new(first, depth).unwrap();
             let (lower, upper) = interval.halves().unwrap();
             prop_assert_eq!(lower.first(), interval.first());
             prop_assert_eq!(lower.last() + 1, upper.first());

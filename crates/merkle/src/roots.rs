@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cut::Cut;
-use crate::element::{KeyId, SCHEME, Sum, salted_root};
-use crate::wire::{DecodeError, VERSION, decode, encode};
+use crate::cutoff::Cutoff;
+use crate::digest::{Digest, SCHEME, TreeKeyId, salted_hash};
+use crate::wire::{MerkleDecodeError, VERSION, decode, encode};
 
 /// Most trees compared by one message.
 pub const ROOTS_MAX: usize = 16_384;
@@ -20,18 +20,18 @@ pub struct TreeId {
 
 /// The salted roots of the trees two members have in common. The receiver answers which of them differ.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Roots {
+pub struct RootHashes {
     version: u8,
     scheme: u8,
-    key_id: KeyId,
-    cut: Cut,
+    key_id: TreeKeyId,
+    cutoff: Cutoff,
     #[serde(with = "postcard::fixint::le")]
     salt: u64,
-    entries: Vec<Root>,
+    entries: Vec<RootHash>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Root {
+struct RootHash {
     tree: TreeId,
     #[serde(with = "postcard::fixint::le")]
     salted: u64,
@@ -39,7 +39,7 @@ struct Root {
 
 /// Two members' roots cannot be compared. Repairing would copy everything, so nothing may be repaired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum MismatchError {
+pub enum TreeMismatchError {
     /// The other member runs a release with another layout of messages.
     #[error("message of version {0}, this member speaks {VERSION}")]
     Version(u8),
@@ -50,28 +50,33 @@ pub enum MismatchError {
     #[error("the other member's tree key is {other}, this one's is {own}")]
     Key {
         /// The key of this member.
-        own: KeyId,
+        own: TreeKeyId,
         /// The key the other announced.
-        other: KeyId,
+        other: TreeKeyId,
     },
 }
 
-impl Roots {
+impl RootHashes {
     /// Salts the roots of up to [`ROOTS_MAX`] trees at one cut; those beyond are left out, for another message.
     ///
     /// `salt` is random and new for every message, so that roots which collide once do not collide twice.
     #[must_use]
-    pub fn new(key_id: KeyId, cut: Cut, salt: u64, totals: impl IntoIterator<Item = (TreeId, Sum)>) -> Self {
-        let salted = |(tree, total): (TreeId, Sum)| Root { tree, salted: salted_root(&total, salt) };
+    pub fn new(
+        key_id: TreeKeyId,
+        cutoff: Cutoff,
+        salt: u64,
+        totals: impl IntoIterator<Item = (TreeId, Digest)>,
+    ) -> Self {
+        let salted = |(tree, total): (TreeId, Digest)| RootHash { tree, salted: salted_hash(&total, salt) };
         let entries = totals.into_iter().take(ROOTS_MAX).map(salted).collect();
-        Self { version: VERSION, scheme: SCHEME, key_id, cut, salt, entries }
+        Self { version: VERSION, scheme: SCHEME, key_id, cutoff, salt, entries }
     }
 
     /// The cut that the sender compares at: what the totals it is compared with are to be of. A receiver whose own cut is
     /// lower answers with that instead, and the sender compares again.
     #[must_use]
-    pub const fn cut(&self) -> Cut {
-        self.cut
+    pub const fn cutoff(&self) -> Cutoff {
+        self.cutoff
     }
 
     /// The trees whose roots differ from those of this member, in the order of the message. A tree for which `total`,
@@ -81,15 +86,15 @@ impl Roots {
     /// If the sender's sums mean something else than this member's.
     pub fn differing(
         &self,
-        key_id: KeyId,
-        mut total: impl FnMut(TreeId) -> Option<Sum>,
-    ) -> Result<Vec<TreeId>, MismatchError> {
+        key_id: TreeKeyId,
+        mut total: impl FnMut(TreeId) -> Option<Digest>,
+    ) -> Result<Vec<TreeId>, TreeMismatchError> {
         if self.version != VERSION {
-            return Err(MismatchError::Version(self.version));
+            return Err(TreeMismatchError::Version(self.version));
         }
         check_hashing(self.scheme, self.key_id, key_id)?;
-        let mut differs = |root: &&Root| {
-            total(root.tree).is_some_and(|total| salted_root(&total, self.salt) != root.salted)
+        let mut differs = |root: &&RootHash| {
+            total(root.tree).is_some_and(|total| salted_hash(&total, self.salt) != root.salted)
         };
         Ok(self.entries.iter().filter(|root| differs(root)).map(|root| root.tree).collect())
     }
@@ -104,19 +109,19 @@ impl Roots {
     ///
     /// # Errors
     /// If the bytes are anything else.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, MerkleDecodeError> {
         let roots: Self = decode(bytes)?;
-        if roots.entries.len() > ROOTS_MAX { Err(DecodeError::TooLong(bytes.len())) } else { Ok(roots) }
+        if roots.entries.len() > ROOTS_MAX { Err(MerkleDecodeError::TooLong(bytes.len())) } else { Ok(roots) }
     }
 }
 
 /// Whether another member's sums can be compared with this one's at all.
-pub(crate) fn check_hashing(scheme: u8, other: KeyId, own: KeyId) -> Result<(), MismatchError> {
+pub(crate) fn check_hashing(scheme: u8, other: TreeKeyId, own: TreeKeyId) -> Result<(), TreeMismatchError> {
     if scheme != SCHEME {
-        return Err(MismatchError::Scheme(scheme));
+        return Err(TreeMismatchError::Scheme(scheme));
     }
     if other != own {
-        return Err(MismatchError::Key { own, other });
+        return Err(TreeMismatchError::Key { own, other });
     }
     Ok(())
 }
@@ -124,29 +129,29 @@ pub(crate) fn check_hashing(scheme: u8, other: KeyId, own: KeyId) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::element::{Element, TreeKey};
+    use crate::digest::{EntryHash, TreeKey};
 
     const TREES: u16 = 256;
-    const CUT: Cut = Cut::at(1_800_000_000_000, 5_000);
+    const CUTOFF: Cutoff = Cutoff::at(1_800_000_000_000, 5_000);
 
     fn tree(partition: u16) -> TreeId {
         TreeId { partition, n: 3 }
     }
 
-    fn total(tree: TreeId) -> Sum {
-        (0..tree.partition).map(|value| Element(u128::from(value) * 77)).collect()
+    fn total(tree: TreeId) -> Digest {
+        (0..tree.partition).map(|value| EntryHash(u128::from(value) * 77)).collect()
     }
 
     #[test]
-    fn only_trees_that_differ_and_are_known_are_named() {
+    fn only_known_differing_trees_are_reported() {
         let id = TreeKey::new([1; 16]).id();
-        let roots = Roots::new(id, CUT, 99, (0..TREES).map(tree).map(|tree| (tree, total(tree))));
-        let roots = Roots::decode(&roots.encode()).unwrap();
-        assert_eq!(roots.cut(), CUT);
+        let roots = RootHashes::new(id, CUTOFF, 99, (0..TREES).map(tree).map(|tree| (tree, total(tree))));
+        let roots = RootHashes::decode(&roots.encode()).unwrap();
+        assert_eq!(roots.cutoff(), CUTOFF);
         assert_eq!(roots.differing(id, |tree| Some(total(tree))), Ok(vec![]));
 
         let changed = |at: TreeId| match at.partition {
-            7 | 200 => Some(Sum { sum: 1, ..total(at) }),
+            7 | 200 => Some(Digest { sum: 1, ..total(at) }),
             8 => None,
             _ => Some(total(at)),
         };
@@ -156,21 +161,21 @@ mod tests {
     #[test]
     fn a_tree_costs_at_most_twelve_bytes() {
         let id = TreeKey::new([1; 16]).id();
-        let roots = Roots::new(id, CUT, 99, (0..TREES).map(tree).map(|tree| (tree, total(tree))));
+        let roots = RootHashes::new(id, CUTOFF, 99, (0..TREES).map(tree).map(|tree| (tree, total(tree))));
         assert!(roots.encode().len() <= 12 * usize::from(TREES));
     }
 
     #[test]
-    fn members_that_hash_differently_do_not_compare() {
+    fn different_key_scheme_or_version_is_rejected() {
         let (own, other) = (TreeKey::new([1; 16]).id(), TreeKey::new([2; 16]).id());
-        let roots = Roots::new(other, CUT, 99, [(tree(1), Sum::EMPTY)]);
-        assert_eq!(roots.differing(own, |_| None), Err(MismatchError::Key { own, other }));
+        let roots = RootHashes::new(other, CUTOFF, 99, [(tree(1), Digest::EMPTY)]);
+        assert_eq!(roots.differing(own, |_| None), Err(TreeMismatchError::Key { own, other }));
 
-        let roots = Roots { scheme: SCHEME + 1, ..Roots::new(own, CUT, 99, []) };
-        assert_eq!(roots.differing(own, |_| None), Err(MismatchError::Scheme(SCHEME + 1)));
+        let roots = RootHashes { scheme: SCHEME + 1, ..RootHashes::new(own, CUTOFF, 99, []) };
+        assert_eq!(roots.differing(own, |_| None), Err(TreeMismatchError::Scheme(SCHEME + 1)));
 
-        let mut bytes = Roots::new(own, CUT, 99, []).encode();
+        let mut bytes = RootHashes::new(own, CUTOFF, 99, []).encode();
         bytes[0] = VERSION + 1;
-        assert_eq!(Roots::decode(&bytes), Err(DecodeError::Version(VERSION + 1)));
+        assert_eq!(RootHashes::decode(&bytes), Err(MerkleDecodeError::Version(VERSION + 1)));
     }
 }

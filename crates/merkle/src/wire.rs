@@ -10,7 +10,7 @@ pub(crate) const VERSION: u8 = 2;
 
 /// Bytes that are no message. Who sends them does not speak this protocol; nothing has changed here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum DecodeError {
+pub enum MerkleDecodeError {
     /// Longer than [`MESSAGE_BYTES_MAX`].
     #[error("{0} bytes are longer than any message")]
     TooLong(usize),
@@ -19,7 +19,7 @@ pub enum DecodeError {
     Version(u8),
     /// Not a message, or more than one.
     #[error("not a message")]
-    Garbled,
+    Malformed,
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
@@ -27,17 +27,17 @@ pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
 }
 
 /// Decodes anything that begins with [`VERSION`].
-pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
+pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, MerkleDecodeError> {
     if bytes.len() > MESSAGE_BYTES_MAX {
-        return Err(DecodeError::TooLong(bytes.len()));
+        return Err(MerkleDecodeError::TooLong(bytes.len()));
     }
     match bytes.first() {
-        None => return Err(DecodeError::Garbled),
+        None => return Err(MerkleDecodeError::Malformed),
         Some(&VERSION) => {}
-        Some(&version) => return Err(DecodeError::Version(version)),
+        Some(&version) => return Err(MerkleDecodeError::Version(version)),
     }
     match postcard::take_from_bytes(bytes) {
         Ok((message, [])) => Ok(message),
-        Ok(_) | Err(_) => Err(DecodeError::Garbled),
+        Ok(_) | Err(_) => Err(MerkleDecodeError::Malformed),
     }
 }

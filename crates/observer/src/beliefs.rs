@@ -93,7 +93,8 @@ fn wrongly_down(lives: &[Life], scenario: &Scenario) -> Vec<WronglyDown> {
         for (at, change) in life.changes.iter().filter(|(_, change)| change.kind == MemberChangeKind::Down) {
             let healthy =
                 |it: &&Life| it.member == change.name && it.is_at(*at) && it.generation <= change.generation;
-            let apart = || scenario.apart(&life.member, &change.name, at.saturating_sub(AFTERMATH)..=*at);
+            let apart =
+                || scenario.were_separated(&life.member, &change.name, at.saturating_sub(AFTERMATH)..=*at);
             if lives.iter().any(|it| healthy(&it)) && !apart() {
                 wrong.push(WronglyDown {
                     who: life.member.clone(),

@@ -11,7 +11,7 @@ use std::error::Error;
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use chinwag_merkle::{Cut, Element, Entry, Interval, Tree, TreeKey, element};
+use chinwag_merkle::{Cutoff, EntryHash, MerkleTree, PrefixInterval, TreeEntry, TreeKey, entry_hash};
 use chinwag_storage::{ColumnFamily, DiskEngine, DiskOptions, Engine, WriteBatch};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -85,8 +85,8 @@ fn tree_key() -> TreeKey {
     TreeKey::new(*b"a key for trials")
 }
 
-fn entry_hash_of(raw_key: &[u8], record: &[u8]) -> Element {
-    element(&tree_key(), raw_key, record)
+fn entry_hash_of(raw_key: &[u8], record: &[u8]) -> EntryHash {
+    entry_hash(&tree_key(), raw_key, record)
 }
 
 /// What a directory is filled with, the same in every round.
@@ -96,14 +96,14 @@ fn initial_records(keys: u64) -> impl Iterator<Item = (u64, Bytes)> {
 }
 
 /// The tree of a filled directory, its sums saved.
-fn initial_tree(keys: u64) -> Result<Tree> {
-    let entry = |(index, record): (u64, Bytes)| Entry {
+fn initial_tree(keys: u64) -> Result<MerkleTree> {
+    let entry = |(index, record): (u64, Bytes)| TreeEntry {
         position: position(index),
-        element: entry_hash_of(&raw_key(index), &record),
+        entry_hash: entry_hash_of(&raw_key(index), &record),
     };
-    let mut entries: Vec<Entry> = initial_records(keys).map(entry).collect();
+    let mut entries: Vec<TreeEntry> = initial_records(keys).map(entry).collect();
     entries.sort_unstable();
-    let mut tree = Tree::from_entries(Interval::WHOLE, entries)?;
+    let mut tree = MerkleTree::from_entries(PrefixInterval::WHOLE, entries)?;
     let _saved = tree.checkpoint();
     Ok(tree)
 }
@@ -113,7 +113,7 @@ struct Round {
     _directory: tempfile::TempDir,
     engine: DiskEngine,
     keys: u64,
-    tree: Option<Tree>,
+    tree: Option<MerkleTree>,
     marks: u64,
     digests: u64,
 }
@@ -126,7 +126,7 @@ struct RoundResult {
 }
 
 impl Round {
-    fn new(keys: u64, tree: Option<Tree>) -> Result<Self> {
+    fn new(keys: u64, tree: Option<MerkleTree>) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let engine = DiskEngine::open(directory.path(), DiskOptions::default())?;
         let mut batch = WriteBatch::default();
@@ -170,7 +170,7 @@ impl Round {
             // 5,000 writes a second.
             let now_ms = number / 5;
             if number.is_multiple_of(5_000) {
-                tree.settle(Cut::at(now_ms, 20_000));
+                tree.set_horizon(Cutoff::at(now_ms, 20_000));
             }
             let (old, new) = (entry_hash_of(&raw_key, &old), entry_hash_of(&raw_key, &record));
             if let Some(leaf) = tree.mark(position(index)) {
@@ -192,9 +192,10 @@ impl Round {
     /// Saves the sums of the leaves that changed, and removes the marks.
     fn checkpoint(&mut self) -> WriteBatch {
         let mut batch = WriteBatch::default();
-        let checkpoint = self.tree.as_mut().map(Tree::checkpoint).unwrap_or_default();
+        let checkpoint = self.tree.as_mut().map(MerkleTree::checkpoint).unwrap_or_default();
         for leaf in &checkpoint.leaves {
-            let digest = [&leaf.sum.sum.to_be_bytes()[..], &leaf.sum.count.to_be_bytes(), &[0; 16]].concat();
+            let digest =
+                [&leaf.digest.sum.to_be_bytes()[..], &leaf.digest.count.to_be_bytes(), &[0; 16]].concat();
             batch.put(ColumnFamily::LeafDigests, leaf.interval.first().to_be_bytes(), digest);
         }
         for mark in &checkpoint.marks {
@@ -205,7 +206,7 @@ impl Round {
     }
 }
 
-fn dirty_leaf_key(leaf: Interval) -> Bytes {
+fn dirty_leaf_key(leaf: PrefixInterval) -> Bytes {
     [&leaf.first().to_be_bytes()[..], &[0, 0, 3, leaf.depth()]].concat().into()
 }
 

@@ -45,7 +45,7 @@ use crate::engine::{ColumnFamily, RawKey, WriteBatch};
 use crate::key::{BucketId, RegisterKey, StoreKey};
 use crate::version::{Actor, KeyState};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use chinwag_merkle::{Interval, KeyId, TreeId};
+use chinwag_merkle::{PrefixInterval, TreeId, TreeKeyId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -80,7 +80,7 @@ pub(crate) struct HintBody {
 pub(crate) struct LeafDigestBody {
     /// How and with which key its elements were hashed: see `chinwag_merkle::SCHEME`.
     pub(crate) scheme: u8,
-    pub(crate) key: KeyId,
+    pub(crate) key: TreeKeyId,
     /// How many leading bits its positions share.
     pub(crate) depth: u8,
     pub(crate) count: u64,
@@ -207,17 +207,17 @@ pub(crate) fn parse_leaf_digest_key(mut bytes: &[u8]) -> Option<(TreeId, u128)> 
 }
 
 /// Where it is marked that a tree's leaf was written to, in `ColumnFamily::DirtyLeaves`.
-pub(crate) fn dirty_leaf_key(group: TreeId, leaf: Interval) -> Bytes {
+pub(crate) fn dirty_leaf_key(group: TreeId, leaf: PrefixInterval) -> Bytes {
     let mut bytes = BytesMut::from(leaf_digest_key(group, leaf.first()));
     bytes.put_u8(leaf.depth());
     bytes.freeze()
 }
 
 /// The leaf that is marked at `bytes`; `None` if none is.
-pub(crate) fn parse_dirty_leaf_key(bytes: &[u8]) -> Option<(TreeId, Interval)> {
+pub(crate) fn parse_dirty_leaf_key(bytes: &[u8]) -> Option<(TreeId, PrefixInterval)> {
     let (&depth, raw_key) = bytes.split_last()?;
     let (group, first) = parse_leaf_digest_key(raw_key)?;
-    Some((group, Interval::new(first, depth)?))
+    Some((group, PrefixInterval::new(first, depth)?))
 }
 
 /// Where a key is, in `ColumnFamily::Index`.

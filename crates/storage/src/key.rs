@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use chinwag_merkle::{Interval, TreeId};
+use chinwag_merkle::{PrefixInterval, TreeId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -157,13 +157,13 @@ impl GroupLayout {
     }
 
     /// The positions of a tree's partition; `None` if there is no such tree.
-    pub(crate) fn interval_of(&self, group: TreeId) -> Option<Interval> {
+    pub(crate) fn interval_of(&self, group: TreeId) -> Option<PrefixInterval> {
         let is_used = group.n == self.n || self.bucket_n.values().any(|&n| n == group.n);
         if !is_used || u32::from(group.partition) >= self.partitions() {
             return None;
         }
         let first = u128::from(group.partition).checked_shl(u128::BITS - u32::from(self.bits)).unwrap_or(0);
-        Interval::new(first, self.bits)
+        PrefixInterval::new(first, self.bits)
     }
 }
 

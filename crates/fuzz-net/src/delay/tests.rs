@@ -8,13 +8,13 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Reports its number, and when it was released.
 #[derive(Debug)]
-struct Numbered {
+struct NumberedItem {
     number: usize,
     bytes: usize,
     released: Sender<(usize, Instant)>,
 }
 
-impl Parcel for Numbered {
+impl DelayedItem for NumberedItem {
     fn bytes(&self) -> usize {
         self.bytes
     }
@@ -24,49 +24,49 @@ impl Parcel for Numbered {
     }
 }
 
-fn parcel(number: usize, released: &Sender<(usize, Instant)>) -> Numbered {
-    Numbered { number, bytes: 1, released: released.clone() }
+fn item(number: usize, released: &Sender<(usize, Instant)>) -> NumberedItem {
+    NumberedItem { number, bytes: 1, released: released.clone() }
 }
 
 #[test]
-fn parcels_leave_the_queue_when_due_in_order_of_time_then_arrival() {
+fn items_are_released_by_due_time_then_insertion_order() {
     let (released, _) = channel();
-    let mut queue = Queue::new();
+    let mut queue = DelayQueue::new();
     let start = Instant::now();
     for (number, millis) in [20, 5, 5, 0, 10].into_iter().enumerate() {
-        queue.insert(start + Duration::from_millis(millis), parcel(number, &released)).unwrap();
+        queue.insert(start + Duration::from_millis(millis), item(number, &released)).unwrap();
     }
-    let mut take = |millis| {
+    let mut take_due = |millis| {
         let mut due = Vec::new();
         queue.take_due(start + Duration::from_millis(millis), &mut due);
-        due.iter().map(|parcel| parcel.number).collect::<Vec<_>>()
+        due.iter().map(|item| item.number).collect::<Vec<_>>()
     };
-    assert_eq!(take(0), [3]);
-    assert!(take(4).is_empty());
-    assert_eq!(take(10), [1, 2, 4]);
-    assert_eq!(take(1000), [0]);
+    assert_eq!(take_due(0), [3]);
+    assert!(take_due(4).is_empty());
+    assert_eq!(take_due(10), [1, 2, 4]);
+    assert_eq!(take_due(1000), [0]);
 }
 
 #[test]
-fn a_full_queue_gives_the_parcel_back_and_has_room_again_later() {
+fn full_queue_rejects_items_until_drained() {
     let (released, _) = channel();
-    let mut queue = Queue::new();
+    let mut queue = DelayQueue::new();
     let now = Instant::now();
-    let large = Numbered { bytes: BYTES_MAX, ..parcel(0, &released) };
+    let large = NumberedItem { bytes: BYTES_MAX, ..item(0, &released) };
     assert!(queue.insert(now, large).is_ok());
-    assert_eq!(queue.insert(now, parcel(1, &released)).unwrap_err().number, 1);
+    assert_eq!(queue.insert(now, item(1, &released)).unwrap_err().number, 1);
     let mut due = Vec::new();
     queue.take_due(now, &mut due);
-    assert!(queue.insert(now, parcel(2, &released)).is_ok());
+    assert!(queue.insert(now, item(2, &released)).is_ok());
 }
 
 #[test]
-fn a_batch_has_a_maximum() {
+fn batch_size_is_bounded() {
     let (released, _) = channel();
-    let mut queue = Queue::new();
+    let mut queue = DelayQueue::new();
     let now = Instant::now();
     for number in 0..=BATCH_MAX {
-        queue.insert(now, parcel(number, &released)).unwrap();
+        queue.insert(now, item(number, &released)).unwrap();
     }
     let mut due = Vec::new();
     queue.take_due(now, &mut due);
@@ -74,13 +74,13 @@ fn a_batch_has_a_maximum() {
 }
 
 #[test]
-fn the_thread_releases_nothing_early_and_wakes_for_an_earlier_parcel() {
+fn thread_releases_nothing_early_and_wakes_for_an_earlier_item() {
     let (released, receiver) = channel();
     let line = DelayLine::start().unwrap();
     let start = Instant::now();
-    line.push(start + DAY, parcel(0, &released)).unwrap();
+    line.push(start + DAY, item(0, &released)).unwrap();
     for (number, millis) in [(1, 9), (2, 3), (3, 0)] {
-        line.push(start + Duration::from_millis(millis), parcel(number, &released)).unwrap();
+        line.push(start + Duration::from_millis(millis), item(number, &released)).unwrap();
         let (first, at) = receiver.recv().unwrap();
         assert_eq!(first, number);
         assert!(at >= start + Duration::from_millis(millis));
@@ -88,10 +88,10 @@ fn the_thread_releases_nothing_early_and_wakes_for_an_earlier_parcel() {
 }
 
 #[test]
-fn dropping_the_line_stops_its_thread_and_loses_what_is_under_way() {
+fn drop_stops_the_thread_and_discards_queued_items() {
     let (released, receiver) = channel();
     let line = DelayLine::start().unwrap();
-    line.push(Instant::now() + DAY, parcel(0, &released)).unwrap();
+    line.push(Instant::now() + DAY, item(0, &released)).unwrap();
     drop(released);
     let shared = Arc::downgrade(&line.shared);
     drop(line);
@@ -100,8 +100,8 @@ fn dropping_the_line_stops_its_thread_and_loses_what_is_under_way() {
 }
 
 #[test]
-fn users_share_a_line_while_one_of_them_holds_it() {
-    let shared = SharedLine::<Numbered>::new();
+fn shared_line_lives_until_its_last_user_drops_it() {
+    let shared = SharedDelayLine::<NumberedItem>::new();
     let (a, b) = (shared.get_or_start().unwrap(), shared.get_or_start().unwrap());
     assert!(Arc::ptr_eq(&a, &b));
     let queue = Arc::downgrade(&a.shared);

@@ -82,12 +82,12 @@ impl Latency {
         sample.min(LATENCY_MAX)
     }
 
-    fn check(self) -> Result<Self, String> {
+    fn validate(self) -> Result<Self, String> {
         let (Self::Fixed(longest)
         | Self::Uniform { max: longest, .. }
         | Self::LogNormal { cap: longest, .. }
         | Self::Exponential { cap: longest, .. }) = self;
-        check_longest(longest)?;
+        check_max_latency(longest)?;
         match self {
             Self::Uniform { min, max } if min > max => {
                 Err(format!("uniform latency: min {} is above max {}; swap them", human(min), human(max)))
@@ -142,18 +142,18 @@ impl<'de> Deserialize<'de> for Latency {
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Latency, E> {
                 let latency = duration::deserialize(text.into_deserializer())?;
-                Latency::Fixed(latency).check().map_err(E::custom)
+                Latency::Fixed(latency).validate().map_err(E::custom)
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Latency, A::Error> {
-                Latency::deserialize(MapAccessDeserializer::new(map))?.check().map_err(A::Error::custom)
+                Latency::deserialize(MapAccessDeserializer::new(map))?.validate().map_err(A::Error::custom)
             }
         }
         deserializer.deserialize_any(LatencyVisitor)
     }
 }
 
-pub(super) fn check_longest(longest: Duration) -> Result<(), String> {
+pub(super) fn check_max_latency(longest: Duration) -> Result<(), String> {
     if longest > LATENCY_MAX {
         return Err(format!("a latency of {} is too long: at most {}", human(longest), human(LATENCY_MAX)));
     }

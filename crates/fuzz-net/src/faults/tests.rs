@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-fn read(text: &str) -> Result<LinkFaults, String> {
+fn parse(text: &str) -> Result<LinkFaults, String> {
     toml::from_str(text).map_err(|error| error.message().to_owned())
 }
 
@@ -18,16 +18,16 @@ fn samples(latency: &Latency) -> Vec<Duration> {
 }
 
 #[test]
-fn nothing_said_means_nothing_done() {
-    assert_eq!(read("").unwrap(), LinkFaults::default());
+fn empty_toml_gives_a_clean_link() {
+    assert_eq!(parse("").unwrap(), LinkFaults::default());
     assert!(LinkFaults::default().is_clean());
     assert!(LinkFaults::default().fifo);
 }
 
 #[test]
-fn every_fault_makes_a_link_unclean_and_order_does_not() {
-    assert!(read("fifo = false").unwrap().is_clean());
-    assert!(read("reorder_by = '1s'").unwrap().is_clean());
+fn faults_make_a_link_unclean_but_ordering_settings_do_not() {
+    assert!(parse("fifo = false").unwrap().is_clean());
+    assert!(parse("reorder_by = '1s'").unwrap().is_clean());
     for text in [
         "latency = '1ns'",
         "drop = 0.1",
@@ -38,13 +38,13 @@ fn every_fault_makes_a_link_unclean_and_order_does_not() {
         "bandwidth = { bytes_per_second = 1, queue_bytes = 2000 }",
         "mtu = 1200",
     ] {
-        assert!(!read(text).unwrap().is_clean(), "{text}");
+        assert!(!parse(text).unwrap().is_clean(), "{text}");
     }
 }
 
 #[test]
 fn latencies_are_read_in_every_form() {
-    let latency = |text: &str| read(&format!("latency = {text}")).unwrap().latency;
+    let latency = |text: &str| parse(&format!("latency = {text}")).unwrap().latency;
     assert_eq!(latency("'2ms'"), Latency::Fixed(MS(2)));
     assert_eq!(latency("{ fixed = '1s 5ms' }"), Latency::Fixed(MS(1005)));
     assert_eq!(
@@ -62,7 +62,7 @@ fn latencies_are_read_in_every_form() {
 }
 
 #[test]
-fn what_is_written_is_read_back() {
+fn link_faults_round_trip_through_toml_and_json() {
     for latency in [
         Latency::Fixed(MS(2)),
         Latency::Uniform { min: MS(1), max: MS(3) },
@@ -81,13 +81,13 @@ fn what_is_written_is_read_back() {
             mtu: Some(1300),
             fifo: false,
         };
-        assert_eq!(read(&toml::to_string(&faults).unwrap()), Ok(faults.clone()));
+        assert_eq!(parse(&toml::to_string(&faults).unwrap()), Ok(faults.clone()));
         assert_eq!(serde_json::from_value(serde_json::to_value(&faults).unwrap()).ok(), Some(faults));
     }
 }
 
 #[test]
-fn a_link_without_faults_has_none_written_that_are_off() {
+fn disabled_optional_faults_are_not_serialized() {
     let json = serde_json::to_value(LinkFaults::default()).unwrap();
     for absent in ["burst_loss", "bandwidth", "mtu"] {
         assert_eq!(json.get(absent), None);
@@ -95,15 +95,15 @@ fn a_link_without_faults_has_none_written_that_are_off() {
 }
 
 #[test]
-fn a_burst_loses_everything_unless_told_otherwise() {
-    let faults = read("burst_loss = { enter = 0.01, leave = 0.25 }").unwrap();
+fn burst_loss_drops_every_packet_by_default() {
+    let faults = parse("burst_loss = { enter = 0.01, leave = 0.25 }").unwrap();
     assert_eq!(faults.burst_loss, Some(GilbertElliott { enter: 0.01, leave: 0.25, drop: 1.0 }));
 }
 
 #[test]
-fn people_read_what_is_on() {
+fn display_lists_enabled_faults() {
     assert_eq!(LinkFaults::default().to_string(), "0ns, 0 % dropped");
-    let faults = read(
+    let faults = parse(
         "latency = '2ms'\ndrop = 0.5\nburst_loss = { enter = 0.1, leave = 0.3 }\nduplicate = 0.25\nreorder = 0.125
         mtu = 1300\nbandwidth = { bytes_per_second = 5, queue_bytes = 2000 }",
     );
@@ -115,8 +115,8 @@ fn people_read_what_is_on() {
 }
 
 #[test]
-fn values_out_of_range_are_refused_with_advice() {
-    for (text, advice) in [
+fn out_of_range_values_are_rejected_with_a_hint() {
+    for (text, hint) in [
         ("drop = 2", "2 is not a probability: give a number from 0 to 1 (2 % is 0.02)"),
         ("duplicate = -0.1", "-0.1 is not a probability"),
         ("drop = nan", "NaN is not a probability"),
@@ -162,8 +162,8 @@ fn values_out_of_range_are_refused_with_advice() {
         ("bandwidth = { bytes_per_second = 9 }", "missing field `queue_bytes`"),
         ("loss = 0.1", "unknown field `loss`, expected one of `latency`, `drop`, `burst_loss`, `duplicate`"),
     ] {
-        let message = read(text).unwrap_err();
-        assert!(message.contains(advice), "{text}: {message}");
+        let message = parse(text).unwrap_err();
+        assert!(message.contains(hint), "{text}: {message}");
     }
 }
 
@@ -201,15 +201,15 @@ fn exponential_latencies_have_their_mean_tail_and_cap() {
     let mean = samples.iter().map(milliseconds).sum::<f64>() / samples.len() as f64;
     assert!((mean - 10.0).abs() < 0.3, "{mean}");
     // ln 10 means above the least
-    let ninth = milliseconds(&samples[samples.len() * 9 / 10]);
-    assert!((ninth - 20.4).abs() < 0.8, "{ninth}");
+    let p90 = milliseconds(&samples[samples.len() * 9 / 10]);
+    assert!((p90 - 20.4).abs() < 0.8, "{p90}");
     assert!(samples[0] >= MS(2) && samples[0] < MS(2) + MS(1) / 10, "{:?}", samples[0]);
     assert_eq!(samples[samples.len() - 1], MS(60));
 }
 
 proptest! {
     #[test]
-    fn no_latency_panics_or_passes_its_bound(a: Duration, b: Duration, sigma: f64, u1 in 0.0..1.0, u2 in 0.0..1.0) {
+    fn sampling_never_panics_or_exceeds_the_bound(a: Duration, b: Duration, sigma: f64, u1 in 0.0..1.0, u2 in 0.0..1.0) {
         let uniform = Latency::Uniform { min: a, max: b };
         prop_assert!(uniform.sample(u1, u2) <= a.max(b).min(LATENCY_MAX));
         let log_normal = Latency::LogNormal { median: a, sigma, cap: b };

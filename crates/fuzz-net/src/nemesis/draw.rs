@@ -4,21 +4,21 @@
 
 mod disks;
 
-use super::trouble::trouble;
-use super::{Changes, Episodes, Nemesis};
+use super::link_faults::add_random_faults;
+use super::{EpisodeRate, Nemesis, RingChangeSettings};
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
 use crate::link::nanos;
 use crate::random::{RandomStream, below};
-use crate::scenario::{Action, RingChange};
-use crate::selector::Selector;
+use crate::scenario::{RingAction, ScenarioAction};
+use crate::selector::NodeSelector;
 use std::ops::Range;
 use std::time::Duration;
 
 /// What a nemesis is drawn for.
 #[derive(Clone, Copy)]
-pub(crate) struct Field<'a> {
+pub(crate) struct DrawContext<'a> {
     pub(crate) seed: u64,
     /// In order, each once.
     pub(crate) nodes: &'a [String],
@@ -27,11 +27,11 @@ pub(crate) struct Field<'a> {
     /// When the quiet begins.
     pub(crate) end: Duration,
     /// The times that no episode may overlap.
-    pub(crate) calm: &'a [Range<Duration>],
+    pub(crate) exclusions: &'a [Range<Duration>],
 }
 
 /// When something happens, and what.
-pub(crate) type Timed = (Duration, Action);
+pub(crate) type TimedAction = (Duration, ScenarioAction);
 
 /// One fault: from when until when, and the stream that decides what it is.
 #[derive(Clone)]
@@ -44,153 +44,160 @@ struct Episode {
 
 /// The episodes that happen, with the node each strikes.
 #[derive(Default)]
-struct Struck<'a>(Vec<(Duration, Duration, &'a str)>);
+struct AffectedNodes<'a>(Vec<(Duration, Duration, &'a str)>);
 
 /// Of the nodes that a partition's two groups can do without, the share that is in neither and bridges them.
-const BRIDGE: f64 = 0.1;
+const BRIDGE_PROBABILITY: f64 = 0.1;
 /// So many nodes are always left in the ring.
-const STAYING: usize = 3;
+const RING_NODES_MIN: usize = 3;
 
 impl Nemesis {
     /// The faults and what ends them, in the order of their times.
-    pub(crate) fn draw(&self, field: &Field<'_>) -> Vec<Timed> {
-        let mut down = Struck::default();
-        let disks = field.disks(self, &mut down);
-        let field = Field { calm: &disks.calm, ..*field };
-        let mut drawn = disks.drawn;
-        drawn.extend(field.links(self));
-        drawn.extend(field.cuts(self));
-        drawn.extend(field.crashes(self, &mut down));
-        drawn.extend(field.pauses(self, &down));
-        drawn.extend(field.clocks(self));
+    pub(crate) fn draw(&self, context: &DrawContext<'_>) -> Vec<TimedAction> {
+        let mut down = AffectedNodes::default();
+        let disks = context.draw_disk_faults(self, &mut down);
+        let context = DrawContext { exclusions: &disks.exclusions, ..*context };
+        let mut actions = disks.actions;
+        actions.extend(context.draw_link_faults(self));
+        actions.extend(context.draw_partitions_and_blocks(self));
+        actions.extend(context.draw_crashes(self, &mut down));
+        actions.extend(context.draw_pauses(self, &down));
+        actions.extend(context.draw_clock_faults(self));
         let keeps_majority = self.ring.is_some_and(|ring| ring.keep_majority);
         let without_disk =
-            Some(nodes_that_lose_disks(&drawn)).filter(|nodes| keeps_majority && !nodes.is_empty());
-        let changes = field.ring(self, &down, disks.removable.or(without_disk).as_deref());
-        drawn.extend(changes);
-        drawn.sort_by_cached_key(|&(at, _)| at);
-        drawn
+            Some(nodes_that_lose_disks(&actions)).filter(|nodes| keeps_majority && !nodes.is_empty());
+        let changes = context.draw_ring_changes(self, &down, disks.removable.or(without_disk).as_deref());
+        actions.extend(changes);
+        actions.sort_by_cached_key(|&(at, _)| at);
+        actions
     }
 }
 
-fn nodes_that_lose_disks(drawn: &[Timed]) -> Vec<&str> {
-    let nodes = drawn.iter().filter_map(|(_, action)| match action {
-        Action::Crash { node, lose_disk: true } => Some(node.as_str()),
+fn nodes_that_lose_disks(actions: &[TimedAction]) -> Vec<&str> {
+    let nodes = actions.iter().filter_map(|(_, action)| match action {
+        ScenarioAction::Crash { node, lose_disk: true } => Some(node.as_str()),
         _ => None,
     });
     nodes.collect()
 }
 
-impl<'a> Field<'a> {
-    fn links(&self, nemesis: &Nemesis) -> Vec<Timed> {
-        let mut drawn = Vec::new();
+impl<'a> DrawContext<'a> {
+    fn draw_link_faults(&self, nemesis: &Nemesis) -> Vec<TimedAction> {
+        let mut actions = Vec::new();
         for mut episode in one_at_a_time(self.episodes("links", nemesis.links)) {
-            let (from, to) = self.ends(&mut episode.random);
-            let faults = trouble(self.links.clone(), &mut episode.random);
-            drawn.push((episode.starts, Action::Links { from: from.clone(), to: to.clone(), faults }));
-            drawn.push((episode.ends, Action::Links { from, to, faults: self.links.clone() }));
+            let (from, to) = self.pick_links(&mut episode.random);
+            let faults = add_random_faults(self.links.clone(), &mut episode.random);
+            actions
+                .push((episode.starts, ScenarioAction::Links { from: from.clone(), to: to.clone(), faults }));
+            actions.push((episode.ends, ScenarioAction::Links { from, to, faults: self.links.clone() }));
         }
-        drawn
+        actions
     }
 
     /// Partitions and blocks are healed together, and so they share their time.
-    fn cuts(&self, nemesis: &Nemesis) -> Vec<Timed> {
+    fn draw_partitions_and_blocks(&self, nemesis: &Nemesis) -> Vec<TimedAction> {
         let mut episodes = self.episodes("partition", nemesis.partition);
         episodes.extend(self.episodes("block", nemesis.block));
         episodes.sort_by_cached_key(|episode| episode.starts);
-        let mut drawn = Vec::new();
+        let mut actions = Vec::new();
         for mut episode in one_at_a_time(episodes) {
-            let action = match (episode.kind, self.groups(&mut episode.random)) {
-                ("partition", Some(groups)) => Action::Partition(groups),
+            let action = match (episode.kind, self.pick_groups(&mut episode.random)) {
+                ("partition", Some(groups)) => ScenarioAction::Partition(groups),
                 ("partition", None) => continue,
                 _ => {
-                    let (from, to) = self.ends(&mut episode.random);
-                    Action::Block { from, to }
+                    let (from, to) = self.pick_links(&mut episode.random);
+                    ScenarioAction::Block { from, to }
                 }
             };
-            drawn.push((episode.starts, action));
-            drawn.push((episode.ends, Action::Heal));
+            actions.push((episode.starts, action));
+            actions.push((episode.ends, ScenarioAction::Heal));
         }
-        drawn
+        actions
     }
 
     /// Leaves in `down` who is, and when.
-    fn crashes(&self, nemesis: &Nemesis, down: &mut Struck<'a>) -> Vec<Timed> {
+    fn draw_crashes(&self, nemesis: &Nemesis, down: &mut AffectedNodes<'a>) -> Vec<TimedAction> {
         let Some(crashes) = nemesis.crash else { return Vec::new() };
         let mut disks_lost = 0;
-        let mut drawn = Vec::new();
-        for mut episode in self.episodes("crash", Some(crashes.episodes())) {
-            if down.at(episode.starts) >= crashes.at_once {
+        let mut actions = Vec::new();
+        for mut episode in self.episodes("crash", Some(crashes.rate())) {
+            if down.count_at(episode.starts) >= crashes.at_once {
                 continue;
             }
-            let Some(node) = self.pick(&mut episode, &[down]) else { continue };
+            let Some(node) = self.pick_node(&mut episode, &[down]) else { continue };
             down.add(&episode, node);
             let lose_disk = episode.random.unit() < crashes.lose_disk && disks_lost < crashes.disks_lost_max;
             disks_lost += usize::from(lose_disk);
-            drawn.push((episode.starts, Action::Crash { node: node.to_owned(), lose_disk }));
+            actions.push((episode.starts, ScenarioAction::Crash { node: node.to_owned(), lose_disk }));
             if episode.random.unit() < crashes.power_loss {
-                drawn.push((episode.starts, disks::disk(node, DiskFault::PowerLoss)));
+                actions.push((episode.starts, disks::disk_action(node, DiskFault::PowerLoss)));
             }
-            drawn.push((episode.ends, Action::Restart(node.to_owned())));
+            actions.push((episode.ends, ScenarioAction::Restart(node.to_owned())));
         }
-        drawn
+        actions
     }
 
-    fn pauses(&self, nemesis: &Nemesis, down: &Struck<'a>) -> Vec<Timed> {
-        let mut paused = Struck::default();
-        let mut drawn = Vec::new();
+    fn draw_pauses(&self, nemesis: &Nemesis, down: &AffectedNodes<'a>) -> Vec<TimedAction> {
+        let mut paused = AffectedNodes::default();
+        let mut actions = Vec::new();
         for mut episode in self.episodes("pause", nemesis.pause) {
-            let Some(node) = self.pick(&mut episode, &[down, &paused]) else { continue };
+            let Some(node) = self.pick_node(&mut episode, &[down, &paused]) else { continue };
             paused.add(&episode, node);
             let lasting = episode.ends - episode.starts;
-            drawn.push((episode.starts, Action::Pause { node: node.to_owned(), lasting }));
+            actions.push((episode.starts, ScenarioAction::Pause { node: node.to_owned(), lasting }));
         }
-        drawn
+        actions
     }
 
     /// A skew has an end; what a jump leaves is set right when the quiet begins.
-    fn clocks(&self, nemesis: &Nemesis) -> Vec<Timed> {
-        let right = |node: &str| Action::ClockSkew { node: node.to_owned(), by: ClockOffset::NONE };
-        let mut drawn = Vec::new();
+    fn draw_clock_faults(&self, nemesis: &Nemesis) -> Vec<TimedAction> {
+        let reset_clock =
+            |node: &str| ScenarioAction::ClockSkew { node: node.to_owned(), by: ClockOffset::NONE };
+        let mut actions = Vec::new();
         if let Some(skews) = nemesis.clock_skew {
-            let mut skewed = Struck::default();
-            for mut episode in self.episodes("clock_skew", Some(skews.episodes())) {
-                let Some(node) = self.pick(&mut episode, &[&skewed]) else { continue };
+            let mut skewed = AffectedNodes::default();
+            for mut episode in self.episodes("clock_skew", Some(skews.rate())) {
+                let Some(node) = self.pick_node(&mut episode, &[&skewed]) else { continue };
                 skewed.add(&episode, node);
-                let by = offset(skews.max, &mut episode.random);
-                drawn.push((episode.starts, Action::ClockSkew { node: node.to_owned(), by }));
-                drawn.push((episode.ends, right(node)));
+                let by = random_offset(skews.max, &mut episode.random);
+                actions.push((episode.starts, ScenarioAction::ClockSkew { node: node.to_owned(), by }));
+                actions.push((episode.ends, reset_clock(node)));
             }
         }
         if let Some(jumps) = nemesis.clock_jump {
-            for mut episode in self.episodes("clock_jump", Some(jumps.episodes())) {
-                let Some(node) = self.pick(&mut episode, &[]) else { continue };
-                let by = offset(jumps.max, &mut episode.random);
-                drawn.push((episode.starts, Action::ClockJump { node: node.to_owned(), by }));
-                drawn.push((self.end, right(node)));
+            for mut episode in self.episodes("clock_jump", Some(jumps.rate())) {
+                let Some(node) = self.pick_node(&mut episode, &[]) else { continue };
+                let by = random_offset(jumps.max, &mut episode.random);
+                actions.push((episode.starts, ScenarioAction::ClockJump { node: node.to_owned(), by }));
+                actions.push((self.end, reset_clock(node)));
             }
         }
-        drawn
+        actions
     }
 
     /// Drawn as if the cluster did all it is asked. Who has been out longest comes back first. With `removable`, no
     /// other node is removed: its copies and a faulty disk's would be a majority.
-    fn ring(&self, nemesis: &Nemesis, down: &Struck<'a>, removable: Option<&[&str]>) -> Vec<Timed> {
-        let (mut inside, mut outside, mut drawn) = (self.nodes.to_vec(), Vec::new(), Vec::new());
-        for mut episode in self.episodes("ring", nemesis.ring.map(Changes::episodes)) {
-            let mut change = RingChange::default();
+    fn draw_ring_changes(
+        &self,
+        nemesis: &Nemesis,
+        down: &AffectedNodes<'a>,
+        removable: Option<&[&str]>,
+    ) -> Vec<TimedAction> {
+        let (mut inside, mut outside, mut actions) = (self.nodes.to_vec(), Vec::new(), Vec::new());
+        for mut episode in self.episodes("ring", nemesis.ring.map(RingChangeSettings::rate)) {
+            let mut change = RingAction::default();
             if !outside.is_empty() && episode.random.unit() < 0.6 {
                 change.join.push(outside.remove(0));
             }
-            if inside.len() + change.join.len() > STAYING
+            if inside.len() + change.join.len() > RING_NODES_MIN
                 && (change.join.is_empty() || episode.random.unit() < 0.5)
             {
                 let crashed = inside
                     .iter()
-                    .position(|it| down.has(it, &episode))
+                    .position(|node| down.affects(node, &episode))
                     .filter(|_| episode.random.unit() < 0.5);
-                let chosen = crashed.unwrap_or_else(|| index(inside.len(), &mut episode.random));
-                let is_down = down.has(&inside[chosen], &episode);
+                let chosen = crashed.unwrap_or_else(|| random_index(inside.len(), &mut episode.random));
+                let is_down = down.affects(&inside[chosen], &episode);
                 if !is_down || removable.is_none_or(|nodes| nodes.contains(&inside[chosen].as_str())) {
                     let node = inside.remove(chosen);
                     outside.push(node.clone());
@@ -198,17 +205,17 @@ impl<'a> Field<'a> {
                 }
             }
             inside.extend_from_slice(&change.join);
-            if change != RingChange::default() {
-                drawn.push((episode.starts, Action::Ring(change)));
+            if change != RingAction::default() {
+                actions.push((episode.starts, ScenarioAction::Ring(change)));
             }
         }
-        drawn
+        actions
     }
 
     /// Episodes of one kind in the order of their starts, which are a Poisson process; their lengths are exponential, but
     /// none outlasts the end.
-    fn episodes(&self, kind: &'static str, rate: Option<Episodes>) -> Vec<Episode> {
-        let Some(Episodes { per_minute, mean }) = rate.filter(|rate| rate.per_minute > 0.0) else {
+    fn episodes(&self, kind: &'static str, rate: Option<EpisodeRate>) -> Vec<Episode> {
+        let Some(EpisodeRate { per_minute, mean }) = rate.filter(|rate| rate.per_minute > 0.0) else {
             return Vec::new();
         };
         let gap = Duration::from_secs(60).div_f64(per_minute);
@@ -218,43 +225,46 @@ impl<'a> Field<'a> {
         while starts < self.end {
             let ends = starts.saturating_add(exponential(mean, &mut random)).min(self.end);
             let label = episodes.len().to_string();
-            let own = RandomStream::new(self.seed, &["nemesis", kind, &label]);
-            episodes.push(Episode { kind, starts, ends, random: own });
+            let episode_random = RandomStream::new(self.seed, &["nemesis", kind, &label]);
+            episodes.push(Episode { kind, starts, ends, random: episode_random });
             starts = starts.saturating_add(exponential(gap, &mut random));
         }
         episodes.retain(|episode| {
-            !self.calm.iter().any(|calm| calm.start <= episode.ends && episode.starts < calm.end)
+            !self
+                .exclusions
+                .iter()
+                .any(|exclusions| exclusions.start <= episode.ends && episode.starts < exclusions.end)
         });
         episodes
     }
 
     /// A node that none of these has while the episode lasts.
-    fn pick(&self, episode: &mut Episode, others: &[&Struck<'_>]) -> Option<&'a str> {
-        let is_free = |node: &&String| !others.iter().any(|struck| struck.has(node, episode));
+    fn pick_node(&self, episode: &mut Episode, others: &[&AffectedNodes<'_>]) -> Option<&'a str> {
+        let is_free = |node: &&String| !others.iter().any(|affected| affected.affects(node, episode));
         let free: Vec<_> = self.nodes.iter().filter(is_free).collect();
-        free.get(index(free.len(), &mut episode.random)).map(|node| node.as_str())
+        free.get(random_index(free.len(), &mut episode.random)).map(|node| node.as_str())
     }
 
     /// Links: all, all of one node one way, or one.
-    fn ends(&self, random: &mut RandomStream) -> (Selector, Selector) {
-        let (shape, first, second) = (index(4, random), random.unit(), random.unit());
+    fn pick_links(&self, random: &mut RandomStream) -> (NodeSelector, NodeSelector) {
+        let (shape, first, second) = (random_index(4, random), random.unit(), random.unit());
         let count = self.nodes.len();
         if count < 2 {
-            return (Selector::All, Selector::All);
+            return (NodeSelector::All, NodeSelector::All);
         }
-        let first = place(count, first);
-        let second = (first + 1 + place(count - 1, second)) % count;
-        let node = |place: usize| Selector::nodes([self.nodes[place].as_str()]);
+        let first = scale_to_index(count, first);
+        let second = (first + 1 + scale_to_index(count - 1, second)) % count;
+        let node = |position: usize| NodeSelector::nodes([self.nodes[position].as_str()]);
         match shape {
-            0 => (Selector::All, Selector::All),
-            1 => (node(first), Selector::All),
-            2 => (Selector::All, node(second)),
+            0 => (NodeSelector::All, NodeSelector::All),
+            1 => (node(first), NodeSelector::All),
+            2 => (NodeSelector::All, node(second)),
             _ => (node(first), node(second)),
         }
     }
 
     /// Two groups with one node at least, if there are as many.
-    fn groups(&self, random: &mut RandomStream) -> Option<Vec<Vec<String>>> {
+    fn pick_groups(&self, random: &mut RandomStream) -> Option<Vec<Vec<String>>> {
         let mut groups = vec![Vec::new(), Vec::new()];
         let (first, second) = (random.unit(), random.unit());
         let sides: Vec<f64> = self.nodes.iter().map(|_| random.unit()).collect();
@@ -262,14 +272,14 @@ impl<'a> Field<'a> {
         if count < 2 {
             return None;
         }
-        let first = place(count, first);
-        let second = (first + 1 + place(count - 1, second)) % count;
+        let first = scale_to_index(count, first);
+        let second = (first + 1 + scale_to_index(count - 1, second)) % count;
         for (i, (node, side)) in self.nodes.iter().zip(sides).enumerate() {
             let group = match side {
                 _ if i == first => 0,
                 _ if i == second => 1,
-                side if side < BRIDGE => continue,
-                side => usize::from(side < (1.0 + BRIDGE) / 2.0),
+                side if side < BRIDGE_PROBABILITY => continue,
+                side => usize::from(side < (1.0 + BRIDGE_PROBABILITY) / 2.0),
             };
             groups[group].push(node.clone());
         }
@@ -277,18 +287,20 @@ impl<'a> Field<'a> {
     }
 }
 
-impl<'a> Struck<'a> {
+impl<'a> AffectedNodes<'a> {
     fn add(&mut self, episode: &Episode, node: &'a str) {
         self.0.push((episode.starts, episode.ends, node));
     }
 
     /// How many nodes are struck at `time`.
-    fn at(&self, time: Duration) -> usize {
+    fn count_at(&self, time: Duration) -> usize {
         self.0.iter().filter(|&&(starts, ends, _)| starts <= time && time < ends).count()
     }
 
-    fn has(&self, node: &str, during: &Episode) -> bool {
-        self.0.iter().any(|&(starts, ends, it)| it == node && starts < during.ends && during.starts < ends)
+    fn affects(&self, node: &str, during: &Episode) -> bool {
+        self.0
+            .iter()
+            .any(|&(starts, ends, affected)| affected == node && starts < during.ends && during.starts < ends)
     }
 }
 
@@ -312,17 +324,17 @@ fn exponential(mean: Duration, random: &mut RandomStream) -> Duration {
 }
 
 /// Up to `max` either way, in whole milliseconds, one at least.
-fn offset(max: Duration, random: &mut RandomStream) -> ClockOffset {
+fn random_offset(max: Duration, random: &mut RandomStream) -> ClockOffset {
     const MILLI: u64 = 1_000_000;
     let nanos = MILLI * (1 + below(nanos(max) / MILLI, random.unit()));
     let nanos = i64::try_from(nanos).unwrap_or(i64::MAX);
     ClockOffset::from_nanos(if random.unit() < 0.5 { -nanos } else { nanos })
 }
 
-fn index(count: usize, random: &mut RandomStream) -> usize {
-    place(count, random.unit())
+fn random_index(count: usize, random: &mut RandomStream) -> usize {
+    scale_to_index(count, random.unit())
 }
 
-fn place(count: usize, unit: f64) -> usize {
+fn scale_to_index(count: usize, unit: f64) -> usize {
     usize::try_from(below(count as u64, unit)).expect("it is below a usize")
 }

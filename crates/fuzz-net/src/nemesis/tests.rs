@@ -3,7 +3,7 @@
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
-use crate::scenario::{Action, Scenario, Step};
+use crate::scenario::{Scenario, ScenarioAction, ScenarioStep};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,30 +35,30 @@ fn drawn(seed: u64, nodes: usize) -> Scenario {
 }
 
 /// Times and actions; where a step stands in a file does not matter.
-fn actions(scenario: &Scenario) -> Vec<(Duration, Action)> {
+fn actions(scenario: &Scenario) -> Vec<(Duration, ScenarioAction)> {
     scenario.steps().iter().map(|step| (step.at(), step.action().clone())).collect()
 }
 
 /// The name of an action in TOML.
-fn kind(step: &Step) -> &'static str {
+fn kind(step: &ScenarioStep) -> &'static str {
     match step.action() {
-        Action::Disk { .. } => "disk",
-        Action::Links { .. } => "links",
-        Action::ClearLinks => "clear_links",
-        Action::Partition(_) => "partition",
-        Action::Block { .. } => "block",
-        Action::Heal => "heal",
-        Action::Crash { .. } => "crash",
-        Action::Restart(_) => "restart",
-        Action::Pause { .. } => "pause",
-        Action::ClockSkew { .. } => "clock_skew",
-        Action::ClockJump { .. } => "clock_jump",
-        Action::Ring(_) => "ring",
+        ScenarioAction::Disk { .. } => "disk",
+        ScenarioAction::Links { .. } => "links",
+        ScenarioAction::ClearLinks => "clear_links",
+        ScenarioAction::Partition(_) => "partition",
+        ScenarioAction::Block { .. } => "block",
+        ScenarioAction::Heal => "heal",
+        ScenarioAction::Crash { .. } => "crash",
+        ScenarioAction::Restart(_) => "restart",
+        ScenarioAction::Pause { .. } => "pause",
+        ScenarioAction::ClockSkew { .. } => "clock_skew",
+        ScenarioAction::ClockJump { .. } => "clock_jump",
+        ScenarioAction::Ring(_) => "ring",
     }
 }
 
 #[test]
-fn a_seed_and_nodes_decide_everything() {
+fn faults_depend_only_on_seed_and_nodes() {
     assert_eq!(drawn(7, 5), drawn(7, 5));
     assert_eq!(drawn(7, 5).seed, 7);
     assert_ne!(actions(&drawn(7, 5)), actions(&drawn(8, 5)));
@@ -68,7 +68,7 @@ fn a_seed_and_nodes_decide_everything() {
 }
 
 #[test]
-fn a_scenario_without_a_nemesis_takes_the_seed_alone() {
+fn without_a_nemesis_only_the_seed_changes() {
     let scenario = "name = 'x'\nduration = '5s'\n[[step]]\nat = '1s'\ncrash = 'a'";
     let scenario = Scenario::parse(scenario).unwrap();
     let mut expected = scenario.clone();
@@ -77,12 +77,12 @@ fn a_scenario_without_a_nemesis_takes_the_seed_alone() {
 }
 
 #[test]
-fn every_kind_strikes_about_as_often_as_asked() {
+fn every_fault_kind_occurs_at_about_its_rate() {
     let mut counts = BTreeMap::<_, usize>::new();
     for seed in 0..100 {
         let scenario = drawn(seed, 8);
-        for place in scenario.fault_steps() {
-            *counts.entry(kind(&scenario.steps()[place])).or_default() += 1;
+        for index in scenario.fault_steps() {
+            *counts.entry(kind(&scenario.steps()[index])).or_default() += 1;
         }
     }
     // 450 minutes in all; those that must wait for each other happen less often than they would.
@@ -100,7 +100,7 @@ fn every_kind_strikes_about_as_often_as_asked() {
 }
 
 #[test]
-fn a_changed_rate_leaves_the_other_kinds_as_they_are() {
+fn changing_one_rate_does_not_affect_other_kinds() {
     let seldom = EVERYTHING.replace("links = { per_minute = 4", "links = { per_minute = 0.2");
     let seldom = Scenario::parse(&seldom).unwrap().with_nemesis(1, names(5));
     let others = |scenario: &Scenario| {
@@ -112,26 +112,29 @@ fn a_changed_rate_leaves_the_other_kinds_as_they_are() {
 }
 
 #[test]
-fn links_become_bad_in_every_way() {
-    let mut ways = LinkFaults::default();
+fn every_link_fault_is_generated() {
+    let mut seen = LinkFaults::default();
     for seed in 0..20 {
         for (_, action) in actions(&drawn(seed, 3)) {
-            let Action::Links { faults, .. } = action else { continue };
-            ways.drop += faults.drop;
-            ways.duplicate += faults.duplicate;
-            ways.corrupt += faults.corrupt;
-            ways.reorder += faults.reorder;
-            ways.burst_loss = ways.burst_loss.or(faults.burst_loss);
-            ways.bandwidth = ways.bandwidth.or(faults.bandwidth);
-            ways.mtu = ways.mtu.or(faults.mtu);
+            let ScenarioAction::Links { faults, .. } = action else { continue };
+            seen.drop += faults.drop;
+            seen.duplicate += faults.duplicate;
+            seen.corrupt += faults.corrupt;
+            seen.reorder += faults.reorder;
+            seen.burst_loss = seen.burst_loss.or(faults.burst_loss);
+            seen.bandwidth = seen.bandwidth.or(faults.bandwidth);
+            seen.mtu = seen.mtu.or(faults.mtu);
         }
     }
-    assert!([ways.drop, ways.duplicate, ways.corrupt, ways.reorder].iter().all(|&it| it > 0.0), "{ways:?}");
-    assert!(ways.burst_loss.is_some() && ways.bandwidth.is_some() && ways.mtu.is_some(), "{ways:?}");
+    assert!(
+        [seen.drop, seen.duplicate, seen.corrupt, seen.reorder].iter().all(|&total| total > 0.0),
+        "{seen:?}"
+    );
+    assert!(seen.burst_loss.is_some() && seen.bandwidth.is_some() && seen.mtu.is_some(), "{seen:?}");
 }
 
 #[test]
-fn an_undrawn_nemesis_is_written_and_read_back() {
+fn nemesis_settings_round_trip_through_toml() {
     let scenario = Scenario::parse(EVERYTHING).unwrap();
     let read_back = Scenario::parse(&scenario.to_toml()).unwrap();
     assert_eq!(actions(&read_back.with_nemesis(3, names(4))), actions(&scenario.with_nemesis(3, names(4))));
@@ -139,15 +142,15 @@ fn an_undrawn_nemesis_is_written_and_read_back() {
 }
 
 /// How many are down at once at most, and how many disks are lost.
-fn downs_and_disks(scenario: &Scenario) -> (usize, usize) {
+fn max_down_and_disks_lost(scenario: &Scenario) -> (usize, usize) {
     let (mut down, mut downs, mut disks) = (0, 0, 0);
     for step in scenario.steps() {
         match step.action() {
-            Action::Crash { lose_disk, .. } => {
+            ScenarioAction::Crash { lose_disk, .. } => {
                 down += 1;
                 disks += usize::from(*lose_disk);
             }
-            Action::Restart(_) => down -= 1,
+            ScenarioAction::Restart(_) => down -= 1,
             _ => {}
         }
         downs = downs.max(down);
@@ -156,17 +159,17 @@ fn downs_and_disks(scenario: &Scenario) -> (usize, usize) {
 }
 
 /// The links and clocks that are not as they were at the start, and whether anything is cut, down or paused.
-fn left_over(scenario: &Scenario) -> (usize, usize, bool) {
+fn remaining_faults(scenario: &Scenario) -> (usize, usize, bool) {
     let (mut links, mut clocks) = (BTreeMap::new(), BTreeMap::new());
     for step in scenario.steps() {
         match step.action() {
-            Action::Links { from, to, faults } => {
+            ScenarioAction::Links { from, to, faults } => {
                 links.insert(format!("{from} {to}"), faults);
             }
-            Action::ClockSkew { node, by } => {
+            ScenarioAction::ClockSkew { node, by } => {
                 clocks.insert(node, *by);
             }
-            Action::ClockJump { node, by } => {
+            ScenarioAction::ClockJump { node, by } => {
                 let offset = clocks.entry(node).or_default();
                 *offset = *offset + *by;
             }
@@ -175,10 +178,10 @@ fn left_over(scenario: &Scenario) -> (usize, usize, bool) {
     }
     let bad_links = links.values().filter(|faults| **faults != scenario.links()).count();
     let wrong_clocks = clocks.values().filter(|offset| **offset != ClockOffset::NONE).count();
-    let never = downs_and_disks(scenario).0 == 0
+    let never_disrupted = max_down_and_disks_lost(scenario).0 == 0
         && !scenario.steps().iter().any(|step| matches!(kind(step), "partition" | "block" | "pause"));
-    let is_whole = never || scenario.last_heal().is_some_and(|at| at <= QUIET_BEGINS);
-    (bad_links, wrong_clocks, is_whole)
+    let is_healed = never_disrupted || scenario.last_heal().is_some_and(|at| at <= QUIET_BEGINS);
+    (bad_links, wrong_clocks, is_healed)
 }
 
 proptest! {
@@ -186,22 +189,22 @@ proptest! {
 
     /// However it falls: it can be written, read and played, keeps its limits, and is over when the quiet begins.
     #[test]
-    fn what_is_drawn_is_a_scenario_that_ends_whole(seed: u64, nodes in 1..9_usize) {
+    fn generated_scenario_is_valid_and_ends_healed(seed: u64, nodes in 1..9_usize) {
         let scenario = drawn(seed, nodes);
         let read_back = Scenario::parse(&scenario.to_toml()).unwrap();
         prop_assert_eq!(actions(&read_back), actions(&scenario));
         prop_assert_eq!(read_back.seed, seed);
         prop_assert!(scenario.check_nodes(names(nodes)).is_ok());
-        let (downs, disks) = downs_and_disks(&scenario);
+        let (downs, disks) = max_down_and_disks_lost(&scenario);
         prop_assert!(downs <= 2.min(nodes) && disks <= 3, "{downs} down, {disks} disks lost");
         prop_assert!(scenario.steps().iter().all(|step| step.at() <= QUIET_BEGINS));
         prop_assert_eq!(scenario.phases().last().map(|it| (it.begins, it.label)), Some((QUIET_BEGINS, "quiet")));
-        prop_assert_eq!(left_over(&scenario), (0, 0, true));
+        prop_assert_eq!(remaining_faults(&scenario), (0, 0, true));
     }
 
     /// Whatever is taken out, what is left is a scenario that ends whole.
     #[test]
-    fn any_faults_can_be_taken_out(seed: u64, keep in prop::collection::vec(any::<bool>(), 1..20)) {
+    fn any_subset_of_faults_can_be_removed(seed: u64, keep in prop::collection::vec(any::<bool>(), 1..20)) {
         let scenario = drawn(seed, 5);
         let faults = scenario.fault_steps();
         let out: BTreeSet<usize> =
@@ -210,15 +213,15 @@ proptest! {
         prop_assert_eq!(shrunk.fault_steps().len(), faults.len() - out.len());
         let read_back = Scenario::parse(&shrunk.to_toml()).unwrap();
         prop_assert_eq!(actions(&read_back), actions(&shrunk));
-        prop_assert_eq!(left_over(&shrunk), (0, 0, true));
+        prop_assert_eq!(remaining_faults(&shrunk), (0, 0, true));
     }
 }
 
 #[test]
-fn without_any_fault_nothing_is_left_to_end() {
+fn removing_all_faults_removes_their_recovery_steps() {
     let scenario = drawn(1, 5);
     let none = scenario.without_faults(&scenario.fault_steps().into_iter().collect());
-    assert_eq!(actions(&none), [(QUIET_BEGINS, Action::Heal)]);
+    assert_eq!(actions(&none), [(QUIET_BEGINS, ScenarioAction::Heal)]);
     assert_eq!(actions(&scenario.without_faults(&BTreeSet::new())), actions(&scenario));
 }
 
@@ -230,9 +233,9 @@ fn disk_faults(scenario: &str, seed: u64) -> (BTreeMap<String, Vec<DiskFault>>, 
     let mut removed = Vec::new();
     for step in drawn.steps() {
         match step.action() {
-            Action::Disk { fault: DiskFault::PowerLoss, .. } => {}
-            Action::Disk { node, fault } => faults.entry(node.clone()).or_default().push(*fault),
-            Action::Ring(change) => removed.extend(change.remove.iter().cloned()),
+            ScenarioAction::Disk { fault: DiskFault::PowerLoss, .. } => {}
+            ScenarioAction::Disk { node, fault } => faults.entry(node.clone()).or_default().push(*fault),
+            ScenarioAction::Ring(change) => removed.extend(change.remove.iter().cloned()),
             _ => {}
         }
     }
@@ -240,7 +243,7 @@ fn disk_faults(scenario: &str, seed: u64) -> (BTreeMap<String, Vec<DiskFault>>, 
 }
 
 #[test]
-fn disk_faults_of_every_kind_strike_one_node_and_no_other_is_removed() {
+fn disk_faults_of_every_kind_target_one_node_and_no_other_is_removed() {
     let mut kinds = BTreeSet::new();
     for seed in 0..200 {
         let (faults, removed) = disk_faults(include_str!("../../../../scenarios/disk-faults.toml"), seed);
@@ -252,7 +255,7 @@ fn disk_faults_of_every_kind_strike_one_node_and_no_other_is_removed() {
 }
 
 #[test]
-fn an_outage_damages_every_node_once() {
+fn outage_corrupts_every_node_once() {
     for seed in 0..200 {
         let (faults, removed) = disk_faults(include_str!("../../../../scenarios/disk-outage.toml"), seed);
         assert_eq!((faults.len(), removed.len()), (5, 0), "seed {seed}");

@@ -31,29 +31,29 @@ const SCENARIO: &str = "
 ";
 
 /// Writes down when it was called, and takes one second each time.
-struct Diary(Instant, Vec<(u64, String)>);
+struct RecordingSupervisor(Instant, Vec<(u64, String)>);
 
-impl Diary {
-    async fn note(&mut self, what: &str, node: &str) -> Result<(), Infallible> {
-        self.1.push((self.0.elapsed().as_secs(), format!("{what} {node}")));
+impl RecordingSupervisor {
+    async fn record(&mut self, call: &str, node: &str) -> Result<(), Infallible> {
+        self.1.push((self.0.elapsed().as_secs(), format!("{call} {node}")));
         tokio::time::sleep(Duration::from_secs(1)).await;
         Ok(())
     }
 }
 
-impl Host for Diary {
+impl NodeSupervisor for RecordingSupervisor {
     type Error = Infallible;
 
     async fn crash(&mut self, node: &str) -> Result<(), Infallible> {
-        self.note("crash", node).await
+        self.record("crash", node).await
     }
 
     async fn lose_disk(&mut self, node: &str) -> Result<(), Infallible> {
-        self.note("lose the disk of", node).await
+        self.record("lose the disk of", node).await
     }
 
     async fn set_clock(&mut self, node: &str, offset: ClockOffset) -> Result<(), Infallible> {
-        self.note(&format!("{offset} on the clock of"), node).await
+        self.record(&format!("{offset} on the clock of"), node).await
     }
 
     fn pause(&mut self, node: &str, lasting: Duration) {
@@ -61,7 +61,7 @@ impl Host for Diary {
     }
 
     async fn restart(&mut self, node: &str) -> Result<(), Infallible> {
-        self.note("restart", node).await
+        self.record("restart", node).await
     }
 }
 
@@ -70,36 +70,36 @@ fn table() -> (FaultTable, impl Fn() -> &'static str) {
     let table = FaultTable::new(1);
     let b = SocketAddr::from(([127, 0, 0, 1], 2));
     table.register(b, "b");
-    let (a, gate) = table.attach("a");
-    let judge = {
+    let (a, flags) = table.attach("a");
+    let probe = {
         let table = table.clone();
         move || {
-            if gate.is_unplugged() {
+            if flags.is_unplugged() {
                 return "unplugged";
             }
-            match table.judge(a, b, [100]) {
-                crate::table::Route::Judged { verdicts, .. } => match verdicts[0] {
-                    crate::Verdict::Blocked => "blocked",
-                    crate::Verdict::Dropped => "dropped",
-                    crate::Verdict::Deliver { .. } => "delivered",
+            match table.evaluate(a, b, [100]) {
+                crate::table::BurstDecision::Evaluated { verdicts, .. } => match verdicts[0] {
+                    crate::PacketVerdict::Blocked => "blocked",
+                    crate::PacketVerdict::Dropped => "dropped",
+                    crate::PacketVerdict::Deliver { .. } => "delivered",
                     other => panic!("no such fault here: {other:?}"),
                 },
                 other => panic!("not judged: {other:?}"),
             }
         }
     };
-    (table, judge)
+    (table, probe)
 }
 
 #[tokio::test(start_paused = true)]
-async fn steps_are_taken_at_their_times() {
-    let (table, judge) = table();
+async fn steps_execute_at_their_times() {
+    let (table, probe) = table();
     let scenario = Scenario::parse(SCENARIO).unwrap();
     let start = Instant::now();
-    let mut host = Diary(start, Vec::new());
+    let mut supervisor = RecordingSupervisor(start, Vec::new());
     let mut steps = Vec::new();
-    let played = play(&scenario, &table, &mut host, |_| {
-        steps.push((start.elapsed().as_millis(), judge()));
+    let played = play(&scenario, &table, &mut supervisor, |_| {
+        steps.push((start.elapsed().as_millis(), probe()));
     });
     played.await.unwrap();
     // Each step sees what those before it did. The slow crash overruns the partition, which catches up at once.
@@ -114,15 +114,15 @@ async fn steps_are_taken_at_their_times() {
             (8000, "delivered")
         ]
     );
-    assert_eq!(judge(), "blocked");
-    assert_eq!(host.1, [(3, "crash a".to_owned()), (6, "restart a".to_owned())]);
+    assert_eq!(probe(), "blocked");
+    assert_eq!(supervisor.1, [(3, "crash a".to_owned()), (6, "restart a".to_owned())]);
     assert_eq!(start.elapsed(), Duration::from_secs(10));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_that_fails_ends_the_play() {
-    struct Failing;
-    impl Host for Failing {
+async fn supervisor_error_stops_the_scenario() {
+    struct FailingSupervisor;
+    impl NodeSupervisor for FailingSupervisor {
         type Error = io::Error;
 
         async fn crash(&mut self, _: &str) -> io::Result<()> {
@@ -143,21 +143,21 @@ async fn a_host_that_fails_ends_the_play() {
             Err(io::ErrorKind::AddrInUse.into())
         }
     }
-    let (table, judge) = table();
+    let (table, probe) = table();
     let scenario = Scenario::parse(SCENARIO).unwrap();
-    let mut taken = 0;
-    let error = play(&scenario, &table, &mut Failing, |_| taken += 1).await.unwrap_err();
+    let mut steps_started = 0;
+    let error = play(&scenario, &table, &mut FailingSupervisor, |_| steps_started += 1).await.unwrap_err();
     assert_eq!(error.to_string(), "cannot restart \"a\" at 6s");
-    assert_eq!(taken, 4);
-    assert_eq!(judge(), "blocked", "the partition stays");
-    for (action, words) in [
+    assert_eq!(steps_started, 4);
+    assert_eq!(probe(), "blocked", "the partition stays");
+    for (action, message) in [
         ("crash = { node = 'a', lose_disk = true }", "cannot empty the disk of \"a\" at 1s"),
         ("clock_skew = { node = 'a', by = '1s' }", "cannot set the clock of \"a\" at 1s"),
     ] {
         let scenario = format!("name = 'x'\nduration = '2s'\n[[step]]\nat = '1s'\n{action}");
         let scenario = Scenario::parse(&scenario).unwrap();
-        let error = play(&scenario, &table, &mut Failing, |_| {}).await.unwrap_err();
-        assert_eq!(error.to_string(), words);
+        let error = play(&scenario, &table, &mut FailingSupervisor, |_| {}).await.unwrap_err();
+        assert_eq!(error.to_string(), message);
     }
 }
 
@@ -174,11 +174,11 @@ async fn disks_are_lost_after_the_crash_and_jumps_add_to_the_clocks_offset() {
     ];
     let steps: String = steps.iter().map(|step| format!("[[step]]\n{step}\n")).collect();
     let scenario = Scenario::parse(&format!("name = 'x'\nduration = '9s'\n{steps}")).unwrap();
-    let mut host = Diary(Instant::now(), Vec::new());
-    play(&scenario, &table, &mut host, |_| {}).await.unwrap();
-    let diary = host.1.iter().map(|(at, what)| (*at, what.as_str())).collect::<Vec<_>>();
+    let mut supervisor = RecordingSupervisor(Instant::now(), Vec::new());
+    play(&scenario, &table, &mut supervisor, |_| {}).await.unwrap();
+    let calls = supervisor.1.iter().map(|(at, call)| (*at, call.as_str())).collect::<Vec<_>>();
     assert_eq!(
-        diary,
+        calls,
         [
             (1, "crash a"),
             (2, "lose the disk of a"),
@@ -192,38 +192,38 @@ async fn disks_are_lost_after_the_crash_and_jumps_add_to_the_clocks_offset() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pause_holds_the_node_for_its_time() {
+async fn pause_suspends_the_node_for_its_duration() {
     let (table, _) = table();
-    let (_, gate) = table.attach("a");
+    let (_, flags) = table.attach("a");
     let pause = "name = 'x'\nduration = '5s'\n[[step]]\nat = '1s'\npause = { node = 'a', for = '3s' }";
     let scenario = Scenario::parse(pause).unwrap();
     let ends = Instant::now() + Duration::from_secs(4);
-    let watch = async {
+    let check_pause = async {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(table.pause_ends(&gate), Some(ends));
+        assert_eq!(table.pause_ends(&flags), Some(ends));
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(table.pause_ends(&gate), None);
+        assert_eq!(table.pause_ends(&flags), None);
     };
-    let mut host = Diary(Instant::now(), Vec::new());
-    let (played, ()) = tokio::join!(play(&scenario, &table, &mut host, |_| {}), watch);
+    let mut supervisor = RecordingSupervisor(Instant::now(), Vec::new());
+    let (played, ()) = tokio::join!(play(&scenario, &table, &mut supervisor, |_| {}), check_pause);
     played.unwrap();
-    assert_eq!(host.1, [(1, "pause a for 3s".to_owned())]);
+    assert_eq!(supervisor.1, [(1, "pause a for 3s".to_owned())]);
 }
 
 #[tokio::test]
 async fn a_nemesis_must_be_drawn_first() {
     let (table, _) = table();
     let nemesis = "name = 'x'\nduration = '20s'\n[nemesis]\nlinks = { per_minute = 1, mean = '1s' }";
-    let mut host = Diary(Instant::now(), Vec::new());
-    let played = play(&Scenario::parse(nemesis).unwrap(), &table, &mut host, |_| {}).await;
+    let mut supervisor = RecordingSupervisor(Instant::now(), Vec::new());
+    let played = play(&Scenario::parse(nemesis).unwrap(), &table, &mut supervisor, |_| {}).await;
     assert!(matches!(played, Err(PlayError::NotDrawn)));
 }
 
 #[tokio::test]
-async fn playing_can_run_in_a_task_of_its_own() {
+async fn play_future_is_send() {
     fn assert_send(_: &impl Send) {}
     let (table, _) = table();
     let scenario = Scenario::parse(SCENARIO).unwrap();
-    let mut host = Diary(Instant::now(), Vec::new());
-    assert_send(&play(&scenario, &table, &mut host, |_| {}));
+    let mut supervisor = RecordingSupervisor(Instant::now(), Vec::new());
+    assert_send(&play(&scenario, &table, &mut supervisor, |_| {}));
 }

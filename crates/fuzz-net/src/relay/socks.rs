@@ -10,20 +10,20 @@ const VERSION: u8 = 5;
 const CONNECT_IPV4: [u8; 3] = [1, 0, 1];
 
 /// Hears where a connection is to go.
-pub(super) async fn destination(
+pub(super) async fn read_destination(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<SocketAddr> {
-    let unfit = |what: &str| io::Error::new(io::ErrorKind::Unsupported, what.to_owned());
+    let unsupported = |message: &str| io::Error::new(io::ErrorKind::Unsupported, message.to_owned());
     let [version, methods] = read(stream).await?;
     if version != VERSION {
-        return Err(unfit("no SOCKS5"));
+        return Err(unsupported("no SOCKS5"));
     }
     stream.read_exact(&mut vec![0; usize::from(methods)]).await?;
     // No credentials are needed.
     stream.write_all(&[VERSION, 0]).await?;
-    let [_version, wanted @ ..]: [u8; 4] = read(stream).await?;
-    if wanted != CONNECT_IPV4 {
-        return Err(unfit("neither a plain connection nor an IPv4 address"));
+    let [_version, request @ ..]: [u8; 4] = read(stream).await?;
+    if request != CONNECT_IPV4 {
+        return Err(unsupported("neither a plain connection nor an IPv4 address"));
     }
     let ip: [u8; 4] = read(stream).await?;
     let port = u16::from_be_bytes(read(stream).await?);
@@ -31,7 +31,7 @@ pub(super) async fn destination(
 }
 
 /// Says that the connection is there.
-pub(super) async fn connected(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+pub(super) async fn reply_connected(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     // The address of this end is of no use to anybody.
     stream.write_all(&[VERSION, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await
 }

@@ -8,7 +8,7 @@ use thiserror::Error;
 
 /// Why a scenario file could not be used. Nothing was changed; correct the file or its path.
 #[derive(Debug, Error)]
-pub enum LoadError {
+pub enum ScenarioLoadError {
     /// The file could not be read.
     #[error("cannot read the scenario {}", path.display())]
     Read {
@@ -34,12 +34,12 @@ pub struct ScenarioError {
     /// The line, counted from 1.
     pub line: usize,
     /// What is wrong there.
-    pub problem: Problem,
+    pub problem: ScenarioProblem,
 }
 
 /// What is wrong in one place of a scenario, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Problem {
+pub enum ScenarioProblem {
     /// Not TOML, an unknown or missing field, or a value out of its range; in the words of the TOML reader.
     #[error("{0}")]
     Malformed(String),
@@ -72,7 +72,7 @@ pub enum Problem {
         human(*quiet),
         human(*duration)
     )]
-    NothingButQuiet {
+    QuietTooLong {
         /// How long the end is.
         quiet: Duration,
         /// How long the experiment is.
@@ -103,7 +103,7 @@ pub enum Problem {
     },
     /// `heal = false` or `clear_links = false`.
     #[error("`{action} = false` does nothing: write `{action} = true`, or remove the step")]
-    SwitchedOff {
+    DisabledAction {
         /// The field.
         action: &'static str,
     },
@@ -132,13 +132,13 @@ pub enum Problem {
     #[error(
         "{node:?} is named twice in the partition: name it once, or leave it out so that it talks to every group"
     )]
-    NamedTwice {
+    DuplicateNode {
         /// The node.
         node: String,
     },
     /// A node with a name no node can have.
     #[error("{name:?} cannot be the name of a node (only `from` and `to` take \"all\", by itself)")]
-    BadName {
+    InvalidNodeName {
         /// The name.
         name: String,
     },

@@ -1,7 +1,7 @@
 //! Owns taking faults and time out of a scenario, so that what is left is a scenario again. Refuses to choose which: whoever
 //! looks for the smallest one that still fails does.
 
-use super::{Action, Scenario, Step};
+use super::{Scenario, ScenarioAction, ScenarioStep};
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
@@ -9,34 +9,34 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// What is left of a scenario after its last step is never shorter.
-const REST_MIN: Duration = Duration::from_secs(1);
+const TAIL_MIN: Duration = Duration::from_secs(1);
 
 /// What the steps so far have done and none has ended.
 #[derive(Default)]
-struct Standing<'a> {
-    bad_links: bool,
-    cut: bool,
+struct ActiveFaults<'a> {
+    faulty_links: bool,
+    blocked: bool,
     down: BTreeSet<&'a str>,
-    wrong_clocks: BTreeSet<&'a str>,
+    skewed_clocks: BTreeSet<&'a str>,
 }
 
 impl Scenario {
     /// The places in [`steps`](Self::steps) of those that make things worse. The others end what these began.
     #[must_use]
     pub fn fault_steps(&self) -> Vec<usize> {
-        let is_fault = |&(_, step): &(usize, &Step)| self.is_fault(&step.action);
-        self.steps.iter().enumerate().filter(is_fault).map(|(place, _)| place).collect()
+        let is_fault = |&(_, step): &(usize, &ScenarioStep)| self.is_fault(&step.action);
+        self.steps.iter().enumerate().filter(is_fault).map(|(index, _)| index).collect()
     }
 
     /// The same scenario without the steps at these places, and without those that then have nothing to do: restarts of
     /// nodes that run, crashes and pauses of nodes that are down, heals where nothing is cut, and the like.
     #[must_use]
-    pub fn without_faults(&self, places: &BTreeSet<usize>) -> Self {
-        let mut standing = Standing::default();
-        let kept = self.steps.iter().enumerate().filter(|(place, step)| {
-            let has_effect = !places.contains(place)
-                && standing.take(&step.action, self.is_fault(&step.action), &self.links);
-            has_effect || (step.action == Action::Heal && step.phase.is_some())
+    pub fn without_faults(&self, indices: &BTreeSet<usize>) -> Self {
+        let mut active = ActiveFaults::default();
+        let kept = self.steps.iter().enumerate().filter(|(index, step)| {
+            let has_effect = !indices.contains(index)
+                && active.apply(&step.action, self.is_fault(&step.action), &self.links);
+            has_effect || (step.action == ScenarioAction::Heal && step.phase.is_some())
         });
         Self { steps: kept.map(|(_, step)| step.clone()).collect(), disk: self.disk(), ..self.clone() }
     }
@@ -44,57 +44,58 @@ impl Scenario {
     /// The same scenario with half as long to go on after its last step, or pause, is over; `None` if that is a second or
     /// less already.
     #[must_use]
-    pub fn sooner_over(&self) -> Option<Self> {
-        let ends = |step: &Step| match &step.action {
-            Action::Pause { lasting, .. } | Action::Disk { fault: DiskFault::Io { lasting, .. }, .. } => {
-                step.at + *lasting
-            }
+    pub fn with_shorter_tail(&self) -> Option<Self> {
+        let ends = |step: &ScenarioStep| match &step.action {
+            ScenarioAction::Pause { lasting, .. }
+            | ScenarioAction::Disk { fault: DiskFault::Io { lasting, .. }, .. } => step.at + *lasting,
             _ => step.at,
         };
         let last = self.steps.iter().map(ends).max().unwrap_or_default();
-        let left = self.duration.saturating_sub(last);
-        (left > REST_MIN).then(|| Self { duration: last + (left / 2).max(REST_MIN), ..self.clone() })
+        let tail = self.duration.saturating_sub(last);
+        (tail > TAIL_MIN).then(|| Self { duration: last + (tail / 2).max(TAIL_MIN), ..self.clone() })
     }
 
-    fn is_fault(&self, action: &Action) -> bool {
+    fn is_fault(&self, action: &ScenarioAction) -> bool {
         match action {
-            Action::Links { faults, .. } => *faults != self.links,
-            Action::ClockSkew { by, .. } => *by != ClockOffset::NONE,
-            Action::Partition(_)
-            | Action::Block { .. }
-            | Action::Crash { .. }
-            | Action::Pause { .. }
-            | Action::Disk { .. }
-            | Action::ClockJump { .. }
-            | Action::Ring(_) => true,
-            Action::ClearLinks | Action::Heal | Action::Restart(_) => false,
+            ScenarioAction::Links { faults, .. } => *faults != self.links,
+            ScenarioAction::ClockSkew { by, .. } => *by != ClockOffset::NONE,
+            ScenarioAction::Partition(_)
+            | ScenarioAction::Block { .. }
+            | ScenarioAction::Crash { .. }
+            | ScenarioAction::Pause { .. }
+            | ScenarioAction::Disk { .. }
+            | ScenarioAction::ClockJump { .. }
+            | ScenarioAction::Ring(_) => true,
+            ScenarioAction::ClearLinks | ScenarioAction::Heal | ScenarioAction::Restart(_) => false,
         }
     }
 }
 
-impl<'a> Standing<'a> {
+impl<'a> ActiveFaults<'a> {
     /// Whether the action has anything to do; takes it if so.
-    fn take(&mut self, action: &'a Action, is_fault: bool, links: &LinkFaults) -> bool {
+    fn apply(&mut self, action: &'a ScenarioAction, is_fault: bool, links: &LinkFaults) -> bool {
         match action {
-            Action::Links { .. } => {
-                let were_bad = self.bad_links;
-                self.bad_links |= is_fault;
-                is_fault || were_bad
+            ScenarioAction::Links { .. } => {
+                let were_faulty = self.faulty_links;
+                self.faulty_links |= is_fault;
+                is_fault || were_faulty
             }
-            Action::ClearLinks => std::mem::take(&mut self.bad_links) || !links.is_clean(),
-            Action::Partition(_) | Action::Block { .. } => {
-                self.cut = true;
+            ScenarioAction::ClearLinks => std::mem::take(&mut self.faulty_links) || !links.is_clean(),
+            ScenarioAction::Partition(_) | ScenarioAction::Block { .. } => {
+                self.blocked = true;
                 true
             }
-            Action::Ring(_) => true,
-            Action::Heal => std::mem::take(&mut self.cut),
-            Action::Crash { node, .. } => self.down.insert(node),
-            Action::Restart(node) => self.down.remove(node.as_str()),
-            Action::Disk { node, fault } => !fault.needs_stopped_node() || self.down.contains(node.as_str()),
-            Action::Pause { node, .. } => !self.down.contains(node.as_str()),
-            Action::ClockSkew { node, .. } if !is_fault => self.wrong_clocks.remove(node.as_str()),
-            Action::ClockSkew { node, .. } | Action::ClockJump { node, .. } => {
-                self.wrong_clocks.insert(node);
+            ScenarioAction::Ring(_) => true,
+            ScenarioAction::Heal => std::mem::take(&mut self.blocked),
+            ScenarioAction::Crash { node, .. } => self.down.insert(node),
+            ScenarioAction::Restart(node) => self.down.remove(node.as_str()),
+            ScenarioAction::Disk { node, fault } => {
+                !fault.needs_stopped_node() || self.down.contains(node.as_str())
+            }
+            ScenarioAction::Pause { node, .. } => !self.down.contains(node.as_str()),
+            ScenarioAction::ClockSkew { node, .. } if !is_fault => self.skewed_clocks.remove(node.as_str()),
+            ScenarioAction::ClockSkew { node, .. } | ScenarioAction::ClockJump { node, .. } => {
+                self.skewed_clocks.insert(node);
                 true
             }
         }

@@ -30,7 +30,7 @@ fn only_name_and_duration_are_needed() {
     assert_eq!(scenario.duration(), secs(10));
     assert_eq!(scenario.links(), &LinkFaults::default());
     assert_eq!(scenario.steps(), []);
-    assert_eq!(scenario.phases(), [Phase { begins: secs(0), ends: secs(10), label: "start" }]);
+    assert_eq!(scenario.phases(), [ScenarioPhase { begins: secs(0), ends: secs(10), label: "start" }]);
 }
 
 #[test]
@@ -61,19 +61,23 @@ fn every_action_is_read() {
     assert_eq!(
         actions,
         [
-            Action::Links { from: Selector::All, to: Selector::All, faults: lossy },
-            Action::Links { from: Selector::nodes(["a"]), to: Selector::nodes(["b", "c"]), faults: slow },
-            Action::ClearLinks,
-            Action::Partition(vec![names(&["a"]), names(&["b", "c"])]),
-            Action::Block { from: Selector::All, to: Selector::nodes(["b"]) },
-            Action::Heal,
-            Action::Crash { node: "a".into(), lose_disk: false },
-            Action::Restart("a".into()),
-            Action::Crash { node: "a".into(), lose_disk: true },
-            Action::Crash { node: "b".into(), lose_disk: false },
-            Action::Pause { node: "c".into(), lasting: Duration::from_millis(500) },
-            Action::ClockSkew { node: "a".into(), by: ClockOffset::from_nanos(-300_000_000) },
-            Action::ClockJump { node: "a".into(), by: ClockOffset::from_nanos(5_000_000_000) },
+            ScenarioAction::Links { from: NodeSelector::All, to: NodeSelector::All, faults: lossy },
+            ScenarioAction::Links {
+                from: NodeSelector::nodes(["a"]),
+                to: NodeSelector::nodes(["b", "c"]),
+                faults: slow
+            },
+            ScenarioAction::ClearLinks,
+            ScenarioAction::Partition(vec![names(&["a"]), names(&["b", "c"])]),
+            ScenarioAction::Block { from: NodeSelector::All, to: NodeSelector::nodes(["b"]) },
+            ScenarioAction::Heal,
+            ScenarioAction::Crash { node: "a".into(), lose_disk: false },
+            ScenarioAction::Restart("a".into()),
+            ScenarioAction::Crash { node: "a".into(), lose_disk: true },
+            ScenarioAction::Crash { node: "b".into(), lose_disk: false },
+            ScenarioAction::Pause { node: "c".into(), lasting: Duration::from_millis(500) },
+            ScenarioAction::ClockSkew { node: "a".into(), by: ClockOffset::from_nanos(-300_000_000) },
+            ScenarioAction::ClockJump { node: "a".into(), by: ClockOffset::from_nanos(5_000_000_000) },
         ]
     );
 }
@@ -83,17 +87,18 @@ const EVERY_LINK_FAULT: &str = "links = { from = 'a', to = ['b', 'c'], latency =
     bandwidth = { bytes_per_second = 1_000_000, queue_bytes = 64_000 }, mtu = 1300, fifo = false }";
 
 #[test]
-fn a_step_may_set_all_that_the_links_of_the_start_may() {
+fn step_accepts_every_field_of_the_initial_links() {
     let (_, faults) = EVERY_LINK_FAULT.split_once("'c'], ").unwrap();
-    let faults: LinkFaults = toml::from_str(&format!("it = {{ {faults}")).map(|it: Holder| it.it).unwrap();
+    let faults: LinkFaults =
+        toml::from_str(&format!("it = {{ {faults}")).map(|it: FaultsWrapper| it.it).unwrap();
     let default = LinkFaults::default();
     assert!(faults.latency != default.latency && faults.drop != default.drop && faults.fifo != default.fifo);
     let step = steps(&[&format!("at = '1s'\n{EVERY_LINK_FAULT}")]);
-    let Action::Links { faults: read, .. } = step.steps()[0].action() else { panic!("sets links") };
+    let ScenarioAction::Links { faults: read, .. } = step.steps()[0].action() else { panic!("sets links") };
     assert_eq!(read, &faults);
 
     #[derive(serde::Deserialize)]
-    struct Holder {
+    struct FaultsWrapper {
         it: LinkFaults,
     }
 }
@@ -106,8 +111,8 @@ fn steps_are_sorted_by_time_and_keep_the_order_of_the_file_within_it() {
 }
 
 #[test]
-fn mistakes_are_found_on_their_line() {
-    check_mistakes(&[
+fn errors_report_their_line() {
+    assert_errors(&[
         ("speed = 3", 3, "unknown field `speed`, expected one of `name`, `description`, `seed`"),
         ("[links]\ndrop = 2.0", 4, "2 is not a probability"),
         ("[links]\n\nlatency = { uniform = { min = '2ms', max = '1ms' } }", 5, "swap them"),
@@ -156,8 +161,8 @@ fn mistakes_are_found_on_their_line() {
 }
 
 #[test]
-fn mistakes_about_a_nemesis_are_found_on_their_line() {
-    check_mistakes(&[
+fn nemesis_errors_report_their_line() {
+    assert_errors(&[
         ("\n[nemesis]", 4, "the nemesis does nothing: give it a rate of links, partition"),
         ("[nemesis]\nlinks = { per_minute = 0, mean = '1s' }", 3, "the nemesis does nothing"),
         (
@@ -183,15 +188,15 @@ fn mistakes_about_a_nemesis_are_found_on_their_line() {
 }
 
 #[test]
-fn seeds_above_what_toml_can_hold_are_negative_there() {
+fn large_seeds_are_negative_in_toml() {
     let scenario = Scenario { seed: u64::MAX - 1, ..parse("").unwrap() };
     assert!(scenario.to_toml().contains("seed = -2"));
     assert_eq!(Scenario::parse(&scenario.to_toml()), Ok(scenario));
 }
 
 #[test]
-fn mistakes_about_a_nodes_life_are_found_on_their_line() {
-    check_mistakes(&[
+fn node_fault_errors_report_their_line() {
+    assert_errors(&[
         ("[[step]]\nat = '1s'\nrestart = 'a'", 5, "\"a\" is running at this time: crash it before"),
         (
             "[[step]]\nat = '2s'\ncrash = 'a'\n[[step]]\nat = '1s'\nrestart = 'a'",
@@ -229,17 +234,17 @@ fn mistakes_about_a_nodes_life_are_found_on_their_line() {
 }
 
 /// A text, the line an error is on, and words of it.
-fn check_mistakes(mistakes: &[(&str, usize, &str)]) {
-    for &(text, line, words) in mistakes {
+fn assert_errors(cases: &[(&str, usize, &str)]) {
+    for &(text, line, expected) in cases {
         let error = parse(text).unwrap_err();
         assert_eq!(error.line, line, "{text}: {error}");
         assert!(error.to_string().starts_with(&format!("line {line}: ")), "{error}");
-        assert!(error.to_string().contains(words), "{text}: {error}");
+        assert!(error.to_string().contains(expected), "{text}: {error}");
     }
 }
 
 #[test]
-fn a_scenario_needs_a_name_and_time() {
+fn scenario_requires_name_and_nonzero_duration() {
     let error = |text| Scenario::parse(text).unwrap_err().to_string();
     assert_eq!(error("duration = '1s'"), "line 1: missing field `name`");
     assert_eq!(error("name = 'x'"), "line 1: missing field `duration`");
@@ -265,49 +270,49 @@ fn unknown_nodes_are_found_wherever_they_are_named() {
 }
 
 #[test]
-fn phases_cover_the_whole_time_and_the_last_of_one_moment_counts() {
+fn phases_cover_the_duration_and_last_simultaneous_label_wins() {
     let scenario = steps(&[
         "at = '2s'\nphase = 'never seen'\nheal = true",
         "at = '2s'\nphase = 'bad'\nlinks = { drop = 1 }",
         "at = '3s'\nclear_links = true",
         "at = '6s'\nphase = 'good'\nheal = true",
     ]);
-    let phase = |begins, ends, label| Phase { begins: secs(begins), ends: secs(ends), label };
+    let phase = |begins, ends, label| ScenarioPhase { begins: secs(begins), ends: secs(ends), label };
     assert_eq!(scenario.phases(), [phase(0, 2, "start"), phase(2, 6, "bad"), phase(6, 10, "good")]);
 }
 
 #[test]
 fn a_phase_may_begin_with_the_experiment() {
     let scenario = steps(&["at = '0s'\nphase = 'bad'\nlinks = { drop = 1 }"]);
-    assert_eq!(scenario.phases(), [Phase { begins: secs(0), ends: secs(10), label: "bad" }]);
+    assert_eq!(scenario.phases(), [ScenarioPhase { begins: secs(0), ends: secs(10), label: "bad" }]);
 }
 
 #[test]
-fn the_last_heal_is_when_all_is_whole_for_good() {
+fn last_heal_is_when_the_final_fault_ends() {
     let last_heal = |actions: &[&str]| {
         let lines: Vec<_> =
             actions.iter().enumerate().map(|(at, action)| format!("at = '{at}s'\n{action}")).collect();
         steps(&lines.iter().map(String::as_str).collect::<Vec<_>>()).last_heal().map(|at| at.as_secs())
     };
-    let cut = "partition = [['a'], ['b']]";
+    let partition = "partition = [['a'], ['b']]";
     let block = "block = { from = 'a', to = 'b' }";
     assert_eq!(last_heal(&[]), None);
     assert_eq!(last_heal(&["heal = true", "links = { drop = 1 }"]), None);
-    assert_eq!(last_heal(&[cut, "heal = true", "heal = true", "clear_links = true"]), Some(1));
-    assert_eq!(last_heal(&[cut, "crash = 'a'", "heal = true", "restart = 'a'"]), Some(3));
+    assert_eq!(last_heal(&[partition, "heal = true", "heal = true", "clear_links = true"]), Some(1));
+    assert_eq!(last_heal(&[partition, "crash = 'a'", "heal = true", "restart = 'a'"]), Some(3));
     assert_eq!(last_heal(&["crash = 'a'", block, "restart = 'a'", "heal = true"]), Some(3));
-    assert_eq!(last_heal(&[cut, "heal = true", "crash = 'a'"]), None);
-    assert_eq!(last_heal(&[cut, "heal = true", block]), None);
+    assert_eq!(last_heal(&[partition, "heal = true", "crash = 'a'"]), None);
+    assert_eq!(last_heal(&[partition, "heal = true", block]), None);
     assert_eq!(last_heal(&["crash = 'a'", "crash = 'b'", "restart = 'a'"]), None);
     let pause = "pause = { node = 'a', for = '5s' }";
     assert_eq!(last_heal(&["heal = true", pause]), Some(6));
-    assert_eq!(last_heal(&[pause, cut, "heal = true"]), Some(5));
-    assert_eq!(last_heal(&[pause, cut]), None);
+    assert_eq!(last_heal(&[pause, partition, "heal = true"]), Some(5));
+    assert_eq!(last_heal(&[pause, partition]), None);
     assert_eq!(last_heal(&["clock_skew = { node = 'a', by = '1s' }"]), None);
 }
 
 #[test]
-fn what_is_written_is_read_back() {
+fn scenario_round_trips_through_toml() {
     let scenario = Scenario::parse(QUICKSTART).unwrap();
     let mut read_back = Scenario::parse(&scenario.to_toml()).unwrap();
     for (step, original) in read_back.steps.iter_mut().zip(&scenario.steps) {
@@ -332,7 +337,7 @@ fn what_is_written_is_read_back() {
 }
 
 #[test]
-fn the_json_of_a_scenario_is_its_toml() {
+fn json_has_the_same_structure_as_toml() {
     let scenario = steps(&["at = '1s 500ms'\nphase = 'x'\ncrash = 'a'"]);
     let json = serde_json::to_value(&scenario).unwrap();
     assert_eq!(json["duration"], "10s");
@@ -365,7 +370,7 @@ fn the_shipped_scenario_is_valid_and_ends_quietly() {
 }
 
 #[test]
-fn a_scenario_may_say_how_many_nodes_it_wants() {
+fn scenario_may_specify_a_node_count() {
     assert_eq!(parse("").unwrap().members(), None);
     let twenty = Scenario::parse("name = 'x'\nmembers = 20\nduration = '1s'").unwrap();
     assert_eq!(Scenario::parse(&twenty.to_toml()).unwrap().members(), Some(20));
@@ -373,7 +378,7 @@ fn a_scenario_may_say_how_many_nodes_it_wants() {
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn load_error_names_the_missing_file() {
     let error = Scenario::load("/no/such/scenario.toml").unwrap_err();
     assert_eq!(error.to_string(), "cannot read the scenario /no/such/scenario.toml");
 }

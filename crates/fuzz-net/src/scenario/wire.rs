@@ -1,12 +1,12 @@
 //! Owns the TOML of a scenario: its fields, and the line each value stands on. Refuses what one step alone shows to be
 //! wrong; what needs the order of steps is `scenario`'s.
 
-use super::{Action, Problem, RingChange, Scenario, ScenarioError, Step};
+use super::{RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioProblem, ScenarioStep};
 use crate::clock::ClockOffset;
-use crate::disk::{DiskFault, DiskFile, DiskSettings, FaultName};
+use crate::disk::{DiskFault, DiskFaultName, DiskFile, DiskSettings};
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
-use crate::selector::{ALL, Selector};
+use crate::selector::{ALL, NodeSelector};
 use serde::de::{MapAccess, Visitor, value::MapAccessDeserializer};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -17,23 +17,23 @@ use std::time::Duration;
 use toml::Spanned;
 
 /// Reads and checks all but the order of crashes and restarts.
-pub(super) fn read(text: &str) -> Result<Scenario, ScenarioError> {
-    let lines = Lines(text);
+pub(super) fn parse(text: &str) -> Result<Scenario, ScenarioError> {
+    let lines = LineIndex(text);
     let wire: ScenarioWire = toml::from_str(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        lines.error(offset, Problem::Malformed(error.message().to_owned()))
+        lines.error(offset, ScenarioProblem::Malformed(error.message().to_owned()))
     })?;
     let duration = wire.duration.get_ref().0;
     if duration.is_zero() {
-        return Err(lines.error(wire.duration.span().start, Problem::NoDuration));
+        return Err(lines.error(wire.duration.span().start, ScenarioProblem::NoDuration));
     }
-    let nemesis = wire.nemesis.map(|nemesis| read_nemesis(nemesis, &lines, duration)).transpose()?;
+    let nemesis = wire.nemesis.map(|nemesis| validate_nemesis(nemesis, &lines, duration)).transpose()?;
     if let (Some(nemesis), Some(step)) = (&nemesis, wire.step.first()) {
-        let problem = Problem::NemesisAndSteps { nemesis_line: nemesis.line };
+        let problem = ScenarioProblem::NemesisAndSteps { nemesis_line: nemesis.line };
         return Err(lines.error(step.at.span().start, problem));
     }
     let mut steps =
-        wire.step.into_iter().map(|step| step.read(&lines, duration)).collect::<Result<Vec<_>, _>>()?;
+        wire.step.into_iter().map(|step| step.into_step(&lines, duration)).collect::<Result<Vec<_>, _>>()?;
     steps.sort_by_cached_key(|step| step.at);
     Ok(Scenario {
         name: wire.name,
@@ -55,20 +55,20 @@ pub(super) fn signed<S: Serializer>(seed: &u64, serializer: S) -> Result<S::Ok, 
     serializer.serialize_i64(seed.cast_signed())
 }
 
-fn read_nemesis(
+fn validate_nemesis(
     nemesis: Spanned<Nemesis>,
-    lines: &Lines<'_>,
+    lines: &LineIndex<'_>,
     duration: Duration,
 ) -> Result<Nemesis, ScenarioError> {
     let offset = nemesis.span().start;
     let mut nemesis = nemesis.into_inner();
-    nemesis.line = lines.number(offset);
+    nemesis.line = lines.line_number(offset);
     if nemesis.is_idle() {
-        return Err(lines.error(offset, Problem::IdleNemesis));
+        return Err(lines.error(offset, ScenarioProblem::IdleNemesis));
     }
     let quiet = nemesis.quiet;
     if quiet >= duration {
-        return Err(lines.error(offset, Problem::NothingButQuiet { quiet, duration }));
+        return Err(lines.error(offset, ScenarioProblem::QuietTooLong { quiet, duration }));
     }
     Ok(nemesis)
 }
@@ -82,7 +82,7 @@ struct ScenarioWire {
     #[serde(default)]
     seed: i64,
     members: Option<NonZeroU16>,
-    duration: Spanned<Human>,
+    duration: Spanned<HumanDuration>,
     #[serde(default = "start")]
     phase: String,
     #[serde(default)]
@@ -98,7 +98,7 @@ struct ScenarioWire {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StepWire {
-    at: Spanned<Human>,
+    at: Spanned<HumanDuration>,
     phase: Option<String>,
     links: Option<Spanned<LinksWire>>,
     clear_links: Option<Spanned<bool>>,
@@ -110,7 +110,7 @@ struct StepWire {
     pause: Option<Spanned<PauseWire>>,
     clock_skew: Option<Spanned<ClockWire>>,
     clock_jump: Option<Spanned<ClockWire>>,
-    ring: Option<Spanned<RingChange>>,
+    ring: Option<Spanned<RingAction>>,
     disk: Option<Spanned<DiskWire>>,
 }
 
@@ -120,9 +120,9 @@ struct StepWire {
 #[serde(deny_unknown_fields)]
 struct LinksWire {
     #[serde(default = "all")]
-    from: Selector,
+    from: NodeSelector,
     #[serde(default = "all")]
-    to: Selector,
+    to: NodeSelector,
     #[serde(default)]
     latency: Latency,
     #[serde(default, deserialize_with = "probability")]
@@ -147,9 +147,9 @@ struct LinksWire {
 
 /// As [`LinksWire`] reads it.
 #[derive(Serialize)]
-struct LinksToWrite<'a> {
-    from: &'a Selector,
-    to: &'a Selector,
+struct LinksWireRef<'a> {
+    from: &'a NodeSelector,
+    to: &'a NodeSelector,
     #[serde(flatten)]
     faults: &'a LinkFaults,
 }
@@ -157,8 +157,8 @@ struct LinksToWrite<'a> {
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct BlockWire {
-    from: Selector,
-    to: Selector,
+    from: NodeSelector,
+    to: NodeSelector,
 }
 
 /// `"a"`, or a table.
@@ -175,7 +175,7 @@ struct CrashWire {
 struct PauseWire {
     node: String,
     #[serde(rename = "for")]
-    lasting: Human,
+    lasting: HumanDuration,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -189,13 +189,13 @@ struct ClockWire {
 #[serde(deny_unknown_fields)]
 struct DiskWire {
     node: String,
-    fault: FaultName,
+    fault: DiskFaultName,
     #[serde(skip_serializing_if = "Option::is_none")]
     file: Option<DiskFile>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     distinct: bool,
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
-    lasting: Option<Human>,
+    lasting: Option<HumanDuration>,
 }
 
 impl DiskWire {
@@ -204,131 +204,151 @@ impl DiskWire {
             Self { node: node.to_owned(), fault: fault.name(), file: None, distinct: false, lasting: None };
         match fault {
             DiskFault::Damage { file, distinct, .. } => Self { file: Some(file), distinct, ..plain },
-            DiskFault::Io { lasting, .. } => Self { lasting: Some(Human(lasting)), ..plain },
+            DiskFault::Io { lasting, .. } => Self { lasting: Some(HumanDuration(lasting)), ..plain },
             DiskFault::PowerLoss | DiskFault::Snapshot | DiskFault::Rollback => plain,
         }
     }
 
-    fn read(self) -> Result<Action, Problem> {
+    fn into_action(self) -> Result<ScenarioAction, ScenarioProblem> {
         let Self { node, fault, file, distinct, lasting } = self;
         let duration = lasting.as_ref().map_or(Duration::ZERO, |lasting| lasting.0);
         let fault = fault.fault(file.unwrap_or(DiskFile::Wal), distinct, duration);
-        let is_damage = matches!(fault, DiskFault::Damage { .. });
-        let is_lasting = matches!(fault, DiskFault::Io { .. });
-        let problem = if is_damage && file.is_none() {
+        let is_corruption = matches!(fault, DiskFault::Damage { .. });
+        let has_duration = matches!(fault, DiskFault::Io { .. });
+        let problem = if is_corruption && file.is_none() {
             "this disk fault needs `file`: \"wal\", \"sync_log\", \"sstable\" or \"manifest\""
-        } else if is_lasting && lasting.is_none() {
+        } else if has_duration && lasting.is_none() {
             "this disk fault needs a duration, such as `for = \"2s\"`"
-        } else if !is_damage && (file.is_some() || distinct) {
+        } else if !is_corruption && (file.is_some() || distinct) {
             "only flip_bit, zero_page, truncate and delete take `file` and `distinct`"
-        } else if !is_lasting && lasting.is_some() {
+        } else if !has_duration && lasting.is_some() {
             "only full, read_errors, write_errors, sync_errors and stall take `for`"
         } else {
-            return Ok(Action::Disk { node, fault });
+            return Ok(ScenarioAction::Disk { node, fault });
         };
-        Err(Problem::DiskFields(problem))
+        Err(ScenarioProblem::DiskFields(problem))
     }
 }
 
 /// A duration such as "1m 30s".
 #[derive(Deserialize, Serialize)]
 #[serde(transparent)]
-struct Human(#[serde(with = "crate::duration")] Duration);
+struct HumanDuration(#[serde(with = "crate::duration")] Duration);
 
 /// One action a step asks for, and where.
-struct Found {
+struct ParsedAction {
     field: &'static str,
     offset: usize,
-    action: Result<Action, Problem>,
+    action: Result<ScenarioAction, ScenarioProblem>,
 }
 
 impl StepWire {
-    fn read(self, lines: &Lines<'_>, duration: Duration) -> Result<Step, ScenarioError> {
+    fn into_step(self, lines: &LineIndex<'_>, duration: Duration) -> Result<ScenarioStep, ScenarioError> {
         let (at, at_offset) = (self.at.get_ref().0, self.at.span().start);
         if at > duration {
-            return Err(lines.error(at_offset, Problem::AfterEnd { at, duration }));
+            return Err(lines.error(at_offset, ScenarioProblem::AfterEnd { at, duration }));
         }
         let phase = self.phase.clone();
-        let found = self.actions();
-        let [Found { offset, action, .. }] = <[Found; 1]>::try_from(found).map_err(|found| {
-            let actions: Vec<_> = found.iter().map(|found| found.field).collect();
-            let problem =
-                if actions.is_empty() { Problem::NoAction } else { Problem::SeveralActions { actions } };
-            lines.error(at_offset, problem)
-        })?;
+        let parsed = self.actions();
+        let [ParsedAction { offset, action, .. }] =
+            <[ParsedAction; 1]>::try_from(parsed).map_err(|parsed| {
+                let actions: Vec<_> = parsed.iter().map(|parsed| parsed.field).collect();
+                let problem = if actions.is_empty() {
+                    ScenarioProblem::NoAction
+                } else {
+                    ScenarioProblem::SeveralActions { actions }
+                };
+                lines.error(at_offset, problem)
+            })?;
         let action = action.map_err(|problem| lines.error(offset, problem))?;
         check_names(&action).map_err(|problem| lines.error(offset, problem))?;
-        if let Action::Pause { lasting, .. } = action
+        if let ScenarioAction::Pause { lasting, .. } = action
             && lasting > duration - at
         {
             let ends = at.saturating_add(lasting);
-            return Err(lines.error(offset, Problem::PauseAfterEnd { ends, duration }));
+            return Err(lines.error(offset, ScenarioProblem::PauseAfterEnd { ends, duration }));
         }
-        if let Action::Disk { fault: DiskFault::Io { lasting, .. }, .. } = action
+        if let ScenarioAction::Disk { fault: DiskFault::Io { lasting, .. }, .. } = action
             && lasting > duration - at
         {
-            return Err(lines.error(offset, Problem::DiskFaultAfterEnd { duration }));
+            return Err(lines.error(offset, ScenarioProblem::DiskFaultAfterEnd { duration }));
         }
-        Ok(Step { at, phase, action, line: lines.number(offset) })
+        Ok(ScenarioStep { at, phase, action, line: lines.line_number(offset) })
     }
 
-    fn actions(self) -> Vec<Found> {
+    fn actions(self) -> Vec<ParsedAction> {
         fn find<T>(
             field: &'static str,
             value: Option<Spanned<T>>,
-            read: impl FnOnce(T) -> Result<Action, Problem>,
-        ) -> Option<Found> {
+            convert: impl FnOnce(T) -> Result<ScenarioAction, ScenarioProblem>,
+        ) -> Option<ParsedAction> {
             let value = value?;
-            Some(Found { field, offset: value.span().start, action: read(value.into_inner()) })
+            Some(ParsedAction { field, offset: value.span().start, action: convert(value.into_inner()) })
         }
-        let found = [
+        let parsed = [
             find("links", self.links, |links| Ok(links.into())),
-            find("clear_links", self.clear_links, |on| switch("clear_links", on, Action::ClearLinks)),
-            find("partition", self.partition, partition),
-            find("block", self.block, |BlockWire { from, to }| Ok(Action::Block { from, to })),
-            find("heal", self.heal, |on| switch("heal", on, Action::Heal)),
-            find("crash", self.crash, |CrashWire { node, lose_disk }| Ok(Action::Crash { node, lose_disk })),
-            find("restart", self.restart, |node| Ok(Action::Restart(node))),
-            find("pause", self.pause, |PauseWire { node, lasting: Human(lasting) }| {
-                Ok(Action::Pause { node, lasting })
+            find("clear_links", self.clear_links, |on| {
+                flag_action("clear_links", on, ScenarioAction::ClearLinks)
             }),
-            find("clock_skew", self.clock_skew, |ClockWire { node, by }| Ok(Action::ClockSkew { node, by })),
-            find("clock_jump", self.clock_jump, |ClockWire { node, by }| Ok(Action::ClockJump { node, by })),
-            find("disk", self.disk, DiskWire::read),
-            find("ring", self.ring, |it| {
-                if it == RingChange::default() { Err(Problem::NoAction) } else { Ok(Action::Ring(it)) }
+            find("partition", self.partition, partition),
+            find("block", self.block, |BlockWire { from, to }| Ok(ScenarioAction::Block { from, to })),
+            find("heal", self.heal, |on| flag_action("heal", on, ScenarioAction::Heal)),
+            find("crash", self.crash, |CrashWire { node, lose_disk }| {
+                Ok(ScenarioAction::Crash { node, lose_disk })
+            }),
+            find("restart", self.restart, |node| Ok(ScenarioAction::Restart(node))),
+            find("pause", self.pause, |PauseWire { node, lasting: HumanDuration(lasting) }| {
+                Ok(ScenarioAction::Pause { node, lasting })
+            }),
+            find("clock_skew", self.clock_skew, |ClockWire { node, by }| {
+                Ok(ScenarioAction::ClockSkew { node, by })
+            }),
+            find("clock_jump", self.clock_jump, |ClockWire { node, by }| {
+                Ok(ScenarioAction::ClockJump { node, by })
+            }),
+            find("disk", self.disk, DiskWire::into_action),
+            find("ring", self.ring, |change| {
+                if change == RingAction::default() {
+                    Err(ScenarioProblem::NoAction)
+                } else {
+                    Ok(ScenarioAction::Ring(change))
+                }
             }),
         ];
-        found.into_iter().flatten().collect()
+        parsed.into_iter().flatten().collect()
     }
 }
 
-fn switch(action: &'static str, on: bool, meaning: Action) -> Result<Action, Problem> {
-    if on { Ok(meaning) } else { Err(Problem::SwitchedOff { action }) }
+fn flag_action(
+    action: &'static str,
+    on: bool,
+    result: ScenarioAction,
+) -> Result<ScenarioAction, ScenarioProblem> {
+    if on { Ok(result) } else { Err(ScenarioProblem::DisabledAction { action }) }
 }
 
-fn partition(groups: Vec<Vec<String>>) -> Result<Action, Problem> {
+fn partition(groups: Vec<Vec<String>>) -> Result<ScenarioAction, ScenarioProblem> {
     if groups.len() < 2 {
-        return Err(Problem::TooFewGroups);
+        return Err(ScenarioProblem::TooFewGroups);
     }
     if groups.iter().any(Vec::is_empty) {
-        return Err(Problem::EmptyGroup);
+        return Err(ScenarioProblem::EmptyGroup);
     }
     let mut seen = BTreeSet::new();
     match groups.iter().flatten().find(|&node| !seen.insert(node)) {
-        Some(node) => Err(Problem::NamedTwice { node: node.clone() }),
-        None => Ok(Action::Partition(groups)),
+        Some(node) => Err(ScenarioProblem::DuplicateNode { node: node.clone() }),
+        None => Ok(ScenarioAction::Partition(groups)),
     }
 }
 
-fn check_names(action: &Action) -> Result<(), Problem> {
+fn check_names(action: &ScenarioAction) -> Result<(), ScenarioProblem> {
     match action.nodes().into_iter().find(|name| name.is_empty() || *name == ALL) {
-        Some(name) => Err(Problem::BadName { name: name.to_owned() }),
+        Some(name) => Err(ScenarioProblem::InvalidNodeName { name: name.to_owned() }),
         None => Ok(()),
     }
 }
 
-impl From<LinksWire> for Action {
+impl From<LinksWire> for ScenarioAction {
     fn from(wire: LinksWire) -> Self {
         let LinksWire { from, to, latency, drop, burst_loss, duplicate, corrupt, reorder, .. } = wire;
         let LinksWire { reorder_by, bandwidth, mtu, fifo, .. } = wire;
@@ -376,37 +396,42 @@ impl<'de> Deserialize<'de> for CrashWire {
     }
 }
 
-impl Serialize for Step {
+impl Serialize for ScenarioStep {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("at", &Human(self.at))?;
+        map.serialize_entry("at", &HumanDuration(self.at))?;
         if let Some(phase) = &self.phase {
             map.serialize_entry("phase", phase)?;
         }
         match &self.action {
-            Action::Links { from, to, faults } => {
-                map.serialize_entry("links", &LinksToWrite { from, to, faults })?;
+            ScenarioAction::Links { from, to, faults } => {
+                map.serialize_entry("links", &LinksWireRef { from, to, faults })?;
             }
-            Action::ClearLinks => map.serialize_entry("clear_links", &true)?,
-            Action::Partition(groups) => map.serialize_entry("partition", groups)?,
-            Action::Block { from, to } => {
+            ScenarioAction::ClearLinks => map.serialize_entry("clear_links", &true)?,
+            ScenarioAction::Partition(groups) => map.serialize_entry("partition", groups)?,
+            ScenarioAction::Block { from, to } => {
                 map.serialize_entry("block", &BlockWire { from: from.clone(), to: to.clone() })?;
             }
-            Action::Ring(change) => map.serialize_entry("ring", change)?,
-            Action::Disk { node, fault } => map.serialize_entry("disk", &DiskWire::new(node, *fault))?,
-            Action::Heal => map.serialize_entry("heal", &true)?,
-            Action::Crash { node, lose_disk: false } => map.serialize_entry("crash", node)?,
-            Action::Crash { node, lose_disk: true } => {
+            ScenarioAction::Ring(change) => map.serialize_entry("ring", change)?,
+            ScenarioAction::Disk { node, fault } => {
+                map.serialize_entry("disk", &DiskWire::new(node, *fault))?
+            }
+            ScenarioAction::Heal => map.serialize_entry("heal", &true)?,
+            ScenarioAction::Crash { node, lose_disk: false } => map.serialize_entry("crash", node)?,
+            ScenarioAction::Crash { node, lose_disk: true } => {
                 map.serialize_entry("crash", &CrashWire { node: node.clone(), lose_disk: true })?;
             }
-            Action::Restart(node) => map.serialize_entry("restart", node)?,
-            Action::Pause { node, lasting } => {
-                map.serialize_entry("pause", &PauseWire { node: node.clone(), lasting: Human(*lasting) })?;
+            ScenarioAction::Restart(node) => map.serialize_entry("restart", node)?,
+            ScenarioAction::Pause { node, lasting } => {
+                map.serialize_entry(
+                    "pause",
+                    &PauseWire { node: node.clone(), lasting: HumanDuration(*lasting) },
+                )?;
             }
-            Action::ClockSkew { node, by } => {
+            ScenarioAction::ClockSkew { node, by } => {
                 map.serialize_entry("clock_skew", &ClockWire { node: node.clone(), by: *by })?;
             }
-            Action::ClockJump { node, by } => {
+            ScenarioAction::ClockJump { node, by } => {
                 map.serialize_entry("clock_jump", &ClockWire { node: node.clone(), by: *by })?;
             }
         }
@@ -415,15 +440,15 @@ impl Serialize for Step {
 }
 
 /// Finds the line of a byte offset.
-struct Lines<'a>(&'a str);
+struct LineIndex<'a>(&'a str);
 
-impl Lines<'_> {
-    fn number(&self, offset: usize) -> usize {
+impl LineIndex<'_> {
+    fn line_number(&self, offset: usize) -> usize {
         1 + self.0.bytes().take(offset).filter(|&byte| byte == b'\n').count()
     }
 
-    fn error(&self, offset: usize, problem: Problem) -> ScenarioError {
-        ScenarioError { line: self.number(offset), problem }
+    fn error(&self, offset: usize, problem: ScenarioProblem) -> ScenarioError {
+        ScenarioError { line: self.line_number(offset), problem }
     }
 }
 
@@ -431,8 +456,8 @@ fn start() -> String {
     "start".to_owned()
 }
 
-fn all() -> Selector {
-    Selector::All
+fn all() -> NodeSelector {
+    NodeSelector::All
 }
 
 fn reorder_by() -> Duration {

@@ -1,8 +1,8 @@
 //! Owns packets under way, in the order in which they arrive. Refuses to know where they go.
 
-use crate::link::Verdict;
+use crate::link::PacketVerdict;
 use crate::socket::segments;
-use crate::table::Ends;
+use crate::table::LinkEnds;
 use bytes::Bytes;
 use quinn::udp::{EcnCodepoint, Transmit};
 use std::collections::BTreeMap;
@@ -14,46 +14,46 @@ const BYTES_MAX: usize = 256 << 20;
 
 /// One packet on its way.
 #[derive(Debug)]
-pub(super) struct Packet {
+pub(super) struct SimPacket {
     pub(super) from: SocketAddr,
     pub(super) to: SocketAddr,
     /// `None` if a client sent it.
-    pub(super) ends: Option<Ends>,
+    pub(super) ends: Option<LinkEnds>,
     pub(super) ecn: Option<EcnCodepoint>,
     pub(super) contents: Bytes,
 }
 
 /// When a packet is due, in nanoseconds since the table was made; then its place among all packets sent.
-pub(super) type Due = (u64, u64);
+pub(super) type DeliveryKey = (u64, u64);
 
 /// The packets under way.
 #[derive(Debug, Default)]
-pub(super) struct UnderWay {
-    packets: BTreeMap<Due, Packet>,
-    pushed: u64,
+pub(super) struct InFlightQueue {
+    packets: BTreeMap<DeliveryKey, SimPacket>,
+    next_sequence: u64,
     bytes: usize,
 }
 
-impl UnderWay {
+impl InFlightQueue {
     /// Whether there was room for the packet.
     #[must_use]
-    pub(super) fn push(&mut self, due_ns: u64, packet: Packet) -> bool {
-        let has_room = self.bytes + packet.bytes() <= BYTES_MAX;
-        if has_room {
-            self.put_back((due_ns, self.pushed), packet);
-            self.pushed += 1;
+    pub(super) fn push(&mut self, due_ns: u64, packet: SimPacket) -> bool {
+        let fits = self.bytes + packet.bytes() <= BYTES_MAX;
+        if fits {
+            self.insert((due_ns, self.next_sequence), packet);
+            self.next_sequence += 1;
         }
-        has_room
+        fits
     }
 
     /// Delays a packet, which keeps its place among those due at the same time.
-    pub(super) fn put_back(&mut self, due: Due, packet: Packet) {
+    pub(super) fn insert(&mut self, due: DeliveryKey, packet: SimPacket) {
         self.bytes += packet.bytes();
         self.packets.insert(due, packet);
     }
 
     /// The first packet, if it is due.
-    pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<(Due, Packet)> {
+    pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<(DeliveryKey, SimPacket)> {
         let (due, packet) =
             self.packets.first_entry().filter(|first| first.key().0 <= now_ns)?.remove_entry();
         self.bytes -= packet.bytes();
@@ -69,27 +69,27 @@ impl UnderWay {
     }
 }
 
-impl Packet {
+impl SimPacket {
     fn bytes(&self) -> usize {
         size_of::<Self>() + self.contents.len()
     }
 }
 
 /// What is delivered of a burst, and how long after its sending: all first copies, then the second ones.
-pub(super) fn copies(transmit: &Transmit<'_>, verdicts: &[Verdict]) -> Vec<(Duration, Bytes)> {
+pub(super) fn deliveries(transmit: &Transmit<'_>, verdicts: &[PacketVerdict]) -> Vec<(Duration, Bytes)> {
     let mut unread = Bytes::copy_from_slice(transmit.contents);
-    let (mut firsts, mut seconds) = (Vec::with_capacity(verdicts.len()), Vec::new());
+    let (mut originals, mut duplicates) = (Vec::with_capacity(verdicts.len()), Vec::new());
     for (segment, verdict) in segments(transmit).zip(verdicts) {
         let mut contents = unread.split_to(segment.len());
-        let Verdict::Deliver { after, again_after, corruption } = *verdict else { continue };
+        let PacketVerdict::Deliver { after, again_after, corruption } = *verdict else { continue };
         if let Some(corruption) = corruption {
             let mut corrupted = contents.to_vec();
             corruption.apply(&mut corrupted);
             contents = corrupted.into();
         }
-        seconds.extend(again_after.map(|after| (after, contents.clone())));
-        firsts.push((after, contents));
+        duplicates.extend(again_after.map(|after| (after, contents.clone())));
+        originals.push((after, contents));
     }
-    firsts.append(&mut seconds);
-    firsts
+    originals.append(&mut duplicates);
+    originals
 }

@@ -1,6 +1,6 @@
 //! Owns the addresses that are bound, and what has arrived at each and is not yet read. Refuses time.
 
-use crate::table::{Gate, NodeId};
+use crate::table::{NodeFlags, NodeIndex};
 use bytes::Bytes;
 use quinn::udp::EcnCodepoint;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,15 +23,15 @@ pub(super) struct PortId(u64);
 
 /// The node a port belongs to.
 #[derive(Clone, Debug)]
-pub(super) struct Owner {
+pub(super) struct PortOwner {
     pub(super) name: Arc<str>,
-    pub(super) id: NodeId,
-    pub(super) gate: Arc<Gate>,
+    pub(super) id: NodeIndex,
+    pub(super) flags: Arc<NodeFlags>,
 }
 
 /// What has arrived.
 #[derive(Debug)]
-pub(super) struct Received {
+pub(super) struct ReceivedPacket {
     pub(super) from: SocketAddr,
     pub(super) ecn: Option<EcnCodepoint>,
     pub(super) contents: Bytes,
@@ -42,30 +42,30 @@ pub(super) struct Received {
 pub(super) struct Port {
     id: PortId,
     /// `None` for a client's.
-    owner: Option<Owner>,
-    received: VecDeque<Received>,
+    owner: Option<PortOwner>,
+    received: VecDeque<ReceivedPacket>,
     bytes: usize,
     reader: Option<Waker>,
 }
 
 /// All bound addresses.
 #[derive(Debug, Default)]
-pub(super) struct Ports {
+pub(super) struct PortTable {
     bound: BTreeMap<SocketAddr, Port>,
     /// The last port assigned at each address.
     assigned: BTreeMap<IpAddr, u16>,
-    opened: u64,
+    next_id: u64,
 }
 
-impl Ports {
+impl PortTable {
     pub(super) fn bind(
         &mut self,
         mut address: SocketAddr,
-        owner: Option<Owner>,
+        owner: Option<PortOwner>,
     ) -> io::Result<(SocketAddr, PortId)> {
         if address.ip().is_unspecified() {
-            let advice = format!("{address} is no address others could send to: name one");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, advice));
+            let message = format!("{address} is no address others could send to: name one");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         if address.port() == 0 {
             let port = self.assign(address.ip()).ok_or(io::ErrorKind::AddrNotAvailable)?;
@@ -73,34 +73,34 @@ impl Ports {
         } else if self.bound.contains_key(&address) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let id = PortId(self.opened);
-        self.opened += 1;
+        let id = PortId(self.next_id);
+        self.next_id += 1;
         let port = Port { id, owner, received: VecDeque::new(), bytes: 0, reader: None };
         self.bound.insert(address, port);
         Ok((address, id))
     }
 
     /// Closes a port, if it is still open: whose it was.
-    pub(super) fn close(&mut self, address: SocketAddr, id: PortId) -> Option<Owner> {
-        self.open(address, id)?;
+    pub(super) fn close(&mut self, address: SocketAddr, id: PortId) -> Option<PortOwner> {
+        self.get_if_open(address, id)?;
         self.bound.remove(&address)?.owner
     }
 
     /// Closes all ports of a node: where they were.
-    pub(super) fn close_all(&mut self, node: &str) -> Vec<(SocketAddr, NodeId)> {
-        let is_its = |port: &Port| port.owner.as_ref().is_some_and(|owner| &*owner.name == node);
-        let closed = self.bound.extract_if(.., |_, port| is_its(port));
+    pub(super) fn close_all(&mut self, node: &str) -> Vec<(SocketAddr, NodeIndex)> {
+        let is_owned = |port: &Port| port.owner.as_ref().is_some_and(|owner| &*owner.name == node);
+        let closed = self.bound.extract_if(.., |_, port| is_owned(port));
         closed.filter_map(|(address, port)| Some((address, port.owner?.id))).collect()
     }
 
     /// The port at an address, whoever's it is.
-    pub(super) fn at(&mut self, address: SocketAddr) -> Option<&mut Port> {
+    pub(super) fn get_mut(&mut self, address: SocketAddr) -> Option<&mut Port> {
         self.bound.get_mut(&address)
     }
 
     /// This very port, unless it has been closed.
-    pub(super) fn open(&mut self, address: SocketAddr, id: PortId) -> Option<&mut Port> {
-        self.at(address).filter(|port| port.id == id)
+    pub(super) fn get_if_open(&mut self, address: SocketAddr, id: PortId) -> Option<&mut Port> {
+        self.get_mut(address).filter(|port| port.id == id)
     }
 
     /// The first free port after the last one assigned, so that a port is not soon another's.
@@ -116,7 +116,7 @@ impl Ports {
 
 impl Port {
     /// Keeps what has arrived; the reader to wake, if one waits. Gives it back if the buffer is full.
-    pub(super) fn receive(&mut self, received: Received) -> Result<Option<Waker>, Received> {
+    pub(super) fn receive(&mut self, received: ReceivedPacket) -> Result<Option<Waker>, ReceivedPacket> {
         if self.bytes + received.contents.len() > RECEIVED_BYTES_MAX {
             return Err(received);
         }
@@ -126,14 +126,14 @@ impl Port {
     }
 
     /// What has arrived first, of what is not yet read.
-    pub(super) fn read(&mut self) -> Option<Received> {
+    pub(super) fn read(&mut self) -> Option<ReceivedPacket> {
         let received = self.received.pop_front()?;
         self.bytes -= received.contents.len();
         Some(received)
     }
 
     /// Whom to wake when something arrives.
-    pub(super) fn wait(&mut self, reader: &Waker) {
+    pub(super) fn register_reader(&mut self, reader: &Waker) {
         self.reader = Some(reader.clone());
     }
 
@@ -144,11 +144,11 @@ impl Port {
 
     /// Until when what arrives must wait, if longer than now.
     pub(super) fn paused_until_ns(&self, now_ns: u64) -> Option<u64> {
-        self.owner.as_ref()?.gate.paused_until_ns(now_ns)
+        self.owner.as_ref()?.flags.paused_until_ns(now_ns)
     }
 
     /// Whether what arrives is lost.
     pub(super) fn is_unplugged(&self) -> bool {
-        self.owner.as_ref().is_some_and(|owner| owner.gate.is_unplugged())
+        self.owner.as_ref().is_some_and(|owner| owner.flags.is_unplugged())
     }
 }

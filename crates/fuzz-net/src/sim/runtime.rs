@@ -3,7 +3,7 @@
 
 mod gate;
 
-use gate::Gate;
+use gate::PauseGate;
 use parking_lot::Mutex;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 use std::collections::BTreeMap;
@@ -16,16 +16,16 @@ use tokio::time::{Instant, sleep_until};
 
 /// Runs nodes on tokio's timers and tasks, and remembers whose tasks they are. A handle: clones share one memory.
 #[derive(Clone, Debug, Default)]
-pub struct SimRuntime(Arc<Mutex<BTreeMap<Arc<str>, Tasks>>>);
+pub struct SimRuntime(Arc<Mutex<BTreeMap<Arc<str>, NodeTasks>>>);
 
 /// Tasks of one node.
 #[derive(Debug, Default)]
-struct Tasks {
+struct NodeTasks {
     handles: Vec<AbortHandle>,
     /// When to look for those that have ended.
-    sweep_at: usize,
+    prune_at: usize,
     /// Which all of them pass before they do anything.
-    gate: Arc<Gate>,
+    gate: Arc<PauseGate>,
 }
 
 /// Spawns for one node.
@@ -36,7 +36,7 @@ struct NodeRuntime {
 }
 
 /// Handles kept before those of ended tasks are dropped.
-const SWEEP_MIN: usize = 64;
+const PRUNE_MIN: usize = 64;
 
 impl SimRuntime {
     /// A runtime without tasks. What it spawns runs on the tokio runtime it is asked from.
@@ -58,9 +58,9 @@ impl SimRuntime {
     /// # Panics
     ///
     /// Outside a tokio runtime.
-    pub fn pause(&self, node: &str, lasting: Duration) {
+    pub fn pause(&self, node: &str, duration: Duration) {
         let gate = Arc::clone(&self.0.lock().entry(node.into()).or_default().gate);
-        let until = Instant::now() + lasting;
+        let until = Instant::now() + duration;
         gate.close(until);
         tokio::spawn(async move {
             sleep_until(until).await;
@@ -88,19 +88,19 @@ impl SimRuntime {
     /// none, or someone holds on to an endpoint or a connection.
     #[must_use]
     pub fn tasks_alive(&self) -> BTreeMap<String, usize> {
-        let alive = |tasks: &Tasks| tasks.handles.iter().filter(|task| !task.is_finished()).count();
+        let alive = |tasks: &NodeTasks| tasks.handles.iter().filter(|task| !task.is_finished()).count();
         let counts =
             self.0.lock().iter().map(|(node, tasks)| (node.to_string(), alive(tasks))).collect::<Vec<_>>();
         counts.into_iter().filter(|&(_, count)| count > 0).collect()
     }
 }
 
-impl Tasks {
+impl NodeTasks {
     /// Drops the handles of ended tasks whenever their number has doubled.
     fn push(&mut self, task: AbortHandle) {
-        if self.handles.len() >= self.sweep_at {
+        if self.handles.len() >= self.prune_at {
             self.handles.retain(|task| !task.is_finished());
-            self.sweep_at = SWEEP_MIN.max(2 * self.handles.len());
+            self.prune_at = PRUNE_MIN.max(2 * self.handles.len());
         }
         self.handles.push(task);
     }
@@ -114,7 +114,7 @@ impl Runtime for NodeRuntime {
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let mut nodes = self.runtime.0.lock();
         let tasks = nodes.entry(Arc::clone(&self.node)).or_default();
-        let task = tokio::spawn(gate::behind(Arc::clone(&tasks.gate), future));
+        let task = tokio::spawn(gate::gated(Arc::clone(&tasks.gate), future));
         tasks.push(task.abort_handle());
     }
 
@@ -133,7 +133,7 @@ mod tests {
     use std::future::pending;
 
     #[tokio::test]
-    async fn a_node_is_killed_and_others_live_on() {
+    async fn kill_aborts_only_that_nodes_tasks() {
         let runtime = SimRuntime::new();
         let (a, b) = (runtime.for_node("a"), runtime.for_node("b"));
         for _ in 0..3 {
@@ -154,20 +154,20 @@ mod tests {
     /// Ticks every 100 ms for ever, and notes when.
     fn tick(runtime: &Arc<dyn Runtime>) -> Arc<Mutex<Vec<u128>>> {
         let ticks: Arc<Mutex<Vec<u128>>> = Arc::default();
-        let noted = Arc::clone(&ticks);
+        let recorded = Arc::clone(&ticks);
         runtime.spawn(Box::pin(async move {
             let start = Instant::now();
             let mut interval = tokio::time::interval(Duration::from_millis(100));
             loop {
                 interval.tick().await;
-                noted.lock().push(start.elapsed().as_millis());
+                recorded.lock().push(start.elapsed().as_millis());
             }
         }));
         ticks
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_paused_node_stands_still_and_then_does_all_it_is_late_with() {
+    async fn paused_node_runs_overdue_work_after_the_pause() {
         let runtime = SimRuntime::new();
         let (a, b) = (runtime.for_node("a"), runtime.for_node("b"));
         let (paused, other) = (tick(&a), tick(&b));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pause_that_is_called_off_is_over_at_once() {
+    async fn resume_ends_a_pause_immediately() {
         let runtime = SimRuntime::new();
         let ticks = tick(&runtime.for_node("a"));
         runtime.pause("a", Duration::from_secs(3600));
@@ -196,20 +196,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tasks_that_have_ended_are_not_kept() {
+    async fn finished_task_handles_are_pruned() {
         let runtime = SimRuntime::new();
         let node = runtime.for_node("a");
         node.spawn(Box::pin(pending()));
-        for _ in 0..10 * SWEEP_MIN {
+        for _ in 0..10 * PRUNE_MIN {
             node.spawn(Box::pin(async {}));
             tokio::task::yield_now().await;
         }
-        assert!(runtime.0.lock()["a"].handles.len() <= SWEEP_MIN + 1);
+        assert!(runtime.0.lock()["a"].handles.len() <= PRUNE_MIN + 1);
         assert_eq!(runtime.tasks_alive()["a"], 1);
     }
 
     #[test]
-    fn real_sockets_are_refused() {
+    fn real_sockets_are_rejected() {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let error = SimRuntime::new().for_node("a").wrap_udp_socket(socket).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::Unsupported);

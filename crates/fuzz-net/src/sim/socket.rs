@@ -1,7 +1,7 @@
 //! Owns one simulated UDP socket, as QUIC sees it. Refuses to decide anything: it hands over to its network.
 
-use super::ports::Owner;
-use super::{Shared, Source};
+use super::ports::PortOwner;
+use super::{NetShared, PacketSource};
 use crate::table::canonical;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -17,19 +17,19 @@ const SEGMENTS_MAX: usize = 10;
 
 /// A socket of a [`SimNet`](super::SimNet), made by its `bind`.
 pub struct SimSocket {
-    net: Arc<Shared>,
-    source: Source,
+    net: Arc<NetShared>,
+    source: PacketSource,
 }
 
 impl SimSocket {
     pub(super) fn bind(
-        net: &Arc<Shared>,
+        net: &Arc<NetShared>,
         address: SocketAddr,
-        owner: Option<Owner>,
+        owner: Option<PortOwner>,
     ) -> io::Result<Arc<Self>> {
         let node = owner.as_ref().map(|owner| owner.id);
         let (address, port) = net.state.lock().ports.bind(canonical(address), owner)?;
-        Ok(Arc::new(Self { net: Arc::clone(net), source: Source { address, port, node } }))
+        Ok(Arc::new(Self { net: Arc::clone(net), source: PacketSource { address, port, node } }))
     }
 
     pub(super) fn address(&self) -> SocketAddr {
@@ -54,7 +54,7 @@ impl AsyncUdpSocket for SimSocket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.net.state.lock();
-        let Some(port) = state.ports.open(self.source.address, self.source.port) else {
+        let Some(port) = state.ports.get_if_open(self.source.address, self.source.port) else {
             return Poll::Pending;
         };
         let mut count = 0;
@@ -74,7 +74,7 @@ impl AsyncUdpSocket for SimSocket {
             count += 1;
         }
         if count == 0 {
-            port.wait(cx.waker());
+            port.register_reader(cx.waker());
             return Poll::Pending;
         }
         Poll::Ready(Ok(count))

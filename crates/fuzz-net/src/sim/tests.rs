@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::faults::{Bandwidth, Latency, LinkFaults};
-use crate::selector::Selector;
+use crate::selector::NodeSelector;
 use crate::socket::FaultySocket;
 use bytes::Bytes;
 use quinn::AsyncUdpSocket;
@@ -13,7 +13,7 @@ use tokio::time::{advance, sleep, timeout};
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 /// The nodes a and b, and a client.
-struct Rig {
+struct NetFixture {
     table: FaultTable,
     net: SimNet,
     a: Arc<SimSocket>,
@@ -21,7 +21,7 @@ struct Rig {
     client: Arc<SimSocket>,
 }
 
-impl Rig {
+impl NetFixture {
     fn new() -> Self {
         let table = FaultTable::new(1);
         let net = SimNet::new(table.clone());
@@ -31,8 +31,8 @@ impl Rig {
         Self { table, net, a, b, client }
     }
 
-    fn set(&self, faults: LinkFaults) {
-        self.table.set_links(&Selector::All, &Selector::All, faults);
+    fn set_faults(&self, faults: LinkFaults) {
+        self.table.set_links(&NodeSelector::All, &NodeSelector::All, faults);
     }
 }
 
@@ -60,241 +60,249 @@ async fn receive_many(socket: &SimSocket) -> Vec<(SocketAddr, Vec<u8>)> {
 }
 
 /// The next packets that can be read at once, as text.
-async fn hear(socket: &SimSocket) -> String {
+async fn receive_text(socket: &SimSocket) -> String {
     let packets = receive_many(socket).await;
     let texts: Vec<_> = packets.iter().map(|(_, contents)| str::from_utf8(contents).unwrap()).collect();
     texts.join(" ")
 }
 
-async fn hears_nothing(socket: &SimSocket) -> bool {
+async fn receives_nothing(socket: &SimSocket) -> bool {
     timeout(Duration::from_secs(60), receive_many(socket)).await.is_err()
 }
 
 #[tokio::test(start_paused = true)]
 async fn packets_arrive_after_their_latency_in_order() {
-    let rig = Rig::new();
-    rig.set(slow(5));
+    let fixture = NetFixture::new();
+    fixture.set_faults(slow(5));
     let start = Instant::now();
-    send(&*rig.a, &rig.b, b"aaaabbbbcc");
+    send(&*fixture.a, &fixture.b, b"aaaabbbbcc");
     sleep(MS(2)).await;
-    send(&*rig.a, &rig.b, b"late");
-    let packets = receive_many(&rig.b).await;
+    send(&*fixture.a, &fixture.b, b"late");
+    let packets = receive_many(&fixture.b).await;
     assert_eq!(start.elapsed(), MS(5));
     assert!(packets.iter().all(|(from, _)| *from == address(1, 4433)));
     assert_eq!(
         packets.iter().map(|(_, contents)| &contents[..]).collect::<Vec<_>>(),
         [&b"aaaa"[..], b"bbbb", b"cc"]
     );
-    assert_eq!(hear(&rig.b).await, "late");
+    assert_eq!(receive_text(&fixture.b).await, "late");
     assert_eq!(start.elapsed(), MS(7));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_earlier_packet_wakes_the_dispatcher() {
-    let rig = Rig::new();
-    rig.set(LinkFaults { fifo: false, ..slow(5000) });
-    send(&*rig.a, &rig.b, b"slow");
+    let fixture = NetFixture::new();
+    fixture.set_faults(LinkFaults { fifo: false, ..slow(5000) });
+    send(&*fixture.a, &fixture.b, b"slow");
     sleep(MS(2)).await;
-    rig.set(LinkFaults { fifo: false, ..slow(10) });
+    fixture.set_faults(LinkFaults { fifo: false, ..slow(10) });
     let start = Instant::now();
-    send(&*rig.a, &rig.b, b"fast");
-    assert_eq!(hear(&rig.b).await, "fast");
+    send(&*fixture.a, &fixture.b, b"fast");
+    assert_eq!(receive_text(&fixture.b).await, "fast");
     assert_eq!(start.elapsed(), MS(10));
-    assert_eq!(hear(&rig.b).await, "slow");
+    assert_eq!(receive_text(&fixture.b).await, "slow");
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_packet_is_faster_than_a_millisecond() {
-    let rig = Rig::new();
-    for (from, to) in [(&rig.a, &rig.b), (&rig.client, &rig.a), (&rig.a, &rig.client), (&rig.a, &rig.a)] {
+    let fixture = NetFixture::new();
+    for (from, to) in [
+        (&fixture.a, &fixture.b),
+        (&fixture.client, &fixture.a),
+        (&fixture.a, &fixture.client),
+        (&fixture.a, &fixture.a),
+    ] {
         let start = Instant::now();
         send(&**from, to, b"fast");
-        hear(to).await;
+        receive_text(to).await;
         assert_eq!(start.elapsed(), MS(1));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_are_for_nodes_and_clients_are_left_alone() {
-    let rig = Rig::new();
-    rig.set(LinkFaults { drop: 1.0, ..LinkFaults::default() });
-    send(&*rig.a, &rig.b, b"lost");
-    send(&*rig.client, &rig.b, b"ask");
-    assert_eq!(hear(&rig.b).await, "ask");
-    send(&*rig.b, &rig.client, b"answer");
-    assert_eq!(hear(&rig.client).await, "answ er");
+async fn link_faults_do_not_affect_clients() {
+    let fixture = NetFixture::new();
+    fixture.set_faults(LinkFaults { drop: 1.0, ..LinkFaults::default() });
+    send(&*fixture.a, &fixture.b, b"lost");
+    send(&*fixture.client, &fixture.b, b"ask");
+    assert_eq!(receive_text(&fixture.b).await, "ask");
+    send(&*fixture.b, &fixture.client, b"answer");
+    assert_eq!(receive_text(&fixture.client).await, "answ er");
 }
 
 #[tokio::test(start_paused = true)]
-async fn cuts_lose_what_is_under_way() {
-    let rig = Rig::new();
-    rig.set(slow(10));
-    send(&*rig.a, &rig.b, b"cut");
-    rig.table.partition([["a"], ["b"]]);
-    assert!(hears_nothing(&rig.b).await);
-    rig.table.heal();
-    send(&*rig.a, &rig.b, b"far");
-    assert_eq!(hear(&rig.b).await, "far");
-    send(&*rig.a, &rig.client, b"lost");
-    send(&*rig.client, &rig.a, b"lost");
-    rig.table.unplug("a");
-    send(&*rig.a, &rig.client, b"lost");
-    assert!(hears_nothing(&rig.client).await && hears_nothing(&rig.a).await);
-    assert_eq!(rig.table.stats()[0].stats.blocked, 1);
+async fn blocking_drops_packets_in_flight() {
+    let fixture = NetFixture::new();
+    fixture.set_faults(slow(10));
+    send(&*fixture.a, &fixture.b, b"cut");
+    fixture.table.partition([["a"], ["b"]]);
+    assert!(receives_nothing(&fixture.b).await);
+    fixture.table.heal();
+    send(&*fixture.a, &fixture.b, b"far");
+    assert_eq!(receive_text(&fixture.b).await, "far");
+    send(&*fixture.a, &fixture.client, b"lost");
+    send(&*fixture.client, &fixture.a, b"lost");
+    fixture.table.unplug("a");
+    send(&*fixture.a, &fixture.client, b"lost");
+    assert!(receives_nothing(&fixture.client).await && receives_nothing(&fixture.a).await);
+    assert_eq!(fixture.table.stats()[0].stats.blocked, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn copies_and_corruption_arrive() {
-    let rig = Rig::new();
-    rig.set(LinkFaults { duplicate: 1.0, corrupt: 1.0, ..LinkFaults::default() });
-    send(&*rig.a, &rig.b, &[7; 6]);
-    let packets = receive_many(&rig.b).await;
+async fn duplicated_and_corrupted_packets_are_delivered() {
+    let fixture = NetFixture::new();
+    fixture.set_faults(LinkFaults { duplicate: 1.0, corrupt: 1.0, ..LinkFaults::default() });
+    send(&*fixture.a, &fixture.b, &[7; 6]);
+    let packets = receive_many(&fixture.b).await;
     let [first, second, first_copy, second_copy] = &packets[..] else { panic!("{packets:?}") };
     assert_eq!((first, second), (first_copy, second_copy));
     for ((_, contents), len) in [(first, 4), (second, 2)] {
         assert_eq!(contents.len(), len);
         assert_eq!(contents.iter().filter(|&&byte| byte != 7).count(), 1);
     }
-    assert_eq!(rig.net.stats().delivered, 4);
+    assert_eq!(fixture.net.stats().delivered, 4);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_node_hears_and_is_heard_afterwards_in_order() {
-    let rig = Rig::new();
-    rig.set(slow(5));
-    send(&*rig.a, &rig.b, b"1");
+async fn paused_nodes_packets_are_delivered_in_order_after_the_pause() {
+    let fixture = NetFixture::new();
+    fixture.set_faults(slow(5));
+    send(&*fixture.a, &fixture.b, b"1");
     sleep(MS(2)).await;
-    rig.table.pause("b", MS(20));
-    send(&*rig.client, &rig.b, b"2");
+    fixture.table.pause("b", MS(20));
+    send(&*fixture.client, &fixture.b, b"2");
     // Due at the very end of the pause: it keeps its place among those that are held.
-    rig.set(slow(20));
-    send(&*rig.a, &rig.b, b"3");
-    send(&*rig.client, &rig.b, b"4");
-    rig.set(slow(1));
-    send(&*rig.b, &rig.a, b"x");
-    send(&*rig.b, &rig.client, b"y");
+    fixture.set_faults(slow(20));
+    send(&*fixture.a, &fixture.b, b"3");
+    send(&*fixture.client, &fixture.b, b"4");
+    fixture.set_faults(slow(1));
+    send(&*fixture.b, &fixture.a, b"x");
+    send(&*fixture.b, &fixture.client, b"y");
     let start = Instant::now();
-    assert_eq!(hear(&rig.b).await, "1 2 3 4");
-    assert_eq!((hear(&rig.a).await, hear(&rig.client).await), ("x".into(), "y".into()));
+    assert_eq!(receive_text(&fixture.b).await, "1 2 3 4");
+    assert_eq!(
+        (receive_text(&fixture.a).await, receive_text(&fixture.client).await),
+        ("x".into(), "y".into())
+    );
     assert_eq!(start.elapsed(), MS(20));
 }
 
 #[tokio::test(start_paused = true)]
 async fn addresses_are_bound_once_and_ports_assigned_in_order() {
-    let rig = Rig::new();
-    let error = |address| rig.net.bind(address, "c").unwrap_err().kind();
+    let fixture = NetFixture::new();
+    let error = |address| fixture.net.bind(address, "c").unwrap_err().kind();
     assert_eq!(error(address(1, 4433)), ErrorKind::AddrInUse);
     assert_eq!(error(([0, 0, 0, 0], 1).into()), ErrorKind::InvalidInput);
-    let assigned = |ip| rig.net.bind(address(ip, 0), "c").unwrap().address();
-    assert_eq!(rig.client.address(), address(9, 49152));
+    let assigned = |ip| fixture.net.bind(address(ip, 0), "c").unwrap().address();
+    assert_eq!(fixture.client.address(), address(9, 49152));
     assert_eq!(
         [assigned(9), assigned(9), assigned(8)],
         [address(9, 49153), address(9, 49154), address(8, 49152)]
     );
-    let taken: Vec<_> = (0..16383).map(|_| rig.net.bind_client(address(9, 0)).unwrap()).collect();
+    let taken: Vec<_> = (0..16383).map(|_| fixture.net.bind_client(address(9, 0)).unwrap()).collect();
     assert_eq!(error(address(9, 0)), ErrorKind::AddrNotAvailable);
     drop(taken);
     assert_eq!(assigned(9), address(9, 49155), "not one that was just given up");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_binds_an_address_next_hears_what_was_under_way() {
-    let Rig { table, net, a, b, .. } = Rig::new();
-    table.set_links(&Selector::All, &Selector::All, slow(10));
+async fn rebound_address_receives_packets_in_flight() {
+    let NetFixture { table, net, a, b, .. } = NetFixture::new();
+    table.set_links(&NodeSelector::All, &NodeSelector::All, slow(10));
     send(&*a, &b, b"old");
     drop(b);
     let b = net.bind(address(2, 4433), "b").unwrap();
-    assert_eq!(hear(&b).await, "old");
+    assert_eq!(receive_text(&b).await, "old");
     send(&*a, &b, b"gone");
     drop(b);
     sleep(MS(20)).await;
     assert_eq!(net.stats().unreachable, 1);
     let client = net.bind_client(address(2, 4433)).unwrap();
-    table.block(&Selector::All, &Selector::All);
+    table.block(&NodeSelector::All, &NodeSelector::All);
     send(&*a, &client, b"no node");
-    assert_eq!(hear(&client).await, "no n ode");
+    assert_eq!(receive_text(&client).await, "no n ode");
 }
 
 #[tokio::test(start_paused = true)]
 async fn closed_sockets_are_silent_and_their_addresses_free() {
-    let rig = Rig::new();
-    let second = rig.net.bind(address(2, 0), "b").unwrap();
-    send(&*rig.a, &rig.b, b"read too late");
+    let fixture = NetFixture::new();
+    let second = fixture.net.bind(address(2, 0), "b").unwrap();
+    send(&*fixture.a, &fixture.b, b"read too late");
     sleep(MS(5)).await;
-    rig.net.close_sockets("b");
-    for socket in [&rig.b, &second] {
-        send(&**socket, &rig.a, b"swallowed");
-        assert!(hears_nothing(socket).await);
-        rig.net.bind(socket.address(), "b").unwrap();
+    fixture.net.close_sockets("b");
+    for socket in [&fixture.b, &second] {
+        send(&**socket, &fixture.a, b"swallowed");
+        assert!(receives_nothing(socket).await);
+        fixture.net.bind(socket.address(), "b").unwrap();
     }
-    assert!(hears_nothing(&rig.a).await);
-    let b = rig.net.bind(address(2, 4433), "b").unwrap();
-    drop(rig.b);
-    send(&*rig.a, &b, b"new");
-    assert_eq!(hear(&b).await, "new", "the old socket's end does not close the new one");
-    rig.table.block(&Selector::nodes(["a"]), &Selector::nodes(["b"]));
-    send(&*rig.a, &b, b"cut");
-    assert!(hears_nothing(&b).await, "nor is it unregistered");
+    assert!(receives_nothing(&fixture.a).await);
+    let b = fixture.net.bind(address(2, 4433), "b").unwrap();
+    drop(fixture.b);
+    send(&*fixture.a, &b, b"new");
+    assert_eq!(receive_text(&b).await, "new", "the old socket's end does not close the new one");
+    fixture.table.block(&NodeSelector::nodes(["a"]), &NodeSelector::nodes(["b"]));
+    send(&*fixture.a, &b, b"cut");
+    assert!(receives_nothing(&b).await, "nor is it unregistered");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_receivers_buffer_loses_what_arrives() {
-    let rig = Rig::new();
+async fn full_receive_buffer_drops_packets() {
+    let fixture = NetFixture::new();
     for _ in 0..ports::RECEIVED_BYTES_MAX / 1024 + 3 {
         let contents = [0; 1024];
-        let destination = rig.b.address();
+        let destination = fixture.b.address();
         let transmit =
             Transmit { destination, ecn: None, contents: &contents, segment_size: None, src_ip: None };
-        rig.a.try_send(&transmit).unwrap();
+        fixture.a.try_send(&transmit).unwrap();
     }
     sleep(MS(5)).await;
-    let stats = rig.net.stats();
+    let stats = fixture.net.stats();
     assert_eq!((stats.delivered, stats.overflowed), (1024, 3));
     assert_eq!((stats.under_way_max, stats.received_bytes_max), (1027, ports::RECEIVED_BYTES_MAX));
-    assert_eq!(rig.table.stats()[0].stats.overflowed, 3);
-    assert_eq!(receive_many(&rig.b).await.len(), 16);
-    send(&*rig.a, &rig.b, b"room");
+    assert_eq!(fixture.table.stats()[0].stats.overflowed, 3);
+    assert_eq!(receive_many(&fixture.b).await.len(), 16);
+    send(&*fixture.a, &fixture.b, b"room");
     sleep(MS(5)).await;
-    assert_eq!(rig.net.stats().delivered, 1025);
+    assert_eq!(fixture.net.stats().delivered, 1025);
 }
 
 #[test]
-fn what_may_be_under_way_is_bounded() {
+fn in_flight_queue_is_bounded() {
     let contents = Bytes::from(vec![0; 64 << 20]);
-    let packet = || Packet {
+    let packet = || SimPacket {
         from: address(1, 1),
         to: address(2, 2),
         ends: None,
         ecn: None,
         contents: contents.clone(),
     };
-    let mut under_way = UnderWay::default();
+    let mut in_flight = InFlightQueue::default();
     for due_ns in [3, 2, 1] {
-        assert!(under_way.push(due_ns, packet()));
+        assert!(in_flight.push(due_ns, packet()));
     }
-    assert!(!under_way.push(0, packet()));
-    assert_eq!(under_way.pop_due(1).unwrap().0, (1, 2));
-    assert!(under_way.pop_due(1).is_none());
-    assert!(under_way.push(0, packet()));
+    assert!(!in_flight.push(0, packet()));
+    assert_eq!(in_flight.pop_due(1).unwrap().0, (1, 2));
+    assert!(in_flight.pop_due(1).is_none());
+    assert!(in_flight.push(0, packet()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn packets_larger_than_the_readers_buffer_are_lost() {
-    let rig = Rig::new();
+    let fixture = NetFixture::new();
     for contents in [&[0; 1501][..], b"fits"] {
-        let destination = rig.b.address();
+        let destination = fixture.b.address();
         let transmit = Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
-        rig.a.try_send(&transmit).unwrap();
+        fixture.a.try_send(&transmit).unwrap();
     }
-    assert_eq!(hear(&rig.b).await, "fits");
+    assert_eq!(receive_text(&fixture.b).await, "fits");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_trace_tells_runs_apart_by_anything_that_differs() {
+async fn trace_hash_changes_with_seed_payload_time_and_faults() {
     async fn trace(seed: u64, contents: &[u8], wait: u64, drop: f64) -> String {
         let table = FaultTable::new(seed);
         let net = SimNet::new(table.clone());
-        table.set_links(&Selector::All, &Selector::All, LinkFaults { drop, ..LinkFaults::default() });
+        table.set_links(&NodeSelector::All, &NodeSelector::All, LinkFaults { drop, ..LinkFaults::default() });
         let [a, b] = [(1, "a"), (2, "b")].map(|(ip, node)| net.bind(address(ip, 1), node).unwrap());
         advance(MS(wait)).await;
         (0..20).for_each(|_| send(&*a, &b, contents));
@@ -315,7 +323,7 @@ async fn the_trace_tells_runs_apart_by_anything_that_differs() {
 #[tokio::test(start_paused = true)]
 async fn the_dispatcher_ends_with_the_last_socket() {
     let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    let Rig { net, a, b, client, .. } = Rig::new();
+    let NetFixture { net, a, b, client, .. } = NetFixture::new();
     drop((net, a, b));
     sleep(MS(1)).await;
     assert_eq!(alive(), 1);
@@ -325,7 +333,7 @@ async fn the_dispatcher_ends_with_the_last_socket() {
 }
 
 /// All faults that let a packet go at once or never.
-fn timeless() -> LinkFaults {
+fn faults_without_delay() -> LinkFaults {
     LinkFaults {
         drop: 0.1,
         burst_loss: Some(crate::GilbertElliott { enter: 0.05, leave: 0.2, drop: 0.9 }),
@@ -337,15 +345,15 @@ fn timeless() -> LinkFaults {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrapped_socket_and_a_simulated_one_do_the_same_to_the_same_packets() {
-    let simulated = Rig::new();
-    simulated.set(timeless());
+async fn faulty_socket_and_simulated_socket_deliver_the_same_packets() {
+    let simulated = NetFixture::new();
+    simulated.set_faults(faults_without_delay());
     // The same nodes, as wrappers around sockets to which nothing happens.
-    let (wire, table) = (Rig::new(), FaultTable::new(1));
+    let (wire, table) = (NetFixture::new(), FaultTable::new(1));
     let inner = wire.net.bind_client(address(7, 1)).unwrap();
     let wrapped = FaultySocket::wrap(inner, &table, "a").unwrap();
     table.register(wire.client.address(), "b");
-    table.set_links(&Selector::All, &Selector::All, timeless());
+    table.set_links(&NodeSelector::All, &NodeSelector::All, faults_without_delay());
 
     let (mut touched, mut untouched) = (0, 0);
     for round in 0..200_u8 {
@@ -374,20 +382,20 @@ async fn a_wrapped_socket_and_a_simulated_one_do_the_same_to_the_same_packets() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn their_links_count_the_same_when_packets_take_time() {
+async fn faulty_socket_and_simulated_socket_have_equal_stats_with_delays() {
     let hours = LinkFaults {
         latency: Latency::Uniform { min: Duration::from_secs(1800), max: Duration::from_secs(3600) },
         bandwidth: Some(Bandwidth { bytes_per_second: 500.try_into().unwrap(), queue_bytes: 100 }),
         reorder: 0.3,
-        ..timeless()
+        ..faults_without_delay()
     };
-    let simulated = Rig::new();
-    simulated.set(hours.clone());
-    let (wire, table) = (Rig::new(), FaultTable::new(1));
+    let simulated = NetFixture::new();
+    simulated.set_faults(hours.clone());
+    let (wire, table) = (NetFixture::new(), FaultTable::new(1));
     let inner = wire.net.bind_client(address(7, 1)).unwrap();
     let wrapped = FaultySocket::wrap(inner, &table, "a").unwrap();
     table.register(wire.client.address(), "b");
-    table.set_links(&Selector::All, &Selector::All, hours);
+    table.set_links(&NodeSelector::All, &NodeSelector::All, hours);
     for _ in 0..500 {
         send(&*simulated.a, &simulated.b, b"aaaabbbbcc");
         send(&*wrapped, &wire.client, b"aaaabbbbcc");
@@ -397,7 +405,7 @@ async fn their_links_count_the_same_when_packets_take_time() {
     assert_eq!(stats, table.stats());
     let stats = stats[0].stats;
     assert!(
-        [stats.dropped, stats.overflowed, stats.reordered, stats.delayed].iter().all(|&it| it > 50),
+        [stats.dropped, stats.overflowed, stats.reordered, stats.delayed].iter().all(|&count| count > 50),
         "{stats:?}"
     );
 }

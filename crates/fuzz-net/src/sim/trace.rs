@@ -1,7 +1,7 @@
 //! Owns the running hash over all packets of a simulation. Refuses to keep them: who wants each one turns on this crate's
 //! log at level `trace`, and compares two runs line by line.
 
-use crate::link::{Corruption, Verdict, nanos};
+use crate::link::{PacketCorruption, PacketVerdict, nanos};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -9,16 +9,16 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 /// The hash so far.
 #[derive(Default)]
-pub(super) struct Trace(Xxh3Default);
+pub(super) struct TraceHasher(Xxh3Default);
 
-impl Trace {
+impl TraceHasher {
     /// Adds one packet, as it was sent.
     pub(super) fn record(
         &mut self,
         now_ns: u64,
         (from, to): (SocketAddr, SocketAddr),
         contents: &[u8],
-        verdict: &Verdict,
+        verdict: &PacketVerdict,
     ) {
         tracing::trace!(now_ns, %from, %to, len = contents.len(), ?verdict, "packet");
         self.number(now_ns);
@@ -43,17 +43,17 @@ impl Trace {
         self.0.update(&address.port().to_le_bytes());
     }
 
-    fn verdict(&mut self, verdict: &Verdict) {
+    fn verdict(&mut self, verdict: &PacketVerdict) {
         match *verdict {
-            Verdict::Blocked => self.number(0),
-            Verdict::Dropped => self.number(1),
-            Verdict::TooLarge => self.number(2),
-            Verdict::Overflowed => self.number(3),
-            Verdict::Deliver { after, again_after, corruption } => {
+            PacketVerdict::Blocked => self.number(0),
+            PacketVerdict::Dropped => self.number(1),
+            PacketVerdict::TooLarge => self.number(2),
+            PacketVerdict::Overflowed => self.number(3),
+            PacketVerdict::Deliver { after, again_after, corruption } => {
                 self.number(4);
                 self.number(nanos(after));
                 self.number(again_after.map_or(u64::MAX, |after: Duration| nanos(after)));
-                if let Some(Corruption { offset, mask }) = corruption {
+                if let Some(PacketCorruption { offset, mask }) = corruption {
                     self.number(offset as u64);
                     self.number(u64::from(mask.get()));
                 }
@@ -66,7 +66,7 @@ impl Trace {
     }
 }
 
-impl fmt::Debug for Trace {
+impl fmt::Debug for TraceHasher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Trace").field(&self.hash()).finish()
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::faults::{Bandwidth, Latency, LinkFaults};
 use crate::link::LinkStats;
-use crate::selector::Selector;
+use crate::selector::NodeSelector;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,7 +13,7 @@ const SEGMENT: usize = 4;
 
 /// What the inner socket was asked to send.
 #[derive(Debug, PartialEq)]
-struct Sent {
+struct SentTransmit {
     destination: SocketAddr,
     contents: Vec<u8>,
     segment_size: Option<usize>,
@@ -23,20 +23,20 @@ struct Sent {
 
 /// An inner socket that tells the test what it sends, and receives one empty datagram as often as `arrivals` says.
 #[derive(Debug)]
-struct Recorder {
+struct RecordingSocket {
     address: SocketAddr,
-    sent: Mutex<Sender<Sent>>,
+    sent: Mutex<Sender<SentTransmit>>,
     full: AtomicBool,
     arrivals: AtomicUsize,
 }
 
-impl AsyncUdpSocket for Recorder {
+impl AsyncUdpSocket for RecordingSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         unreachable!("no test waits for it")
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = Sent {
+        let sent = SentTransmit {
             destination: transmit.destination,
             contents: transmit.contents.to_vec(),
             segment_size: transmit.segment_size,
@@ -79,18 +79,18 @@ impl AsyncUdpSocket for Recorder {
 }
 
 /// Node a's socket, and nodes b and c to send to.
-struct Rig {
+struct SocketFixture {
     table: FaultTable,
-    inner: Arc<Recorder>,
+    inner: Arc<RecordingSocket>,
     socket: Arc<FaultySocket>,
-    sent: Receiver<Sent>,
+    sent: Receiver<SentTransmit>,
 }
 
-impl Rig {
+impl SocketFixture {
     fn new() -> Self {
         let table = FaultTable::new(1);
         let (sender, sent) = channel();
-        let inner = Arc::new(Recorder {
+        let inner = Arc::new(RecordingSocket {
             address: address(1),
             sent: Mutex::new(sender),
             full: AtomicBool::new(false),
@@ -102,8 +102,8 @@ impl Rig {
         Self { table, inner, socket, sent }
     }
 
-    fn set(&self, to: &str, faults: LinkFaults) {
-        self.table.set_links(&Selector::All, &Selector::nodes([to]), faults);
+    fn set_faults(&self, to: &str, faults: LinkFaults) {
+        self.table.set_links(&NodeSelector::All, &NodeSelector::nodes([to]), faults);
     }
 
     fn send(&self, to: u16, contents: &[u8]) -> io::Result<()> {
@@ -116,7 +116,7 @@ impl Rig {
     }
 
     /// What has been sent without waiting.
-    fn sent(&self) -> Vec<Sent> {
+    fn sent(&self) -> Vec<SentTransmit> {
         self.sent.try_iter().collect()
     }
 
@@ -136,9 +136,9 @@ fn transmit(to: u16, contents: &[u8]) -> Transmit<'_> {
     Transmit { destination: address(to), ecn, contents, segment_size: None, src_ip }
 }
 
-fn sent(to: u16, contents: &[u8], segment_size: Option<usize>) -> Sent {
+fn sent(to: u16, contents: &[u8], segment_size: Option<usize>) -> SentTransmit {
     let Transmit { destination, ecn, src_ip, .. } = transmit(to, contents);
-    Sent { destination, contents: contents.to_vec(), segment_size, ecn, src_ip }
+    SentTransmit { destination, contents: contents.to_vec(), segment_size, ecn, src_ip }
 }
 
 fn slow(millis: u64) -> LinkFaults {
@@ -150,75 +150,78 @@ fn lossy(drop: f64) -> LinkFaults {
 }
 
 #[test]
-fn without_faults_everything_passes_as_it_is() {
-    let rig = Rig::new();
+fn without_faults_packets_pass_unchanged() {
+    let fixture = SocketFixture::new();
     let contents = *b"aaaabbbbcc";
-    rig.send(2, &contents).unwrap();
-    assert_eq!(rig.sent(), [sent(2, &contents, Some(SEGMENT))]);
-    rig.inner.full.store(true, SeqCst);
-    assert_eq!(rig.send(2, &contents).unwrap_err().kind(), io::ErrorKind::WouldBlock);
-    rig.inner.arrivals.store(1, SeqCst);
-    assert_eq!(rig.poll_recv(Waker::noop()), Poll::Ready(1));
-    assert_eq!(rig.poll_recv(Waker::noop()), Poll::Pending);
-    assert_eq!(rig.table.stats(), []);
-    assert!(rig.socket.line.get().is_none(), "no thread is needed");
+    fixture.send(2, &contents).unwrap();
+    assert_eq!(fixture.sent(), [sent(2, &contents, Some(SEGMENT))]);
+    fixture.inner.full.store(true, SeqCst);
+    assert_eq!(fixture.send(2, &contents).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    fixture.inner.arrivals.store(1, SeqCst);
+    assert_eq!(fixture.poll_recv(Waker::noop()), Poll::Ready(1));
+    assert_eq!(fixture.poll_recv(Waker::noop()), Poll::Pending);
+    assert_eq!(fixture.table.stats(), []);
+    assert!(fixture.socket.line.get().is_none(), "no thread is needed");
 }
 
 #[test]
-fn the_inner_sockets_abilities_are_its_own() {
-    let Rig { socket, .. } = Rig::new();
+fn capabilities_are_delegated_to_the_inner_socket() {
+    let SocketFixture { socket, .. } = SocketFixture::new();
     assert_eq!(socket.local_addr().unwrap(), address(1));
     assert_eq!((socket.max_transmit_segments(), socket.max_receive_segments()), (61, 62));
     assert!(!socket.may_fragment());
 }
 
 #[test]
-fn what_faults_elsewhere_do_not_touch_passes_as_it_is() {
-    let rig = Rig::new();
-    rig.set("b", lossy(1.0));
+fn faults_on_other_links_leave_packets_unchanged() {
+    let fixture = SocketFixture::new();
+    fixture.set_faults("b", lossy(1.0));
     let contents = *b"aaaabbbbcc";
     for to in [3, 9] {
-        rig.send(to, &contents).unwrap();
-        assert_eq!(rig.sent(), [sent(to, &contents, Some(SEGMENT))]);
+        fixture.send(to, &contents).unwrap();
+        assert_eq!(fixture.sent(), [sent(to, &contents, Some(SEGMENT))]);
     }
-    rig.inner.full.store(true, SeqCst);
-    assert_eq!(rig.send(3, &contents).unwrap_err().kind(), io::ErrorKind::WouldBlock);
-    assert!(rig.send(2, &contents).is_ok(), "a lost packet meets no buffer");
+    fixture.inner.full.store(true, SeqCst);
+    assert_eq!(fixture.send(3, &contents).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    assert!(fixture.send(2, &contents).is_ok(), "a lost packet meets no buffer");
 }
 
 #[test]
-fn what_is_left_of_a_burst_is_one_burst() {
-    let rig = Rig::new();
-    rig.set("b", lossy(0.5));
+fn surviving_packets_of_a_burst_are_sent_as_one_burst() {
+    let fixture = SocketFixture::new();
+    fixture.set_faults("b", lossy(0.5));
     let contents: Vec<u8> = (0..38).map(|i| i / 4).collect();
     for _ in 0..100 {
-        rig.send(2, &contents).unwrap();
-        let Ok([burst]) = <[Sent; 1]>::try_from(rig.sent()) else { continue };
+        fixture.send(2, &contents).unwrap();
+        let Ok([burst]) = <[SentTransmit; 1]>::try_from(fixture.sent()) else { continue };
         let numbers: Vec<u8> = burst.contents.chunks(SEGMENT).map(|segment| segment[0]).collect();
         assert!(numbers.is_sorted_by(|a, b| a < b), "in order and each once: {numbers:?}");
         let expected: Vec<u8> = contents.iter().copied().filter(|byte| numbers.contains(byte)).collect();
         assert_eq!(burst, sent(2, &expected, (expected.len() > SEGMENT).then_some(SEGMENT)));
     }
-    let LinkStats { sent, dropped, .. } = rig.stats();
+    let LinkStats { sent, dropped, .. } = fixture.stats();
     assert_eq!(sent, 1000);
     assert!((400..600).contains(&dropped), "{dropped}");
 }
 
 #[test]
-fn copies_follow_one_by_one() {
-    let rig = Rig::new();
-    rig.set("b", LinkFaults { duplicate: 1.0, ..LinkFaults::default() });
-    rig.send(2, b"aaaabb").unwrap();
-    assert_eq!(rig.sent(), [sent(2, b"aaaabb", Some(SEGMENT)), sent(2, b"aaaa", None), sent(2, b"bb", None)]);
-    assert_eq!(rig.stats().duplicated, 2);
+fn duplicates_are_sent_individually() {
+    let fixture = SocketFixture::new();
+    fixture.set_faults("b", LinkFaults { duplicate: 1.0, ..LinkFaults::default() });
+    fixture.send(2, b"aaaabb").unwrap();
+    assert_eq!(
+        fixture.sent(),
+        [sent(2, b"aaaabb", Some(SEGMENT)), sent(2, b"aaaa", None), sent(2, b"bb", None)]
+    );
+    assert_eq!(fixture.stats().duplicated, 2);
 }
 
 #[test]
-fn corruption_changes_one_byte_of_each_packet_and_of_its_copy_alike() {
-    let rig = Rig::new();
-    rig.set("b", LinkFaults { corrupt: 1.0, duplicate: 1.0, ..LinkFaults::default() });
-    rig.send(2, b"aaaabb").unwrap();
-    let [burst, first_copy, second_copy] = <[Sent; 3]>::try_from(rig.sent()).unwrap();
+fn corruption_changes_the_same_byte_of_a_packet_and_its_duplicate() {
+    let fixture = SocketFixture::new();
+    fixture.set_faults("b", LinkFaults { corrupt: 1.0, duplicate: 1.0, ..LinkFaults::default() });
+    fixture.send(2, b"aaaabb").unwrap();
+    let [burst, first_copy, second_copy] = <[SentTransmit; 3]>::try_from(fixture.sent()).unwrap();
     let changed = |bytes: &[u8], was: u8| bytes.iter().filter(|&&byte| byte != was).count();
     assert_eq!((changed(&burst.contents[..4], b'a'), changed(&burst.contents[4..], b'b')), (1, 1));
     assert_eq!(first_copy.contents, burst.contents[..4]);
@@ -226,143 +229,146 @@ fn corruption_changes_one_byte_of_each_packet_and_of_its_copy_alike() {
 }
 
 #[test]
-fn what_is_held_back_leaves_its_burst() {
-    let rig = Rig::new();
-    rig.set("b", LinkFaults { reorder: 0.5, reorder_by: Duration::from_millis(2), ..LinkFaults::default() });
+fn reordered_packets_are_split_from_their_burst() {
+    let fixture = SocketFixture::new();
+    fixture.set_faults(
+        "b",
+        LinkFaults { reorder: 0.5, reorder_by: Duration::from_millis(2), ..LinkFaults::default() },
+    );
     let contents: Vec<u8> = (0..38).map(|i| i / 4).collect();
-    rig.send(2, &contents).unwrap();
-    let [at_once, late] = [(); 2].map(|()| rig.sent.recv().unwrap());
+    fixture.send(2, &contents).unwrap();
+    let [at_once, late] = [(); 2].map(|()| fixture.sent.recv().unwrap());
     assert!(at_once.contents.is_sorted() && late.contents.is_sorted());
-    assert_eq!(late.contents.len().div_ceil(4) as u64, rig.stats().reordered);
+    assert_eq!(late.contents.len().div_ceil(4) as u64, fixture.stats().reordered);
     let mut all = [at_once.contents, late.contents].concat();
     all.sort_unstable();
     assert_eq!(all, contents);
 }
 
 #[test]
-fn a_narrow_link_spreads_a_burst_and_drops_what_does_not_fit() {
-    let rig = Rig::new();
+fn bandwidth_limit_spreads_a_burst_and_drops_the_excess() {
+    let fixture = SocketFixture::new();
     let bandwidth = Bandwidth { bytes_per_second: 1000.try_into().unwrap(), queue_bytes: 12 };
-    rig.set("b", LinkFaults { bandwidth: Some(bandwidth), ..LinkFaults::default() });
+    fixture.set_faults("b", LinkFaults { bandwidth: Some(bandwidth), ..LinkFaults::default() });
     let start = Instant::now();
-    rig.send(2, b"aaaabbbbccccdddd").unwrap();
+    fixture.send(2, b"aaaabbbbccccdddd").unwrap();
     for (contents, millis) in [(b"aaaa", 4), (b"bbbb", 8), (b"cccc", 12)] {
-        assert_eq!(rig.sent.recv().unwrap(), sent(2, contents, None));
+        assert_eq!(fixture.sent.recv().unwrap(), sent(2, contents, None));
         assert!(start.elapsed() >= Duration::from_millis(millis));
     }
-    assert_eq!(rig.stats().overflowed, 1);
+    assert_eq!(fixture.stats().overflowed, 1);
 }
 
 #[test]
-fn delayed_bursts_arrive_whole_in_order_and_not_early() {
-    let rig = Rig::new();
-    rig.set("b", slow(3));
+fn delayed_bursts_arrive_intact_in_order_and_not_early() {
+    let fixture = SocketFixture::new();
+    fixture.set_faults("b", slow(3));
     let start = Instant::now();
-    rig.send(2, b"aaaabb").unwrap();
-    rig.send(2, b"cccc").unwrap();
-    assert_eq!(rig.sent.recv().unwrap(), sent(2, b"aaaabb", Some(SEGMENT)));
+    fixture.send(2, b"aaaabb").unwrap();
+    fixture.send(2, b"cccc").unwrap();
+    assert_eq!(fixture.sent.recv().unwrap(), sent(2, b"aaaabb", Some(SEGMENT)));
     assert!(start.elapsed() >= Duration::from_millis(3));
-    assert_eq!(rig.sent.recv().unwrap(), sent(2, b"cccc", None));
-    assert_eq!(rig.stats().delayed, 3);
+    assert_eq!(fixture.sent.recv().unwrap(), sent(2, b"cccc", None));
+    assert_eq!(fixture.stats().delayed, 3);
 }
 
 #[test]
-fn a_cut_loses_what_is_under_way() {
-    let rig = Rig::new();
+fn network_partition_drops_packets_in_flight() {
+    let fixture = SocketFixture::new();
     // Longer than any pause of this thread, lest the packet arrive before the cut.
-    rig.set("b", slow(200));
-    rig.set("c", slow(201));
-    rig.send(2, b"aaaabb").unwrap();
-    rig.send(3, b"marker").unwrap();
-    rig.table.partition([["a"], ["b"]]);
-    assert_eq!(rig.sent.recv().unwrap().destination, address(3));
-    assert_eq!(rig.stats().blocked, 2);
+    fixture.set_faults("b", slow(200));
+    fixture.set_faults("c", slow(201));
+    fixture.send(2, b"aaaabb").unwrap();
+    fixture.send(3, b"marker").unwrap();
+    fixture.table.partition([["a"], ["b"]]);
+    assert_eq!(fixture.sent.recv().unwrap().destination, address(3));
+    assert_eq!(fixture.stats().blocked, 2);
 }
 
 #[test]
-fn a_full_kernel_buffer_loses_what_is_due() {
-    let rig = Rig::new();
-    rig.set("b", LinkFaults { duplicate: 1.0, ..LinkFaults::default() });
-    rig.inner.full.store(true, SeqCst);
-    rig.send(2, b"aaaabb").unwrap();
-    assert_eq!(rig.stats().overflowed, 4);
+fn full_kernel_buffer_drops_due_packets() {
+    let fixture = SocketFixture::new();
+    fixture.set_faults("b", LinkFaults { duplicate: 1.0, ..LinkFaults::default() });
+    fixture.inner.full.store(true, SeqCst);
+    fixture.send(2, b"aaaabb").unwrap();
+    assert_eq!(fixture.stats().overflowed, 4);
 }
 
 #[test]
-fn an_unplugged_node_swallows_both_ways() {
-    struct Woken(AtomicBool);
-    impl Wake for Woken {
+fn unplugged_node_drops_packets_in_both_directions() {
+    struct WakeFlag(AtomicBool);
+    impl Wake for WakeFlag {
         fn wake(self: Arc<Self>) {
             self.0.store(true, SeqCst);
         }
     }
-    let rig = Rig::new();
-    let woken = Arc::new(Woken(AtomicBool::new(false)));
+    let fixture = SocketFixture::new();
+    let woken = Arc::new(WakeFlag(AtomicBool::new(false)));
     let waker = Waker::from(Arc::clone(&woken));
-    rig.table.unplug("a");
+    fixture.table.unplug("a");
     for to in [2, 9] {
-        rig.send(to, b"aaaa").unwrap();
+        fixture.send(to, b"aaaa").unwrap();
     }
-    assert_eq!(rig.sent(), []);
-    rig.inner.arrivals.store(SWALLOWED_MAX + 2, SeqCst);
-    assert_eq!(rig.poll_recv(&waker), Poll::Pending);
+    assert_eq!(fixture.sent(), []);
+    fixture.inner.arrivals.store(DISCARDED_BATCHES_MAX + 2, SeqCst);
+    assert_eq!(fixture.poll_recv(&waker), Poll::Pending);
     assert!(woken.0.load(SeqCst), "there is more to swallow");
-    assert_eq!(rig.poll_recv(&waker), Poll::Pending);
-    assert_eq!(rig.inner.arrivals.load(SeqCst), 0);
-    rig.table.plug("a");
-    rig.inner.arrivals.store(1, SeqCst);
-    assert_eq!(rig.poll_recv(&waker), Poll::Ready(1));
-    rig.send(2, b"aaaa").unwrap();
-    assert_eq!(rig.sent().len(), 1);
+    assert_eq!(fixture.poll_recv(&waker), Poll::Pending);
+    assert_eq!(fixture.inner.arrivals.load(SeqCst), 0);
+    fixture.table.plug("a");
+    fixture.inner.arrivals.store(1, SeqCst);
+    assert_eq!(fixture.poll_recv(&waker), Poll::Ready(1));
+    fixture.send(2, b"aaaa").unwrap();
+    assert_eq!(fixture.sent().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_node_hears_nothing_until_the_pause_ends() {
-    let rig = Rig::new();
-    rig.inner.arrivals.store(1, SeqCst);
-    rig.table.pause("a", Duration::from_secs(5));
+async fn paused_node_receives_nothing_until_the_pause_ends() {
+    let fixture = SocketFixture::new();
+    fixture.inner.arrivals.store(1, SeqCst);
+    fixture.table.pause("a", Duration::from_secs(5));
     let start = Instant::now();
-    std::future::poll_fn(|cx| rig.socket.poll_recv(cx, &mut [], &mut [])).await.unwrap();
+    std::future::poll_fn(|cx| fixture.socket.poll_recv(cx, &mut [], &mut [])).await.unwrap();
     assert_eq!(start.elapsed(), Duration::from_secs(5));
 }
 
 #[test]
-fn what_a_paused_node_sends_waits() {
-    let rig = Rig::new();
-    rig.table.pause("a", Duration::from_millis(5));
+fn paused_nodes_sends_are_delayed() {
+    let fixture = SocketFixture::new();
+    fixture.table.pause("a", Duration::from_millis(5));
     let start = Instant::now();
     for to in [9, 2] {
-        rig.send(to, b"aaaabb").unwrap();
+        fixture.send(to, b"aaaabb").unwrap();
     }
     for to in [9, 2] {
-        assert_eq!(rig.sent.recv().unwrap(), sent(to, b"aaaabb", Some(SEGMENT)));
+        assert_eq!(fixture.sent.recv().unwrap(), sent(to, b"aaaabb", Some(SEGMENT)));
         assert!(start.elapsed() >= Duration::from_millis(5));
     }
 }
 
 #[test]
-fn packets_under_way_do_not_keep_a_dropped_socket() {
-    let rig = Rig::new();
-    rig.set("b", slow(60_000));
-    rig.send(2, b"aaaa").unwrap();
-    drop(rig.socket);
-    assert_eq!(Arc::strong_count(&rig.inner), 1);
+fn delayed_packets_do_not_keep_a_dropped_socket_alive() {
+    let fixture = SocketFixture::new();
+    fixture.set_faults("b", slow(60_000));
+    fixture.send(2, b"aaaa").unwrap();
+    drop(fixture.socket);
+    assert_eq!(Arc::strong_count(&fixture.inner), 1);
 }
 
 #[test]
-fn a_dropped_socket_leaves_its_address_to_others() {
-    let rig = Rig::new();
-    let (b, _) = rig.table.attach("b");
-    let send_to_a = || rig.table.judge(b, address(1), [100]);
-    assert!(matches!(send_to_a(), Route::Judged { .. }));
-    drop(rig.socket);
-    assert_eq!(send_to_a(), Route::Open);
+fn dropping_a_socket_unregisters_its_address() {
+    let fixture = SocketFixture::new();
+    let (b, _) = fixture.table.attach("b");
+    let send_to_a = || fixture.table.evaluate(b, address(1), [100]);
+    assert!(matches!(send_to_a(), BurstDecision::Evaluated { .. }));
+    drop(fixture.socket);
+    assert_eq!(send_to_a(), BurstDecision::PassThrough);
 }
 
 #[test]
 fn a_wildcard_address_is_not_registered() {
     let table = FaultTable::new(1);
-    let inner = Recorder {
+    let inner = RecordingSocket {
         address: ([0, 0, 0, 0], 1).into(),
         sent: Mutex::new(channel().0),
         full: AtomicBool::new(false),
@@ -371,5 +377,5 @@ fn a_wildcard_address_is_not_registered() {
     FaultySocket::wrap(Arc::new(inner), &table, "a").unwrap();
     table.unplug("a");
     let (b, _) = table.attach("b");
-    assert_eq!(table.judge(b, ([0, 0, 0, 0], 1).into(), [100]), Route::Open);
+    assert_eq!(table.evaluate(b, ([0, 0, 0, 0], 1).into(), [100]), BurstDecision::PassThrough);
 }

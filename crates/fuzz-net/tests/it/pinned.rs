@@ -22,7 +22,7 @@ const NOW: Duration = Duration::from_secs(1_800_000_000);
 
 /// A stream of bytes (splitmix64).
 #[derive(Clone, Debug)]
-pub(crate) struct Seeded(u64);
+pub(crate) struct SplitMix(u64);
 
 /// The cryptography that members use.
 #[expect(deprecated, reason = "members use it too")]
@@ -31,13 +31,13 @@ pub(crate) fn provider() -> CryptoProvider {
 }
 
 /// What an endpoint needs.
-pub(crate) struct Configs {
+pub(crate) struct QuicConfigs {
     pub(crate) endpoint: EndpointConfig,
     pub(crate) server: ServerConfig,
     pub(crate) client: ClientConfig,
 }
 
-impl Seeded {
+impl SplitMix {
     pub(crate) fn new(labels: &[u64]) -> Self {
         labels.iter().fold(Self(0), |stream, label| Self(stream.clone().next() ^ label))
     }
@@ -60,12 +60,12 @@ impl Seeded {
     }
 }
 
-/// `incarnation` counts a node's starts: each draws new values, but all answer for each other's connections.
-pub(crate) fn configs(seed: u64, node: u64, incarnation: u64, transport: TransportConfig) -> Configs {
-    let stream = |purpose| Seeded::new(&[seed, node, incarnation, purpose]);
+/// `generation` counts a node's starts: each draws new values, but all answer for each other's connections.
+pub(crate) fn configs(seed: u64, node: u64, generation: u64, transport: TransportConfig) -> QuicConfigs {
+    let stream = |purpose| SplitMix::new(&[seed, node, generation, purpose]);
     let mut provider = provider();
     provider.secure_random = Box::leak(Box::new(SeededRandom(Mutex::new(stream(1)))));
-    provider.kx_groups = vec![Box::leak(Box::new(OpenKeyExchange(Mutex::new(stream(2)))))];
+    provider.kx_groups = vec![Box::leak(Box::new(InsecureKeyExchange(Mutex::new(stream(2)))))];
     let (client, server) = tls(seed, Arc::new(provider));
 
     let token_key = ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&stream(3).bytes::<32>());
@@ -79,13 +79,13 @@ pub(crate) fn configs(seed: u64, node: u64, incarnation: u64, transport: Transpo
     client.transport_config(Arc::clone(&transport));
     server.transport_config(transport);
 
-    let reset_key = Seeded::new(&[seed, node]).bytes::<32>();
+    let reset_key = SplitMix::new(&[seed, node]).bytes::<32>();
     let mut endpoint =
         EndpointConfig::new(Arc::new(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &reset_key)));
     let ids = stream(5);
     endpoint.cid_generator(move || Box::new(SeededIds(ids.clone())));
     endpoint.rng_seed(Some(stream(6).bytes()));
-    Configs { endpoint, server, client }
+    QuicConfigs { endpoint, server, client }
 }
 
 fn tls(seed: u64, provider: Arc<CryptoProvider>) -> (rustls::ClientConfig, rustls::ServerConfig) {
@@ -114,7 +114,7 @@ fn certificate(seed: u64) -> (CertificateDer<'static>, PrivatePkcs8KeyDer<'stati
     // PKCS#8 around the 32 bytes that are the key.
     const PKCS8: [u8; 16] =
         [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-    let key = [&PKCS8[..], &Seeded::new(&[seed]).bytes::<32>()].concat();
+    let key = [&PKCS8[..], &SplitMix::new(&[seed]).bytes::<32>()].concat();
     let key = PrivatePkcs8KeyDer::from(key);
     let pair = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&key, &rcgen::PKCS_ED25519).unwrap();
     let mut params = rcgen::CertificateParams::new([SERVER_NAME.to_owned()]).unwrap();
@@ -123,7 +123,7 @@ fn certificate(seed: u64) -> (CertificateDer<'static>, PrivatePkcs8KeyDer<'stati
 }
 
 #[derive(Debug)]
-struct SeededRandom(Mutex<Seeded>);
+struct SeededRandom(Mutex<SplitMix>);
 
 impl SecureRandom for SeededRandom {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
@@ -132,7 +132,7 @@ impl SecureRandom for SeededRandom {
     }
 }
 
-struct SeededIds(Seeded);
+struct SeededIds(SplitMix);
 
 impl ConnectionIdGenerator for SeededIds {
     fn generate_cid(&mut self) -> ConnectionId {
@@ -165,13 +165,13 @@ impl rustls::time_provider::TimeProvider for FixedTime {
 
 /// In the place of X25519: both sides take what they send each other, combined, for the secret.
 #[derive(Debug)]
-struct OpenKeyExchange(Mutex<Seeded>);
+struct InsecureKeyExchange(Mutex<SplitMix>);
 
-struct OpenKeyShare([u8; 32]);
+struct InsecureKeyShare([u8; 32]);
 
-impl SupportedKxGroup for OpenKeyExchange {
+impl SupportedKxGroup for InsecureKeyExchange {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, rustls::Error> {
-        Ok(Box::new(OpenKeyShare(self.0.lock().unwrap().bytes())))
+        Ok(Box::new(InsecureKeyShare(self.0.lock().unwrap().bytes())))
     }
 
     fn name(&self) -> NamedGroup {
@@ -179,7 +179,7 @@ impl SupportedKxGroup for OpenKeyExchange {
     }
 }
 
-impl ActiveKeyExchange for OpenKeyShare {
+impl ActiveKeyExchange for InsecureKeyShare {
     fn complete(self: Box<Self>, theirs: &[u8]) -> Result<SharedSecret, rustls::Error> {
         let theirs: [u8; 32] = theirs.try_into().map_err(|_length| PeerMisbehaved::InvalidKeyShare)?;
         let secret: Vec<u8> = self.0.iter().zip(theirs).map(|(ours, theirs)| ours ^ theirs).collect();

@@ -1,8 +1,8 @@
 //! QUIC over faulty sockets: two endpoints in one process.
 
 use crate::pinned::provider;
-use crate::support::{PATIENCE, faulty_socket, until};
-use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, Selector};
+use crate::support::{TEST_TIMEOUT, faulty_socket, until};
+use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, Endpoint, EndpointConfig, ServerConfig, TokioRuntime, TransportConfig,
@@ -16,14 +16,14 @@ use tokio::time::{Instant, timeout};
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 /// Nodes a and b with an endpoint each, and a table over both.
-struct Pair {
+struct EndpointPair {
     table: FaultTable,
     a: Endpoint,
     b: Endpoint,
     b_address: SocketAddr,
 }
 
-impl Pair {
+impl EndpointPair {
     fn new() -> Self {
         let table = FaultTable::new(1);
         let (client, server) = configs();
@@ -43,11 +43,11 @@ impl Pair {
     async fn connect(&self) -> (Connection, Connection) {
         let dial = async { self.a.connect(self.b_address, "localhost").unwrap().await.unwrap() };
         let accept = async { self.b.accept().await.expect("the endpoint is open").await.unwrap() };
-        timeout(PATIENCE, async { tokio::join!(dial, accept) }).await.expect("no connection")
+        timeout(TEST_TIMEOUT, async { tokio::join!(dial, accept) }).await.expect("no connection")
     }
 
-    fn set(&self, faults: LinkFaults) {
-        self.table.set_links(&Selector::All, &Selector::All, faults);
+    fn set_faults(&self, faults: LinkFaults) {
+        self.table.set_links(&NodeSelector::All, &NodeSelector::All, faults);
     }
 
     fn stat(&self, from: &str, count: impl Fn(&chinwag_fuzz_net::LinkStats) -> u64) -> u64 {
@@ -98,7 +98,7 @@ async fn transfer(from: &Connection, to: &Connection, bytes: &[u8]) -> Vec<u8> {
         stream.finish().unwrap();
     };
     let read = async { to.accept_uni().await.unwrap().read_to_end(bytes.len()).await.unwrap() };
-    timeout(PATIENCE, async { tokio::join!(write, read) }).await.expect("the transfer hangs").1
+    timeout(TEST_TIMEOUT, async { tokio::join!(write, read) }).await.expect("the transfer hangs").1
 }
 
 fn megabyte() -> Vec<u8> {
@@ -106,8 +106,8 @@ fn megabyte() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn without_faults_quic_is_as_on_a_bare_socket() {
-    let pair = Pair::new();
+async fn without_faults_quic_bypasses_the_table() {
+    let pair = EndpointPair::new();
     let (a, b) = pair.connect().await;
     assert_eq!(transfer(&a, &b, &megabyte()).await, megabyte());
     assert_eq!(pair.table.stats(), [], "nothing was judged");
@@ -115,8 +115,8 @@ async fn without_faults_quic_is_as_on_a_bare_socket() {
 
 #[tokio::test]
 async fn latency_bounds_the_handshake_from_below() {
-    let pair = Pair::new();
-    pair.set(LinkFaults { latency: Latency::Fixed(MS(15)), ..LinkFaults::default() });
+    let pair = EndpointPair::new();
+    pair.set_faults(LinkFaults { latency: Latency::Fixed(MS(15)), ..LinkFaults::default() });
     let start = Instant::now();
     let (a, b) = pair.connect().await;
     assert!(start.elapsed() >= MS(30), "one round trip at least");
@@ -124,20 +124,20 @@ async fn latency_bounds_the_handshake_from_below() {
 }
 
 #[tokio::test]
-async fn bulk_data_survives_loss_latency_and_copies() {
-    let pair = Pair::new();
+async fn bulk_data_survives_loss_latency_and_duplicates() {
+    let pair = EndpointPair::new();
     let (a, b) = pair.connect().await;
     let latency = Latency::LogNormal { median: MS(1), sigma: 0.5, cap: MS(5) };
-    pair.set(LinkFaults { latency, drop: 0.02, duplicate: 0.05, ..LinkFaults::default() });
+    pair.set_faults(LinkFaults { latency, drop: 0.02, duplicate: 0.05, ..LinkFaults::default() });
     assert_eq!(transfer(&a, &b, &megabyte()).await, megabyte());
     assert!(pair.stat("a", |stats| stats.dropped) > 0);
     assert!(pair.stat("a", |stats| stats.duplicated) > 0);
 }
 
 #[tokio::test]
-async fn nothing_connects_while_all_is_lost_and_then_it_does() {
-    let pair = Pair::new();
-    pair.set(LinkFaults { drop: 1.0, ..LinkFaults::default() });
+async fn handshake_completes_only_after_total_loss_ends() {
+    let pair = EndpointPair::new();
+    pair.set_faults(LinkFaults { drop: 1.0, ..LinkFaults::default() });
     let lose = async {
         until("three tries", || pair.stat("a", |stats| stats.dropped) >= 3).await;
         assert_eq!(pair.b.open_connections(), 0);
@@ -149,21 +149,21 @@ async fn nothing_connects_while_all_is_lost_and_then_it_does() {
 
 #[tokio::test]
 async fn a_one_way_block_stops_one_way_only() {
-    let pair = Pair::new();
+    let pair = EndpointPair::new();
     let (a, b) = pair.connect().await;
-    pair.table.block(&Selector::nodes(["a"]), &Selector::nodes(["b"]));
+    pair.table.block(&NodeSelector::nodes(["a"]), &NodeSelector::nodes(["b"]));
     b.send_datagram("still heard".into()).unwrap();
-    assert_eq!(timeout(PATIENCE, a.read_datagram()).await.unwrap().unwrap(), "still heard");
+    assert_eq!(timeout(TEST_TIMEOUT, a.read_datagram()).await.unwrap().unwrap(), "still heard");
     a.send_datagram("blocked".into()).unwrap();
     until("the datagram is sent", || a.stats().frame_tx.datagram == 1).await;
     pair.table.heal();
     a.send_datagram("healed".into()).unwrap();
-    assert_eq!(timeout(PATIENCE, b.read_datagram()).await.unwrap().unwrap(), "healed");
+    assert_eq!(timeout(TEST_TIMEOUT, b.read_datagram()).await.unwrap().unwrap(), "healed");
 }
 
 #[tokio::test]
-async fn a_stream_outlives_a_partition() {
-    let pair = Pair::new();
+async fn stream_survives_a_network_partition() {
+    let pair = EndpointPair::new();
     let (a, b) = pair.connect().await;
     pair.table.partition([["a"], ["b"]]);
     let heal = async {
@@ -175,8 +175,8 @@ async fn a_stream_outlives_a_partition() {
 }
 
 #[tokio::test]
-async fn an_unplugged_node_says_no_goodbye() {
-    let pair = Pair::new();
+async fn unplugged_nodes_close_does_not_reach_the_peer() {
+    let pair = EndpointPair::new();
     let (a, b) = pair.connect().await;
     pair.table.unplug("a");
     a.close(0u8.into(), b"goodbye");

@@ -1,8 +1,8 @@
 //! Clusters of QUIC endpoints on a simulated network: the same seed gives the same bytes, whatever happens to them.
 
-use crate::pinned::{SERVER_NAME, Seeded, configs};
+use crate::pinned::{SERVER_NAME, SplitMix, configs};
 use chinwag_fuzz_net::{
-    ClockOffset, FaultTable, Host, LinkReport, Scenario, SimNet, SimRuntime, SimStats, play,
+    ClockOffset, FaultTable, LinkReport, NodeSupervisor, Scenario, SimNet, SimRuntime, SimStats, play,
 };
 use quinn::{Connection, Endpoint, TransportConfig};
 use std::collections::BTreeMap;
@@ -75,65 +75,65 @@ const RANDOM: &str = "
 
 /// All that two runs of one seed must have in common.
 #[derive(Debug, PartialEq)]
-struct Outcome {
+struct SimOutcome {
     trace_hash: String,
     stats: SimStats,
     links: Vec<LinkReport>,
-    answered: u64,
-    unanswered: u64,
+    succeeded: u64,
+    failed: u64,
 }
 
 /// Endpoints that ask each other all the time.
-struct Cluster {
+struct EchoCluster {
     seed: u64,
     net: SimNet,
     runtime: SimRuntime,
-    nodes: BTreeMap<u64, Node>,
+    nodes: BTreeMap<u64, EchoNode>,
     starts: u64,
-    answers: Arc<Answers>,
+    counters: Arc<RequestCounters>,
 }
 
 /// What became of the questions of all nodes.
 #[derive(Debug, Default)]
-struct Answers {
-    answered: AtomicU64,
-    unanswered: AtomicU64,
+struct RequestCounters {
+    succeeded: AtomicU64,
+    failed: AtomicU64,
 }
 
-struct Node {
+struct EchoNode {
     endpoint: Endpoint,
     tasks: JoinSet<()>,
 }
 
 /// Plays a scenario on a cluster, with this seed.
-fn run(scenario: &str, seed: u64) -> Outcome {
+fn run(scenario: &str, seed: u64) -> SimOutcome {
     replay(&Scenario::parse(scenario).unwrap().with_nemesis(seed, names()))
 }
 
 /// Plays a scenario on a cluster, with its own seed.
-fn replay(scenario: &Scenario) -> Outcome {
+fn replay(scenario: &Scenario) -> SimOutcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
         let table = FaultTable::new(scenario.seed);
-        let mut cluster = Cluster::start(scenario.seed, &table);
+        let mut cluster = EchoCluster::start(scenario.seed, &table);
         play(scenario, &table, &mut cluster, |_| {}).await.unwrap();
         cluster.stop().await;
         assert_eq!(cluster.runtime.tasks_alive(), BTreeMap::new(), "tasks have leaked");
-        Outcome {
+        SimOutcome {
             trace_hash: cluster.net.trace_hash(),
             stats: cluster.net.stats(),
             links: table.stats(),
-            answered: cluster.answers.answered.load(Relaxed),
-            unanswered: cluster.answers.unanswered.load(Relaxed),
+            succeeded: cluster.counters.succeeded.load(Relaxed),
+            failed: cluster.counters.failed.load(Relaxed),
         }
     })
 }
 
-impl Cluster {
+impl EchoCluster {
     fn start(seed: u64, table: &FaultTable) -> Self {
         let net = SimNet::new(table.clone());
-        let (runtime, nodes, answers) = (SimRuntime::new(), BTreeMap::new(), Arc::default());
-        let mut cluster = Self { seed, net, runtime, nodes, starts: 0, answers };
+        let (runtime, nodes, counters) = (SimRuntime::new(), BTreeMap::new(), Arc::default());
+        let mut cluster = Self { seed, net, runtime, nodes, starts: 0, counters };
         (0..NODES).for_each(|node| cluster.start_node(node));
         cluster
     }
@@ -150,10 +150,10 @@ impl Cluster {
                 .unwrap();
         endpoint.set_default_client_config(configs.client);
         let mut tasks = JoinSet::new();
-        tasks.spawn(answer(endpoint.clone()));
-        let random = Seeded::new(&[self.seed, node, self.starts]);
-        tasks.spawn(ask(endpoint.clone(), node, random, Arc::clone(&self.answers)));
-        self.nodes.insert(node, Node { endpoint, tasks });
+        tasks.spawn(serve_echo(endpoint.clone()));
+        let random = SplitMix::new(&[self.seed, node, self.starts]);
+        tasks.spawn(send_requests(endpoint.clone(), node, random, Arc::clone(&self.counters)));
+        self.nodes.insert(node, EchoNode { endpoint, tasks });
         self.starts += 1;
     }
 
@@ -169,7 +169,7 @@ impl Cluster {
     }
 }
 
-impl Host for Cluster {
+impl NodeSupervisor for EchoCluster {
     type Error = Infallible;
 
     async fn crash(&mut self, node: &str) -> Result<(), Infallible> {
@@ -210,13 +210,13 @@ fn address(node: u64) -> SocketAddr {
 }
 
 /// Returns what it is sent, on every stream of every connection.
-async fn answer(endpoint: Endpoint) {
+async fn serve_echo(endpoint: Endpoint) {
     async fn echo(incoming: quinn::Incoming) -> Result<(), Box<dyn Error + Send + Sync>> {
         let connection = incoming.await?;
         loop {
             let (mut send, mut receive) = connection.accept_bi().await?;
-            if let Ok(question) = receive.read_to_end(1 << 16).await
-                && send.write_all(&question).await.is_ok()
+            if let Ok(request) = receive.read_to_end(1 << 16).await
+                && send.write_all(&request).await.is_ok()
             {
                 send.finish()?;
             }
@@ -229,46 +229,46 @@ async fn answer(endpoint: Endpoint) {
 }
 
 /// Sends a question of random length to a random other node every few milliseconds, one after the other.
-async fn ask(endpoint: Endpoint, node: u64, mut random: Seeded, answers: Arc<Answers>) {
+async fn send_requests(endpoint: Endpoint, node: u64, mut random: SplitMix, counters: Arc<RequestCounters>) {
     let mut connections = BTreeMap::<u64, Connection>::new();
     loop {
         sleep(MS(random.next() % 30)).await;
-        let (other, len) = (random.next() % NODES, usize::try_from(random.next() % 20_000).unwrap());
-        if other == node {
+        let (peer, len) = (random.next() % NODES, usize::try_from(random.next() % 20_000).unwrap());
+        if peer == node {
             continue;
         }
-        let known = connections.remove(&other).filter(|connection| connection.close_reason().is_none());
-        let count = match timeout(MS(500), exchange(&endpoint, other, known, &vec![7; len])).await {
+        let cached = connections.remove(&peer).filter(|connection| connection.close_reason().is_none());
+        let count = match timeout(MS(500), echo_request(&endpoint, peer, cached, &vec![7; len])).await {
             Ok(Ok(connection)) => {
-                connections.insert(other, connection);
-                &answers.answered
+                connections.insert(peer, connection);
+                &counters.succeeded
             }
-            _failed => &answers.unanswered,
+            _failed => &counters.failed,
         };
         count.fetch_add(1, Relaxed);
     }
 }
 
 /// Asks over a connection that is known, or a new one, which it returns.
-async fn exchange(
+async fn echo_request(
     endpoint: &Endpoint,
-    other: u64,
-    known: Option<Connection>,
-    question: &[u8],
+    peer: u64,
+    cached: Option<Connection>,
+    request: &[u8],
 ) -> Result<Connection, Box<dyn Error + Send + Sync>> {
-    let connection = match known {
+    let connection = match cached {
         Some(connection) => connection,
-        None => endpoint.connect(address(other), SERVER_NAME)?.await?,
+        None => endpoint.connect(address(peer), SERVER_NAME)?.await?,
     };
     let (mut send, mut receive) = connection.open_bi().await?;
-    send.write_all(question).await?;
+    send.write_all(request).await?;
     send.finish()?;
-    assert_eq!(receive.read_to_end(question.len()).await?, question);
+    assert_eq!(receive.read_to_end(request.len()).await?, request);
     Ok(connection)
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes_and_another_seed_others() {
+fn trace_is_determined_by_the_seed() {
     let outcome = run(HOSTILE, 1);
     assert_eq!(outcome, run(HOSTILE, 1));
     assert_ne!(outcome.trace_hash, run(HOSTILE, 2).trace_hash);
@@ -277,7 +277,7 @@ fn the_same_seed_gives_the_same_bytes_and_another_seed_others() {
     let total = |count: fn(&chinwag_fuzz_net::LinkStats) -> u64| -> u64 {
         outcome.links.iter().map(|link| count(&link.stats)).sum()
     };
-    for (what, count) in [
+    for (label, count) in [
         ("dropped", total(|it| it.dropped)),
         ("duplicated", total(|it| it.duplicated)),
         ("corrupted", total(|it| it.corrupted)),
@@ -286,9 +286,9 @@ fn the_same_seed_gives_the_same_bytes_and_another_seed_others() {
         ("overflowed", total(|it| it.overflowed)),
         ("too large", total(|it| it.too_large)),
     ] {
-        assert!(count > 0, "none {what}: {outcome:?}");
+        assert!(count > 0, "none {label}: {outcome:?}");
     }
-    assert!(outcome.answered > 500 && outcome.unanswered > 10, "{outcome:?}");
+    assert!(outcome.succeeded > 500 && outcome.failed > 10, "{outcome:?}");
 }
 
 /// Hash seeds, addresses and the like differ from process to process; none of it may show.
@@ -301,26 +301,26 @@ fn another_process_gives_the_same_bytes() {
     }
     let this_test = ["--exact", "sim::another_process_gives_the_same_bytes", "--nocapture"];
     let child = Command::new(std::env::current_exe().unwrap()).args(this_test).env(CHILD, "1").output();
-    let said = String::from_utf8(child.unwrap().stdout).unwrap();
-    assert!(said.contains(&format!("trace {hash}")), "{hash} is not in {said}");
+    let output = String::from_utf8(child.unwrap().stdout).unwrap();
+    assert!(output.contains(&format!("trace {hash}")), "{hash} is not in {output}");
 }
 
 #[test]
-fn a_drawn_scenario_replays_from_what_is_printed_and_without_its_faults_nothing_is_lost() {
+fn generated_scenario_replays_from_toml_and_loses_no_requests_without_faults() {
     let scenario = Scenario::parse(RANDOM).unwrap().with_nemesis(5, names());
     let outcome = replay(&scenario);
     assert_eq!(outcome, replay(&Scenario::parse(&scenario.to_toml()).unwrap()));
-    assert!(outcome.unanswered > 10, "{outcome:?}");
+    assert!(outcome.failed > 10, "{outcome:?}");
     let faults = scenario.fault_steps();
     assert!(faults.len() > 10, "{faults:?}");
     let outcome = replay(&scenario.without_faults(&faults.into_iter().collect()));
-    assert_eq!(outcome.unanswered, 0, "{outcome:?}");
+    assert_eq!(outcome.failed, 0, "{outcome:?}");
 }
 
 #[test]
-fn without_faults_no_question_is_lost() {
+fn without_faults_no_request_fails() {
     let outcome = run("name = 'quiet'\nduration = '5s'", 1);
-    assert!(outcome.answered > 500, "{outcome:?}");
-    assert_eq!((outcome.unanswered, outcome.stats.overflowed), (0, 0));
+    assert!(outcome.succeeded > 500, "{outcome:?}");
+    assert_eq!((outcome.failed, outcome.stats.overflowed), (0, 0));
     assert!(outcome.links.iter().all(|link| link.stats.delayed == 0));
 }

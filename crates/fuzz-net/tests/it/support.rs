@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a test waits before it fails: far longer than anything it waits for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A socket on a port of the system's choice, not wrapped.
 pub(crate) fn bare_socket() -> (Arc<dyn AsyncUdpSocket>, SocketAddr) {
@@ -23,11 +23,11 @@ pub(crate) fn faulty_socket(table: &FaultTable, node: &str) -> (Arc<FaultySocket
 }
 
 /// Waits until `condition` holds.
-pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn until(description: &str, mut condition: impl FnMut() -> bool) {
     let wait = async {
         while !condition() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("still not: {what}"));
+    tokio::time::timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("still not: {description}"));
 }

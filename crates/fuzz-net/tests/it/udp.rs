@@ -1,7 +1,7 @@
 //! Raw packets. That something does not arrive is seen from what is sent after it and does: loopback keeps order.
 
-use crate::support::{PATIENCE, bare_socket, faulty_socket, until};
-use chinwag_fuzz_net::{FaultTable, FaultySocket, Latency, LinkFaults, Selector};
+use crate::support::{TEST_TIMEOUT, bare_socket, faulty_socket, until};
+use chinwag_fuzz_net::{FaultTable, FaultySocket, Latency, LinkFaults, NodeSelector};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use std::future::poll_fn;
@@ -29,7 +29,7 @@ async fn receive(socket: &Arc<impl AsyncUdpSocket + ?Sized>) -> (Vec<Vec<u8>>, S
     let mut buffer = vec![0; 1 << 16];
     let mut meta = [RecvMeta::default()];
     let received = poll_fn(|cx| socket.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut meta));
-    let count = timeout(PATIENCE, received).await.expect("nothing arrives").unwrap();
+    let count = timeout(TEST_TIMEOUT, received).await.expect("nothing arrives").unwrap();
     assert_eq!(count, 1);
     let [RecvMeta { len, stride, addr, .. }] = meta;
     (buffer[..len].chunks(stride.max(1)).map(<[u8]>::to_vec).collect(), addr)
@@ -41,8 +41,8 @@ async fn receive_one(socket: &Arc<impl AsyncUdpSocket + ?Sized>) -> Vec<u8> {
     packets.remove(0)
 }
 
-fn nodes(names: &[&str]) -> Selector {
-    Selector::nodes(names.iter().copied())
+fn nodes(names: &[&str]) -> NodeSelector {
+    NodeSelector::nodes(names.iter().copied())
 }
 
 fn losing_all() -> LinkFaults {
@@ -63,7 +63,7 @@ async fn without_faults_packets_arrive_as_sent() {
 }
 
 #[tokio::test]
-async fn what_is_dropped_does_not_arrive() {
+async fn dropped_packets_do_not_arrive() {
     let table = FaultTable::new(1);
     let (a, _) = faulty_socket(&table, "a");
     let (b, b_address) = faulty_socket(&table, "b");
@@ -92,7 +92,7 @@ async fn a_block_is_one_way_until_it_is_healed() {
 }
 
 #[tokio::test]
-async fn a_partition_cuts_members_and_leaves_clients() {
+async fn network_partition_blocks_nodes_but_not_clients() {
     let table = FaultTable::new(1);
     let (a, _) = faulty_socket(&table, "a");
     let (b, b_address) = faulty_socket(&table, "b");
@@ -111,8 +111,8 @@ async fn latency_is_a_lower_bound_and_keeps_order() {
     let (a, _) = faulty_socket(&table, "a");
     let (b, b_address) = faulty_socket(&table, "b");
     table.set_links(
-        &Selector::All,
-        &Selector::All,
+        &NodeSelector::All,
+        &NodeSelector::All,
         LinkFaults {
             latency: Latency::Uniform { min: Duration::from_millis(4), max: Duration::from_millis(12) },
             ..LinkFaults::default()
@@ -131,7 +131,7 @@ async fn latency_is_a_lower_bound_and_keeps_order() {
 }
 
 #[tokio::test]
-async fn an_unplugged_node_hears_not_even_clients() {
+async fn unplugged_node_drops_even_client_traffic() {
     let table = FaultTable::new(1);
     let (a, a_address) = faulty_socket(&table, "a");
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -165,7 +165,7 @@ async fn bursts_cross_lossy_slow_links() {
     let table = FaultTable::new(1);
     let (a, _) = faulty_socket(&table, "a");
     let (b, b_address) = faulty_socket(&table, "b");
-    table.set_links(&Selector::All, &Selector::All, LinkFaults { drop: 0.3, ..slow(2) });
+    table.set_links(&NodeSelector::All, &NodeSelector::All, LinkFaults { drop: 0.3, ..slow(2) });
     let segments = a.max_transmit_segments().min(10);
     let contents: Vec<u8> = (0..segments).flat_map(|number| [u8::try_from(number).unwrap(); 100]).collect();
     send(&a, b_address, &contents, (segments > 1).then_some(100)).await;
@@ -183,11 +183,11 @@ async fn bursts_cross_lossy_slow_links() {
 }
 
 #[tokio::test]
-async fn a_dropped_socket_frees_its_port_though_packets_are_under_way() {
+async fn dropped_socket_frees_its_port_despite_packets_in_flight() {
     let table = FaultTable::new(1);
     let (a, a_address) = faulty_socket(&table, "a");
     let (_b, b_address) = faulty_socket(&table, "b");
-    table.set_links(&Selector::All, &Selector::All, slow(3_600_000));
+    table.set_links(&NodeSelector::All, &NodeSelector::All, slow(3_600_000));
     send(&a, b_address, b"never", None).await;
     drop(a);
     std::net::UdpSocket::bind(a_address).expect("the port is free");

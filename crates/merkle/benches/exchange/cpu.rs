@@ -5,15 +5,15 @@ use rustix::time::{ClockId, clock_gettime};
 /// CPU seconds that `work` takes, and what comes of it.
 pub(crate) fn seconds<T>(work: impl FnOnce() -> T) -> (f64, T) {
     let start = now();
-    let made = work();
-    (now() - start, made)
+    let result = work();
+    (now() - start, result)
 }
 
-/// CPU nanoseconds for each of `things`, of the fastest of many short runs over some of them: what disturbs makes slower.
-pub(crate) fn nanos_each<T>(things: &[T], mut work: impl FnMut(&T)) -> f64 {
+/// CPU nanoseconds for each of `items`, of the fastest of many short runs over some of them: what disturbs makes slower.
+pub(crate) fn nanos_each<T>(items: &[T], mut work: impl FnMut(&T)) -> f64 {
     const RUN: usize = 1 << 14;
     const ROUNDS: usize = 6;
-    let runs = (0..ROUNDS).flat_map(|_| things.chunks(RUN));
+    let runs = (0..ROUNDS).flat_map(|_| items.chunks(RUN));
     let nanos = runs.map(|run| seconds(|| run.iter().for_each(&mut work)).0 * 1e9 / run.len() as f64);
     nanos.fold(f64::MAX, f64::min)
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_merkle::{Directory, Entry, Interval, Snapshot};
+use chinwag_merkle::{LeafIndex, PrefixInterval, TreeEntry, TreeSnapshot};
 
-use crate::pair::{Host, Random, element_of};
+use crate::pair::{ExchangeSource, SplitMix, entry_hash_of};
 
 /// Where keys lie, and which of them differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Spread {
+pub(crate) enum KeyLayout {
     /// Positions are hashes, and any key may differ.
     Uniform,
     /// Positions are hashes; the differing keys are half of those in one stretch.
@@ -18,81 +18,81 @@ pub(crate) enum Spread {
 }
 
 /// A replica in one sorted list.
-pub(crate) struct Held {
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) directory: Directory,
+pub(crate) struct SortedReplica {
+    pub(crate) entries: Vec<TreeEntry>,
+    pub(crate) leaf_index: LeafIndex,
 }
 
-impl Held {
-    pub(crate) fn new(entries: Vec<Entry>) -> Self {
-        let directory = Directory::from_entries(Interval::WHOLE, entries.iter().copied());
-        Self { directory: directory.expect("the entries are in order"), entries }
+impl SortedReplica {
+    pub(crate) fn new(entries: Vec<TreeEntry>) -> Self {
+        let leaf_index = LeafIndex::from_entries(PrefixInterval::WHOLE, entries.iter().copied());
+        Self { leaf_index: leaf_index.expect("the entries are in order"), entries }
     }
 
     /// What lies in an interval.
-    pub(crate) fn within(&self, interval: Interval) -> &[Entry] {
+    pub(crate) fn within(&self, interval: PrefixInterval) -> &[TreeEntry] {
         let from = self.entries.partition_point(|entry| entry.position < interval.first());
         let to = self.entries.partition_point(|entry| entry.position <= interval.last());
         &self.entries[from..to]
     }
 }
 
-impl Host for Held {
-    fn snapshot(&self) -> Snapshot {
-        Snapshot::uncut(self.directory.clone())
+impl ExchangeSource for SortedReplica {
+    fn snapshot(&self) -> TreeSnapshot {
+        TreeSnapshot::without_cutoff(self.leaf_index.clone())
     }
 
-    fn scan(&self, interval: Interval) -> Vec<Entry> {
+    fn scan(&self, interval: PrefixInterval) -> Vec<TreeEntry> {
         self.within(interval).to_vec()
     }
 }
 
 /// Two replicas, and what each holds that the other does not hold alike.
-pub(crate) struct Pair {
-    pub(crate) replicas: [Held; 2],
+pub(crate) struct ReplicaPair {
+    pub(crate) replicas: [SortedReplica; 2],
     pub(crate) only: [BTreeSet<u128>; 2],
     /// Differing keys.
     pub(crate) differing: usize,
 }
 
-impl Pair {
+impl ReplicaPair {
     /// Of the `differing` keys half are changed, and a quarter is missing on each side.
-    pub(crate) fn new(base: &[Entry], differing: usize, spread: Spread, seed: u64) -> Self {
-        let picked = pick(base.len(), differing, spread, seed);
+    pub(crate) fn new(base: &[TreeEntry], differing: usize, layout: KeyLayout, seed: u64) -> Self {
+        let picked = pick(base.len(), differing, layout, seed);
         let mut sides = [Vec::with_capacity(base.len()), Vec::with_capacity(base.len())];
         let mut only = [BTreeSet::new(), BTreeSet::new()];
         let mut next = picked.iter().enumerate().peekable();
         for (index, entry) in base.iter().enumerate() {
             let differs = next.next_if(|(_, picked)| **picked == index).map(|(number, _)| number % 4);
             for side in 0..2 {
-                let changed = Entry { element: element_of(u64::MAX, index as u64), ..*entry };
-                let held = match differs {
+                let changed = TreeEntry { entry_hash: entry_hash_of(u64::MAX, index as u64), ..*entry };
+                let stored = match differs {
                     Some(missing) if missing == side => continue,
                     Some(2 | 3) if side == 1 => changed,
                     Some(_) | None => *entry,
                 };
-                sides[side].push(held);
+                sides[side].push(stored);
                 if differs.is_some() {
                     only[side].insert(entry.position);
                 }
             }
         }
-        Self { replicas: sides.map(Held::new), only, differing }
+        Self { replicas: sides.map(SortedReplica::new), only, differing }
     }
 
     /// Elements that one side holds and the other does not.
-    pub(crate) fn elements(&self) -> usize {
+    pub(crate) fn differing_entries(&self) -> usize {
         self.only.iter().map(BTreeSet::len).sum()
     }
 }
 
-fn pick(keys: usize, differing: usize, spread: Spread, seed: u64) -> BTreeSet<usize> {
-    let mut random = Random(seed);
+fn pick(keys: usize, differing: usize, layout: KeyLayout, seed: u64) -> BTreeSet<usize> {
+    let mut random = SplitMix(seed);
     let mut below =
         |bound: usize| usize::try_from(random.next() % bound as u64).expect("it is below a usize");
-    let (from, among) = match spread {
-        Spread::Uniform | Spread::Ascii => (0, keys),
-        Spread::Clustered => {
+    let (from, among) = match layout {
+        KeyLayout::Uniform | KeyLayout::Ascii => (0, keys),
+        KeyLayout::Clustered => {
             let among = (2 * differing).min(keys);
             (below(keys - among + 1), among)
         }
@@ -105,15 +105,15 @@ fn pick(keys: usize, differing: usize, spread: Spread, seed: u64) -> BTreeSet<us
 }
 
 /// As many keys, in the order of their positions; of the skewed ones slightly fewer, since some are drawn twice.
-pub(crate) fn keys(keys: usize, spread: Spread) -> Vec<Entry> {
-    let mut random = Random(keys as u64);
-    let mut entries: Vec<Entry> = (0..keys as u64)
+pub(crate) fn keys(keys: usize, layout: KeyLayout) -> Vec<TreeEntry> {
+    let mut random = SplitMix(keys as u64);
+    let mut entries: Vec<TreeEntry> = (0..keys as u64)
         .map(|key| {
-            let position = match spread {
-                Spread::Uniform | Spread::Clustered => random.position(),
-                Spread::Ascii => ascii(&mut random, keys),
+            let position = match layout {
+                KeyLayout::Uniform | KeyLayout::Clustered => random.position(),
+                KeyLayout::Ascii => ascii(&mut random, keys),
             };
-            Entry { position, element: element_of(key, 0) }
+            TreeEntry { position, entry_hash: entry_hash_of(key, 0) }
         })
         .collect();
     entries.sort_unstable();
@@ -121,7 +121,7 @@ pub(crate) fn keys(keys: usize, spread: Spread) -> Vec<Entry> {
     entries
 }
 
-fn ascii(random: &mut Random, keys: usize) -> u128 {
+fn ascii(random: &mut SplitMix, keys: usize) -> u128 {
     let tenant = match random.next() % 100 {
         0..80 => 0,
         80..98 => 1,

@@ -16,12 +16,12 @@ mod updates;
 
 use std::io::{self, Write};
 
-use chinwag_merkle::{Cut, Entry, Roots, Sum, TreeId};
-use data::{Pair, Spread, keys};
-use fixed::Fixed;
+use chinwag_merkle::{Cutoff, Digest, RootHashes, TreeEntry, TreeId};
+use data::{KeyLayout, ReplicaPair, keys};
+use fixed::FixedFanoutTree;
 use goals::Goals;
-use inflight::Case;
-use pair::{Outcome, Random, exchange, key_id};
+use inflight::InFlightCase;
+use pair::{PairOutcome, SplitMix, exchange, key_id};
 
 /// Exchanges of a row, each over other differences and with another salt.
 const EXCHANGES: u64 = 12;
@@ -30,19 +30,19 @@ const MISSES_PAIRS: u64 = 100;
 const TOKENS: u64 = 200;
 
 fn main() -> io::Result<()> {
-    let told: Vec<usize> = std::env::args().filter_map(|argument| argument.parse().ok()).collect();
-    let sizes = if told.is_empty() { vec![100_000, 1_000_000] } else { told };
+    let requested: Vec<usize> = std::env::args().filter_map(|argument| argument.parse().ok()).collect();
+    let sizes = if requested.is_empty() { vec![100_000, 1_000_000] } else { requested };
     let (mut out, mut goals) = (io::stdout().lock(), Goals::default());
     for size in sizes {
         progress(&format!("{size} keys"))?;
-        for spread in [Spread::Uniform, Spread::Clustered, Spread::Ascii] {
-            exchanges(&mut out, &mut goals, size, spread)?;
+        for layout in [KeyLayout::Uniform, KeyLayout::Clustered, KeyLayout::Ascii] {
+            exchanges(&mut out, &mut goals, size, layout)?;
         }
-        upkeep(&mut out, &mut goals, size)?;
+        maintenance(&mut out, &mut goals, size)?;
     }
     misses(&mut out, &mut goals)?;
     equal(&mut out, &mut goals)?;
-    writes_underway(&mut out, &mut goals)?;
+    writes_in_flight(&mut out, &mut goals)?;
     let met = goals.print(&mut out)?;
     writeln!(
         out,
@@ -61,17 +61,17 @@ fn main() -> io::Result<()> {
 
 /// What the exchanges of a row came to, in the mean.
 #[derive(Default)]
-struct Row {
+struct ExchangeRow {
     bytes: f64,
     round_trips_max: f64,
     keys_read: f64,
 }
 
-fn exchanges(out: &mut impl Write, goals: &mut Goals, size: usize, spread: Spread) -> io::Result<()> {
-    let base = keys(size, spread);
+fn exchanges(out: &mut impl Write, goals: &mut Goals, size: usize, layout: KeyLayout) -> io::Result<()> {
+    let base = keys(size, layout);
     writeln!(
         out,
-        "\n{} keys, {spread:?}: of the differing ones half are changed, a quarter missing on each side",
+        "\n{} keys, {layout:?}: of the differing ones half are changed, a quarter missing on each side",
         base.len()
     )?;
     writeln!(
@@ -89,33 +89,33 @@ fn exchanges(out: &mut impl Write, goals: &mut Goals, size: usize, spread: Sprea
         "riblt",
         "its cells"
     )?;
-    let rows: &[usize] = match spread {
-        Spread::Uniform => &[0, 1, 10, 100, 1_000, 10_000],
-        Spread::Clustered => &[100, 1_000, 10_000],
-        Spread::Ascii => &[1, 10, 100, 1_000, 10_000],
+    let rows: &[usize] = match layout {
+        KeyLayout::Uniform => &[0, 1, 10, 100, 1_000, 10_000],
+        KeyLayout::Clustered => &[100, 1_000, 10_000],
+        KeyLayout::Ascii => &[1, 10, 100, 1_000, 10_000],
     };
     for differ in rows.iter().copied().filter(|differ| differ * 4 <= base.len()) {
-        progress(&format!("  {spread:?}, {differ} differ"))?;
-        let (row, sketch) = exchange_row(out, &base, differ, spread)?;
+        progress(&format!("  {layout:?}, {differ} differ"))?;
+        let (row, sketch) = exchange_row(out, &base, differ, layout)?;
         let million = size == 1_000_000;
         let per_key = row.bytes / differ.max(1) as f64;
-        let name = |what: &str| format!("{what}, {size} keys, {spread:?}, {differ} differ");
-        match (spread, differ) {
-            (Spread::Uniform, 1 | 10) => goals.at_most(name("bytes"), row.bytes, 4500.0),
-            (Spread::Uniform, 1_000) if million => {
+        let name = |label: &str| format!("{label}, {size} keys, {layout:?}, {differ} differ");
+        match (layout, differ) {
+            (KeyLayout::Uniform, 1 | 10) => goals.at_most(name("bytes"), row.bytes, 4500.0),
+            (KeyLayout::Uniform, 1_000) if million => {
                 goals.at_most(name("bytes per key"), per_key, 85.0);
                 goals.at_most(name("keys read per key, both sides"), row.keys_read / 1e3, 100.0);
             }
-            (Spread::Uniform, 10_000) if million => {
+            (KeyLayout::Uniform, 10_000) if million => {
                 goals.at_most(name("bytes per key"), per_key, 40.0);
                 goals.at_most(name("bytes, of 1.5 elements of 24 bytes per key"), per_key / 36.0, 1.2);
                 let small = (sketch * sketch::SMALL_CELL_BYTES) as f64;
                 goals.at_most(name("bytes, of the smallest sketch's"), row.bytes / small, 1.6);
             }
-            (Spread::Clustered, 1_000..) => goals.at_most(name("bytes per key"), per_key, 9.0),
+            (KeyLayout::Clustered, 1_000..) => goals.at_most(name("bytes per key"), per_key, 9.0),
             _ => {}
         }
-        if spread != Spread::Clustered {
+        if layout != KeyLayout::Clustered {
             goals.at_most(name("round trips"), row.round_trips_max, 3.0);
         }
     }
@@ -124,15 +124,15 @@ fn exchanges(out: &mut impl Write, goals: &mut Goals, size: usize, spread: Sprea
 
 fn exchange_row(
     out: &mut impl Write,
-    base: &[Entry],
+    base: &[TreeEntry],
     differ: usize,
-    spread: Spread,
-) -> io::Result<(Row, usize)> {
-    let mut row = Row::default();
+    layout: KeyLayout,
+) -> io::Result<(ExchangeRow, usize)> {
+    let mut row = ExchangeRow::default();
     let (mut seconds, mut last) = (0.0, None);
     let exchanges = if differ >= 10_000 { EXCHANGES / 4 } else { EXCHANGES };
     for seed in 0..exchanges {
-        let pair = Pair::new(base, differ, spread, seed);
+        let pair = ReplicaPair::new(base, differ, layout, seed);
         let (took, outcome) = cpu::seconds(|| run(&pair, seed));
         row.bytes += outcome.bytes.iter().sum::<usize>() as f64 / exchanges as f64;
         row.keys_read += outcome.keys_scanned() as f64 / exchanges as f64;
@@ -142,8 +142,8 @@ fn exchange_row(
     }
     let pair = last.expect("there was an exchange");
     let cells = sketch::cells_needed(&pair);
-    let whole = Fixed::compare(&pair, 4, 16);
-    let short = Fixed::compare(&pair, 6, 4);
+    let full_hashes = FixedFanoutTree::compare(&pair, 4, 16);
+    let short_hashes = FixedFanoutTree::compare(&pair, 6, 4);
     let per_key = |value: f64| if differ == 0 { value } else { value / differ as f64 };
     writeln!(
         out,
@@ -153,25 +153,25 @@ fn exchange_row(
         row.round_trips_max,
         per_key(row.keys_read),
         seconds * 1e3,
-        per_key(whole.bytes as f64),
-        whole.round_trips,
-        per_key(short.bytes as f64),
+        per_key(full_hashes.bytes as f64),
+        full_hashes.round_trips,
+        per_key(short_hashes.bytes as f64),
         per_key((cells * sketch::CELL_BYTES) as f64),
         per_key((cells * sketch::SMALL_CELL_BYTES) as f64),
     )?;
     Ok((row, cells))
 }
 
-fn run(pair: &Pair, salt: u64) -> Outcome {
-    let outcome = exchange(&pair.replicas[0], &pair.replicas[1], Random(salt).next(), None);
+fn run(pair: &ReplicaPair, salt: u64) -> PairOutcome {
+    let outcome = exchange(&pair.replicas[0], &pair.replicas[1], SplitMix(salt).next(), None);
     assert_eq!((outcome.initiator.bulk, outcome.responder.bulk), (None, None), "most is held by both");
     outcome
 }
 
-fn upkeep(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Result<()> {
+fn maintenance(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Result<()> {
     progress("  upkeep")?;
-    let uniform = data::Held::new(keys(size, Spread::Uniform));
-    let ascii = keys(size, Spread::Ascii);
+    let uniform = data::SortedReplica::new(keys(size, KeyLayout::Uniform));
+    let ascii = keys(size, KeyLayout::Ascii);
     let updates = updates::updates(&uniform);
     writeln!(
         out,
@@ -179,7 +179,8 @@ fn upkeep(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Result<()
         updates.hashes
     )?;
     for (fan, nanos) in updates.fixed {
-        let memory = Fixed::from_entries(&uniform.entries, fan.ilog2()).bytes() as f64 / size as f64;
+        let memory =
+            FixedFanoutTree::from_entries(&uniform.entries, fan.ilog2()).bytes() as f64 / size as f64;
         writeln!(out, "  fixed fan-{fan:<4} {nanos:>6.0}   {memory:.2} bytes of memory per key")?;
     }
     let fixed = updates.fixed.map(|(_, nanos)| nanos).into_iter().fold(f64::MAX, f64::min);
@@ -187,11 +188,11 @@ fn upkeep(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Result<()
     writeln!(
         out,
         "  directory      {:>6.0}   {:.2} times the best of them",
-        updates.directory,
-        updates.directory / fixed
+        updates.leaf_index,
+        updates.leaf_index / fixed
     )?;
     writeln!(out, "  tree           {:>6.0}   with marks, and young versions remembered", updates.tree)?;
-    let loaded = per_key(uniform.directory.bytes(), size);
+    let loaded = per_key(uniform.leaf_index.bytes(), size);
     let [grown, grown_ascii] = [&uniform.entries, &ascii].map(|entries| updates::grow(entries));
     let grown_uniform = per_key(grown.bytes, size);
     let skewed = per_key(grown_ascii.bytes, ascii.len());
@@ -205,8 +206,8 @@ fn upkeep(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Result<()
     writeln!(out, "  riblt, 2048 cells of 100,000 keys: {:.0} ms for each side", encode * 1e3)?;
     let recovery = updates::recovery_seconds(&uniform);
     let (split, joined) = updates::leaves_scanned_at_tokens(&uniform, TOKENS);
-    let name = |what: &str| format!("{what}, {size} keys");
-    goals.at_most(name("update, ns of CPU"), updates.directory, 120.0);
+    let name = |label: &str| format!("{label}, {size} keys");
+    goals.at_most(name("update, ns of CPU"), updates.leaf_index, 120.0);
     goals.at_most(name("memory per key, bytes"), grown_uniform.max(loaded), 1.2);
     goals.at_most(name("memory per key, bytes, byte-ordered"), skewed, 2.5);
     goals.at_most(
@@ -222,16 +223,19 @@ fn upkeep(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Result<()
 /// Looks for differences that exchanges miss, and that two in a row miss.
 fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     progress("misses")?;
-    let base = keys(100_000, Spread::Uniform);
-    let (mut differing, mut missed, mut missed_twice, mut mistaken) = (0, 0, 0, 0);
+    let base = keys(100_000, KeyLayout::Uniform);
+    let (mut differing, mut missed, mut missed_twice, mut false_positives) = (0, 0, 0, 0);
     for seed in 0..MISSES_PAIRS {
-        let pair = Pair::new(&base, if seed % 2 == 0 { 10_000 } else { 1_000 }, Spread::Uniform, seed);
+        let pair =
+            ReplicaPair::new(&base, if seed % 2 == 0 { 10_000 } else { 1_000 }, KeyLayout::Uniform, seed);
         let (first, second) = (run(&pair, 2 * seed), run(&pair, 2 * seed + 1));
         let truth = &pair.only[0] | &pair.only[1];
-        let miss = |outcome: &Outcome| {
-            let ended = [&outcome.initiator, &outcome.responder];
+        let miss = |outcome: &PairOutcome| {
+            let sides = [&outcome.initiator, &outcome.responder];
             let unknown = |side: usize| {
-                pair.only[side].iter().filter(move |it| ended[side].found.binary_search(it).is_err())
+                pair.only[side]
+                    .iter()
+                    .filter(move |position| sides[side].found.binary_search(position).is_err())
             };
             unknown(0).chain(unknown(1)).copied().collect::<std::collections::BTreeSet<u128>>()
         };
@@ -239,7 +243,7 @@ fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
         differing += 2 * pair.differing;
         missed += one.len() + other.len();
         missed_twice += (&one & &other).len();
-        mistaken +=
+        false_positives +=
             first.positions().difference(&truth).count() + second.positions().difference(&truth).count();
     }
     writeln!(
@@ -247,7 +251,10 @@ fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
         "\n{} exchanges over 100,000 keys: of {differing} differing keys {missed} were missed,",
         2 * MISSES_PAIRS
     )?;
-    writeln!(out, "{missed_twice} of them twice in a row; {mistaken} keys were mistaken for differing ones")?;
+    writeln!(
+        out,
+        "{missed_twice} of them twice in a row; {false_positives} keys were mistaken for differing ones"
+    )?;
     goals.at_most("differing keys missed by an exchange, share", missed as f64 / differing as f64, 2e-4);
     goals.at_most("differing keys missed by two in a row", missed_twice as f64, 0.0);
     Ok(())
@@ -257,10 +264,10 @@ fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
 fn equal(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     let trees: u16 = 256;
     let tree =
-        |partition| (TreeId { partition, n: 3 }, Sum { count: 4000, sum: u128::from(partition) << 80 });
-    let cut = Cut::at(1_800_000_000_000, 5_000);
-    let roots = Roots::new(key_id(), cut, Random(1).next(), (0..trees).map(tree)).encode().len();
-    let pair = Pair::new(&keys(100_000, Spread::Uniform), 0, Spread::Uniform, 0);
+        |partition| (TreeId { partition, n: 3 }, Digest { count: 4000, sum: u128::from(partition) << 80 });
+    let cutoff = Cutoff::at(1_800_000_000_000, 5_000);
+    let roots = RootHashes::new(key_id(), cutoff, SplitMix(1).next(), (0..trees).map(tree)).encode().len();
+    let pair = ReplicaPair::new(&keys(100_000, KeyLayout::Uniform), 0, KeyLayout::Uniform, 0);
     let alone = run(&pair, 1);
     let bytes = alone.bytes.iter().sum::<usize>() as f64;
     writeln!(out, "\nequal ranges: {roots} bytes for {trees} at once, {bytes} for one alone")?;
@@ -271,7 +278,7 @@ fn equal(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
 }
 
 /// Compares replicas that miss nothing while writes are on their way.
-fn writes_underway(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
+fn writes_in_flight(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     writeln!(
         out,
         "\nwrites underway, nothing lost, 0.5 % of deliveries slow; compared every 500 ms for 40 s"
@@ -289,7 +296,7 @@ fn writes_underway(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
         "false writes",
         "young max"
     )?;
-    let case = |keys, delay_max, grace| Case { rate: 10, keys, delay_max, grace };
+    let case = |keys, delay_max_ms, grace_ms| InFlightCase { rate: 10, keys, delay_max_ms, grace_ms };
     let cases = [
         case(100_000, 2_000, 5_000),
         case(1_000, 2_000, 5_000),
@@ -297,28 +304,29 @@ fn writes_underway(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
         case(100_000, 10_000, 5_000),
     ];
     for case in cases {
-        let Case { rate, keys, delay_max, grace } = case;
-        progress(&format!("writes underway, slow ones {delay_max} ms, grace {grace} ms"))?;
-        let found = inflight::run(case);
-        let live = found.live as f64 / found.comparisons as f64;
-        let clean = format!("{}/{}", found.clean, found.comparisons);
+        let InFlightCase { rate, keys, delay_max_ms, grace_ms } = case;
+        progress(&format!("writes underway, slow ones {delay_max_ms} ms, grace {grace_ms} ms"))?;
+        let results = inflight::run(case);
+        let live = results.live as f64 / results.comparisons as f64;
+        let clean = format!("{}/{}", results.roots_equal, results.comparisons);
         writeln!(
             out,
-            "{:>9} {keys:>8} {delay_max:>8} {grace:>8} | {live:>12.1} {clean:>8} {:>14} {:>13} {:>9}",
+            "{:>9} {keys:>8} {delay_max_ms:>8} {grace_ms:>8} | {live:>12.1} {clean:>8} {:>14} {:>13} {:>9}",
             rate * 1_000,
-            found.false_differences,
-            found.false_writes,
-            found.young_max,
+            results.false_differences,
+            results.false_writes,
+            results.recent_max,
         )?;
-        let name = |what: &str| format!("{what}, {keys} keys, delays {delay_max} ms, grace {grace} ms");
-        if delay_max < grace {
-            goals.at_most(name("false differences"), found.false_differences as f64, 0.0);
-            goals.at_most(name("false repair writes"), found.false_writes as f64, 0.0);
+        let name =
+            |label: &str| format!("{label}, {keys} keys, delays {delay_max_ms} ms, grace {grace_ms} ms");
+        if delay_max_ms < grace_ms {
+            goals.at_most(name("false differences"), results.false_differences as f64, 0.0);
+            goals.at_most(name("false repair writes"), results.false_writes as f64, 0.0);
         }
     }
     Ok(())
 }
 
-fn progress(what: &str) -> io::Result<()> {
-    writeln!(io::stderr(), "{what}")
+fn progress(label: &str) -> io::Result<()> {
+    writeln!(io::stderr(), "{label}")
 }

@@ -5,7 +5,7 @@
 
 /// The stream ended early, or holds a number or index that cannot be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Garbled;
+pub(super) struct MalformedBits;
 
 #[derive(Default)]
 pub(super) struct BitWriter {
@@ -21,15 +21,15 @@ impl BitWriter {
             if self.used == 0 {
                 self.bytes.push(0);
             }
-            let room = (8 - self.used).min(bits);
+            let width = (8 - self.used).min(bits);
             let [low, ..] = value.to_le_bytes();
-            let piece = low & (u8::MAX >> (8 - room));
+            let piece = low & (u8::MAX >> (8 - width));
             if let Some(last) = self.bytes.last_mut() {
                 *last |= piece << self.used;
             }
-            self.used = (self.used + room) % 8;
-            value >>= room;
-            bits -= room;
+            self.used = (self.used + width) % 8;
+            value >>= width;
+            bits -= width;
         }
     }
 
@@ -45,19 +45,19 @@ impl BitWriter {
         self.put(value, digits);
     }
 
-    /// Appends ascending indices below `of`, as a bitmap or as gaps, whichever is shorter.
-    pub(super) fn put_set(&mut self, set: &[usize], of: usize) {
-        if of == 0 {
+    /// Appends ascending indices below `bound`, as a bitmap or as gaps, whichever is shorter.
+    pub(super) fn put_set(&mut self, set: &[usize], bound: usize) {
+        if bound == 0 {
             return;
         }
-        let as_gaps = count_bits(set.len()) + gaps(set).map(count_bits).sum::<usize>() < of;
+        let as_gaps = count_bits(set.len()) + gaps(set).map(count_bits).sum::<usize>() < bound;
         self.put_bit(as_gaps);
         if as_gaps {
             self.put_count(set.len());
             gaps(set).for_each(|gap| self.put_count(gap));
         } else {
             let mut wanted = set.iter().peekable();
-            (0..of).for_each(|index| self.put_bit(wanted.next_if_eq(&&index).is_some()));
+            (0..bound).for_each(|index| self.put_bit(wanted.next_if_eq(&&index).is_some()));
         }
     }
 
@@ -96,70 +96,70 @@ pub(super) struct BitReader<'a> {
     /// What is not read to the end.
     bytes: &'a [u8],
     /// Bits read of the first byte, below 8.
-    read: u32,
+    bit_offset: u32,
 }
 
 impl<'a> BitReader<'a> {
     pub(super) const fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, read: 0 }
+        Self { bytes, bit_offset: 0 }
     }
 
     /// Reads `bits` bits, 128 at most.
-    pub(super) fn take(&mut self, bits: u32) -> Result<u128, Garbled> {
-        let (mut value, mut taken) = (0, 0);
-        while taken < bits {
-            let (byte, rest) = self.bytes.split_first().ok_or(Garbled)?;
-            let piece = (8 - self.read).min(bits - taken);
-            let read = (byte >> self.read) & (u8::MAX >> (8 - piece));
-            value |= u128::from(read) << taken;
-            taken += piece;
-            self.read += piece;
-            if self.read == 8 {
-                (self.bytes, self.read) = (rest, 0);
+    pub(super) fn read_bits(&mut self, bits: u32) -> Result<u128, MalformedBits> {
+        let (mut value, mut filled) = (0, 0);
+        while filled < bits {
+            let (byte, rest) = self.bytes.split_first().ok_or(MalformedBits)?;
+            let piece = (8 - self.bit_offset).min(bits - filled);
+            let read = (byte >> self.bit_offset) & (u8::MAX >> (8 - piece));
+            value |= u128::from(read) << filled;
+            filled += piece;
+            self.bit_offset += piece;
+            if self.bit_offset == 8 {
+                (self.bytes, self.bit_offset) = (rest, 0);
             }
         }
         Ok(value)
     }
 
     /// Reads `bits` bits, 64 at most.
-    pub(super) fn take_u64(&mut self, bits: u32) -> Result<u64, Garbled> {
-        u64::try_from(self.take(bits)?).or(Err(Garbled))
+    pub(super) fn read_u64(&mut self, bits: u32) -> Result<u64, MalformedBits> {
+        u64::try_from(self.read_bits(bits)?).or(Err(MalformedBits))
     }
 
-    pub(super) fn take_bit(&mut self) -> Result<bool, Garbled> {
-        Ok(self.take(1)? == 1)
+    pub(super) fn read_bit(&mut self) -> Result<bool, MalformedBits> {
+        Ok(self.read_bits(1)? == 1)
     }
 
-    pub(super) fn take_count(&mut self) -> Result<usize, Garbled> {
+    pub(super) fn read_count(&mut self) -> Result<usize, MalformedBits> {
         let mut digits = 0;
-        while !self.take_bit()? {
+        while !self.read_bit()? {
             digits += 1;
             if digits >= 32 {
-                return Err(Garbled);
+                return Err(MalformedBits);
             }
         }
-        let value = (1 << digits) | self.take(digits)?;
-        usize::try_from(value - 1).or(Err(Garbled))
+        let value = (1 << digits) | self.read_bits(digits)?;
+        usize::try_from(value - 1).or(Err(MalformedBits))
     }
 
-    pub(super) fn take_set(&mut self, of: usize) -> Result<Vec<usize>, Garbled> {
+    pub(super) fn read_set(&mut self, bound: usize) -> Result<Vec<usize>, MalformedBits> {
         let mut set = Vec::new();
-        if of == 0 {
+        if bound == 0 {
             return Ok(set);
         }
-        if self.take_bit()? {
+        if self.read_bit()? {
             let mut next = 0;
-            for _ in 0..self.take_count()? {
-                let index = next + self.take_count()?;
-                if index >= of {
-                    return Err(Garbled);
+            for _ in 0..self.read_count()? {
+                let index = next + self.read_count()?;
+                if index >= bound {
+                    return Err(MalformedBits);
                 }
                 set.push(index);
                 next = index + 1;
             }
         } else {
-            for index in 0..of {
-                if self.take_bit()? {
+            for index in 0..bound {
+                if self.read_bit()? {
                     set.push(index);
                 }
             }
@@ -168,9 +168,9 @@ impl<'a> BitReader<'a> {
     }
 
     /// Ends the reading: nothing may be left but the unused bits of the last byte, all zero.
-    pub(super) fn finish(mut self) -> Result<(), Garbled> {
-        if self.read > 0 && self.take(8 - self.read)? != 0 || !self.bytes.is_empty() {
-            Err(Garbled)
+    pub(super) fn finish(mut self) -> Result<(), MalformedBits> {
+        if self.bit_offset > 0 && self.read_bits(8 - self.bit_offset)? != 0 || !self.bytes.is_empty() {
+            Err(MalformedBits)
         } else {
             Ok(())
         }

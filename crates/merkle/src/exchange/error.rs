@@ -1,10 +1,10 @@
 //! Owns the ways an exchange fails; refuses to say what the host makes of it, beyond trying again or not.
 
 use super::TURNS_MAX;
-use crate::cut::Cut;
-use crate::entries::EntriesError;
-use crate::interval::Interval;
-use crate::roots::{MismatchError, TreeId};
+use crate::cutoff::Cutoff;
+use crate::entries::InvalidScanError;
+use crate::interval::PrefixInterval;
+use crate::roots::{TreeId, TreeMismatchError};
 
 /// The exchange failed and is over. No difference was reported and none may be taken as settled; the host ends the
 /// session, and tries again with a new salt unless the variant says otherwise.
@@ -12,7 +12,7 @@ use crate::roots::{MismatchError, TreeId};
 pub enum ExchangeError {
     /// The two members' trees cannot be compared. Trying again will not help.
     #[error(transparent)]
-    Mismatch(#[from] MismatchError),
+    Mismatch(#[from] TreeMismatchError),
     /// The other member cuts the ring into another number of partitions. Trying again will not help.
     #[error("the other member's partition is {other} bits deep, this one's {own}")]
     Depth {
@@ -22,13 +22,13 @@ pub enum ExchangeError {
         other: u8,
     },
     /// The other side's snapshot is of another cut than this one's: the responder's has to be of the cut that
-    /// [`Message::cut`](crate::Message::cut) names.
+    /// [`MerkleMessage::cutoff`](crate::MerkleMessage::cutoff) names.
     #[error("the other side compares as of another moment")]
-    Cut {
+    Cutoff {
         /// The cut of this side's snapshot.
-        own: Cut,
+        own: Cutoff,
         /// The cut the other announced.
-        other: Cut,
+        other: Cutoff,
     },
     /// The message is about another tree.
     #[error("a message about partition {} came to another exchange", .0.partition)]
@@ -49,17 +49,17 @@ pub enum ExchangeError {
     Unexpected(u8),
     /// A message whose packed part does not fit what was offered.
     #[error("message {0} is garbled")]
-    Garbled(u8),
+    Malformed(u8),
     /// The exchange took more turns than it could need.
     #[error("no end after {TURNS_MAX} messages")]
-    Endless,
+    TooManyTurns,
     /// The host's scan cannot be right.
     #[error("scan of {0:?}: {1}")]
-    Scan(Interval, #[source] EntriesError),
+    Scan(PrefixInterval, #[source] InvalidScanError),
     /// The host brought a scan that was not asked for.
     #[error("a scan of {0:?} that was not asked for")]
-    UnexpectedScan(Interval),
+    UnexpectedScan(PrefixInterval),
     /// The exchange was over before.
     #[error("the exchange is over")]
-    Over,
+    Finished,
 }

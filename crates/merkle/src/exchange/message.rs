@@ -9,17 +9,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cut::Cut;
-use crate::element::KeyId;
+use crate::cutoff::Cutoff;
+use crate::digest::TreeKeyId;
 use crate::roots::TreeId;
-use crate::wire::{DecodeError, decode, encode};
+use crate::wire::{MerkleDecodeError, decode, encode};
 
-/// One message of an exchange, for the other replica's [`Exchange::on`](super::Exchange::on).
+/// One message of an exchange, for the other replica's [`MerkleExchange::handle_event`](super::MerkleExchange::handle_event).
 ///
 /// [`encode`](Self::encode) and [`decode`](Self::decode) are its bytes; it may as well be a part of a larger
 /// postcard value, whose receiver then bounds its length.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Message {
+pub struct MerkleMessage {
     pub(super) version: u8,
     pub(super) tree: TreeId,
     /// Drawn by the initiator; names the exchange, too.
@@ -27,24 +27,24 @@ pub struct Message {
     pub(super) salt: u64,
     /// How many messages of this exchange came before.
     pub(super) turn: u8,
-    pub(super) body: Body,
+    pub(super) body: MessageBody,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Body {
-    Open(Open),
+pub(super) enum MessageBody {
+    Open(OpenPayload),
     /// The roots were equal.
     Equal,
-    Step(Step),
+    Turn(TurnPayload),
 }
 
 /// What the initiator announces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Open {
+pub(super) struct OpenPayload {
     pub(super) scheme: u8,
-    pub(super) key_id: KeyId,
+    pub(super) key_id: TreeKeyId,
     /// What both sides' snapshots are to be of.
-    pub(super) cut: Cut,
+    pub(super) cutoff: Cutoff,
     /// The depth of the partition's interval: members that cut the ring differently must not compare slices of it.
     pub(super) depth: u8,
     /// Differences below this position are not wanted.
@@ -57,13 +57,13 @@ pub(super) struct Open {
 
 /// Answers to what the last message offered, and new offers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Step {
+pub(super) struct TurnPayload {
     /// Keys the sender holds.
     pub(super) count: u64,
     pub(super) packed: Vec<u8>,
 }
 
-impl Message {
+impl MerkleMessage {
     /// The bytes of the message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -74,16 +74,16 @@ impl Message {
     ///
     /// # Errors
     /// If the bytes are anything else.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, MerkleDecodeError> {
         decode(bytes)
     }
 
     /// The cut that the initiator asks for, if this is its first message: what the responder's snapshot is to be of.
     #[must_use]
-    pub const fn cut(&self) -> Option<Cut> {
+    pub const fn cutoff(&self) -> Option<Cutoff> {
         match &self.body {
-            Body::Open(open) => Some(open.cut),
-            Body::Equal | Body::Step(_) => None,
+            MessageBody::Open(open) => Some(open.cutoff),
+            MessageBody::Equal | MessageBody::Turn(_) => None,
         }
     }
 }

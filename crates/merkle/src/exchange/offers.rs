@@ -9,9 +9,9 @@
 //! shape:     1 shape shape | 0 1 (empty) | 0 0 hash      nothing for a cell wholly below the start
 //! ```
 
-use super::bits::{BitReader, Garbled};
-use super::lists::{EXACT_BITS, Listed, Width};
-use crate::interval::{Interval, POSITION_BITS};
+use super::bits::{BitReader, MalformedBits};
+use super::lists::{EXACT_BITS, HashList, HashWidth};
+use crate::interval::{POSITION_BITS, PrefixInterval};
 
 /// Most differences one exchange reports.
 pub const DIFFERENCES_MAX: usize = 16_384;
@@ -22,11 +22,11 @@ const FIRST_HASH_BITS: u32 = 18;
 /// Bits of the salted hashes of all other cells: one difference in 32,768 is missed at each level.
 const CELL_HASH_BITS: u32 = 15;
 
-/// Bits of the hashes of cells that `cell` is cut into, if `whole` is all of the tree.
-pub(super) fn hash_bits(cell: Interval, whole: Interval, is_exact: bool) -> u32 {
+/// Bits of the hashes of cells that `cell` is cut into, if `root` is all of the tree.
+pub(super) fn hash_bits(cell: PrefixInterval, root: PrefixInterval, is_exact: bool) -> u32 {
     if is_exact {
         EXACT_BITS
-    } else if cell == whole {
+    } else if cell == root {
         FIRST_HASH_BITS
     } else {
         CELL_HASH_BITS
@@ -35,33 +35,33 @@ pub(super) fn hash_bits(cell: Interval, whole: Interval, is_exact: bool) -> u32 
 
 /// What this side put into its last step and the other side answers, if it finds a difference.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Offer {
+pub(super) enum SentOffer {
     /// A cell's hash.
-    Hash { cell: Interval },
+    Hash { cell: PrefixInterval },
     /// The hashes of everything in a cell, perhaps nothing; kept are the positions behind them.
-    List { cell: Interval, positions: Vec<u128> },
+    List { cell: PrefixInterval, positions: Vec<u128> },
 }
 
 /// What the other side put into its last step and this side answers: its offers as they are read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Claim {
+pub(super) enum PeerOffer {
     /// The other side holds something in the cell that is not what this side holds: how the roots' 64 bits are told.
     Unequal {
-        cell: Interval,
+        cell: PrefixInterval,
     },
     Hash {
-        cell: Interval,
+        cell: PrefixInterval,
         hash: u64,
         bits: u32,
     },
     List {
-        cell: Interval,
-        listed: Listed,
+        cell: PrefixInterval,
+        list: HashList,
     },
 }
 
-impl Claim {
-    pub(super) const fn cell(&self) -> Interval {
+impl PeerOffer {
+    pub(super) const fn cell(&self) -> PrefixInterval {
         match self {
             Self::Unequal { cell } | Self::Hash { cell, .. } | Self::List { cell, .. } => *cell,
         }
@@ -70,101 +70,101 @@ impl Claim {
 
 /// A step, read.
 #[derive(Default, Debug)]
-pub(super) struct Heard {
+pub(super) struct DecodedTurn {
     /// The other side's offers, in the order of positions.
-    pub(super) claims: Vec<Claim>,
+    pub(super) peer_offers: Vec<PeerOffer>,
     /// Positions of this side that the other side does not hold as they are here.
-    pub(super) own: Vec<u128>,
+    pub(super) differing: Vec<u128>,
     /// From this position on, the other side has not looked.
     pub(super) end: Option<u128>,
 }
 
-/// Reads a step against the offers it answers, in an exchange over `whole` from `start` on.
-pub(super) fn hear(
+/// Reads a step against the offers it answers, in an exchange over `root` from `start` on.
+pub(super) fn decode_turn(
     packed: &[u8],
-    offers: &[Offer],
-    whole: Interval,
+    offers: &[SentOffer],
+    root: PrefixInterval,
     start: u128,
     is_exact: bool,
-) -> Result<Heard, Garbled> {
-    let mut hearing =
-        Hearing { bits: BitReader::new(packed), whole, start, is_exact, heard: Heard::default() };
-    if hearing.bits.take_bit()? {
-        hearing.heard.end = Some(hearing.bits.take(POSITION_BITS.into())?);
+) -> Result<DecodedTurn, MalformedBits> {
+    let mut decoder =
+        TurnDecoder { bits: BitReader::new(packed), root, start, is_exact, decoded: DecodedTurn::default() };
+    if decoder.bits.read_bit()? {
+        decoder.decoded.end = Some(decoder.bits.read_bits(POSITION_BITS.into())?);
     }
-    for index in hearing.bits.take_set(offers.len())? {
-        hearing.answer(&offers[index])?;
+    for index in decoder.bits.read_set(offers.len())? {
+        decoder.read_response(&offers[index])?;
     }
-    hearing.bits.finish()?;
-    Ok(hearing.heard)
+    decoder.bits.finish()?;
+    Ok(decoder.decoded)
 }
 
-struct Hearing<'a> {
+struct TurnDecoder<'a> {
     bits: BitReader<'a>,
-    whole: Interval,
+    root: PrefixInterval,
     start: u128,
     is_exact: bool,
-    heard: Heard,
+    decoded: DecodedTurn,
 }
 
-impl Hearing<'_> {
-    fn answer(&mut self, offer: &Offer) -> Result<(), Garbled> {
+impl TurnDecoder<'_> {
+    fn read_response(&mut self, offer: &SentOffer) -> Result<(), MalformedBits> {
         match offer {
-            Offer::Hash { cell } if self.bits.take_bit()? => {
-                self.halves(*cell, hash_bits(*cell, self.whole, self.is_exact))
+            SentOffer::Hash { cell } if self.bits.read_bit()? => {
+                self.read_halves(*cell, hash_bits(*cell, self.root, self.is_exact))
             }
-            Offer::Hash { cell } => {
-                let listed = self.list()?;
-                self.claim(Claim::List { cell: *cell, listed })
+            SentOffer::Hash { cell } => {
+                let list = self.read_list()?;
+                self.claim(PeerOffer::List { cell: *cell, list })
             }
-            Offer::List { positions, .. } => {
-                let unmatched = self.bits.take_set(positions.len())?;
-                self.heard.own.extend(unmatched.into_iter().filter_map(|index| positions.get(index)));
+            SentOffer::List { positions, .. } => {
+                let unmatched = self.bits.read_set(positions.len())?;
+                self.decoded.differing.extend(unmatched.into_iter().filter_map(|index| positions.get(index)));
                 Ok(())
             }
         }
     }
 
-    fn shape(&mut self, cell: Interval, bits: u32) -> Result<(), Garbled> {
+    fn read_shape(&mut self, cell: PrefixInterval, bits: u32) -> Result<(), MalformedBits> {
         if cell.last() < self.start {
             return Ok(());
         }
-        if self.bits.take_bit()? {
-            return self.halves(cell, bits);
+        if self.bits.read_bit()? {
+            return self.read_halves(cell, bits);
         }
-        if self.bits.take_bit()? {
-            return self.claim(Claim::List { cell, listed: Listed::EMPTY });
+        if self.bits.read_bit()? {
+            return self.claim(PeerOffer::List { cell, list: HashList::EMPTY });
         }
-        let hash = self.bits.take_u64(bits)?;
-        self.claim(Claim::Hash { cell, hash, bits })
+        let hash = self.bits.read_u64(bits)?;
+        self.claim(PeerOffer::Hash { cell, hash, bits })
     }
 
-    fn halves(&mut self, cell: Interval, bits: u32) -> Result<(), Garbled> {
-        let (lower, upper) = cell.halves().ok_or(Garbled)?;
-        self.shape(lower, bits)?;
-        self.shape(upper, bits)
+    fn read_halves(&mut self, cell: PrefixInterval, bits: u32) -> Result<(), MalformedBits> {
+        let (lower, upper) = cell.halves().ok_or(MalformedBits)?;
+        self.read_shape(lower, bits)?;
+        self.read_shape(upper, bits)
     }
 
-    fn list(&mut self) -> Result<Listed, Garbled> {
-        let count = self.bits.take_count()?;
+    fn read_list(&mut self) -> Result<HashList, MalformedBits> {
+        let count = self.bits.read_count()?;
         if count == 0 {
-            return Ok(Listed::EMPTY);
+            return Ok(HashList::EMPTY);
         }
-        let width = match self.bits.take_bit()? {
-            _ if self.is_exact => Width::Exact,
-            true => Width::Wide,
-            false => Width::Narrow,
+        let width = match self.bits.read_bit()? {
+            _ if self.is_exact => HashWidth::Exact,
+            true => HashWidth::Wide,
+            false => HashWidth::Narrow,
         };
         let bits = width.bits(count);
-        let hashes = (0..count).map(|_| self.bits.take_u64(bits)).collect::<Result<_, _>>()?;
-        Ok(Listed { width, hashes })
+        let hashes = (0..count).map(|_| self.bits.read_u64(bits)).collect::<Result<_, _>>()?;
+        Ok(HashList { width, hashes })
     }
 
-    fn claim(&mut self, claim: Claim) -> Result<(), Garbled> {
-        if self.heard.claims.len() == OFFERS_MAX {
-            return Err(Garbled);
+    fn claim(&mut self, claim: PeerOffer) -> Result<(), MalformedBits> {
+        if self.decoded.peer_offers.len() == OFFERS_MAX {
+            return Err(MalformedBits);
         }
-        self.heard.claims.push(claim);
+        self.decoded.peer_offers.push(claim);
         Ok(())
     }
 }

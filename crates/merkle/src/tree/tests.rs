@@ -4,60 +4,60 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::{Checkpoint, Tree};
-use crate::cut::{CUT_MILLIS, Cut};
-use crate::directory::Refined;
-use crate::directory::tests::{Store, check, scan, scatter};
-use crate::element::{Element, Sum};
-use crate::entries::{Entry, Leaf};
-use crate::interval::Interval;
+use super::{MerkleTree, TreeCheckpoint};
+use crate::cutoff::{CUTOFF_PERIOD_MS, Cutoff};
+use crate::digest::{Digest, EntryHash};
+use crate::entries::{MerkleLeaf, TreeEntry};
+use crate::interval::PrefixInterval;
+use crate::leaf_index::RefineOutcome;
+use crate::leaf_index::tests::{ModelStore, assert_matches_store, scan, scatter};
 
 /// What becomes durable together.
 #[derive(Clone, Default)]
-struct Batch {
-    record: Option<((u128, u16), Option<Element>)>,
-    mark: Option<Interval>,
-    checkpoint: Checkpoint,
+struct ModelBatch {
+    record: Option<((u128, u16), Option<EntryHash>)>,
+    mark: Option<PrefixInterval>,
+    checkpoint: TreeCheckpoint,
 }
 
 /// What a disk holds.
 #[derive(Clone, Default)]
-struct Disk {
-    records: Store,
-    saved: BTreeMap<u128, Leaf>,
-    marks: BTreeSet<Interval>,
+struct ModelDisk {
+    records: ModelStore,
+    checkpointed: BTreeMap<u128, MerkleLeaf>,
+    marks: BTreeSet<PrefixInterval>,
 }
 
-impl Disk {
-    fn take(&mut self, batch: &Batch) {
-        if let Some((at, element)) = batch.record {
+impl ModelDisk {
+    fn apply(&mut self, batch: &ModelBatch) {
+        if let Some((at, entry_hash)) = batch.record {
             self.records.remove(&at);
-            self.records.extend(element.map(|element| (at, element)));
+            self.records.extend(entry_hash.map(|entry_hash| (at, entry_hash)));
         }
-        self.saved.retain(|first, _| !batch.checkpoint.gone.contains(first));
+        self.checkpointed.retain(|first, _| !batch.checkpoint.removed.contains(first));
         self.marks.retain(|mark| !batch.checkpoint.marks.contains(mark));
-        self.saved.extend(batch.checkpoint.leaves.iter().map(|leaf| (leaf.interval.first(), *leaf)));
+        self.checkpointed.extend(batch.checkpoint.leaves.iter().map(|leaf| (leaf.interval.first(), *leaf)));
         self.marks.extend(batch.mark);
     }
 }
 
 /// A replica that writes, saves and crashes.
-struct Replica {
+struct CrashingReplica {
     /// As readers see it: with every batch that was handed over.
-    seen: Disk,
+    visible: ModelDisk,
     /// As it would be after a crash that loses all it can.
-    durable: Disk,
+    durable: ModelDisk,
     /// Batches handed over and not durable yet.
-    unsynced: Vec<Batch>,
-    tree: Tree,
+    unsynced: Vec<ModelBatch>,
+    tree: MerkleTree,
     random: u128,
 }
 
-impl Replica {
-    fn new(interval: Interval, seed: u128) -> Self {
-        let disks = [Disk::default(), Disk::default()];
-        let [seen, durable] = disks;
-        Self { seen, durable, unsynced: Vec::new(), tree: Tree::new(interval), random: seed }
+impl CrashingReplica {
+    fn new(interval: PrefixInterval, seed: u128) -> Self {
+        let disks = [ModelDisk::default(), ModelDisk::default()];
+        let [visible, durable] = disks;
+        Self { visible, durable, unsynced: Vec::new(), tree: MerkleTree::new(interval), random: seed }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -65,49 +65,52 @@ impl Replica {
         usize::try_from(self.random >> 64).unwrap() % bound.max(1)
     }
 
-    fn hand_over(&mut self, batch: Batch) {
-        self.seen.take(&batch);
+    fn submit(&mut self, batch: ModelBatch) {
+        self.visible.apply(&batch);
         self.unsynced.push(batch);
     }
 
-    fn write(&mut self, at: (u128, u16), new: Option<Element>) {
+    fn write(&mut self, at: (u128, u16), new: Option<EntryHash>) {
         let mark = self.tree.mark(at.0);
-        let old = self.seen.records.get(&at).copied();
-        self.hand_over(Batch { record: Some((at, new)), mark, ..Batch::default() });
-        if let Some(crowded) = self.tree.apply(at.0, old, new, 0) {
-            let refined = self.tree.refine(crowded, &scan(&self.seen.records, crowded));
-            assert!(matches!(refined, Ok(Refined::Exact | Refined::Restored)), "{refined:?}");
+        let old = self.visible.records.get(&at).copied();
+        self.submit(ModelBatch { record: Some((at, new)), mark, ..ModelBatch::default() });
+        if let Some(overfull) = self.tree.apply(at.0, old, new, 0) {
+            let refined = self.tree.refine(overfull, &scan(&self.visible.records, overfull));
+            assert!(matches!(refined, Ok(RefineOutcome::Exact | RefineOutcome::Restored)), "{refined:?}");
         }
     }
 
     /// A run of writes to one region: new keys, other records, or removals, so that leaves are cut and joined.
     fn write_some(&mut self) {
         let (kind, depth) = (self.below(3), self.below(3) * 40);
-        let interval = self.tree.directory().interval();
+        let interval = self.tree.leaf_index().interval();
         let below =
             (interval.last() ^ interval.first()).checked_shr(u32::try_from(depth).unwrap()).unwrap_or(0);
         for _ in 0..self.below(300) {
             let key = u16::try_from(self.below(1 << 12)).unwrap();
             let spread = scatter(u128::from(key), key) & below;
             let at = (interval.first() | spread, key);
-            let at =
-                if kind == 0 { at } else { self.seen.records.range(at..).next().map_or(at, |(at, _)| *at) };
-            let element = Element(scatter(self.random, key));
+            let at = if kind == 0 {
+                at
+            } else {
+                self.visible.records.range(at..).next().map_or(at, |(at, _)| *at)
+            };
+            let entry_hash = EntryHash(scatter(self.random, key));
             let stays = kind < 2 || self.below(20) == 0;
-            self.write(at, stays.then_some(element));
+            self.write(at, stays.then_some(entry_hash));
         }
     }
 
     fn sync(&mut self, batches: usize) {
         for batch in self.unsynced.drain(..batches.min(self.unsynced.len())) {
-            self.durable.take(&batch);
+            self.durable.apply(&batch);
         }
     }
 
     fn checkpoint(&mut self) {
         let checkpoint = self.tree.checkpoint();
         if !checkpoint.is_empty() {
-            self.hand_over(Batch { checkpoint, ..Batch::default() });
+            self.submit(ModelBatch { checkpoint, ..ModelBatch::default() });
         }
     }
 
@@ -116,48 +119,55 @@ impl Replica {
         let kept = self.below(self.unsynced.len() + 1);
         self.sync(kept);
         self.unsynced.clear();
-        self.seen = self.durable.clone();
-        let interval = self.tree.directory().interval();
-        let (saved, marks) = (self.seen.saved.values().copied(), self.seen.marks.iter().copied());
-        self.tree = Tree::restore(interval, saved, marks);
+        self.visible = self.durable.clone();
+        let interval = self.tree.leaf_index().interval();
+        let (checkpointed, marks) =
+            (self.visible.checkpointed.values().copied(), self.visible.marks.iter().copied());
+        self.tree = MerkleTree::restore(interval, checkpointed, marks);
 
-        let leaves: Vec<Leaf> = self.tree.directory().leaves().collect();
-        let doubted = |tree: &Tree, leaf: &Leaf| {
-            tree.directory.flagged_from(leaf.interval.first(), super::Flags::DOUBTED) == Some(leaf.interval)
+        let leaves: Vec<MerkleLeaf> = self.tree.leaf_index().leaves().collect();
+        let is_dirty = |tree: &MerkleTree, leaf: &MerkleLeaf| {
+            tree.leaf_index.next_flagged(leaf.interval.first(), super::LeafFlags::DIRTY)
+                == Some(leaf.interval)
         };
-        let (doubted, trusted): (Vec<_>, Vec<_>) =
-            leaves.into_iter().partition(|leaf| doubted(&self.tree, leaf));
+        let (dirty, trusted): (Vec<_>, Vec<_>) =
+            leaves.into_iter().partition(|leaf| is_dirty(&self.tree, leaf));
         for leaf in trusted {
-            let sum: Sum = scan(&self.seen.records, leaf.interval).into_iter().map(|it| it.element).collect();
-            assert_eq!(leaf.sum, sum, "a leaf that needs no scan is right");
+            let digest: Digest =
+                scan(&self.visible.records, leaf.interval).into_iter().map(|it| it.entry_hash).collect();
+            assert_eq!(leaf.digest, digest, "a leaf that needs no scan is right");
         }
-        for leaf in &doubted {
-            let touched =
-                self.seen.marks.iter().any(|mark| mark.covers(&leaf.interval) || leaf.interval.covers(mark));
+        for leaf in &dirty {
+            let touched = self
+                .visible
+                .marks
+                .iter()
+                .any(|mark| mark.covers(&leaf.interval) || leaf.interval.covers(mark));
             assert!(
-                touched || !self.seen.saved.contains_key(&leaf.interval.first()),
+                touched || !self.visible.checkpointed.contains_key(&leaf.interval.first()),
                 "nothing else is scanned"
             );
         }
-        doubted.len()
+        dirty.len()
     }
 
     /// Scans up to so many doubted leaves.
     fn recover(&mut self, leaves: usize) {
         for _ in 0..leaves {
-            let Some(leaf) = self.tree.doubted() else { return };
-            let refined = self.tree.refine(leaf, &scan(&self.seen.records, leaf));
-            assert_eq!(refined, Ok(Refined::Restored));
+            let Some(leaf) = self.tree.next_dirty_leaf() else { return };
+            let refined = self.tree.refine(leaf, &scan(&self.visible.records, leaf));
+            assert_eq!(refined, Ok(RefineOutcome::Restored));
         }
     }
 }
 
 #[test]
 fn trees_equal_a_rebuild_after_a_thousand_crashes() {
-    let (mut crashes, mut doubted, mut rescanned_all) = (0, 0, 0);
+    let (mut crashes, mut dirty, mut rescanned_all) = (0, 0, 0);
     for seed in 0..40_u128 {
-        let interval = if seed % 2 == 0 { Interval::WHOLE } else { Interval::new(0x77 << 120, 8).unwrap() };
-        let mut replica = Replica::new(interval, seed);
+        let interval =
+            if seed % 2 == 0 { PrefixInterval::WHOLE } else { PrefixInterval::new(0x77 << 120, 8).unwrap() };
+        let mut replica = CrashingReplica::new(interval, seed);
         for _ in 0..25 {
             for _ in 0..replica.below(8) {
                 match replica.below(6) {
@@ -171,81 +181,84 @@ fn trees_equal_a_rebuild_after_a_thousand_crashes() {
                     _ => replica.write_some(),
                 }
             }
-            doubted += replica.crash();
+            dirty += replica.crash();
             crashes += 1;
             if replica.below(2) == 0 {
                 replica.recover(usize::MAX);
-                check(&replica.tree.directory, &replica.seen.records);
+                assert_matches_store(&replica.tree.leaf_index, &replica.visible.records);
                 rescanned_all += 1;
             }
         }
         replica.recover(usize::MAX);
-        check(&replica.tree.directory, &replica.seen.records);
+        assert_matches_store(&replica.tree.leaf_index, &replica.visible.records);
         // A clean stop leaves nothing to scan.
         replica.checkpoint();
         replica.sync(usize::MAX);
         assert_eq!(replica.crash(), 0);
-        check(&replica.tree.directory, &replica.seen.records);
+        assert_matches_store(&replica.tree.leaf_index, &replica.visible.records);
     }
-    assert!(crashes == 1000 && doubted > 1000 && rescanned_all > 100, "{crashes} {doubted} {rescanned_all}");
+    assert!(crashes == 1000 && dirty > 1000 && rescanned_all > 100, "{crashes} {dirty} {rescanned_all}");
 }
 
 #[test]
-fn saved_leaves_that_cannot_be_true_are_scanned_and_forgotten() {
-    let store: Store = (0..500).map(|key| ((scatter(5, key), key), Element(key.into()))).collect();
-    let whole = Tree::from_entries(Interval::WHOLE, scan(&store, Interval::WHOLE)).unwrap();
-    let leaves: Vec<Leaf> = whole.directory.leaves().collect();
-    let half = Leaf { interval: Interval::new(1 << 127, 1).unwrap(), sum: Sum::EMPTY };
-    let elsewhere = Leaf { interval: Interval::new(5 << 64, 128).unwrap(), sum: Sum { count: 9, sum: 9 } };
+fn invalid_checkpointed_leaves_are_rescanned_and_removed() {
+    let store: ModelStore = (0..500).map(|key| ((scatter(5, key), key), EntryHash(key.into()))).collect();
+    let whole = MerkleTree::from_entries(PrefixInterval::WHOLE, scan(&store, PrefixInterval::WHOLE)).unwrap();
+    let leaves: Vec<MerkleLeaf> = whole.leaf_index.leaves().collect();
+    let half = MerkleLeaf { interval: PrefixInterval::new(1 << 127, 1).unwrap(), digest: Digest::EMPTY };
+    let elsewhere = MerkleLeaf {
+        interval: PrefixInterval::new(5 << 64, 128).unwrap(),
+        digest: Digest { count: 9, sum: 9 },
+    };
 
-    let mut overlapping: Vec<Leaf> = leaves.iter().copied().chain([half, elsewhere]).collect();
+    let mut overlapping: Vec<MerkleLeaf> = leaves.iter().copied().chain([half, elsewhere]).collect();
     overlapping.sort_by_key(|leaf| leaf.interval);
     let mut with_a_gap = leaves.clone();
     with_a_gap.remove(3);
-    for saved in [overlapping, with_a_gap, Vec::new()] {
-        let mut tree = Tree::restore(Interval::WHOLE, saved.iter().copied(), []);
+    for checkpointed in [overlapping, with_a_gap, Vec::new()] {
+        let mut tree = MerkleTree::restore(PrefixInterval::WHOLE, checkpointed.iter().copied(), []);
         assert!(tree.checkpoint().is_empty(), "what is doubted is not saved");
-        while let Some(leaf) = tree.doubted() {
-            assert_eq!(tree.refine(leaf, &scan(&store, leaf)), Ok(Refined::Restored));
+        while let Some(leaf) = tree.next_dirty_leaf() {
+            assert_eq!(tree.refine(leaf, &scan(&store, leaf)), Ok(RefineOutcome::Restored));
         }
-        check(&tree.directory, &store);
+        assert_matches_store(&tree.leaf_index, &store);
 
-        let Checkpoint { leaves, gone, .. } = tree.checkpoint();
-        let mut disk: BTreeMap<u128, Leaf> =
-            saved.iter().map(|leaf| (leaf.interval.first(), *leaf)).collect();
-        disk.retain(|first, _| !gone.contains(first));
+        let TreeCheckpoint { leaves, removed, .. } = tree.checkpoint();
+        let mut disk: BTreeMap<u128, MerkleLeaf> =
+            checkpointed.iter().map(|leaf| (leaf.interval.first(), *leaf)).collect();
+        disk.retain(|first, _| !removed.contains(first));
         disk.extend(leaves.iter().map(|leaf| (leaf.interval.first(), *leaf)));
-        assert!(disk.values().copied().eq(tree.directory.leaves()), "what is saved is what is there");
+        assert!(disk.values().copied().eq(tree.leaf_index.leaves()), "what is saved is what is there");
     }
 }
 
 #[test]
-fn a_host_that_saves_nothing_pays_nothing_for_it() {
-    let (mut tree, mut store) = (Tree::new(Interval::WHOLE), Store::new());
-    let mut write = |tree: &mut Tree, key: u16, new: Option<Element>| {
+fn no_bookkeeping_without_checkpoints_or_horizon() {
+    let (mut tree, mut store) = (MerkleTree::new(PrefixInterval::WHOLE), ModelStore::new());
+    let mut write = |tree: &mut MerkleTree, key: u16, new: Option<EntryHash>| {
         let at = (scatter(1, key), key);
         let old = match new {
             Some(new) => store.insert(at, new),
             None => store.remove(&at),
         };
-        if let Some(crowded) = tree.apply(at.0, old, new, u64::MAX) {
-            assert_eq!(tree.refine(crowded, &scan(&store, crowded)), Ok(Refined::Exact));
+        if let Some(overfull) = tree.apply(at.0, old, new, u64::MAX) {
+            assert_eq!(tree.refine(overfull, &scan(&store, overfull)), Ok(RefineOutcome::Exact));
         }
     };
-    (0..1000).for_each(|key| write(&mut tree, key, Some(Element(1))));
+    (0..1000).for_each(|key| write(&mut tree, key, Some(EntryHash(1))));
     (0..1000).for_each(|key| write(&mut tree, key, None));
-    assert!(tree.gone.is_empty() && tree.marks.is_empty(), "no leaf was ever saved");
-    assert_eq!(tree.young(), 0, "no cut was ever named");
+    assert!(tree.removed.is_empty() && tree.marks.is_empty(), "no leaf was ever saved");
+    assert_eq!(tree.recent_keys(), 0, "no cut was ever named");
 }
 
 /// A key's version: which key, when, and what.
-type Version = (u16, u64, Element);
+type TestVersion = (u16, u64, EntryHash);
 
 /// Takes versions in the order given, the latest stamp wins.
-struct LastWrite {
-    tree: Tree,
-    store: Store,
-    stamps: BTreeMap<u16, u64>,
+struct LwwReplica {
+    tree: MerkleTree,
+    store: ModelStore,
+    timestamps: BTreeMap<u16, u64>,
 }
 
 /// Keys share positions.
@@ -253,62 +266,73 @@ fn at(key: u16) -> (u128, u16) {
     (scatter(9, key / 3), key)
 }
 
-impl LastWrite {
-    fn new(floor: Cut) -> Self {
-        let mut new = Self { tree: Tree::new(Interval::WHOLE), store: Store::new(), stamps: BTreeMap::new() };
-        (0..200).for_each(|key| new.take((key, 0, Element(scatter(4, key)))));
-        new.tree.settle(floor);
+impl LwwReplica {
+    fn new(horizon: Cutoff) -> Self {
+        let mut new = Self {
+            tree: MerkleTree::new(PrefixInterval::WHOLE),
+            store: ModelStore::new(),
+            timestamps: BTreeMap::new(),
+        };
+        (0..200).for_each(|key| new.apply((key, 0, EntryHash(scatter(4, key)))));
+        new.tree.set_horizon(horizon);
         new
     }
 
-    fn take(&mut self, (key, stamp, element): Version) {
+    fn apply(&mut self, (key, timestamp_ms, entry_hash): TestVersion) {
         let (position, _) = at(key);
-        let held = self.store.get(&at(key)).copied();
-        if self.stamps.get(&key).is_none_or(|newest| *newest < stamp) {
-            self.stamps.insert(key, stamp);
-            self.store.insert(at(key), element);
-            if let Some(crowded) = self.tree.apply(position, held, Some(element), stamp) {
-                assert_eq!(self.tree.refine(crowded, &scan(&self.store, crowded)), Ok(Refined::Exact));
+        let current = self.store.get(&at(key)).copied();
+        if self.timestamps.get(&key).is_none_or(|newest| *newest < timestamp_ms) {
+            self.timestamps.insert(key, timestamp_ms);
+            self.store.insert(at(key), entry_hash);
+            if let Some(overfull) = self.tree.apply(position, current, Some(entry_hash), timestamp_ms) {
+                assert_eq!(
+                    self.tree.refine(overfull, &scan(&self.store, overfull)),
+                    Ok(RefineOutcome::Exact)
+                );
             }
         } else {
-            self.tree.superseded(position, held, element, stamp);
+            self.tree.record_superseded(position, current, entry_hash, timestamp_ms);
         }
     }
 }
 
 /// What all keys held at a cut, once every version has arrived.
-fn held_at(cut: Cut, versions: &[Version]) -> Store {
-    let mut held: BTreeMap<u16, (u64, Element)> =
-        (0..200).map(|key| (key, (0, Element(scatter(4, key))))).collect();
-    for (key, stamp, element) in versions {
-        let newest = held.get_mut(key).unwrap();
-        if cut.counts(*stamp) && newest.0 < *stamp {
-            *newest = (*stamp, *element);
+fn store_at(cutoff: Cutoff, versions: &[TestVersion]) -> ModelStore {
+    let mut latest: BTreeMap<u16, (u64, EntryHash)> =
+        (0..200).map(|key| (key, (0, EntryHash(scatter(4, key))))).collect();
+    for (key, timestamp_ms, entry_hash) in versions {
+        let newest = latest.get_mut(key).unwrap();
+        if cutoff.includes(*timestamp_ms) && newest.0 < *timestamp_ms {
+            *newest = (*timestamp_ms, *entry_hash);
         }
     }
-    held.into_iter().map(|(key, (_, element))| (at(key), element)).collect()
+    latest.into_iter().map(|(key, (_, entry_hash))| (at(key), entry_hash)).collect()
 }
 
-fn check_at(replica: &LastWrite, cut: Cut, versions: &[Version]) {
-    let truth = held_at(cut, versions);
-    let total: Sum = truth.values().copied().collect();
-    assert_eq!(replica.tree.total_at(cut), Some(total));
-    let snapshot = replica.tree.at(cut).unwrap();
-    assert_eq!(snapshot.directory.total(), total);
-    for leaf in snapshot.directory.leaves() {
-        let entries = replica.tree.entries_at(cut, leaf.interval, scan(&replica.store, leaf.interval));
+fn check_at(replica: &LwwReplica, cutoff: Cutoff, versions: &[TestVersion]) {
+    let truth = store_at(cutoff, versions);
+    let total: Digest = truth.values().copied().collect();
+    assert_eq!(replica.tree.total_at(cutoff), Some(total));
+    let snapshot = replica.tree.snapshot_at(cutoff).unwrap();
+    assert_eq!(snapshot.leaf_index.total(), total);
+    for leaf in snapshot.leaf_index.leaves() {
+        let entries = replica.tree.entries_at(cutoff, leaf.interval, scan(&replica.store, leaf.interval));
         let mut sorted = entries.clone();
         sorted.sort_unstable();
         let mut expected = scan(&truth, leaf.interval);
         expected.sort_unstable();
         assert_eq!(sorted, expected);
         assert!(entries.is_sorted_by_key(|entry| entry.position));
-        assert_eq!(leaf.sum, entries.iter().map(|entry| entry.element).collect());
+        assert_eq!(leaf.digest, entries.iter().map(|entry| entry.entry_hash).collect());
     }
-    let young: BTreeSet<u128> =
-        replica.stamps.iter().filter(|(_, stamp)| !cut.counts(**stamp)).map(|(key, _)| at(*key).0).collect();
+    let recent: BTreeSet<u128> = replica
+        .timestamps
+        .iter()
+        .filter(|(_, timestamp_ms)| !cutoff.includes(**timestamp_ms))
+        .map(|(key, _)| at(*key).0)
+        .collect();
     for key in 0..200 {
-        assert_eq!(replica.tree.is_young(at(key).0, cut), young.contains(&at(key).0));
+        assert_eq!(replica.tree.is_recent(at(key).0, cutoff), recent.contains(&at(key).0));
     }
 }
 
@@ -316,34 +340,34 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn replicas_agree_at_a_cut_in_whatever_order_versions_came(
-        writes in proptest::collection::vec((0u16..200, 0u64..6 * CUT_MILLIS, any::<u128>()), 0..400),
+    fn replicas_agree_at_a_cutoff_for_any_arrival_order(
+        writes in proptest::collection::vec((0u16..200, 0u64..6 * CUTOFF_PERIOD_MS, any::<u128>()), 0..400),
         order in any::<u128>(),
     ) {
-        let start = 1_000 * CUT_MILLIS;
+        let start = 1_000 * CUTOFF_PERIOD_MS;
         // Coordinators give no two versions of a key the same stamp.
-        let mut stamps = BTreeSet::new();
-        let versions: Vec<Version> = writes
+        let mut timestamps = BTreeSet::new();
+        let versions: Vec<TestVersion> = writes
             .into_iter()
-            .filter(|(key, after, _)| stamps.insert((*key, *after)))
-            .map(|(key, after, element)| (key, start + after, Element(element)))
+            .filter(|(key, after, _)| timestamps.insert((*key, *after)))
+            .map(|(key, after, entry_hash)| (key, start + after, EntryHash(entry_hash)))
             .collect();
-        let floor = Cut::at(start, 0);
+        let horizon = Cutoff::at(start, 0);
         let mut shuffled = versions.clone();
-        shuffled.sort_by_key(|(key, stamp, _)| scatter(order ^ u128::from(*stamp), *key));
-        let (mut one, mut other) = (LastWrite::new(floor), LastWrite::new(floor));
-        versions.iter().for_each(|version| one.take(*version));
-        shuffled.iter().for_each(|version| other.take(*version));
+        shuffled.sort_by_key(|(key, timestamp_ms, _)| scatter(order ^ u128::from(*timestamp_ms), *key));
+        let (mut one, mut other) = (LwwReplica::new(horizon), LwwReplica::new(horizon));
+        versions.iter().for_each(|version| one.apply(*version));
+        shuffled.iter().for_each(|version| other.apply(*version));
 
         for replica in [&mut one, &mut other] {
-            for settled in 0..7 {
-                for later in settled..8 {
-                    check_at(replica, Cut::at(start + later * CUT_MILLIS, 0), &versions);
+            for pruned in 0..7 {
+                for later in pruned..8 {
+                    check_at(replica, Cutoff::at(start + later * CUTOFF_PERIOD_MS, 0), &versions);
                 }
-                prop_assert!(settled == 0 || replica.tree.at(floor).is_none(), "what is settled is forgotten");
-                replica.tree.settle(Cut::at(start + (settled + 1) * CUT_MILLIS, 0));
+                prop_assert!(pruned == 0 || replica.tree.snapshot_at(horizon).is_none(), "what is settled is forgotten");
+                replica.tree.set_horizon(Cutoff::at(start + (pruned + 1) * CUTOFF_PERIOD_MS, 0));
             }
-            prop_assert_eq!(replica.tree.young(), 0);
+            prop_assert_eq!(replica.tree.recent_keys(), 0);
         }
     }
 }
@@ -351,38 +375,41 @@ proptest! {
 proptest! {
     /// Whether or not the writes before were entered into their lines.
     #[test]
-    fn what_was_just_written_counts_from_the_latest_time_that_its_key_had(
-        writes in proptest::collection::vec((0u16..60, 0..3 * CUT_MILLIS), 0..200),
+    fn write_is_included_after_its_keys_highest_timestamp(
+        writes in proptest::collection::vec((0u16..60, 0..3 * CUTOFF_PERIOD_MS), 0..200),
     ) {
-        let floor = 50 * CUT_MILLIS;
-        let (mut tree, mut keys) = (Tree::new(Interval::WHOLE), BTreeMap::new());
-        tree.settle(Cut::at(floor, 0));
+        let horizon = 50 * CUTOFF_PERIOD_MS;
+        let (mut tree, mut keys) = (MerkleTree::new(PrefixInterval::WHOLE), BTreeMap::new());
+        tree.set_horizon(Cutoff::at(horizon, 0));
         for (number, (key, after)) in (0..).zip(writes) {
             // Time goes on, and clocks differ by up to three cuts: at first some versions count at once.
-            let stamp = floor - CUT_MILLIS + 100 * number + after;
-            let ((position, _), new) = (at(key), Some(Element(number.into())));
-            let (held, latest) = keys.entry(key).or_insert((None, 0));
-            assert_eq!(tree.apply(position, std::mem::replace(held, new), new, stamp), None);
-            *latest = stamp.max(*latest);
-            let expected = if *latest < floor { 0 } else { *latest - *latest % CUT_MILLIS };
-            prop_assert_eq!(tree.counts_from(position, new), expected);
+            let timestamp_ms = horizon - CUTOFF_PERIOD_MS + 100 * number + after;
+            let ((position, _), new) = (at(key), Some(EntryHash(number.into())));
+            let (current, latest) = keys.entry(key).or_insert((None, 0));
+            assert_eq!(tree.apply(position, std::mem::replace(current, new), new, timestamp_ms), None);
+            *latest = timestamp_ms.max(*latest);
+            let expected = if *latest < horizon { 0 } else { *latest - *latest % CUTOFF_PERIOD_MS };
+            prop_assert_eq!(tree.included_after_ms(position, new), expected);
         }
     }
 }
 
 #[test]
-fn a_record_that_goes_and_one_that_comes_are_seen_as_they_were() {
-    let start = 50 * CUT_MILLIS;
-    let (old, now) = (Cut::at(start, 0), Cut::at(start + 3 * CUT_MILLIS, 0));
-    let (first, second) = (Element(7), Element(8));
-    let mut tree = Tree::from_entries(Interval::WHOLE, [Entry { position: 5, element: first }]).unwrap();
-    tree.settle(old);
+fn deletes_and_inserts_are_rewound_to_the_cutoff() {
+    let start = 50 * CUTOFF_PERIOD_MS;
+    let (old, now) = (Cutoff::at(start, 0), Cutoff::at(start + 3 * CUTOFF_PERIOD_MS, 0));
+    let (first, second) = (EntryHash(7), EntryHash(8));
+    let mut tree =
+        MerkleTree::from_entries(PrefixInterval::WHOLE, [TreeEntry { position: 5, entry_hash: first }])
+            .unwrap();
+    tree.set_horizon(old);
     assert_eq!(tree.apply(5, Some(first), None, start), None);
     assert_eq!(tree.apply(6, None, Some(second), start), None);
-    let at = |tree: &Tree, cut, entries: &[u128]| {
-        let entries =
-            entries.iter().map(|position| Entry { position: *position, element: Element(position + 2) });
-        tree.entries_at(cut, Interval::WHOLE, entries.collect())
+    let at = |tree: &MerkleTree, cutoff, entries: &[u128]| {
+        let entries = entries
+            .iter()
+            .map(|position| TreeEntry { position: *position, entry_hash: EntryHash(position + 2) });
+        tree.entries_at(cutoff, PrefixInterval::WHOLE, entries.collect())
             .iter()
             .map(|it| it.position)
             .collect::<Vec<_>>()
@@ -398,34 +425,34 @@ fn a_record_that_goes_and_one_that_comes_are_seen_as_they_were() {
 }
 
 #[test]
-fn a_clock_that_was_ahead_is_forgiven_once_it_is_right() {
-    let (now, ahead) = (50 * CUT_MILLIS, 90 * CUT_MILLIS);
-    let mut tree = Tree::new(Interval::WHOLE);
-    tree.settle(Cut::at(ahead, 0));
-    assert_eq!(tree.apply(1, None, Some(Element(1)), now), None);
-    assert_eq!(tree.total_at(Cut::at(now, 0)), None);
-    tree.settle(Cut::at(now, 0));
-    assert_eq!(tree.apply(2, None, Some(Element(2)), now), None);
+fn horizon_moves_back_when_a_fast_clock_is_corrected() {
+    let (now, ahead) = (50 * CUTOFF_PERIOD_MS, 90 * CUTOFF_PERIOD_MS);
+    let mut tree = MerkleTree::new(PrefixInterval::WHOLE);
+    tree.set_horizon(Cutoff::at(ahead, 0));
+    assert_eq!(tree.apply(1, None, Some(EntryHash(1)), now), None);
+    assert_eq!(tree.total_at(Cutoff::at(now, 0)), None);
+    tree.set_horizon(Cutoff::at(now, 0));
+    assert_eq!(tree.apply(2, None, Some(EntryHash(2)), now), None);
     assert_eq!(
-        tree.total_at(Cut::at(now, 0)),
-        Some([Element(1)].into_iter().collect()),
+        tree.total_at(Cutoff::at(now, 0)),
+        Some([EntryHash(1)].into_iter().collect()),
         "the first counts at once"
     );
 }
 
 #[test]
-fn a_hot_key_is_remembered_once_for_each_time_between_cuts() {
-    let start = 50 * CUT_MILLIS;
-    let mut tree = Tree::new(Interval::WHOLE);
-    tree.settle(Cut::at(start, 0));
-    let mut held = None;
+fn hot_key_retains_one_version_per_cutoff_period() {
+    let start = 50 * CUTOFF_PERIOD_MS;
+    let mut tree = MerkleTree::new(PrefixInterval::WHOLE);
+    tree.set_horizon(Cutoff::at(start, 0));
+    let mut current = None;
     for write in 0..10_000_u64 {
-        let new = Some(Element(u128::from(write) + 1));
-        assert_eq!(tree.apply(1, held, new, start + write * 1_000), None);
-        held = new;
+        let new = Some(EntryHash(u128::from(write) + 1));
+        assert_eq!(tree.apply(1, current, new, start + write * 1_000), None);
+        current = new;
     }
-    let kept = tree.pending.versions();
-    assert!(tree.young() == 1 && kept <= super::pending::VERSIONS_MAX, "{kept}");
-    let last = Cut::at(start + 10_000 * 1_000, 0);
-    assert_eq!(tree.total_at(last.before()), Some([Element(9_995)].into_iter().collect()));
+    let kept = tree.recent.versions();
+    assert!(tree.recent_keys() == 1 && kept <= super::recent::VERSIONS_MAX, "{kept}");
+    let last = Cutoff::at(start + 10_000 * 1_000, 0);
+    assert_eq!(tree.total_at(last.previous()), Some([EntryHash(9_995)].into_iter().collect()));
 }

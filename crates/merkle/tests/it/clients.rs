@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_merkle::{Interval, Refined, Sum, TreeKey, element};
+use chinwag_merkle::{Digest, PrefixInterval, RefineOutcome, TreeKey, entry_hash};
 
-use crate::pair::{Outcome, Random, element_of, exchange};
-use crate::replica::Replica;
+use crate::pair::{PairOutcome, SplitMix, entry_hash_of, exchange};
+use crate::replica::MemoryReplica;
 
 /// Keys of everybody else.
 const HONEST: u64 = 20_000;
@@ -13,26 +13,26 @@ const HONEST: u64 = 20_000;
 const CHOSEN: u64 = 10_000;
 
 /// A record: position, key, value.
-type Record = (u128, u64, u64);
+type TestRecord = (u128, u64, u64);
 
 /// Honest keys, of which every 400th differs.
-fn honest(changed: u64) -> impl Iterator<Item = Record> {
-    (0..HONEST).map(move |key| (Random(key).position(), key, if key % 400 == 0 { changed } else { 0 }))
+fn honest(changed: u64) -> impl Iterator<Item = TestRecord> {
+    (0..HONEST).map(move |key| (SplitMix(key).position(), key, if key % 400 == 0 { changed } else { 0 }))
 }
 
-fn replicas(chosen: impl Fn(u64) -> Vec<Record>) -> [Replica; 2] {
-    [0, 1].map(|side| Replica::load(Interval::WHOLE, honest(side).chain(chosen(side))))
+fn replicas(chosen: impl Fn(u64) -> Vec<TestRecord>) -> [MemoryReplica; 2] {
+    [0, 1].map(|side| MemoryReplica::load(PrefixInterval::WHOLE, honest(side).chain(chosen(side))))
 }
 
 /// Exchanges until nothing is missed, twice at most, and checks that what was found is what differs.
-fn outcome([one, other]: &[Replica; 2]) -> Outcome {
+fn outcome([one, other]: &[MemoryReplica; 2]) -> PairOutcome {
     let outcome = exchange(one, other, 3, None);
     let found = &outcome.positions() | &exchange(one, other, 4, None).positions();
     assert!(found.is_superset(&one.differing(other)), "no difference is hidden");
     outcome
 }
 
-fn cost(outcome: &Outcome) -> (usize, u64) {
+fn cost(outcome: &PairOutcome) -> (usize, u64) {
     (outcome.bytes.iter().sum(), outcome.keys_scanned())
 }
 
@@ -40,12 +40,12 @@ fn cost(outcome: &Outcome) -> (usize, u64) {
 fn keys_with_one_position_cost_no_more_than_one_key() {
     let (bytes, keys) = cost(&outcome(&replicas(|_| Vec::new())));
     // All in one place; in a few places; in neighbouring places, as keys of a byte-ordered ring may lie.
-    let places: [fn(u64) -> u128; 3] =
-        [|_| 0x77 << 120, |key| Random(key % 7).position(), |key| (0x77 << 120) + u128::from(key)];
-    for place in places {
+    let placements: [fn(u64) -> u128; 3] =
+        [|_| 0x77 << 120, |key| SplitMix(key % 7).position(), |key| (0x77 << 120) + u128::from(key)];
+    for placement in placements {
         let chosen = |side: u64| {
             let value = |key: u64| if key == 5_000 { side } else { 0 };
-            (0..CHOSEN).map(|key| (place(key), HONEST + key, value(key))).collect()
+            (0..CHOSEN).map(|key| (placement(key), HONEST + key, value(key))).collect()
         };
         let replicas = replicas(chosen);
         let (with_bytes, with_keys) = cost(&outcome(&replicas));
@@ -55,16 +55,16 @@ fn keys_with_one_position_cost_no_more_than_one_key() {
 }
 
 #[test]
-fn keys_with_one_position_are_written_without_being_read_again_and_again() {
-    let mut replica = Replica::new(Interval::WHOLE);
+fn writing_colliding_keys_causes_no_repeated_scans() {
+    let mut replica = MemoryReplica::new(PrefixInterval::WHOLE);
     let mut read = 0;
     for key in 0..CHOSEN {
-        let element = element_of(key, 0);
-        replica.store.insert((9, key), element);
-        if let Some(crowded) = replica.directory.apply(9, None, Some(element)) {
-            let scan = replica.scan(crowded);
+        let entry_hash = entry_hash_of(key, 0);
+        replica.store.insert((9, key), entry_hash);
+        if let Some(overfull) = replica.leaf_index.apply(9, None, Some(entry_hash)) {
+            let scan = replica.scan(overfull);
             read += scan.len();
-            assert_eq!(replica.directory.refine(crowded, &scan), Ok(Refined::Exact));
+            assert_eq!(replica.leaf_index.refine(overfull, &scan), Ok(RefineOutcome::Exact));
         }
     }
     assert!(read < 100, "{read} keys");
@@ -72,21 +72,21 @@ fn keys_with_one_position_are_written_without_being_read_again_and_again() {
 
 /// A set of at least two records whose hashes, under a key that the client knows, cancel out if they are combined by
 /// exclusive or: found by elimination, as any client can who knows the hashes of a few more than 128 records.
-fn cancelling(known: &TreeKey) -> Option<Vec<u64>> {
+fn xor_cancelling_keys(known: &TreeKey) -> Option<Vec<u64>> {
     let mut basis: Vec<(u128, BTreeSet<u64>)> = Vec::new();
     for key in 0..CHOSEN {
-        let mut hash = element(known, &key.to_le_bytes(), &0_u64.to_le_bytes()).0;
-        let mut members = BTreeSet::from([key]);
-        for (reduced, of) in &basis {
+        let mut hash = entry_hash(known, &key.to_le_bytes(), &0_u64.to_le_bytes()).0;
+        let mut subset = BTreeSet::from([key]);
+        for (reduced, reduced_subset) in &basis {
             if hash ^ reduced < hash {
                 hash ^= reduced;
-                members = &members ^ of;
+                subset = &subset ^ reduced_subset;
             }
         }
         if hash == 0 {
-            return Some(members.into_iter().collect());
+            return Some(subset.into_iter().collect());
         }
-        basis.push((hash, members));
+        basis.push((hash, subset));
         basis.sort_by_key(|(reduced, _)| std::cmp::Reverse(*reduced));
     }
     None
@@ -95,27 +95,31 @@ fn cancelling(known: &TreeKey) -> Option<Vec<u64>> {
 #[test]
 fn keys_whose_unkeyed_hashes_cancel_out_hide_nothing() {
     let known = TreeKey::new([0; 16]);
-    let chosen = cancelling(&known).expect("more records than dimensions depend on each other");
-    let of = |key: &u64| element(&known, &key.to_le_bytes(), &0_u64.to_le_bytes()).0;
-    assert_eq!(chosen.iter().map(of).fold(0, |all, hash| all ^ hash), 0, "the attack works where it works");
+    let chosen = xor_cancelling_keys(&known).expect("more records than dimensions depend on each other");
+    let hash_of = |key: &u64| entry_hash(&known, &key.to_le_bytes(), &0_u64.to_le_bytes()).0;
+    assert_eq!(
+        chosen.iter().map(hash_of).fold(0, |all, hash| all ^ hash),
+        0,
+        "the attack works where it works"
+    );
     assert!(chosen.len() > 2);
 
     // One replica misses just those.
-    let missing = |side: u64| -> Vec<Record> {
+    let missing = |side: u64| -> Vec<TestRecord> {
         let missed = |key: &u64| side == 1 && chosen.binary_search(key).is_ok();
-        (0..CHOSEN).filter(|key| !missed(key)).map(|key| (Random(!key).position(), key, 0)).collect()
+        (0..CHOSEN).filter(|key| !missed(key)).map(|key| (SplitMix(!key).position(), key, 0)).collect()
     };
-    let [whole, lacking] = [0, 1].map(|side| Replica::load(Interval::WHOLE, missing(side)));
-    assert_ne!(whole.directory.total().sum, lacking.directory.total().sum);
-    let found =
-        &exchange(&whole, &lacking, 1, None).positions() | &exchange(&whole, &lacking, 2, None).positions();
+    let [complete, lacking] = [0, 1].map(|side| MemoryReplica::load(PrefixInterval::WHOLE, missing(side)));
+    assert_ne!(complete.leaf_index.total().sum, lacking.leaf_index.total().sum);
+    let found = &exchange(&complete, &lacking, 1, None).positions()
+        | &exchange(&complete, &lacking, 2, None).positions();
     assert_eq!(found.len(), chosen.len());
 }
 
 #[test]
-fn a_record_applied_twice_shows() {
-    let element = element_of(1, 1);
-    let twice: Sum = [element; 2].into_iter().collect();
+fn record_applied_twice_changes_the_digest() {
+    let entry_hash = entry_hash_of(1, 1);
+    let twice: Digest = [entry_hash; 2].into_iter().collect();
     assert_ne!(twice.sum, 0, "as it would with exclusive or");
-    assert_ne!(twice, [element].into_iter().collect());
+    assert_ne!(twice, [entry_hash].into_iter().collect());
 }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_merkle::{DIFFERENCES_MAX, Interval, MESSAGE_BYTES_MAX, Refined, Side};
+use chinwag_merkle::{DIFFERENCES_MAX, MESSAGE_BYTES_MAX, PrefixInterval, RefineOutcome, ReplicaSide};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::pair::{Outcome, Random, element_of, exchange};
-use crate::replica::Replica;
+use crate::pair::{PairOutcome, SplitMix, entry_hash_of, exchange};
+use crate::replica::MemoryReplica;
 
 /// How positions lie.
 #[derive(Clone, Copy, Debug)]
-enum Spread {
+enum KeyLayout {
     Uniform,
     /// A few dense runs.
     Clustered,
@@ -21,17 +21,17 @@ enum Spread {
     Collided,
 }
 
-impl Spread {
-    fn position(self, random: &mut Random) -> u128 {
+impl KeyLayout {
+    fn position(self, random: &mut SplitMix) -> u128 {
         match self {
             Self::Uniform => random.position(),
-            Self::Clustered => Random(random.next() % 5).position() + u128::from(random.next() % 4000),
+            Self::Clustered => SplitMix(random.next() % 5).position() + u128::from(random.next() % 4000),
             Self::Ascii => {
                 let tenant = [0, 0, 0, 0, 0, 0, 1, 1, 2][below(random, 9)];
                 let key = format!("usr{tenant}/{:011}", below(random, 100_000));
                 u128::from_be_bytes(key.as_bytes().try_into().expect("the key has 16 bytes"))
             }
-            Self::Collided => Random(random.next() % 7).position(),
+            Self::Collided => SplitMix(random.next() % 7).position(),
         }
     }
 }
@@ -50,19 +50,19 @@ enum Divergence {
 /// Two replicas of `n` keys of which about `d` differ. The initiator is loaded at once, the responder written key by
 /// key with detours, so that their directories are cut differently.
 fn replicas(
-    interval: Interval,
-    spread: Spread,
+    interval: PrefixInterval,
+    layout: KeyLayout,
     divergence: Divergence,
     (n, d): (usize, usize),
     seed: u64,
-) -> (Replica, Replica) {
-    let mut random = Random(seed);
+) -> (MemoryReplica, MemoryReplica) {
+    let mut random = SplitMix(seed);
     let within = |position: u128| interval.first() | position & (interval.last() ^ interval.first());
     let records: Vec<(u128, u64, u64)> =
-        (0..n as u64).map(|key| (within(spread.position(&mut random)), key, random.next())).collect();
+        (0..n as u64).map(|key| (within(layout.position(&mut random)), key, random.next())).collect();
     let differ: BTreeSet<usize> = (0..d).map(|_| below(&mut random, n)).collect();
 
-    let (mut initiator, mut responder) = (Vec::new(), Replica::new(interval));
+    let (mut initiator, mut responder) = (Vec::new(), MemoryReplica::new(interval));
     for (index, record) in records.into_iter().enumerate() {
         let (position, key, value) = record;
         write(&mut responder, position, key, Some(value));
@@ -77,63 +77,69 @@ fn replicas(
         }
     }
     // A detour: keys that come and go leave the shape they caused.
-    let passing: Vec<u128> = (0..200).map(|_| within(spread.position(&mut random))).collect();
-    passing.iter().for_each(|position| write(&mut responder, *position, u64::MAX, Some(0)));
-    passing.iter().for_each(|position| write(&mut responder, *position, u64::MAX, None));
-    (Replica::load(interval, initiator), responder)
+    let temporary: Vec<u128> = (0..200).map(|_| within(layout.position(&mut random))).collect();
+    temporary.iter().for_each(|position| write(&mut responder, *position, u64::MAX, Some(0)));
+    temporary.iter().for_each(|position| write(&mut responder, *position, u64::MAX, None));
+    (MemoryReplica::load(interval, initiator), responder)
 }
 
-fn below(random: &mut Random, bound: usize) -> usize {
+fn below(random: &mut SplitMix, bound: usize) -> usize {
     usize::try_from(random.next() % bound as u64).expect("a remainder is below its usize modulus")
 }
 
 /// Writes or deletes a key, as a replica does: the store first, then the directory, then the split it asks for.
-fn write(replica: &mut Replica, position: u128, key: u64, record: Option<u64>) {
-    let new = record.map(|record| element_of(key, record));
+fn write(replica: &mut MemoryReplica, position: u128, key: u64, record: Option<u64>) {
+    let new = record.map(|record| entry_hash_of(key, record));
     let old = match new {
         Some(new) => replica.store.insert((position, key), new),
         None => replica.store.remove(&(position, key)),
     };
-    if let Some(interval) = replica.directory.apply(position, old, new) {
-        let refined = replica.directory.refine(interval, &replica.scan(interval));
-        assert_eq!(refined, Ok(Refined::Exact), "the store and the directory agree");
+    if let Some(interval) = replica.leaf_index.apply(position, old, new) {
+        let refined = replica.leaf_index.refine(interval, &replica.scan(interval));
+        assert_eq!(refined, Ok(RefineOutcome::Exact), "the store and the directory agree");
     }
 }
 
-fn holds(replica: &Replica, position: u128) -> bool {
+fn holds(replica: &MemoryReplica, position: u128) -> bool {
     replica.store.range((position, 0)..=(position, u64::MAX)).next().is_some()
 }
 
 /// Of so many keys one may be mistaken for a differing one, for sharing a short hash with one that is: it costs a read.
-const MISTAKEN_ONE_IN: usize = 4096;
+const FALSE_POSITIVE_ONE_IN: usize = 4096;
 
 /// Checks an outcome against the truth, and returns how many differing keys some replica that holds them did not find.
-fn check(initiator: &Replica, responder: &Replica, outcome: &Outcome) -> usize {
-    let (missed, mistaken) = audit(initiator, responder, outcome);
+fn check(initiator: &MemoryReplica, responder: &MemoryReplica, outcome: &PairOutcome) -> usize {
+    let (missed, false_positives) = audit(initiator, responder, outcome);
     let differing = initiator.differing(responder).len();
-    assert!(mistaken <= 1 + differing / MISTAKEN_ONE_IN, "{mistaken} held alike");
+    assert!(false_positives <= 1 + differing / FALSE_POSITIVE_ONE_IN, "{false_positives} held alike");
     missed
 }
 
 /// The same, but for how many keys that are held alike were found: returns these too.
-fn audit(initiator: &Replica, responder: &Replica, outcome: &Outcome) -> (usize, usize) {
+fn audit(initiator: &MemoryReplica, responder: &MemoryReplica, outcome: &PairOutcome) -> (usize, usize) {
     let truth = initiator.differing(responder);
     let mut missed = BTreeSet::new();
-    let mut mistaken = BTreeSet::new();
-    for (ended, here) in [(&outcome.initiator, initiator), (&outcome.responder, responder)] {
-        assert_eq!(ended.done.clean, truth.is_empty(), "clean means equal");
-        assert!(ended.found.is_sorted_by(|a, b| a < b));
-        let found: BTreeSet<u128> = ended.found.iter().copied().collect();
-        let own: BTreeSet<u128> = truth.iter().copied().filter(|it| holds(here, *it)).collect();
-        mistaken.extend(&found - &own);
-        assert!(found.iter().all(|position| holds(here, *position)), "a side reports what it holds");
-        missed.extend(&own - &found);
+    let mut false_positives = BTreeSet::new();
+    for (side, replica) in [(&outcome.initiator, initiator), (&outcome.responder, responder)] {
+        assert_eq!(side.done.roots_equal, truth.is_empty(), "clean means equal");
+        assert!(side.found.is_sorted_by(|a, b| a < b));
+        let found: BTreeSet<u128> = side.found.iter().copied().collect();
+        let expected: BTreeSet<u128> =
+            truth.iter().copied().filter(|position| holds(replica, *position)).collect();
+        false_positives.extend(&found - &expected);
+        assert!(found.iter().all(|position| holds(replica, *position)), "a side reports what it holds");
+        missed.extend(&expected - &found);
     }
-    (missed.len(), mistaken.len())
+    (missed.len(), false_positives.len())
 }
 
-fn spread() -> impl Strategy<Value = Spread> {
-    prop_oneof![Just(Spread::Uniform), Just(Spread::Clustered), Just(Spread::Ascii), Just(Spread::Collided)]
+fn layout() -> impl Strategy<Value = KeyLayout> {
+    prop_oneof![
+        Just(KeyLayout::Uniform),
+        Just(KeyLayout::Clustered),
+        Just(KeyLayout::Ascii),
+        Just(KeyLayout::Collided)
+    ]
 }
 
 fn divergence() -> impl Strategy<Value = Divergence> {
@@ -156,17 +162,17 @@ proptest! {
 
     #[test]
     fn an_exchange_finds_the_symmetric_difference(
-        spread in spread(),
+        layout in layout(),
         divergence in divergence(),
         n in 1usize..3000,
         share in prop_oneof![Just(0.0), Just(0.001), 0.0..0.1, Just(1.0)],
         depth in prop_oneof![Just(0u8), Just(8)],
         seed: u64,
     ) {
-        let interval = Interval::new(if depth == 0 { 0 } else { 0x75 << 120 }, depth).unwrap();
+        let interval = PrefixInterval::new(if depth == 0 { 0 } else { 0x75 << 120 }, depth).unwrap();
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of a small count")]
         let d = (n as f64 * share).ceil() as usize;
-        let (initiator, responder) = replicas(interval, spread, divergence, (n, d), seed);
+        let (initiator, responder) = replicas(interval, layout, divergence, (n, d), seed);
         let outcome = exchange(&initiator, &responder, seed, None);
         prop_assert_eq!(check(&initiator, &responder, &outcome), 0);
         prop_assert_eq!(outcome.initiator.done.resume, None);
@@ -178,38 +184,45 @@ proptest! {
 }
 
 #[test]
-fn what_an_empty_side_lacks_is_known_in_one_round_trip() {
-    let full = Replica::load(Interval::WHOLE, (0..1000).map(|key| (Random(key).position(), key, key)));
-    let empty = Replica::new(Interval::WHOLE);
+fn empty_initiator_needs_one_round_trip() {
+    let full =
+        MemoryReplica::load(PrefixInterval::WHOLE, (0..1000).map(|key| (SplitMix(key).position(), key, key)));
+    let empty = MemoryReplica::new(PrefixInterval::WHOLE);
     let outcome = exchange(&empty, &full, 1, None);
     assert_eq!((check(&empty, &full, &outcome), outcome.bytes.len()), (0, 2));
     let outcome = exchange(&full, &empty, 1, None);
     assert_eq!(check(&full, &empty, &outcome), 0);
-    let outcome = exchange(&empty, &Replica::new(Interval::WHOLE), 1, None);
-    assert!(outcome.initiator.done.clean && outcome.responder.done.clean);
+    let outcome = exchange(&empty, &MemoryReplica::new(PrefixInterval::WHOLE), 1, None);
+    assert!(outcome.initiator.done.roots_equal && outcome.responder.done.roots_equal);
 }
 
 #[test]
 fn equal_replicas_exchange_two_short_messages_and_read_nothing() {
-    let (initiator, responder) = replicas(Interval::WHOLE, Spread::Uniform, Divergence::Mixed, (5000, 0), 4);
+    let (initiator, responder) =
+        replicas(PrefixInterval::WHOLE, KeyLayout::Uniform, Divergence::Mixed, (5000, 0), 4);
     assert_ne!(
-        initiator.directory.leaves().collect::<Vec<_>>(),
-        responder.directory.leaves().collect::<Vec<_>>(),
+        initiator.leaf_index.leaves().collect::<Vec<_>>(),
+        responder.leaf_index.leaves().collect::<Vec<_>>(),
         "the shapes differ",
     );
     let outcome = exchange(&initiator, &responder, 7, None);
-    assert!(outcome.initiator.done.clean && outcome.responder.done.clean);
+    assert!(outcome.initiator.done.roots_equal && outcome.responder.done.roots_equal);
     assert_eq!(outcome.bytes.len(), 2);
     assert!(outcome.bytes.iter().sum::<usize>() <= 64, "{:?}", outcome.bytes);
     assert_eq!(outcome.keys_scanned(), 0);
 }
 
 #[test]
-fn a_side_that_holds_far_more_is_not_mistaken() {
+fn lopsided_replicas_miss_no_difference() {
     // The small side's cells are wide, and what it lists is compared with thousands of keys.
-    let large = Replica::load(Interval::WHOLE, (0..12_000).map(|key| (Random(key).position(), key, key)));
-    let small =
-        Replica::load(Interval::WHOLE, (11_950..12_050).map(|key| (Random(key).position(), key, key)));
+    let large = MemoryReplica::load(
+        PrefixInterval::WHOLE,
+        (0..12_000).map(|key| (SplitMix(key).position(), key, key)),
+    );
+    let small = MemoryReplica::load(
+        PrefixInterval::WHOLE,
+        (11_950..12_050).map(|key| (SplitMix(key).position(), key, key)),
+    );
     for (initiator, responder) in [(&large, &small), (&small, &large)] {
         let outcome = exchange(initiator, responder, 3, None);
         assert_eq!(check(initiator, responder, &outcome), 0);
@@ -217,13 +230,17 @@ fn a_side_that_holds_far_more_is_not_mistaken() {
 }
 
 #[test]
-fn cursors_lead_through_more_differences_than_one_exchange_reports() {
+fn cursors_page_through_differences_beyond_the_limit() {
     let keys = 40_000;
-    let full = Replica::load(Interval::WHOLE, (0..keys).map(|key| (Random(key).position(), key, key)));
-    let changed = Replica::load(Interval::WHOLE, (0..keys).map(|key| (Random(key).position(), key, key + 1)));
-    let sparse = (0..keys).step_by(100).map(|key| (Random(key).position(), key, key));
-    let sparse = Replica::load(Interval::WHOLE, sparse);
-    let empty = Replica::new(Interval::WHOLE);
+    let full =
+        MemoryReplica::load(PrefixInterval::WHOLE, (0..keys).map(|key| (SplitMix(key).position(), key, key)));
+    let changed = MemoryReplica::load(
+        PrefixInterval::WHOLE,
+        (0..keys).map(|key| (SplitMix(key).position(), key, key + 1)),
+    );
+    let sparse = (0..keys).step_by(100).map(|key| (SplitMix(key).position(), key, key));
+    let sparse = MemoryReplica::load(PrefixInterval::WHOLE, sparse);
+    let empty = MemoryReplica::new(PrefixInterval::WHOLE);
     for (initiator, responder) in
         [(&full, &empty), (&empty, &full), (&full, &sparse), (&sparse, &full), (&full, &changed)]
     {
@@ -254,7 +271,9 @@ fn cursors_lead_through_more_differences_than_one_exchange_reports() {
             }
         }
         let truth = initiator.differing(responder);
-        assert!(found.is_superset(&truth) && found.len() <= truth.len() + truth.len() / MISTAKEN_ONE_IN);
+        assert!(
+            found.is_superset(&truth) && found.len() <= truth.len() + truth.len() / FALSE_POSITIVE_ONE_IN
+        );
         assert_eq!(
             exchanges,
             keys.div_ceil(DIFFERENCES_MAX as u64),
@@ -265,10 +284,10 @@ fn cursors_lead_through_more_differences_than_one_exchange_reports() {
 
 #[test]
 fn many_keys_at_one_position_are_one_difference() {
-    let position = Random(9).position();
+    let position = SplitMix(9).position();
     let records = |changed: u64| (0..5000).map(move |key| (position, key, u64::from(key == changed)));
-    let initiator = Replica::load(Interval::WHOLE, records(0));
-    let mut responder = Replica::new(Interval::WHOLE);
+    let initiator = MemoryReplica::load(PrefixInterval::WHOLE, records(0));
+    let mut responder = MemoryReplica::new(PrefixInterval::WHOLE);
     records(1).for_each(|(position, key, record)| write(&mut responder, position, key, Some(record)));
     let outcome = exchange(&initiator, &responder, 2, None);
     assert_eq!(check(&initiator, &responder, &outcome), 0);
@@ -280,36 +299,41 @@ fn many_keys_at_one_position_are_one_difference() {
 }
 
 #[test]
-fn what_one_salt_misses_another_finds() {
+fn differences_missed_with_one_salt_are_found_with_another() {
     let keys = 20_000;
-    let record = |key: u64, changed: bool| (Random(key).position(), key, u64::from(changed));
-    let initiator = Replica::load(Interval::WHOLE, (0..keys).map(|key| record(key, false)));
-    let responder = Replica::load(Interval::WHOLE, (0..keys).map(|key| record(key, key % 40 == 0)));
+    let record = |key: u64, changed: bool| (SplitMix(key).position(), key, u64::from(changed));
+    let initiator = MemoryReplica::load(PrefixInterval::WHOLE, (0..keys).map(|key| record(key, false)));
+    let responder =
+        MemoryReplica::load(PrefixInterval::WHOLE, (0..keys).map(|key| record(key, key % 40 == 0)));
     let truth = initiator.differing(&responder);
-    let (mut missed, mut mistaken, mut differences) = (0, 0, 0);
+    let (mut missed, mut false_positives, mut differences) = (0, 0, 0);
     for salt in 0..40 {
         let outcome = exchange(&initiator, &responder, salt, None);
         differences += truth.len();
-        let (unseen, alike) = audit(&initiator, &responder, &outcome);
-        (missed, mistaken) = (missed + unseen, mistaken + alike);
+        let (newly_missed, new_false_positives) = audit(&initiator, &responder, &outcome);
+        (missed, false_positives) = (missed + newly_missed, false_positives + new_false_positives);
         let again = exchange(&initiator, &responder, !salt, None);
         assert!(truth.is_subset(&(&outcome.positions() | &again.positions())), "two in a row miss nothing");
     }
     // 2e-4 are allowed; most levels that a difference passes through miss 2^-15.
     assert!(missed * 5000 <= differences, "{missed} of {differences} missed");
-    assert!(mistaken <= 1 + differences / MISTAKEN_ONE_IN, "{mistaken} of {differences} held alike");
+    assert!(
+        false_positives <= 1 + differences / FALSE_POSITIVE_ONE_IN,
+        "{false_positives} of {differences} held alike"
+    );
 }
 
 #[test]
-fn a_side_that_lacks_most_is_told_that_all_of_it_would_be_cheaper() {
-    let part =
-        |keys: u64| Replica::load(Interval::WHOLE, (0..keys).map(|key| (Random(key).position(), key, key)));
+fn bulk_transfer_is_suggested_when_one_side_lacks_most_keys() {
+    let part = |keys: u64| {
+        MemoryReplica::load(PrefixInterval::WHOLE, (0..keys).map(|key| (SplitMix(key).position(), key, key)))
+    };
     let bulk = |initiator: u64, responder: u64| {
         let outcome = exchange(&part(initiator), &part(responder), 5, None);
         (outcome.initiator.bulk, outcome.responder.bulk)
     };
-    assert_eq!(bulk(3000, 1400), (Some(Side::Here), Some(Side::There)));
-    assert_eq!(bulk(0, 3000), (Some(Side::There), Some(Side::Here)));
+    assert_eq!(bulk(3000, 1400), (Some(ReplicaSide::Local), Some(ReplicaSide::Remote)));
+    assert_eq!(bulk(0, 3000), (Some(ReplicaSide::Remote), Some(ReplicaSide::Local)));
     assert_eq!(bulk(3000, 1600), (None, None), "half of it is there");
     assert_eq!(bulk(1000, 0), (None, None), "too little to matter");
     let resumed = exchange(&part(3000), &part(0), 5, Some(1 << 127));

@@ -3,17 +3,17 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use chinwag_merkle::{
-    Action, Done, Element, Entry, Exchange, ExchangeError, Input, Interval, KeyId, Message, Side, Snapshot,
-    TreeId, TreeKey, element,
+    EntryHash, ExchangeError, MerkleAction, MerkleDiffResult, MerkleEvent, MerkleExchange, MerkleMessage,
+    PrefixInterval, ReplicaSide, TreeEntry, TreeId, TreeKey, TreeKeyId, TreeSnapshot, entry_hash,
 };
 
 pub(crate) const TREE: TreeId = TreeId { partition: 5, n: 3 };
 
 /// A small seeded generator (splitmix64): enough to spread test data, and the same everywhere.
 #[derive(Clone)]
-pub(crate) struct Random(pub(crate) u64);
+pub(crate) struct SplitMix(pub(crate) u64);
 
-impl Random {
+impl SplitMix {
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
@@ -27,7 +27,7 @@ impl Random {
     }
 }
 
-pub(crate) fn key_id() -> KeyId {
+pub(crate) fn key_id() -> TreeKeyId {
     tree_key().id()
 }
 
@@ -36,35 +36,35 @@ pub(crate) fn tree_key() -> TreeKey {
 }
 
 /// The element of a numbered key with a numbered record.
-pub(crate) fn element_of(key: u64, record: u64) -> Element {
-    element(&tree_key(), &key.to_le_bytes(), &record.to_le_bytes())
+pub(crate) fn entry_hash_of(key: u64, record: u64) -> EntryHash {
+    entry_hash(&tree_key(), &key.to_le_bytes(), &record.to_le_bytes())
 }
 
 /// What an exchange asks of a replica.
-pub(crate) trait Host {
-    fn snapshot(&self) -> Snapshot;
-    fn scan(&self, interval: Interval) -> Vec<Entry>;
+pub(crate) trait ExchangeSource {
+    fn snapshot(&self) -> TreeSnapshot;
+    fn scan(&self, interval: PrefixInterval) -> Vec<TreeEntry>;
 }
 
 /// What an exchange came to on one side.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct SideOutcome {
     /// Positions held there and not alike on the other side.
     pub(crate) found: Vec<u128>,
-    pub(crate) bulk: Option<Side>,
-    pub(crate) done: Done,
+    pub(crate) bulk: Option<ReplicaSide>,
+    pub(crate) done: MerkleDiffResult,
 }
 
 /// What an exchange came to.
 #[derive(Debug)]
-pub(crate) struct Outcome {
-    pub(crate) initiator: Ended,
-    pub(crate) responder: Ended,
+pub(crate) struct PairOutcome {
+    pub(crate) initiator: SideOutcome,
+    pub(crate) responder: SideOutcome,
     /// Encoded length of each message, in order.
     pub(crate) bytes: Vec<usize>,
 }
 
-impl Outcome {
+impl PairOutcome {
     /// All that was found.
     pub(crate) fn positions(&self) -> BTreeSet<u128> {
         self.initiator.found.iter().chain(&self.responder.found).copied().collect()
@@ -76,77 +76,89 @@ impl Outcome {
 }
 
 /// One side of an exchange, with the host's part played.
-pub(crate) struct Player<'a, H> {
-    host: &'a H,
-    pub(crate) exchange: Exchange,
-    scanned: BTreeSet<Interval>,
+pub(crate) struct ExchangeDriver<'a, H> {
+    source: &'a H,
+    pub(crate) exchange: MerkleExchange,
+    scanned: BTreeSet<PrefixInterval>,
     pub(crate) found: Option<Vec<u128>>,
-    pub(crate) bulk: Option<Side>,
-    pub(crate) done: Option<Done>,
+    pub(crate) bulk: Option<ReplicaSide>,
+    pub(crate) done: Option<MerkleDiffResult>,
 }
 
-impl<'a, H: Host> Player<'a, H> {
-    pub(crate) fn initiate(host: &'a H, salt: u64, start: Option<u128>) -> (Self, Vec<Message>) {
-        let (exchange, actions) = Exchange::initiate(TREE, host.snapshot(), key_id(), salt, start);
-        let mut player = Self::of(host, exchange);
-        let messages = player.act(actions).expect("nothing is wrong with the first action");
-        (player, messages)
+impl<'a, H: ExchangeSource> ExchangeDriver<'a, H> {
+    pub(crate) fn initiate(source: &'a H, salt: u64, start: Option<u128>) -> (Self, Vec<MerkleMessage>) {
+        let (exchange, actions) = MerkleExchange::initiate(TREE, source.snapshot(), key_id(), salt, start);
+        let mut driver = Self::new(source, exchange);
+        let messages = driver.execute(actions).expect("nothing is wrong with the first action");
+        (driver, messages)
     }
 
-    pub(crate) fn respond(host: &'a H) -> Self {
-        Self::of(host, Exchange::respond(TREE, host.snapshot(), key_id()))
+    pub(crate) fn respond(source: &'a H) -> Self {
+        Self::new(source, MerkleExchange::respond(TREE, source.snapshot(), key_id()))
     }
 
-    const fn of(host: &'a H, exchange: Exchange) -> Self {
-        Self { host, exchange, scanned: BTreeSet::new(), found: None, bulk: None, done: None }
+    const fn new(source: &'a H, exchange: MerkleExchange) -> Self {
+        Self { source, exchange, scanned: BTreeSet::new(), found: None, bulk: None, done: None }
     }
 
     /// Feeds a message, and carries out all that follows but the sending.
-    pub(crate) fn on(&mut self, message: Message) -> Result<Vec<Message>, ExchangeError> {
-        let actions = self.exchange.on(Input::Message(message))?;
-        self.act(actions)
+    pub(crate) fn handle_message(
+        &mut self,
+        message: MerkleMessage,
+    ) -> Result<Vec<MerkleMessage>, ExchangeError> {
+        let actions = self.exchange.handle_event(MerkleEvent::Message(message))?;
+        self.execute(actions)
     }
 
-    fn act(&mut self, actions: Vec<Action>) -> Result<Vec<Message>, ExchangeError> {
+    fn execute(&mut self, actions: Vec<MerkleAction>) -> Result<Vec<MerkleMessage>, ExchangeError> {
         let mut messages = Vec::new();
-        let mut due = VecDeque::from(actions);
-        while let Some(action) = due.pop_front() {
+        let mut pending = VecDeque::from(actions);
+        while let Some(action) = pending.pop_front() {
             match action {
-                Action::Send(message) => messages.push(message),
-                Action::Scan(interval) => {
+                MerkleAction::Send(message) => messages.push(message),
+                MerkleAction::Scan(interval) => {
                     assert!(self.scanned.insert(interval), "{interval:?} is scanned twice");
-                    let entries = self.host.scan(interval);
-                    due.extend(self.exchange.on(Input::Scanned { interval, entries })?);
+                    let entries = self.source.scan(interval);
+                    pending.extend(self.exchange.handle_event(MerkleEvent::Scanned { interval, entries })?);
                 }
-                Action::Bulk(side) => {
+                MerkleAction::SuggestBulk(side) => {
                     assert!(self.scanned.is_empty() && messages.is_empty(), "it comes first");
                     assert_eq!(self.bulk.replace(side), None, "it comes once");
                 }
-                Action::Differ(found) => assert_eq!(self.found.replace(found), None, "differences come once"),
-                Action::Done(done) => assert_eq!(self.done.replace(done), None, "an exchange ends once"),
+                MerkleAction::Differences(found) => {
+                    assert_eq!(self.found.replace(found), None, "differences come once")
+                }
+                MerkleAction::Done(done) => {
+                    assert_eq!(self.done.replace(done), None, "an exchange ends once")
+                }
             }
         }
         Ok(messages)
     }
 
-    fn ended(self) -> Ended {
+    fn into_outcome(self) -> SideOutcome {
         let done = self.done.expect("the exchange came to an end");
-        Ended { found: self.found.unwrap_or_default(), bulk: self.bulk, done }
+        SideOutcome { found: self.found.unwrap_or_default(), bulk: self.bulk, done }
     }
 }
 
 /// Runs one exchange to its end, every message going through its bytes.
-pub(crate) fn exchange<H: Host>(initiator: &H, responder: &H, salt: u64, start: Option<u128>) -> Outcome {
-    let (mut here, mut due) = Player::initiate(initiator, salt, start);
-    let mut there = Player::respond(responder);
+pub(crate) fn exchange<H: ExchangeSource>(
+    initiator: &H,
+    responder: &H,
+    salt: u64,
+    start: Option<u128>,
+) -> PairOutcome {
+    let (mut local, mut outgoing) = ExchangeDriver::initiate(initiator, salt, start);
+    let mut remote = ExchangeDriver::respond(responder);
     let mut bytes = Vec::new();
-    while let Some(message) = due.pop() {
-        assert!(due.is_empty(), "sides take turns");
+    while let Some(message) = outgoing.pop() {
+        assert!(outgoing.is_empty(), "sides take turns");
         let encoded = message.encode();
-        let message = Message::decode(&encoded).expect("what was encoded decodes");
-        let player = if bytes.len() % 2 == 0 { &mut there } else { &mut here };
+        let message = MerkleMessage::decode(&encoded).expect("what was encoded decodes");
+        let driver = if bytes.len() % 2 == 0 { &mut remote } else { &mut local };
         bytes.push(encoded.len());
-        due = player.on(message).expect("nothing goes wrong between the two");
+        outgoing = driver.handle_message(message).expect("nothing goes wrong between the two");
     }
-    Outcome { initiator: here.ended(), responder: there.ended(), bytes }
+    PairOutcome { initiator: local.into_outcome(), responder: remote.into_outcome(), bytes }
 }

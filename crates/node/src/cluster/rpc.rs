@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_membership::topology::{Epoch, EpochTag, ReplicaGroup};
-use chinwag_merkle::{Cut, Roots, TreeId};
+use chinwag_merkle::{Cutoff, RootHashes, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
@@ -104,7 +104,7 @@ pub(crate) enum RootComparison {
     /// The trees that differ, and those of which the other cannot say what it held.
     Groups { differing: Vec<TreeId>, unknown: Vec<TreeId> },
     /// Writes of after this cut may still be on their way to the other: ask again as of it.
-    EarlierCutoff(Cut),
+    EarlierCutoff(Cutoff),
 }
 
 /// Is told the answers to requests that no task waits for.
@@ -182,7 +182,11 @@ impl Cluster {
     }
 
     /// Which trees differ from another member's.
-    pub(crate) async fn compare_roots(&self, node: NodeId, roots: Roots) -> Result<RootComparison, RpcError> {
+    pub(crate) async fn compare_roots(
+        &self,
+        node: NodeId,
+        roots: RootHashes,
+    ) -> Result<RootComparison, RpcError> {
         let epoch_tag = self.view().configuration.id().epoch_tag();
         match self.send_and_wait(node, &PeerRequest::CompareRoots { from: self.me, epoch_tag, roots }).await?
         {

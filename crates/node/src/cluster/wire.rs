@@ -10,7 +10,7 @@ use chinwag_membership::topology::{
     AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
     StorageId,
 };
-use chinwag_merkle::{Cut, Element, Message, Roots, TreeId};
+use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes, TreeId};
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::StaleReads;
@@ -32,7 +32,7 @@ pub(crate) enum PeerRequest {
         key: StoreKey,
         epoch_tag: EpochTag,
         options: ReadOptions,
-        known_hash: Option<Element>,
+        known_hash: Option<EntryHash>,
         trace: Option<u64>,
     },
     /// Take in `state`; for an absent primary, keep it as a hint until that one is back. `trace` as in `Read`.
@@ -48,7 +48,7 @@ pub(crate) enum PeerRequest {
     /// One push/pull of the membership protocol.
     Membership(Bytes),
     /// Which of these trees differ from yours? Those that do not tell each what the other has seen.
-    CompareRoots { from: NodeId, epoch_tag: EpochTag, roots: Roots },
+    CompareRoots { from: NodeId, epoch_tag: EpochTag, roots: RootHashes },
     /// You said that you take no writes: do you now?
     CheckWritable,
     /// What time is it?
@@ -190,7 +190,7 @@ pub(crate) enum PeerResponse {
     /// nor holds anything. The others are equal.
     RootsCompared { differing: Vec<TreeId>, unknown: Vec<TreeId> },
     /// To `CompareRoots`: writes of after this cut may still be on their way to this member. Ask again as of it.
-    EarlierCutoff(Cut),
+    EarlierCutoff(Cutoff),
     /// It could not be done, for a person to read.
     Failed(String),
     /// To `Write`, `Coordinate` and `CheckWritable`: the disk is full, nothing was changed, and nothing will be until there is
@@ -255,13 +255,20 @@ pub(crate) struct StorageUsage {
 pub(crate) enum ExchangeFrame {
     /// The initiator's first word: who it is, which tree, as of which cut, the tree's clock as it stands, and what of
     /// that is younger than the cut.
-    Open { from: NodeId, group: TreeId, epoch_tag: EpochTag, cutoff: Cut, clock: DotSet, recent_dots: DotSet },
+    Open {
+        from: NodeId,
+        group: TreeId,
+        epoch_tag: EpochTag,
+        cutoff: Cutoff,
+        clock: DotSet,
+        recent_dots: DotSet,
+    },
     /// The responder's first word: its clock as it stands, and what of that is younger than the cut.
     Accepted { clock: DotSet, recent_dots: DotSet },
     /// The responder is in another exchange; ask again later.
     Busy,
     /// A step of the tree exchange, either way.
-    Tree(Message),
+    Tree(MerkleMessage),
     /// Whole states for the other side to take in, as `repair/page.rs` packs them.
     States(Bytes),
     /// That was a page of what is offered. The other side answers with what it does not hold alike of it: any number of

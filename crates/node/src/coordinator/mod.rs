@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_membership::topology::QuorumRequirement;
-use chinwag_merkle::{Element, TreeId};
+use chinwag_merkle::{EntryHash, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState, StoreKey};
@@ -301,7 +301,7 @@ impl Coordinator {
         key: &StoreKey,
         options: ReadOptions,
         trace: Option<u64>,
-    ) -> Result<(PeerResponse, Option<Element>), String> {
+    ) -> Result<(PeerResponse, Option<EntryHash>), String> {
         let result = if options.is_session_read {
             self.replica
                 .read_with_clock(key, trace)

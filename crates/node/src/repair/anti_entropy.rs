@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_membership::topology::{EpochTag, TopologyRule};
-use chinwag_merkle::{Cut, ROOTS_MAX, Roots, Sum, TreeId, element};
+use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, RootHashes, TreeId, entry_hash};
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_storage::{DotSet, NodeGeneration, WriteError};
 use futures_util::future::join_all;
@@ -115,7 +115,7 @@ pub(crate) async fn repair(
     let mut report = RepairReport::default();
     for ((other, groups), ping) in peers.into_iter().zip(pings) {
         let compared = match ping {
-            Ok(()) => run_round(repair, other, Cut::NONE, &groups, &mut report).await,
+            Ok(()) => run_round(repair, other, Cutoff::NONE, &groups, &mut report).await,
             Err(reason) => Err(reason),
         };
         if let Err(reason) = compared {
@@ -155,19 +155,19 @@ pub(crate) async fn handle_compare_roots(
     repair: &RepairService,
     from: NodeId,
     epoch_tag: EpochTag,
-    roots: &Roots,
+    roots: &RootHashes,
 ) -> PeerResponse {
     if epoch_tag != repair.cluster.view().configuration.id().epoch_tag()
         && !TopologyRule::SyncInSameEpoch.is_disabled()
     {
         return PeerResponse::EpochMismatch;
     }
-    let (cutoff, latest) = (roots.cut(), background_cutoff(repair));
-    if cutoff != Cut::NONE && latest < cutoff {
+    let (cutoff, latest) = (roots.cutoff(), background_cutoff(repair));
+    if cutoff != Cutoff::NONE && latest < cutoff {
         return PeerResponse::EarlierCutoff(latest);
     }
     // Whoever asks for everything waits for it; in the background what is not sure yet is left to the next round.
-    if cutoff == Cut::NONE
+    if cutoff == Cutoff::NONE
         && let Err(error) = scrubber::rebuild_dirty_leaves(repair).await
     {
         return PeerResponse::Failed(error.to_string());
@@ -226,15 +226,15 @@ fn groups_of(view: &ClusterView, node: NodeId) -> impl Iterator<Item = TreeId> {
 }
 
 /// The cut of rounds in the background.
-pub(super) fn background_cutoff(repair: &RepairService) -> Cut {
-    Cut::at(repair.context.cluster_time.now_ms(), IN_FLIGHT_GRACE_MS)
+pub(super) fn background_cutoff(repair: &RepairService) -> Cutoff {
+    Cutoff::at(repair.context.cluster_time.now_ms(), IN_FLIGHT_GRACE_MS)
 }
 
 /// One round, when its turn has come.
 async fn run_round(
     repair: &RepairService,
     peer: NodeId,
-    cutoff: Cut,
+    cutoff: Cutoff,
     groups: &[TreeId],
     report: &mut RepairReport,
 ) -> Result<(), String> {
@@ -250,7 +250,7 @@ async fn run_round(
 pub(super) async fn reconcile(
     repair: &RepairService,
     peer: NodeId,
-    cutoff: Cut,
+    cutoff: Cutoff,
     groups: &[TreeId],
     report: &mut RepairReport,
     completed: &mut Vec<TreeId>,
@@ -269,7 +269,7 @@ pub(super) async fn reconcile(
         report.partitions_differed += differing.len() as u64;
         // Without a cut all that is on its way differs, and in a move everything does.
         let spaced = stream::iter(differing).then(|group| async move {
-            if cutoff == Cut::NONE {
+            if cutoff == Cutoff::NONE {
                 repair.exchanges.throttle.yield_to_requests().await;
             }
             group
@@ -295,7 +295,7 @@ pub(super) async fn reconcile(
 async fn find_differing(
     repair: &RepairService,
     peer: NodeId,
-    cutoff: Cut,
+    cutoff: Cutoff,
     groups: &[TreeId],
     equal: &mut Vec<TreeId>,
 ) -> Result<RootComparison, String> {
@@ -303,8 +303,8 @@ async fn find_differing(
     let mut compared_clocks = ComparedClocks::new(repair);
     let digests =
         groups.iter().filter_map(|&group| Some((group, repair.root(group, cutoff, &mut compared_clocks)?)));
-    let digests: Vec<(TreeId, Sum)> = digests.collect();
-    let roots = Roots::new(repair.exchanges.tree_key.id(), cutoff, salt, digests.iter().copied());
+    let digests: Vec<(TreeId, Digest)> = digests.collect();
+    let roots = RootHashes::new(repair.exchanges.tree_key.id(), cutoff, salt, digests.iter().copied());
     repair.store.barrier().await.map_err(|error| error.to_string())?;
     let response = timeout(PEER_TIMEOUT, repair.cluster.compare_roots(peer, roots)).await;
     let response = response.map_err(|_elapsed| "no answer in time".to_owned())?;
@@ -326,7 +326,7 @@ async fn exchange_group(
     repair: &RepairService,
     peer: NodeId,
     group: TreeId,
-    cutoff: Cut,
+    cutoff: Cutoff,
 ) -> (ExchangeOutcome, Result<(), ExchangeError>) {
     let mut total = ExchangeOutcome::default();
 
@@ -339,7 +339,7 @@ async fn exchange_group(
                 repair.counters.round_trips.add(outcome.round_trips);
                 total.add(&outcome);
                 (total.resume, total.is_complete) = (outcome.resume, outcome.is_complete);
-                if outcome.is_complete || outcome.resume.is_none() && cutoff != Cut::NONE {
+                if outcome.is_complete || outcome.resume.is_none() && cutoff != Cutoff::NONE {
                     return (total, Ok(()));
                 }
             }
@@ -413,10 +413,10 @@ impl RepairService {
 
     /// What the replicas of a tree compare: all its keys, and its clock as one more, since clocks are
     /// brought together by exchanges too.
-    fn root(&self, group: TreeId, cutoff: Cut, compared_clocks: &mut ComparedClocks) -> Option<Sum> {
+    fn root(&self, group: TreeId, cutoff: Cutoff, compared_clocks: &mut ComparedClocks) -> Option<Digest> {
         let (mut digest, clock) = self.store.root(group, cutoff)?;
         let bytes = postcard::to_stdvec(&clock).expect("a clock always serializes");
-        digest.add(element(&self.exchanges.tree_key, b"clock", &bytes));
+        digest.add(entry_hash(&self.exchanges.tree_key, b"clock", &bytes));
         if compared_clocks.wanted.contains(&group) {
             compared_clocks.clocks.insert(group, clock);
         }

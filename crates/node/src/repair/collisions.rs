@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use chinwag_merkle::{Directory, Element, Entry, Exchange, Interval, Snapshot, TreeId};
+use chinwag_merkle::{EntryHash, LeafIndex, MerkleExchange, PrefixInterval, TreeEntry, TreeId, TreeSnapshot};
 use chinwag_storage::StoreKey;
 use rand::RngExt;
 use tokio::time::Instant;
@@ -25,14 +25,14 @@ pub(super) struct CollisionSet(BTreeMap<u128, StoreKey>);
 
 impl CollisionSet {
     /// What is there in an interval of elements.
-    pub(super) fn entries(&self, interval: Interval) -> Vec<Entry> {
+    pub(super) fn entries(&self, interval: PrefixInterval) -> Vec<TreeEntry> {
         let range = self.0.range(interval.first()..=interval.last());
-        range.map(|(&hash, _)| Entry { position: hash, element: Element(hash) }).collect()
+        range.map(|(&hash, _)| TreeEntry { position: hash, entry_hash: EntryHash(hash) }).collect()
     }
 
-    fn snapshot(&self) -> Snapshot {
-        let index = Directory::from_entries(Interval::WHOLE, self.entries(Interval::WHOLE));
-        Snapshot::uncut(index.expect("a map is in order"))
+    fn snapshot(&self) -> TreeSnapshot {
+        let index = LeafIndex::from_entries(PrefixInterval::WHOLE, self.entries(PrefixInterval::WHOLE));
+        TreeSnapshot::without_cutoff(index.expect("a map is in order"))
     }
 
     fn keys(mut self, hashes: &[u128]) -> Vec<StoreKey> {
@@ -57,7 +57,7 @@ impl ExchangeSession<'_> {
         let collisions = self.shared.read_collisions(self.peer_and_group.1, position).await?;
         let (salt, key_id) = (self.shared.context.with_rng(|rng| rng.random()), self.shared.tree_key.id());
         let (exchange, first) =
-            Exchange::initiate(self.peer_and_group.1, collisions.snapshot(), key_id, salt, None);
+            MerkleExchange::initiate(self.peer_and_group.1, collisions.snapshot(), key_id, salt, None);
         let mut comparison = TreeComparison::new(ComparisonScope::Collisions(&collisions), false, first);
         comparison.run_to_completion(self, &mut exchange.exact(self.is_exact)).await?;
         let differing = comparison.differing;
@@ -75,7 +75,7 @@ impl ExchangeSession<'_> {
             CollisionSet::default()
         };
         let mut exchange =
-            Exchange::respond(self.peer_and_group.1, collisions.snapshot(), self.shared.tree_key.id())
+            MerkleExchange::respond(self.peer_and_group.1, collisions.snapshot(), self.shared.tree_key.id())
                 .exact(self.is_exact);
         let mut comparison = TreeComparison::new(ComparisonScope::Collisions(&collisions), false, Vec::new());
         comparison.run_to_completion(self, &mut exchange).await?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_membership::topology::EpochTag;
-use chinwag_merkle::{self as merkle, Action, Cut, Exchange, Input, TreeId, TreeKey};
+use chinwag_merkle::{self as merkle, Cutoff, MerkleAction, MerkleEvent, MerkleExchange, TreeId, TreeKey};
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::frame::{FrameError, FrameSender, StreamClosed};
 use chinwag_storage::{
@@ -143,7 +143,7 @@ impl Drop for InitialCopyGuard<'_> {
 pub(super) struct PreparedExchange {
     from: NodeId,
     group: TreeId,
-    cutoff: Cut,
+    cutoff: Cutoff,
     snapshot: ExchangeSnapshot,
 }
 
@@ -197,7 +197,7 @@ impl ExchangeContext {
     pub(super) async fn prepare(
         &self,
         group: TreeId,
-        cutoff: Cut,
+        cutoff: Cutoff,
     ) -> Result<PreparedExchange, ExchangeError> {
         Ok(PreparedExchange {
             from: self.me,
@@ -227,25 +227,26 @@ impl ExchangeContext {
         on_clock(&clock);
         let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
         let salt = self.context.with_rng(|rng| rng.random());
-        let (exchange, first) = Exchange::initiate(group, snapshot.tree, self.tree_key.id(), salt, start);
-        let mut exchange = exchange.exact(cutoff == Cut::NONE);
+        let (exchange, first) =
+            MerkleExchange::initiate(group, snapshot.tree, self.tree_key.id(), salt, start);
+        let mut exchange = exchange.exact(cutoff == Cutoff::NONE);
         let mut session = ExchangeSession::new(self, (peer, group), cutoff, stream, state_exchange);
         let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), true, first);
         comparison.run_to_completion(&mut session, &mut exchange).await?;
         if !comparison.was_in_sync() {
             match comparison.bulk {
-                Some(merkle::Side::Here) => session.offer_everything().await?,
-                Some(merkle::Side::There) => {}
+                Some(merkle::ReplicaSide::Local) => session.offer_everything().await?,
+                Some(merkle::ReplicaSide::Remote) => {}
                 None => session.offer(&comparison.differing).await?,
             }
-            let everything = comparison.bulk == Some(merkle::Side::There);
+            let everything = comparison.bulk == Some(merkle::ReplicaSide::Remote);
             session.stream.send(&ExchangeFrame::EndOfTurn { everything }).await?;
             session.receive_offers().await?;
         }
         let resume = comparison.done.filter(|_| comparison.bulk.is_none()).and_then(|done| done.resume);
         let was_in_sync = comparison.was_in_sync();
         let is_complete = was_in_sync
-            || cutoff == Cut::NONE && start.is_none() && resume.is_none() && comparison.bulk.is_none();
+            || cutoff == Cutoff::NONE && start.is_none() && resume.is_none() && comparison.bulk.is_none();
         session.state_exchange.check(&self.store)?;
         session.stream.send(&ExchangeFrame::Finished { is_complete }).await?;
         let ExchangeFrame::Finished { .. } = session.stream.next().await? else {
@@ -264,7 +265,11 @@ impl ExchangeContext {
     }
 
     /// This replica as it stood at a cut, once it is durable: others act upon what they are told of it.
-    async fn durable_snapshot(&self, group: TreeId, cutoff: Cut) -> Result<ExchangeSnapshot, ExchangeError> {
+    async fn durable_snapshot(
+        &self,
+        group: TreeId,
+        cutoff: Cutoff,
+    ) -> Result<ExchangeSnapshot, ExchangeError> {
         let snapshot = self.store.exchange_snapshot(group, cutoff).ok_or(ExchangeError::TreeNotReady)?;
         self.store.barrier().await?;
         Ok(snapshot)
@@ -300,13 +305,13 @@ impl ExchangeContext {
 
         let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
         let mut exchange =
-            Exchange::respond(group, snapshot.tree, self.tree_key.id()).exact(cutoff == Cut::NONE);
+            MerkleExchange::respond(group, snapshot.tree, self.tree_key.id()).exact(cutoff == Cutoff::NONE);
         let mut session = ExchangeSession::new(self, (from, group), cutoff, stream, state_exchange);
         let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), false, Vec::new());
         loop {
             match session.stream.next().await? {
                 ExchangeFrame::Tree(message) => {
-                    comparison.actions.extend(exchange.on(Input::Message(message))?);
+                    comparison.actions.extend(exchange.handle_event(MerkleEvent::Message(message))?);
                     comparison.execute_actions(&mut session, &mut exchange).await?;
                 }
                 ExchangeFrame::States(states) => drop(session.merge_page(&states).await?),
@@ -338,7 +343,7 @@ impl ExchangeContext {
 #[derive(Debug)]
 pub(super) enum ComparisonScope<'a> {
     /// A tree, as of a cut.
-    Group(TreeId, Cut),
+    Group(TreeId, Cutoff),
     /// The keys at one position.
     Collisions(&'a CollisionSet),
 }
@@ -347,18 +352,18 @@ pub(super) enum ComparisonScope<'a> {
 #[derive(Debug)]
 pub(super) struct TreeComparison<'a> {
     scope: ComparisonScope<'a>,
-    actions: VecDeque<Action>,
+    actions: VecDeque<MerkleAction>,
     /// Where this side holds what the other does not hold alike.
     pub(super) differing: Vec<u128>,
     /// Whether this side decides how to go on.
     leads: bool,
     /// Who is to hand over everything instead, if the other side lacks most of it.
-    bulk: Option<merkle::Side>,
-    done: Option<merkle::Done>,
+    bulk: Option<merkle::ReplicaSide>,
+    done: Option<merkle::MerkleDiffResult>,
 }
 
 impl<'a> TreeComparison<'a> {
-    pub(super) fn new(scope: ComparisonScope<'a>, leads: bool, first: Vec<Action>) -> Self {
+    pub(super) fn new(scope: ComparisonScope<'a>, leads: bool, first: Vec<MerkleAction>) -> Self {
         Self { scope, actions: first.into(), differing: Vec::new(), leads, bulk: None, done: None }
     }
 
@@ -366,13 +371,13 @@ impl<'a> TreeComparison<'a> {
     pub(super) async fn run_to_completion(
         &mut self,
         session: &mut ExchangeSession<'_>,
-        exchange: &mut Exchange,
+        exchange: &mut MerkleExchange,
     ) -> Result<(), ExchangeError> {
         while !self.execute_actions(session, exchange).await? {
             let ExchangeFrame::Tree(message) = session.stream.next().await? else {
                 return Err(ExchangeError::UnexpectedFrame);
             };
-            self.actions.extend(exchange.on(Input::Message(message))?);
+            self.actions.extend(exchange.handle_event(MerkleEvent::Message(message))?);
         }
         Ok(())
     }
@@ -381,31 +386,31 @@ impl<'a> TreeComparison<'a> {
     async fn execute_actions(
         &mut self,
         session: &mut ExchangeSession<'_>,
-        exchange: &mut Exchange,
+        exchange: &mut MerkleExchange,
     ) -> Result<bool, ExchangeError> {
         let store = &session.shared.store;
         while let Some(action) = self.actions.pop_front() {
             match action {
-                Action::Send(message) => {
+                MerkleAction::Send(message) => {
                     session.state_exchange.check(store)?;
                     session.stream.send(&ExchangeFrame::Tree(message)).await?;
                 }
-                Action::Scan(interval) => {
+                MerkleAction::Scan(interval) => {
                     let entries = match self.scope {
                         ComparisonScope::Group(group, cutoff) => store.entries(group, interval, cutoff)?,
                         ComparisonScope::Collisions(collisions) => collisions.entries(interval),
                     };
-                    self.actions.extend(exchange.on(Input::Scanned { interval, entries })?);
+                    self.actions.extend(exchange.handle_event(MerkleEvent::Scanned { interval, entries })?);
                     // Requests go first, but the other side waits for all scans of a step.
                     yield_now().await;
                 }
-                Action::Bulk(which) if self.leads => {
+                MerkleAction::SuggestBulk(which) if self.leads => {
                     self.bulk = Some(which);
                     return Ok(true);
                 }
-                Action::Bulk(_) => {}
-                Action::Differ(positions) => self.differing.extend(positions),
-                Action::Done(done) => self.done = Some(done),
+                MerkleAction::SuggestBulk(_) => {}
+                MerkleAction::Differences(positions) => self.differing.extend(positions),
+                MerkleAction::Done(done) => self.done = Some(done),
             }
         }
         Ok(self.done.is_some())
@@ -413,7 +418,7 @@ impl<'a> TreeComparison<'a> {
 
     /// Whether both trees were equal at the cut.
     fn was_in_sync(&self) -> bool {
-        self.done.is_some_and(|done| done.clean)
+        self.done.is_some_and(|done| done.roots_equal)
     }
 }
 
@@ -436,7 +441,7 @@ impl<'a> ExchangeSession<'a> {
     fn new(
         shared: &'a ExchangeContext,
         peer_and_group: (NodeId, TreeId),
-        cutoff: Cut,
+        cutoff: Cutoff,
         stream: ExchangeStream<'a>,
         state_exchange: StateExchange,
     ) -> Self {
@@ -444,7 +449,7 @@ impl<'a> ExchangeSession<'a> {
         Self {
             shared,
             peer_and_group,
-            is_exact: cutoff == Cut::NONE,
+            is_exact: cutoff == Cutoff::NONE,
             stream,
             state_exchange,
             compared: BTreeMap::new(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_membership::topology::{EpochTag, TopologyRule};
-use chinwag_merkle::{Cut, TreeId};
+use chinwag_merkle::{Cutoff, TreeId};
 use chinwag_protocol::wire::RepairReport;
 use chinwag_storage::WriteError;
 use tokio::time::{Instant, timeout};
@@ -127,7 +127,7 @@ impl OwnershipHandoff<'_> {
             let cutoff = if TopologyRule::SyncWithoutCutoff.is_disabled() {
                 background_cutoff(self.repair)
             } else {
-                Cut::NONE
+                Cutoff::NONE
             };
             if cluster.view().is_reachable(peer)
                 && !self.failed.contains_key(&peer)

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_membership::topology::TopologyRule;
-use chinwag_merkle::{Cut, TreeId, TreeKey};
+use chinwag_merkle::{Cutoff, TreeId, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_storage::{DotSet, NodeGeneration, Store};
 use tokio::sync::Semaphore;
@@ -121,7 +121,7 @@ impl RepairService {
         &self,
         peer: NodeId,
         group: TreeId,
-        cutoff: Cut,
+        cutoff: Cutoff,
         start: Option<u128>,
     ) -> Result<ExchangeOutcome, ExchangeError> {
         let (_initial_copy, epoch_tag) = (self.exchanges.admit(group)?, self.cluster.view().epoch_tag(group));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cut, TreeId};
+use chinwag_merkle::{Cutoff, TreeId};
 use chinwag_protocol::wire::RepairReport;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
@@ -50,7 +50,8 @@ async fn serve(repair: &RepairService) {
 
 async fn repair_group(repair: &RepairService, group: TreeId, primary: NodeId) -> (TreeId, NodeId) {
     if let Err(reason) =
-        reconcile(repair, primary, Cut::NONE, &[group], &mut RepairReport::default(), &mut Vec::new()).await
+        reconcile(repair, primary, Cutoff::NONE, &[group], &mut RepairReport::default(), &mut Vec::new())
+            .await
     {
         tracing::debug!(%reason, "a pull broke off");
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Element, TreeId};
+use chinwag_merkle::{EntryHash, TreeId};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{
     Commit, DotSet, HlcSource, HlcTimestamp, KeyState, KeyStateChange, NewVersion, ReadError, StateDelta,
@@ -94,13 +94,13 @@ impl Replica {
         &self,
         key: &StoreKey,
         trace: Option<u64>,
-    ) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+    ) -> Result<(Arc<KeyState>, Option<EntryHash>), ReadError> {
         let result = self.read_with_hints(key)?;
         self.trace_message(trace, self.me, TraceEvent::Served);
         Ok(result)
     }
 
-    fn read_with_hints(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+    fn read_with_hints(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<EntryHash>), ReadError> {
         let mut hinted = KeyState::default();
         for backlog in self.store.backlogs() {
             if let Some(state) = self.store.get_hint(backlog.target, key)? {
@@ -126,7 +126,7 @@ impl Replica {
         &self,
         key: &StoreKey,
         trace: Option<u64>,
-    ) -> Result<(Arc<KeyState>, Option<Element>, DotSet), ReadError> {
+    ) -> Result<(Arc<KeyState>, Option<EntryHash>, DotSet), ReadError> {
         let result = self.store.read_with_clock(key)?;
         self.trace_message(trace, self.me, TraceEvent::Served);
         Ok(result)

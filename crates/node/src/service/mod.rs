@@ -21,7 +21,7 @@ use std::vec::Drain;
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
 use chinwag_membership::topology::EpochTag;
-use chinwag_merkle::Element;
+use chinwag_merkle::EntryHash;
 use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
@@ -228,7 +228,7 @@ impl NodeService {
         key: &StoreKey,
         epoch_tag: EpochTag,
         options: ReadOptions,
-        known_hash: Option<Element>,
+        known_hash: Option<EntryHash>,
         trace: Option<u64>,
     ) -> PeerResponse {
         let (view, as_primary) = (self.cluster.view(), options.is_strict || options.is_session_read);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::{MemberChange, MemberState};
 use chinwag_client::{Client, ClusterSecret, CredentialError, SetupError, admin};
-use chinwag_fuzz_net::{ClockOffset, DiskFault, Host, RingChange};
+use chinwag_fuzz_net::{ClockOffset, DiskFault, NodeSupervisor, RingAction};
 use chinwag_node::membership::topology::{ClusterConfiguration, ReplicaGroup};
 use chinwag_node::membership::{KeySpace, Name, NodeId, Preset, ReplicationFactor, Tokens};
 use chinwag_node::{
@@ -528,7 +528,7 @@ fn note_queues(queues: &mut BTreeMap<&'static str, Queue>, member: &str, loads: 
     }
 }
 
-impl Host for Cluster {
+impl NodeSupervisor for Cluster {
     type Error = ClusterError;
 
     async fn crash(&mut self, node: &str) -> Result<(), ClusterError> {
@@ -569,7 +569,7 @@ impl Host for Cluster {
         Ok(())
     }
 
-    async fn change_ring(&mut self, change: &RingChange) -> Result<(), ClusterError> {
+    async fn change_ring(&mut self, change: &RingAction) -> Result<(), ClusterError> {
         for name in &change.join {
             if self.is_dismissed(name) {
                 self.newcomers.insert(name.clone());
@@ -578,7 +578,7 @@ impl Host for Cluster {
                 self.restart(name).await?;
             }
         }
-        let RingChange { join, leave, remove } = change.clone();
+        let RingAction { join, leave, remove } = change.clone();
         let change = admin::RingChange { join, leave, remove, ..admin::RingChange::default() };
         let clients: Vec<Client> = self.running().map(|(name, _)| self.clients[name].clone()).collect();
         let first = self.rng.random_range(0..=clients.len());

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{FaultTable, Host, Scenario, play};
+use chinwag_fuzz_net::{FaultTable, NodeSupervisor, Scenario, play};
 use tokio::time::{Instant, sleep_until};
 
 use super::convergence::wait_for_agreement;
@@ -60,7 +60,7 @@ pub(super) struct Observed {
 
 impl<T: Target> Course<'_, T> {
     /// Takes it to its end, telling how far load and scenario are about ten times a second. `host` runs the members.
-    pub(super) async fn take<H: Host<Error: Send + Sync>>(
+    pub(super) async fn take<H: NodeSupervisor<Error: Send + Sync>>(
         self,
         mut plan: Plan,
         seats: &[Seat<impl Target>],

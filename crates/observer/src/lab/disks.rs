@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use chinwag_fuzz_net::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileDamage, IoProblem};
+use chinwag_fuzz_net::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind};
 use chinwag_node::storage::{
     DamagedRecords, DiskOptions, Durability, Engine, EngineOpenError, FileDamage, FileKind, IoFault,
     MemoryEngine, SimulatedDisk,
@@ -145,12 +145,12 @@ impl FaultyDisks {
     }
 }
 
-const fn damage_of(damage: FileDamage) -> FileDamage {
+const fn damage_of(damage: FileCorruption) -> FileDamage {
     match damage {
-        FileDamage::FlipBit => FileDamage::FlipBit,
-        FileDamage::ZeroPage => FileDamage::ZeroPage,
-        FileDamage::Truncate => FileDamage::Truncate,
-        FileDamage::Delete => FileDamage::Delete,
+        FileCorruption::FlipBit => FileDamage::FlipBit,
+        FileCorruption::ZeroPage => FileDamage::ZeroPage,
+        FileCorruption::Truncate => FileDamage::Truncate,
+        FileCorruption::Delete => FileDamage::Delete,
     }
 }
 
@@ -163,12 +163,12 @@ const fn kind_of(file: DiskFile) -> FileKind {
     }
 }
 
-const fn fault_of(problem: IoProblem) -> IoFault {
+const fn fault_of(problem: IoFaultKind) -> IoFault {
     match problem {
-        IoProblem::Full => IoFault::Full,
-        IoProblem::ReadErrors => IoFault::ReadErrors,
-        IoProblem::WriteErrors => IoFault::WriteErrors,
-        IoProblem::SyncErrors => IoFault::SyncErrors,
-        IoProblem::Stall => IoFault::Stall,
+        IoFaultKind::Full => IoFault::Full,
+        IoFaultKind::ReadErrors => IoFault::ReadErrors,
+        IoFaultKind::WriteErrors => IoFault::WriteErrors,
+        IoFaultKind::SyncErrors => IoFault::SyncErrors,
+        IoFaultKind::Stall => IoFault::Stall,
     }
 }

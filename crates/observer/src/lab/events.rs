@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chinwag_fuzz_net::{Action, ClockOffset, DiskDurability, DiskFault, Scenario, Step};
+use chinwag_fuzz_net::{ClockOffset, DiskDurability, DiskFault, Scenario, ScenarioAction, ScenarioStep};
 
 use super::course::nanos;
 use crate::history::Event;
@@ -54,30 +54,30 @@ impl<'a> Timeline<'a> {
     }
 
     /// The event that `step` is.
-    pub(super) fn take(&mut self, step: &Step) -> Event {
+    pub(super) fn take(&mut self, step: &ScenarioStep) -> Event {
         if let Some(phase) = step.phase() {
             phase.clone_into(&mut self.phase);
         }
         match step.action() {
-            Action::Links { faults, .. } => {
+            ScenarioAction::Links { faults, .. } => {
                 self.links = (faults != self.scenario.links()).then(|| describe(step.action()));
             }
-            Action::ClearLinks => self.links = None,
-            Action::Partition(_) => self.partition = Some(describe(step.action())),
-            Action::Block { .. } => self.blocks.push(describe(step.action())),
-            Action::Heal => (self.partition, self.blocks) = (None, Vec::new()),
-            Action::Crash { node, lose_disk } => {
+            ScenarioAction::ClearLinks => self.links = None,
+            ScenarioAction::Partition(_) => self.partition = Some(describe(step.action())),
+            ScenarioAction::Block { .. } => self.blocks.push(describe(step.action())),
+            ScenarioAction::Heal => (self.partition, self.blocks) = (None, Vec::new()),
+            ScenarioAction::Crash { node, lose_disk } => {
                 self.down.insert(node.clone());
                 self.disks_lost += usize::from(*lose_disk);
             }
-            Action::Disk { node, fault } => self.note_disk_fault(node, *fault, step),
-            Action::Ring(change) => self.removed.extend(change.remove.iter().cloned()),
-            Action::Restart(node) => drop(self.down.remove(node)),
-            Action::Pause { lasting, .. } => {
+            ScenarioAction::Disk { node, fault } => self.note_disk_fault(node, *fault, step),
+            ScenarioAction::Ring(change) => self.removed.extend(change.remove.iter().cloned()),
+            ScenarioAction::Restart(node) => drop(self.down.remove(node)),
+            ScenarioAction::Pause { lasting, .. } => {
                 self.paused_until = self.paused_until.max(step.at().saturating_add(*lasting));
             }
-            Action::ClockSkew { node, by } => self.set_clock(node, *by),
-            Action::ClockJump { node, by } => {
+            ScenarioAction::ClockSkew { node, by } => self.set_clock(node, *by),
+            ScenarioAction::ClockJump { node, by } => {
                 let offset = self.clocks.get(node).copied().unwrap_or_default();
                 self.set_clock(node, offset + *by);
             }
@@ -98,7 +98,7 @@ impl<'a> Timeline<'a> {
         self.disks_lost + self.damaged.len() + removed + usize::from(self.has_distinct_damage)
     }
 
-    fn note_disk_fault(&mut self, node: &str, fault: DiskFault, step: &Step) {
+    fn note_disk_fault(&mut self, node: &str, fault: DiskFault, step: &ScenarioStep) {
         match fault {
             DiskFault::Damage { distinct: true, .. } => self.has_distinct_damage = true,
             DiskFault::PowerLoss if !is_buffered(self.scenario) => {}
@@ -136,30 +136,30 @@ pub(super) fn is_buffered(scenario: &Scenario) -> bool {
     scenario.disk().is_some_and(|disk| disk.durability == DiskDurability::Buffered)
 }
 
-fn describe(action: &Action) -> String {
+fn describe(action: &ScenarioAction) -> String {
     match action {
-        Action::Links { from, to, faults } => format!("links from {from} to {to}: {faults}"),
-        Action::ClearLinks => "all links are perfect".to_owned(),
-        Action::Partition(groups) => {
+        ScenarioAction::Links { from, to, faults } => format!("links from {from} to {to}: {faults}"),
+        ScenarioAction::ClearLinks => "all links are perfect".to_owned(),
+        ScenarioAction::Partition(groups) => {
             let groups: Vec<String> = groups.iter().map(|group| group.join(" + ")).collect();
             format!("cut into {}", groups.join(" | "))
         }
-        Action::Block { from, to } => format!("{to} no longer hears {from}"),
-        Action::Heal => "the cut is healed".to_owned(),
-        Action::Crash { node, lose_disk: false } => format!("{node} crashes"),
-        Action::Crash { node, lose_disk: true } => format!("{node} crashes and loses its disk"),
-        Action::Ring(change) => {
+        ScenarioAction::Block { from, to } => format!("{to} no longer hears {from}"),
+        ScenarioAction::Heal => "the cut is healed".to_owned(),
+        ScenarioAction::Crash { node, lose_disk: false } => format!("{node} crashes"),
+        ScenarioAction::Crash { node, lose_disk: true } => format!("{node} crashes and loses its disk"),
+        ScenarioAction::Ring(change) => {
             let asked = [(&change.join, "join"), (&change.leave, "leave"), (&change.remove, "be removed")];
             let asked = asked
                 .iter()
                 .flat_map(|(nodes, what)| nodes.iter().map(move |node| format!("{node} is to {what}")));
             asked.collect::<Vec<_>>().join(", ")
         }
-        Action::Disk { node, fault } => format!("the disk of {node} {fault}"),
-        Action::Restart(node) => format!("{node} restarts"),
-        Action::Pause { node, lasting } => format!("{node} pauses for {lasting:?}"),
-        Action::ClockSkew { node, by: ClockOffset::NONE } => format!("the clock of {node} is right"),
-        Action::ClockSkew { node, by } => format!("the clock of {node} is off by {by}"),
-        Action::ClockJump { node, by } => format!("the clock of {node} jumps by {by}"),
+        ScenarioAction::Disk { node, fault } => format!("the disk of {node} {fault}"),
+        ScenarioAction::Restart(node) => format!("{node} restarts"),
+        ScenarioAction::Pause { node, lasting } => format!("{node} pauses for {lasting:?}"),
+        ScenarioAction::ClockSkew { node, by: ClockOffset::NONE } => format!("the clock of {node} is right"),
+        ScenarioAction::ClockSkew { node, by } => format!("the clock of {node} is off by {by}"),
+        ScenarioAction::ClockJump { node, by } => format!("the clock of {node} jumps by {by}"),
     }
 }

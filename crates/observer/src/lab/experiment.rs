@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
-use chinwag_fuzz_net::{Action, DiskFault, FaultTable, LinkReport, Scenario};
+use chinwag_fuzz_net::{DiskFault, FaultTable, LinkReport, Scenario, ScenarioAction};
 use chinwag_node::{ConflictPolicy, NodeActivity, WallClock};
 use chinwag_protocol::staleness::FreshnessCounts;
 use futures_util::future::LocalBoxFuture;
@@ -522,10 +522,10 @@ fn quorums_whole_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
     let (mut lost, mut removed) = (0, 0);
     let too_many = scenario.steps().iter().find(|step| {
         match step.action() {
-            Action::Crash { lose_disk: true, .. } => lost += 1,
-            Action::Ring(change) => removed = (removed + change.remove.len()).min(quorum - 1),
-            Action::Disk { fault: DiskFault::Rollback, .. } => return true,
-            Action::Disk { fault: DiskFault::PowerLoss, .. } if is_buffered(scenario) => return true,
+            ScenarioAction::Crash { lose_disk: true, .. } => lost += 1,
+            ScenarioAction::Ring(change) => removed = (removed + change.remove.len()).min(quorum - 1),
+            ScenarioAction::Disk { fault: DiskFault::Rollback, .. } => return true,
+            ScenarioAction::Disk { fault: DiskFault::PowerLoss, .. } if is_buffered(scenario) => return true,
             _ => {}
         }
         lost + removed >= quorum

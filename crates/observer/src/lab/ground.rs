@@ -303,7 +303,7 @@ impl Ground {
 
     /// The table of all links, which remembers from now on what becomes of their packets.
     pub(super) fn watched(&self) -> FaultTable {
-        self.table.watch();
+        self.table.enable_packet_log();
         self.table.clone()
     }
 

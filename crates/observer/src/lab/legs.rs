@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{self as net, FaultTable, Passage};
+use chinwag_fuzz_net::{self as net, FaultTable, LinkWindowStats};
 use chinwag_node::membership::{KeySpace, Name, NodeId};
 use chinwag_node::{MergeSource, RequestTracer, TraceEvent};
 use parking_lot::Mutex;
@@ -82,16 +82,16 @@ impl Followed {
 
     /// What came into force on links since the last call.
     pub(super) fn link_changes(&self) -> Vec<LinkChange> {
-        let change = |net::LinkChange { at, from, to, condition }| {
+        let change = |net::LinkFaultChange { at, from, to, condition }| {
             let now = match condition {
-                net::Condition::Open(faults) if faults.is_clean() => Condition::Perfect,
-                net::Condition::Open(faults) => Condition::Faulty(faults.to_string()),
-                net::Condition::Cut => Condition::Cut,
-                net::Condition::Unplugged(member) => Condition::Down(member),
+                net::LinkFaultCondition::Open(faults) if faults.is_clean() => Condition::Perfect,
+                net::LinkFaultCondition::Open(faults) => Condition::Faulty(faults.to_string()),
+                net::LinkFaultCondition::Blocked => Condition::Cut,
+                net::LinkFaultCondition::Unplugged(member) => Condition::Down(member),
             };
             LinkChange { at: self.nanos(at), from, to, now }
         };
-        self.table.link_changes().into_iter().map(change).collect()
+        self.table.take_link_changes().into_iter().map(change).collect()
     }
 
     /// What replicas were given since the last call, beside the operations' own messages.
@@ -117,7 +117,8 @@ impl Followed {
         if during.end - during.start <= LATE {
             return None;
         }
-        let Passage { lost, cut, slowest } = self.table.passage(from, to, during)?;
+        let LinkWindowStats { lost, blocked: cut, max_delay: slowest } =
+            self.table.window_stats(from, to, during)?;
         let slowest = if slowest <= LATE { 0 } else { nanos(slowest) };
         let packets = Packets { lost: lost.into(), cut: cut.into(), slowest };
         (packets != Packets::default()).then_some(packets)

@@ -105,7 +105,7 @@ impl Experiment {
         if slower < rate {
             lighter.push(load(sessions, slower));
         }
-        lighter.extend(self.scenario.sooner_over().map(|scenario| Self { scenario, ..self.clone() }));
+        lighter.extend(self.scenario.with_shorter_tail().map(|scenario| Self { scenario, ..self.clone() }));
         lighter
     }
 }

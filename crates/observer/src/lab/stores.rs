@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use chinwag_client::Client;
-use chinwag_fuzz_net::{Action, FaultTable, LinkFaults, Scenario, TcpRelay};
+use chinwag_fuzz_net::{FaultTable, LinkFaults, Scenario, ScenarioAction, TcpRelay};
 use tokio::time::Instant;
 
 use super::convergence::{peek, wait_for_agreement};
@@ -216,19 +216,21 @@ impl Store {
     /// # Errors
     /// The first thing found.
     pub fn check_faults(&self, scenario: &Scenario) -> Result<(), StoreError> {
-        let sets_clock =
-            |action: &Action| matches!(action, Action::ClockSkew { .. } | Action::ClockJump { .. });
+        let sets_clock = |action: &ScenarioAction| {
+            matches!(action, ScenarioAction::ClockSkew { .. } | ScenarioAction::ClockJump { .. })
+        };
         if scenario.steps().iter().any(|step| sets_clock(step.action())) {
             return Err(StoreError::Fault(
                 "the scenario sets members' clocks, which can only be done to chinwag's own members: take these steps out",
             ));
         }
-        if scenario.steps().iter().any(|step| matches!(step.action(), Action::Ring(_))) {
+        if scenario.steps().iter().any(|step| matches!(step.action(), ScenarioAction::Ring(_))) {
             return Err(StoreError::Fault(
                 "the scenario changes the ring, which can only be done to chinwag's own members: take these steps out",
             ));
         }
-        let loses_disk = |action: &Action| matches!(action, Action::Crash { lose_disk: true, .. });
+        let loses_disk =
+            |action: &ScenarioAction| matches!(action, ScenarioAction::Crash { lose_disk: true, .. });
         if self.kind == StoreKind::Etcd && scenario.steps().iter().any(|step| loses_disk(step.action())) {
             return Err(StoreError::Fault(
                 "the scenario takes a member's disk, and etcd takes no member back without it: let it crash only",

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
-use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, Selector};
+use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
 use chinwag_node::ConflictPolicy as BucketKind;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -108,10 +108,10 @@ impl Validation {
     }
 
     fn set_links(&self, table: &FaultTable, roles: &Roles) {
-        let writer = Selector::nodes([roles.writer.clone()]);
-        let others = Selector::nodes(roles.owners.iter().filter(|it| **it != roles.writer).cloned());
-        let owners = Selector::nodes(roles.owners.clone());
-        let readers = Selector::nodes(roles.readers.clone());
+        let writer = NodeSelector::nodes([roles.writer.clone()]);
+        let others = NodeSelector::nodes(roles.owners.iter().filter(|it| **it != roles.writer).cloned());
+        let owners = NodeSelector::nodes(roles.owners.clone());
+        let readers = NodeSelector::nodes(roles.readers.clone());
         let ways = [
             (&writer, &others, self.write_mean),
             (&others, &writer, self.other_mean),

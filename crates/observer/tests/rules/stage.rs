@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chinwag_client::admin::RingChange;
 use chinwag_client::client::quic_config;
 use chinwag_client::{Client, ClusterSecret, Consistency, Credential, Role};
-use chinwag_fuzz_net::{FaultTable, Selector, SimNet, SimRuntime};
+use chinwag_fuzz_net::{FaultTable, NodeSelector, SimNet, SimRuntime};
 use chinwag_node::membership::topology::MovePhase;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
 use chinwag_node::storage::{
@@ -60,7 +60,7 @@ impl Stage {
     /// All members, settled. They repair nothing by themselves, so that a write stays where it was put.
     pub(crate) async fn new(hinted_handoff: bool) -> Self {
         let (table, runtime) = (FaultTable::new(1), SimRuntime::new());
-        table.set_links(&Selector::All, &Selector::All, toml::from_str("latency = '2ms'").unwrap());
+        table.set_links(&NodeSelector::All, &NodeSelector::All, toml::from_str("latency = '2ms'").unwrap());
         let net = SimNet::new(table.clone());
         let (config, socket) = (quinn::EndpointConfig::default(), net.bind_client(address('z')).unwrap());
         let endpoint =
@@ -134,7 +134,7 @@ impl Stage {
 
     /// Cuts all links between these and those, besides what is cut already.
     pub(crate) fn cut(&self, these: &str, those: &str) {
-        let [these, those] = [these, those].map(|it| Selector::nodes(names(it)));
+        let [these, those] = [these, those].map(|it| NodeSelector::nodes(names(it)));
         self.table.block(&these, &those);
         self.table.block(&those, &these);
     }

@@ -3,7 +3,7 @@
 use crate::key::StoreKey;
 use crate::memory::{fits, prefetch};
 use crate::version::KeyState;
-use chinwag_merkle::Element;
+use chinwag_merkle::EntryHash;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -62,7 +62,7 @@ fn round_to_parts(bytes: u64) -> u64 {
 /// A state and the element of its record, which costs a hash of all of it to compute.
 pub(super) struct CacheEntry {
     stored: CachedState,
-    pub(super) entry_hash: Element,
+    pub(super) entry_hash: EntryHash,
 }
 
 enum CachedState {
@@ -124,7 +124,7 @@ impl KeyCache {
     }
 
     /// Keeps a state, of which `body` is the encoding.
-    pub(super) fn insert(&mut self, key: &StoreKey, state: &KeyState, body: &[u8], entry_hash: Element) {
+    pub(super) fn insert(&mut self, key: &StoreKey, state: &KeyState, body: &[u8], entry_hash: EntryHash) {
         let hash = self.hash(key);
         if body.len() >= SHARED_BYTES_MIN * state.siblings().len().max(1) {
             return self.states.insert(
@@ -220,7 +220,7 @@ mod tests {
     fn insert_state(cache: &mut KeyCache, key: &StoreKey, bytes: usize) -> KeyState {
         let mut state = KeyState::default();
         state.put(&DotSet::EMPTY, Dot::new(Actor(1), 1), Content::Value(vec![7; bytes].into()), 0);
-        cache.insert(key, &state, &encode_padded(0, &state, 0), Element(bytes as u128));
+        cache.insert(key, &state, &encode_padded(0, &state, 0), EntryHash(bytes as u128));
         state
     }
 
@@ -243,7 +243,7 @@ mod tests {
         for bytes in [100, 90, SHARED_BYTES_MIN, 10 * SHARED_BYTES_MIN, SHARED_BYTES_MIN - 100, 100] {
             let state = insert_state(&mut cache, &key(1), bytes);
             let entry = cache.get(&key(1)).unwrap();
-            assert_eq!((&entry.state(), entry.entry_hash), (&state, Element(bytes as u128)));
+            assert_eq!((&entry.state(), entry.entry_hash), (&state, EntryHash(bytes as u128)));
             assert_eq!(value(&entry.state()) == value(&state), bytes >= SHARED_BYTES_MIN);
             assert!((bytes..bytes + 512).contains(&usize::try_from(cache.bytes()).unwrap()));
         }

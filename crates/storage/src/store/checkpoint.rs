@@ -18,7 +18,9 @@ use crate::engine::{AdmissionError, ColumnFamily, Commit, ReadError, WriteBatch}
 use crate::format::{self, LeafDigestBody, RecordError};
 use crate::version::DotSet;
 use bytes::Bytes;
-use chinwag_merkle::{Checkpoint, Entry, Interval, Leaf, Refined, SCHEME, Sum, Tree, TreeId};
+use chinwag_merkle::{
+    Digest, MerkleLeaf, MerkleTree, PrefixInterval, RefineOutcome, SCHEME, TreeCheckpoint, TreeEntry, TreeId,
+};
 
 /// What the walk over all records has seen since the store was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -100,12 +102,12 @@ impl Store {
 }
 
 impl StoreState {
-    fn save_checkpoint(&mut self, group: TreeId, checkpoint: &Checkpoint) -> Commit {
+    fn save_checkpoint(&mut self, group: TreeId, checkpoint: &TreeCheckpoint) -> Commit {
         let mut batch = WriteBatch::default();
         // Without the marks nobody would read the records for what the stored clock lacks.
         let unsaved = self.unsaved.remove(group).unwrap_or_default();
         self.put_clock(&mut batch, group, unsaved.actors());
-        for first in &checkpoint.gone {
+        for first in &checkpoint.removed {
             batch.remove(ColumnFamily::LeafDigests, format::leaf_digest_key(group, *first));
         }
         for leaf in &checkpoint.leaves {
@@ -114,8 +116,8 @@ impl StoreState {
                 scheme: SCHEME,
                 key: self.forest.tree_key().id(),
                 depth: leaf.interval.depth(),
-                count: leaf.sum.count,
-                sum: leaf.sum.sum,
+                count: leaf.digest.count,
+                sum: leaf.digest.sum,
             };
             let record = format::encode_record(ColumnFamily::LeafDigests, &raw_key, &body);
             batch.put(ColumnFamily::LeafDigests, raw_key, record);
@@ -139,14 +141,14 @@ impl StoreState {
             }
             if digests.is_some() || marks.is_some() || self.has_keys(group, interval)? {
                 let restored =
-                    Tree::restore(interval, digests.unwrap_or_default(), marks.unwrap_or_default());
+                    MerkleTree::restore(interval, digests.unwrap_or_default(), marks.unwrap_or_default());
                 self.forest.add_tree(group, restored);
             }
         }
         Ok(())
     }
 
-    fn load_dirty_marks(&mut self) -> Result<BTreeMap<TreeId, Vec<Interval>>, ReadError> {
+    fn load_dirty_marks(&mut self) -> Result<BTreeMap<TreeId, Vec<PrefixInterval>>, ReadError> {
         let mut marks: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut records = RecordCursor::new(ColumnFamily::DirtyLeaves, Bytes::new(), None);
         while let Some((raw_key, _)) = records.next(&*self.engine)? {
@@ -159,7 +161,7 @@ impl StoreState {
     }
 
     /// The leaves that were saved, but for those that cannot be read or were hashed otherwise.
-    fn load_leaf_digests(&mut self) -> Result<BTreeMap<TreeId, Vec<Leaf>>, ReadError> {
+    fn load_leaf_digests(&mut self) -> Result<BTreeMap<TreeId, Vec<MerkleLeaf>>, ReadError> {
         let mut digests: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut records = RecordCursor::new(ColumnFamily::LeafDigests, Bytes::new(), None);
         let key = self.forest.tree_key().id();
@@ -170,9 +172,9 @@ impl StoreState {
                 .and_then(|at| Ok((at, body?)));
             match read {
                 Ok(((group, first), body)) if body.scheme == SCHEME && body.key == key => {
-                    let digest = Sum { count: body.count, sum: body.sum };
-                    let leaf =
-                        Interval::new(first, body.depth).map(|interval| Leaf { interval, sum: digest });
+                    let digest = Digest { count: body.count, sum: body.sum };
+                    let leaf = PrefixInterval::new(first, body.depth)
+                        .map(|interval| MerkleLeaf { interval, digest });
                     digests.entry(group).or_default().extend(leaf);
                 }
                 Ok(((group, _), _)) => drop(digests.entry(group).or_default()),
@@ -182,7 +184,7 @@ impl StoreState {
         Ok(digests)
     }
 
-    fn has_keys(&self, group: TreeId, interval: Interval) -> Result<bool, ReadError> {
+    fn has_keys(&self, group: TreeId, interval: PrefixInterval) -> Result<bool, ReadError> {
         for bucket in self.forest.buckets_of(group) {
             let from = format::position_bound(bucket, interval.first());
             let to = format::after_position(bucket, interval.last());
@@ -194,7 +196,11 @@ impl StoreState {
     }
 
     /// Makes a leaf of a tree say what the records say, and takes in what else they say.
-    pub(super) fn rebuild_leaf(&mut self, group: TreeId, leaf: Interval) -> Result<LeafRebuild, ReadError> {
+    pub(super) fn rebuild_leaf(
+        &mut self,
+        group: TreeId,
+        leaf: PrefixInterval,
+    ) -> Result<LeafRebuild, ReadError> {
         let mut scan = self.read_leaf(group, leaf)?;
         // Reporting one may write it again, or read the leaf itself: as long as the tree still counts it.
         while let Some((raw_key, error)) =
@@ -213,7 +219,7 @@ impl StoreState {
         Ok(LeafRebuild { refined, keys: scan.entries.len() as u64 })
     }
 
-    fn read_leaf(&mut self, group: TreeId, leaf: Interval) -> Result<LeafScan, ReadError> {
+    fn read_leaf(&mut self, group: TreeId, leaf: PrefixInterval) -> Result<LeafScan, ReadError> {
         let mut scan = LeafScan::default();
         for bucket in self.forest.buckets_of(group).collect::<Vec<_>>() {
             let from = format::position_bound(bucket, leaf.first());
@@ -223,7 +229,7 @@ impl StoreState {
                 match read_state(&raw_key, &record) {
                     Ok((key, state)) => {
                         let entry_hash = entry_hash_of(self.forest.tree_key(), &raw_key, &record);
-                        scan.entries.push(Entry { position: key.position, element: entry_hash });
+                        scan.entries.push(TreeEntry { position: key.position, entry_hash });
                         for sibling in state.siblings() {
                             scan.stored_dots.insert(sibling.dot);
                         }
@@ -251,7 +257,7 @@ impl StoreState {
         };
         stats.leaves += 1;
         stats.keys += keys;
-        if refined == Some(Refined::Drifted) {
+        if refined == Some(RefineOutcome::Drifted) {
             stats.mismatched += 1;
             let TreeId { partition, n } = group;
             tracing::error!(partition, n, "a leaf did not say what the records say; it was set right");
@@ -263,7 +269,7 @@ impl StoreState {
 /// The records of a leaf.
 #[derive(Default)]
 struct LeafScan {
-    entries: Vec<Entry>,
+    entries: Vec<TreeEntry>,
     /// The dots of their versions.
     stored_dots: DotSet,
     corrupt: Vec<(Bytes, RecordError)>,
@@ -271,6 +277,6 @@ struct LeafScan {
 
 /// What a scan of a leaf found.
 pub(super) struct LeafRebuild {
-    refined: Option<Refined>,
+    refined: Option<RefineOutcome>,
     keys: u64,
 }

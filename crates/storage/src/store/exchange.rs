@@ -34,7 +34,7 @@ use super::{StatePage, Store, StoreMergeResult, WriteError};
 use crate::engine::{Commit, ReadError};
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState};
-use chinwag_merkle::{Cut, Snapshot, Sum, TreeId};
+use chinwag_merkle::{Cutoff, Digest, TreeId, TreeSnapshot};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ pub struct ExchangeSnapshot {
     /// What of that does not count at the cut: the other side is told that too.
     pub recent_dots: DotSet,
     /// What it holds, as of the cut.
-    pub tree: Snapshot,
+    pub tree: TreeSnapshot,
     loss_count: u64,
 }
 
@@ -96,12 +96,12 @@ impl Store {
     /// This replica's side of a tree as it stood at a cut; `None` if there is no such tree, if it is not
     /// [mended](Self::mend) yet, or if the cut is too long ago.
     #[must_use]
-    pub fn exchange_snapshot(&self, group: TreeId, cutoff: Cut) -> Option<ExchangeSnapshot> {
+    pub fn exchange_snapshot(&self, group: TreeId, cutoff: Cutoff) -> Option<ExchangeSnapshot> {
         let inner = self.lock();
         if !inner.forest.is_clean(group) {
             return None;
         }
-        let tree = inner.forest.with_tree(group, |tree| tree.at(cutoff))??;
+        let tree = inner.forest.with_tree(group, |tree| tree.snapshot_at(cutoff))??;
         let (clock, recent_dots) = (inner.clock(group).clone(), inner.recent_dots_at(group, cutoff));
         Some(ExchangeSnapshot { group, clock, recent_dots, tree, loss_count: inner.loss_count(group) })
     }
@@ -109,7 +109,7 @@ impl Store {
     /// The sum of all that a tree held at a cut, and what this replica had seen of it; `None` as for
     /// [`snapshot`](Self::exchange_snapshot).
     #[must_use]
-    pub fn root(&self, group: TreeId, cutoff: Cut) -> Option<(Sum, DotSet)> {
+    pub fn root(&self, group: TreeId, cutoff: Cutoff) -> Option<(Digest, DotSet)> {
         let inner = self.lock();
         if !inner.forest.is_clean(group) {
             return None;

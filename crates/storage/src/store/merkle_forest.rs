@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 
 use super::group_map::GroupMap;
 use crate::key::{BucketId, GroupLayout, StoreKey};
-use chinwag_merkle::{Checkpoint, Cut, Element, Entry, Interval, Refined, Sum, Tree, TreeId, TreeKey};
+use chinwag_merkle::{
+    Cutoff, Digest, EntryHash, MerkleTree, PrefixInterval, RefineOutcome, TreeCheckpoint, TreeEntry, TreeId,
+    TreeKey,
+};
 
 /// For how long it is remembered what a key was before it was written, in milliseconds: comparisons at any cut since
 /// then can be answered.
@@ -18,7 +21,7 @@ pub(super) struct MerkleForest {
     layout: GroupLayout,
     tree_key: TreeKey,
     /// Those that are missing hold nothing.
-    trees: GroupMap<Tree>,
+    trees: GroupMap<MerkleTree>,
     /// Those with leaves that must be scanned before they are compared with anyone's.
     dirty_groups: BTreeSet<TreeId>,
     /// The buckets that hold, or once held, a key.
@@ -44,15 +47,15 @@ impl MerkleForest {
     }
 
     /// Takes a tree as it was put together at the start.
-    pub(super) fn add_tree(&mut self, group: TreeId, tree: Tree) {
-        if tree.doubted().is_some() {
+    pub(super) fn add_tree(&mut self, group: TreeId, tree: MerkleTree) {
+        if tree.next_dirty_leaf().is_some() {
             self.dirty_groups.insert(group);
         }
         self.trees.insert(group, tree);
     }
 
     /// Says that a key is about to be written; a mark that is returned goes into the same batch.
-    pub(super) fn mark_dirty(&mut self, key: &StoreKey) -> Option<Interval> {
+    pub(super) fn mark_dirty(&mut self, key: &StoreKey) -> Option<PrefixInterval> {
         self.tree_mut(self.layout.group_of(key)).mark(key.position)
     }
 
@@ -62,38 +65,43 @@ impl MerkleForest {
     pub(super) fn apply(
         &mut self,
         key: &StoreKey,
-        old: Option<Element>,
-        new: Option<Element>,
+        old: Option<EntryHash>,
+        new: Option<EntryHash>,
         written_at_ms: u64,
-    ) -> Option<Interval> {
+    ) -> Option<PrefixInterval> {
         self.add_bucket(key.bucket);
         let time_ms = self.effective_time_ms(written_at_ms);
         self.tree_mut(self.layout.group_of(key)).apply(key.position, old, new, time_ms)
     }
 
-    /// From when on comparisons count what a key holds: see [`Tree::counts_from`].
-    pub(super) fn counts_from(&self, key: &StoreKey, current: Option<Element>) -> u64 {
+    /// From when on comparisons count what a key holds: see [`MerkleTree::included_after_ms`].
+    pub(super) fn counts_from(&self, key: &StoreKey, current: Option<EntryHash>) -> u64 {
         let tree = self.trees.get(self.layout.group_of(key));
-        tree.map_or(0, |tree| tree.counts_from(key.position, current))
+        tree.map_or(0, |tree| tree.included_after_ms(key.position, current))
     }
 
-    /// Accounts for a version that arrived late, and what it would be alone: see [`Tree::superseded`].
+    /// Accounts for a version that arrived late, and what it would be alone: see [`MerkleTree::record_superseded`].
     pub(super) fn record_late_version(
         &mut self,
         key: &StoreKey,
-        current: Option<Element>,
-        arrived: Element,
+        current: Option<EntryHash>,
+        arrived: EntryHash,
         written_at_ms: u64,
     ) {
         let time_ms = self.effective_time_ms(written_at_ms);
-        self.tree_mut(self.layout.group_of(key)).superseded(key.position, current, arrived, time_ms);
+        self.tree_mut(self.layout.group_of(key)).record_superseded(key.position, current, arrived, time_ms);
     }
 
     /// Makes the leaf that covers `interval` say what the store says; `None` if the leaf is another by now.
-    pub(super) fn refine(&mut self, group: TreeId, interval: Interval, entries: &[Entry]) -> Option<Refined> {
+    pub(super) fn refine(
+        &mut self,
+        group: TreeId,
+        interval: PrefixInterval,
+        entries: &[TreeEntry],
+    ) -> Option<RefineOutcome> {
         let tree = self.tree_mut(group);
         let refined = tree.refine(interval, entries);
-        let is_dirty = tree.doubted().is_some();
+        let is_dirty = tree.next_dirty_leaf().is_some();
         if !is_dirty {
             self.dirty_groups.remove(&group);
         }
@@ -104,14 +112,14 @@ impl MerkleForest {
     /// Tells the time, in milliseconds of wall time since 1970. From the first call on young versions are remembered.
     pub(super) fn advance_time(&mut self, now_ms: u64) {
         self.now_ms = Some(now_ms);
-        let oldest_cutoff = Cut::at(now_ms, HISTORY_WINDOW_MS);
-        self.trees.iter_mut().for_each(|(_, tree)| tree.settle(oldest_cutoff));
+        let oldest_cutoff = Cutoff::at(now_ms, HISTORY_WINDOW_MS);
+        self.trees.iter_mut().for_each(|(_, tree)| tree.set_horizon(oldest_cutoff));
     }
 
-    /// See [`Tree::forget_past`].
+    /// See [`MerkleTree::clear_history`].
     pub(super) fn clear_history(&mut self, group: TreeId) {
         if let Some(tree) = self.trees.get_mut(group) {
-            tree.forget_past();
+            tree.clear_history();
         }
     }
 
@@ -122,17 +130,17 @@ impl MerkleForest {
 
     /// Whether a version written then no longer counts as young for any comparison.
     pub(super) fn is_before_window(&self, written_at_ms: u64) -> bool {
-        self.now_ms.is_none_or(|now_ms| Cut::at(now_ms, HISTORY_WINDOW_MS).counts(written_at_ms))
+        self.now_ms.is_none_or(|now_ms| Cutoff::at(now_ms, HISTORY_WINDOW_MS).includes(written_at_ms))
     }
 
     /// A leaf that must be scanned before its tree is compared with anyone's.
-    pub(super) fn next_dirty_leaf(&self) -> Option<(TreeId, Interval)> {
+    pub(super) fn next_dirty_leaf(&self) -> Option<(TreeId, PrefixInterval)> {
         let group = *self.dirty_groups.first()?;
-        self.trees.get(group)?.doubted().map(|leaf| (group, leaf))
+        self.trees.get(group)?.next_dirty_leaf().map(|leaf| (group, leaf))
     }
 
-    /// What to save of the trees: see [`Tree::checkpoint`].
-    pub(super) fn checkpoints(&mut self) -> Vec<(TreeId, Checkpoint)> {
+    /// What to save of the trees: see [`MerkleTree::checkpoint`].
+    pub(super) fn checkpoints(&mut self) -> Vec<(TreeId, TreeCheckpoint)> {
         let checkpoints = self.trees.iter_mut().map(|(group, tree)| (group, tree.checkpoint()));
         checkpoints.filter(|(_, checkpoint)| !checkpoint.is_empty()).collect()
     }
@@ -155,17 +163,17 @@ impl MerkleForest {
     }
 
     /// The leaf that accounts for a key.
-    pub(super) fn leaf_at(&self, key: &StoreKey) -> Option<Interval> {
+    pub(super) fn leaf_at(&self, key: &StoreKey) -> Option<PrefixInterval> {
         let tree = self.trees.get(self.layout.group_of(key))?;
-        tree.directory().leaf_at(key.position).map(|leaf| leaf.interval)
+        tree.leaf_index().leaf_at(key.position).map(|leaf| leaf.interval)
     }
 
     /// Shows a tree; `None` if there is no such tree. One that holds nothing is shown empty.
-    pub(super) fn with_tree<T>(&self, group: TreeId, read: impl FnOnce(&Tree) -> T) -> Option<T> {
+    pub(super) fn with_tree<T>(&self, group: TreeId, read: impl FnOnce(&MerkleTree) -> T) -> Option<T> {
         let interval = self.layout.interval_of(group)?;
         Some(match self.trees.get(group) {
             Some(tree) => read(tree),
-            None => read(&Tree::new(interval)),
+            None => read(&MerkleTree::new(interval)),
         })
     }
 
@@ -175,18 +183,18 @@ impl MerkleForest {
     }
 
     /// The leaf at a position of a tree, or the first after it in any tree that was ever written to.
-    pub(super) fn leaf_from(&self, (group, position): (TreeId, u128)) -> Option<(TreeId, Interval)> {
+    pub(super) fn leaf_from(&self, (group, position): (TreeId, u128)) -> Option<(TreeId, PrefixInterval)> {
         self.trees.iter_from(group).find_map(|(candidate, tree)| {
-            let whole = tree.directory().interval();
+            let whole = tree.leaf_index().interval();
             let position = if candidate == group { position.max(whole.first()) } else { whole.first() };
-            tree.directory().leaf_at(position).map(|leaf| (candidate, leaf.interval))
+            tree.leaf_index().leaf_at(position).map(|leaf| (candidate, leaf.interval))
         })
     }
 
     /// The trees that hold a key, or may, in order.
     pub(super) fn groups(&self) -> Vec<TreeId> {
         let may_have_keys =
-            |group, tree: &Tree| !tree.directory().total().is_empty() || !self.is_clean(group);
+            |group, tree: &MerkleTree| !tree.leaf_index().total().is_empty() || !self.is_clean(group);
         self.trees
             .iter()
             .filter(|&(group, tree)| may_have_keys(group, tree))
@@ -195,8 +203,8 @@ impl MerkleForest {
     }
 
     /// Of all trees together.
-    pub(super) fn total(&self) -> Sum {
-        self.trees.iter().map(|(_, tree)| tree.directory().total()).sum()
+    pub(super) fn total(&self) -> Digest {
+        self.trees.iter().map(|(_, tree)| tree.leaf_index().total()).sum()
     }
 
     /// When a version is taken to have been written that says so.
@@ -206,12 +214,12 @@ impl MerkleForest {
         if is_implausible { 0 } else { written_at_ms }
     }
 
-    fn tree_mut(&mut self, group: TreeId) -> &mut Tree {
+    fn tree_mut(&mut self, group: TreeId) -> &mut MerkleTree {
         self.trees.or_insert_with(group, || {
             let interval = self.layout.interval_of(group).expect("a key's tree exists");
-            let mut tree = Tree::new(interval);
+            let mut tree = MerkleTree::new(interval);
             if let Some(now_ms) = self.now_ms {
-                tree.settle(Cut::at(now_ms, HISTORY_WINDOW_MS));
+                tree.set_horizon(Cutoff::at(now_ms, HISTORY_WINDOW_MS));
             }
             tree
         })

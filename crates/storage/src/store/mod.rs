@@ -47,7 +47,7 @@ use crate::engine::{AdmissionError, CloseError, ColumnFamily, Commit, Engine, Re
 use crate::key::StoreKey;
 use crate::version::{Actor, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks};
 use bytes::Bytes;
-use chinwag_merkle::{Element, TreeId};
+use chinwag_merkle::{EntryHash, TreeId};
 use replica::{LoadedState, StoreState};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -218,7 +218,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn read_with_hash(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+    pub fn read_with_hash(&self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<EntryHash>), ReadError> {
         self.lock().state_for_read(key)
     }
 
@@ -229,7 +229,7 @@ impl Store {
     pub fn read_with_clock(
         &self,
         key: &StoreKey,
-    ) -> Result<(Arc<KeyState>, Option<Element>, DotSet), ReadError> {
+    ) -> Result<(Arc<KeyState>, Option<EntryHash>, DotSet), ReadError> {
         let mut inner = self.lock();
         let (state, entry_hash) = inner.state_for_read(key)?;
         Ok((state, entry_hash, inner.clock(inner.group_of(key)).clone()))
@@ -237,7 +237,7 @@ impl Store {
 
     /// Whether a record with this element is all that is held of a key, as far as can be told without reading or decoding anything.
     #[must_use]
-    pub fn has_only_cached_record(&self, key: &StoreKey, entry_hash: Element) -> bool {
+    pub fn has_only_cached_record(&self, key: &StoreKey, entry_hash: EntryHash) -> bool {
         let inner = self.lock();
         inner.cache.get(key).is_some_and(|it| it.entry_hash == entry_hash) && inner.backlogs.all().is_empty()
     }
@@ -458,7 +458,7 @@ fn admit_from_reserve(engine: &dyn Engine) -> Result<(), AdmissionError> {
 }
 
 impl StoreState {
-    fn state_for_read(&mut self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<Element>), ReadError> {
+    fn state_for_read(&mut self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<EntryHash>), ReadError> {
         // Loaded first: a record that is found bad takes its versions out of the clock.
         let LoadedState { state, entry_hash } = self.load(key)?;
         let without_record = || KeyState::context_only(self.clock(self.group_of(key)).clone());

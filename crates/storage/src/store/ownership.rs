@@ -56,7 +56,7 @@ impl Store {
     /// How many keys of a tree have a record.
     #[must_use]
     pub fn keys_in(&self, group: TreeId) -> u64 {
-        self.lock().forest.with_tree(group, |merkle_tree| merkle_tree.directory().total().count).unwrap_or(0)
+        self.lock().forest.with_tree(group, |merkle_tree| merkle_tree.leaf_index().total().count).unwrap_or(0)
     }
 
     /// Drops up to `limit` records of a tree that others own and have, beyond `after` or from its start.

@@ -1,7 +1,7 @@
 //! Owns which dots a tree's clock has learned lately, and from which cut on each counts. Refuses to know the time.
 
 use crate::version::{Dot, DotSet};
-use chinwag_merkle::{Cut, down_to_cut};
+use chinwag_merkle::{Cutoff, round_down_to_cutoff};
 
 /// The dots of each stretch between two cuts, with the time at which it begins. They are a few runs, however much is written.
 #[derive(Debug, Default)]
@@ -13,13 +13,14 @@ pub(super) struct RecentDots {
 
 impl RecentDots {
     pub(super) fn record(&mut self, written_at_ms: u64, (first, last): (Dot, u64)) {
-        self.period_mut(down_to_cut(written_at_ms)).insert_run(first.actor, first.seq, last);
+        self.period_mut(round_down_to_cutoff(written_at_ms)).insert_run(first.actor, first.seq, last);
     }
 
     /// The dots that do not count at a cut.
-    pub(super) fn at(&self, cutoff: Cut) -> DotSet {
+    pub(super) fn at(&self, cutoff: Cutoff) -> DotSet {
         let mut excluded = DotSet::EMPTY;
-        for (_, dots) in self.earlier.iter().chain([&self.newest]).filter(|period| !cutoff.counts(period.0)) {
+        for (_, dots) in self.earlier.iter().chain([&self.newest]).filter(|period| !cutoff.includes(period.0))
+        {
             excluded.union_with(dots);
         }
         excluded
@@ -56,21 +57,21 @@ impl RecentDots {
 mod tests {
     use super::*;
     use crate::version::Actor;
-    use chinwag_merkle::CUT_MILLIS;
+    use chinwag_merkle::CUTOFF_PERIOD_MS;
     use proptest::prelude::*;
 
     proptest! {
         #[test]
-        fn cutoff_excludes_the_dots_recorded_at_or_after_it(times in prop::collection::vec(0..6 * CUT_MILLIS, 0..30), settled in 0..8_u64) {
-            let (mut recent_dots, floor) = (RecentDots::default(), settled * CUT_MILLIS);
+        fn cutoff_excludes_the_dots_recorded_at_or_after_it(times in prop::collection::vec(0..6 * CUTOFF_PERIOD_MS, 0..30), settled in 0..8_u64) {
+            let (mut recent_dots, floor) = (RecentDots::default(), settled * CUTOFF_PERIOD_MS);
             let dots = (1..).map(|seq| Dot::new(Actor(7), seq)).zip(times);
             dots.clone().for_each(|(dot, at)| recent_dots.record(at, (dot, dot.seq)));
             recent_dots.prune(|at| at < floor);
-            for from in (0..8).map(|it| it * CUT_MILLIS) {
+            for from in (0..8).map(|it| it * CUTOFF_PERIOD_MS) {
                 let hidden = dots.clone().filter(|(_, at)| *at >= from.max(floor)).map(|(dot, _)| dot);
-                prop_assert_eq!(recent_dots.at(Cut::at(from, 0)), hidden.collect::<DotSet>());
+                prop_assert_eq!(recent_dots.at(Cutoff::at(from, 0)), hidden.collect::<DotSet>());
             }
-            let latest = dots.map(|(_, at)| at - at % CUT_MILLIS).filter(|at| *at >= floor).max();
+            let latest = dots.map(|(_, at)| at - at % CUTOFF_PERIOD_MS).filter(|at| *at >= floor).max();
             prop_assert_eq!(recent_dots.newest_ms(), latest.unwrap_or(0));
         }
     }

@@ -21,7 +21,7 @@ use crate::engine::{ColumnFamily, Commit, KeyRange, LossReport, ReadError, Write
 use crate::format;
 use crate::key::{BucketId, RegisterKey};
 use crate::version::DotSet;
-use chinwag_merkle::{Tree, TreeId};
+use chinwag_merkle::{MerkleTree, TreeId};
 
 /// Losses that the store has responded to. Pass them to [`Store::finish_recovery`] once `commit` has resolved.
 #[derive(Debug)]
@@ -173,7 +173,7 @@ impl StoreState {
         for &group in &plan.rebuilt {
             *self.loss_counts.entry(group).or_default() += 1;
             if let Some(interval) = self.forest.layout().interval_of(group) {
-                self.forest.add_tree(group, Tree::restore(interval, [], []));
+                self.forest.add_tree(group, MerkleTree::restore(interval, [], []));
             }
         }
         self.forest.now_ms().inspect(|&now_ms| self.forest.advance_time(now_ms));

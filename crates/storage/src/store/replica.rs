@@ -33,7 +33,7 @@ use crate::format;
 use crate::key::StoreKey;
 use crate::version::{Actor, Dot, DotSet, HlcSource, KeyState, NewVersion, StoredSibling};
 use bytes::Bytes;
-use chinwag_merkle::{Cut, Element, TreeId};
+use chinwag_merkle::{Cutoff, EntryHash, TreeId};
 use rand::Rng;
 use rand::rngs::StdRng;
 use smallvec::SmallVec;
@@ -93,7 +93,7 @@ pub(super) struct StoreState {
 pub(super) struct LoadedState {
     pub(super) state: Option<KeyState>,
     /// The element the key's tree accounts for.
-    pub(super) entry_hash: Option<Element>,
+    pub(super) entry_hash: Option<EntryHash>,
 }
 
 impl StoreState {
@@ -261,7 +261,7 @@ impl StoreState {
     fn record_late_state(
         &mut self,
         key: &StoreKey,
-        current_hash: Option<Element>,
+        current_hash: Option<EntryHash>,
         late: &KeyState,
         state: &KeyState,
     ) {
@@ -338,7 +338,7 @@ impl StoreState {
     }
 
     /// The dots of a tree's clock that do not count at a cut.
-    pub(super) fn recent_dots_at(&self, group: TreeId, cutoff: Cut) -> DotSet {
+    pub(super) fn recent_dots_at(&self, group: TreeId, cutoff: Cutoff) -> DotSet {
         self.recent_dots
             .get(group)
             .filter(|_| self.obeys(SafetyRule::MergeClocksAtCutoff))
@@ -479,7 +479,7 @@ impl StoreState {
         old: &LoadedState,
         state: Option<&KeyState>,
         mut batch: WriteBatch,
-    ) -> (Commit, Option<Element>) {
+    ) -> (Commit, Option<EntryHash>) {
         if let Some(before) = &old.state {
             let after = state.unwrap_or(&NO_STATE);
             self.put_clock_for_removed(&mut batch, self.group_of(key), before, after);
@@ -521,7 +521,7 @@ impl StoreState {
     }
 
     /// Makes a leaf of the tree say what the records say.
-    pub(super) fn rebuild_leaf_or_warn(&mut self, group: TreeId, leaf: chinwag_merkle::Interval) {
+    pub(super) fn rebuild_leaf_or_warn(&mut self, group: TreeId, leaf: chinwag_merkle::PrefixInterval) {
         if let Err(error) = self.rebuild_leaf(group, leaf) {
             tracing::warn!(%error, "a leaf could not be read; it is asked for again at its next write");
         }

@@ -8,7 +8,8 @@ use crate::key::{BucketId, StoreKey};
 use crate::version::KeyState;
 use bytes::Bytes;
 use chinwag_merkle::{
-    Cut, Directory, Element, Entry, Interval, LEAF_KEYS_MAX, Leaf, Sum, TreeId, TreeKey, element,
+    Cutoff, Digest, EntryHash, LEAF_KEYS_MAX, LeafIndex, MerkleLeaf, PrefixInterval, TreeEntry, TreeId,
+    TreeKey, entry_hash,
 };
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -84,14 +85,14 @@ impl Store {
     /// more than their sum. 0 where it tells keys apart.
     #[must_use]
     pub fn collision_count(&self, group: TreeId, position: u128) -> u64 {
-        let leaf = self.lock().forest.with_tree(group, |tree| tree.directory().leaf_at(position)).flatten();
-        let is_oversized = |leaf: &Leaf| leaf.interval.is_point() && leaf.sum.count > LEAF_KEYS_MAX;
-        leaf.filter(is_oversized).map_or(0, |leaf| leaf.sum.count)
+        let leaf = self.lock().forest.with_tree(group, |tree| tree.leaf_index().leaf_at(position)).flatten();
+        let is_oversized = |leaf: &MerkleLeaf| leaf.interval.is_point() && leaf.digest.count > LEAF_KEYS_MAX;
+        leaf.filter(is_oversized).map_or(0, |leaf| leaf.digest.count)
     }
 
     /// What a tree makes of a key's state.
     #[must_use]
-    pub fn entry_hash(&self, key: &StoreKey, state: &KeyState) -> Element {
+    pub fn entry_hash(&self, key: &StoreKey, state: &KeyState) -> EntryHash {
         let raw_key = format::state_key(key);
         entry_hash_of(
             self.lock().forest.tree_key(),
@@ -155,7 +156,12 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn entries(&self, group: TreeId, interval: Interval, cutoff: Cut) -> Result<Vec<Entry>, ReadError> {
+    pub fn entries(
+        &self,
+        group: TreeId,
+        interval: PrefixInterval,
+        cutoff: Cutoff,
+    ) -> Result<Vec<TreeEntry>, ReadError> {
         let mut inner = self.lock();
         let StoreState { engine, forest, .. } = &*inner;
         let mut corrupt = Vec::new();
@@ -184,7 +190,9 @@ impl Store {
             if !forest.is_clean(group) {
                 continue;
             }
-            let Some(leaf_index) = forest.with_tree(group, |tree| tree.directory().clone()) else { continue };
+            let Some(leaf_index) = forest.with_tree(group, |tree| tree.leaf_index().clone()) else {
+                continue;
+            };
             let (tree_key, buckets) = (forest.tree_key(), forest.buckets_of(group));
             let records =
                 entries(&**engine, tree_key, buckets, leaf_index.interval(), |_raw_key, _error| ())?;
@@ -197,15 +205,15 @@ impl Store {
 }
 
 /// Whether every leaf of a tree, and its total, is the sum of its records, which are in order of position.
-fn digests_match(leaf_index: &Directory, records: &[Entry]) -> bool {
-    let digest_of = |entries: &[Entry]| entries.iter().map(|entry| entry.element).collect::<Sum>();
-    let within = |leaf: Interval| {
+fn digests_match(leaf_index: &LeafIndex, records: &[TreeEntry]) -> bool {
+    let digest_of = |entries: &[TreeEntry]| entries.iter().map(|entry| entry.entry_hash).collect::<Digest>();
+    let within = |leaf: PrefixInterval| {
         let from = records.partition_point(|entry| entry.position < leaf.first());
         let to = records.partition_point(|entry| entry.position <= leaf.last());
         &records[from..to]
     };
     leaf_index.total() == digest_of(records)
-        && leaf_index.leaves().all(|leaf| leaf.sum == digest_of(within(leaf.interval)))
+        && leaf_index.leaves().all(|leaf| leaf.digest == digest_of(within(leaf.interval)))
 }
 
 /// A page that is being filled.
@@ -266,9 +274,9 @@ pub(super) fn entries(
     engine: &dyn Engine,
     tree_key: &TreeKey,
     buckets: impl IntoIterator<Item = BucketId>,
-    interval: Interval,
+    interval: PrefixInterval,
     mut on_corrupt: impl FnMut(Bytes, RecordError),
-) -> Result<Vec<Entry>, ReadError> {
+) -> Result<Vec<TreeEntry>, ReadError> {
     let mut entries = Vec::new();
     for bucket in buckets {
         let from = format::position_bound(bucket, interval.first());
@@ -278,7 +286,7 @@ pub(super) fn entries(
             match read_state(&key, &record) {
                 Ok((store_key, _)) => {
                     let hash = entry_hash_of(tree_key, &key, &record);
-                    entries.push(Entry { position: store_key.position, element: hash });
+                    entries.push(TreeEntry { position: store_key.position, entry_hash: hash });
                 }
                 Err(error) => on_corrupt(key, error),
             }
@@ -289,8 +297,8 @@ pub(super) fn entries(
 }
 
 /// The element of a key's record.
-pub(super) fn entry_hash_of(tree_key: &TreeKey, key: &[u8], record: &[u8]) -> Element {
-    element(tree_key, key, format::body(record))
+pub(super) fn entry_hash_of(tree_key: &TreeKey, key: &[u8], record: &[u8]) -> EntryHash {
+    entry_hash(tree_key, key, format::body(record))
 }
 
 /// The key and state of a record in `ColumnFamily::Keys`.

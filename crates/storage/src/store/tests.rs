@@ -22,7 +22,7 @@ use super::*;
 use crate::engine::{DiskEngine, DiskOptions, MemoryEngine};
 use crate::key::BucketId;
 use crate::version::{Content, StoredSibling};
-use chinwag_merkle::{Cut, Directory, TreeKey};
+use chinwag_merkle::{Cutoff, LeafIndex, TreeKey};
 use std::cell::RefCell;
 use tempfile::TempDir;
 
@@ -120,8 +120,8 @@ fn merge_peer_clock(store: &Store, group: TreeId, clock: &DotSet) {
 
 impl Store {
     /// Shows a tree's sums.
-    fn with_leaf_index<T>(&self, group: TreeId, read: impl FnOnce(&Directory) -> T) -> Option<T> {
-        self.lock().forest.with_tree(group, |tree| read(tree.directory()))
+    fn with_leaf_index<T>(&self, group: TreeId, read: impl FnOnce(&LeafIndex) -> T) -> Option<T> {
+        self.lock().forest.with_tree(group, |tree| read(tree.leaf_index()))
     }
 }
 
@@ -247,7 +247,7 @@ fn merge_without_change_still_waits_for_earlier_writes() {
 #[test]
 fn nonexistent_partition_has_no_tree() {
     let store = memory_store();
-    assert!(store.exchange_snapshot(group(4), Cut::NONE).is_none());
+    assert!(store.exchange_snapshot(group(4), Cutoff::NONE).is_none());
     assert_eq!(store.with_leaf_index(group(4), |_| ()), None);
     assert_eq!(store.with_leaf_index(group(3), |tree| tree.total().count), Some(0));
 }

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 /// Where the tasks of a node stop while it is paused.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(super) struct PauseGate {
     /// Whether it is closed: all that a task asks while nothing is wrong.
     closed: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<GateState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct GateState {
     /// `None` while it is open.
     until: Option<Instant>,
     /// Those that something happened to, in that order.
@@ -25,14 +25,16 @@ struct State {
 }
 
 /// Runs `task` while `gate` is open.
-pub(super) fn behind(
-    gate: Arc<Gate>,
+pub(super) fn gated(
+    gate: Arc<PauseGate>,
     mut task: Pin<Box<dyn Future<Output = ()> + Send>>,
 ) -> impl Future<Output = ()> + Send {
-    poll_fn(move |cx| if gate.holds(cx.waker()) { Poll::Pending } else { task.as_mut().poll(cx) })
+    poll_fn(
+        move |cx| if gate.register_if_closed(cx.waker()) { Poll::Pending } else { task.as_mut().poll(cx) },
+    )
 }
 
-impl Gate {
+impl PauseGate {
     /// Closes the gate, or keeps it closed for longer.
     pub(super) fn close(&self, until: Instant) {
         let mut state = self.state.lock();
@@ -59,7 +61,7 @@ impl Gate {
     }
 
     /// Whether a task must stop here; it is woken when the gate opens.
-    fn holds(&self, task: &Waker) -> bool {
+    fn register_if_closed(&self, task: &Waker) -> bool {
         if !self.closed.load(Relaxed) {
             return false;
         }

@@ -58,7 +58,7 @@ fn frames_of(queue: FrameQueue) -> InboundFrames {
 
 /// One exchange over everything that the two hold, opened by `a`.
 async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<ExchangeOutcome, ExchangeError> {
-    let opening = a.prepare(GROUP, Cut::NONE).await?;
+    let opening = a.prepare(GROUP, Cutoff::NONE).await?;
     let message = opening.opening_frame(EpochTag::default());
     let ((to_b, from_a), (to_a, from_b)) = (frame_queue(), frame_queue());
     let (opened, served) = tokio::join!(
@@ -123,7 +123,8 @@ async fn protocol_error_is_distinguished_from_a_closed_stream() {
         b.respond(&opening, frames_of(nothing), writer, |_, _, _, _| true).await.unwrap_err()
     };
     assert!(respond(Bytes::from_static(b"garbage")).await.is_protocol_error());
-    let opening = new_replica(1).prepare(GROUP, Cut::NONE).await.unwrap().opening_frame(EpochTag::default());
+    let opening =
+        new_replica(1).prepare(GROUP, Cutoff::NONE).await.unwrap().opening_frame(EpochTag::default());
     let error = respond(opening).await;
     assert!(matches!(error, ExchangeError::Closed(_) | ExchangeError::Ended), "{error}");
     assert!(!error.is_protocol_error());

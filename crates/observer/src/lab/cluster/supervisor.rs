@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chinwag_fuzz_net::{DiskFault, Host as _, IoProblem};
+use chinwag_fuzz_net::{DiskFault, IoFaultKind, NodeSupervisor as _};
 use chinwag_node::storage::DiskOptions;
 use chinwag_node::{Node, NodeFailure};
 use futures_util::FutureExt as _;
@@ -37,11 +37,11 @@ impl Supervisor {
     /// Notes a fault that was injected into a node's disk.
     pub(super) fn expect(&mut self, node: &str, fault: DiskFault) {
         let may_exit = match fault {
-            DiskFault::Io { problem: IoProblem::WriteErrors | IoProblem::SyncErrors, .. } => true,
-            DiskFault::Io { problem: IoProblem::Stall, lasting } => {
+            DiskFault::Io { problem: IoFaultKind::WriteErrors | IoFaultKind::SyncErrors, .. } => true,
+            DiskFault::Io { problem: IoFaultKind::Stall, lasting } => {
                 lasting >= DiskOptions::default().stall_timeout
             }
-            DiskFault::Io { problem: IoProblem::Full | IoProblem::ReadErrors, .. }
+            DiskFault::Io { problem: IoFaultKind::Full | IoFaultKind::ReadErrors, .. }
             | DiskFault::PowerLoss
             | DiskFault::Damage { .. }
             | DiskFault::Snapshot

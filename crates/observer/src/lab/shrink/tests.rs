@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_fuzz_net::{Action, Scenario};
+use chinwag_fuzz_net::{Scenario, ScenarioAction};
 use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_node::membership::Preset;
 use proptest::collection::{btree_set, vec};
@@ -159,8 +159,9 @@ fn a_shrunk_scenario_fails_when_it_is_read_from_its_file() {
     });
 
     let faults = shrunk.scenario.fault_steps();
-    let actions: Vec<&Action> = faults.iter().map(|&place| shrunk.scenario.steps()[place].action()).collect();
-    assert!(matches!(actions[..], [Action::Crash { .. }]), "{actions:?}");
+    let actions: Vec<&ScenarioAction> =
+        faults.iter().map(|&place| shrunk.scenario.steps()[place].action()).collect();
+    assert!(matches!(actions[..], [ScenarioAction::Crash { .. }]), "{actions:?}");
     assert_eq!(told.len(), shrunk.runs);
     assert_eq!(told.first(), Some(&(0, 4)));
 

@@ -11,7 +11,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{ClockOffset, Host};
+use chinwag_fuzz_net::{ClockOffset, NodeSupervisor};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep};
@@ -205,7 +205,7 @@ impl Drop for Running {
     }
 }
 
-impl Host for Servers {
+impl NodeSupervisor for Servers {
     type Error = StoreError;
 
     async fn crash(&mut self, node: &str) -> Result<(), StoreError> {

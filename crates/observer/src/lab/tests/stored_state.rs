@@ -13,7 +13,8 @@ use chinwag_client::admin::{BucketKind, BucketSettings, NodeStatus, RingChange a
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, KeySelector, Watch};
 use chinwag_fuzz_net::{
-    DiskFault, DiskFile, DiskSettings, FaultTable, FileDamage, Host as _, IoProblem, RingChange,
+    DiskFault, DiskFile, DiskSettings, FaultTable, FileCorruption, IoFaultKind, NodeSupervisor as _,
+    RingAction,
 };
 use chinwag_node::storage::{BackupPage, BackupWriter, ColumnFamily, restore_backup};
 use chinwag_protocol::codec;
@@ -205,7 +206,7 @@ impl Fixture {
             Operation::Salvage(file) => {
                 self.start(ABSENT).await;
                 self.stop(SUBJECT).await;
-                self.fault(DiskFault::Damage { damage: FileDamage::Delete, file, distinct: false });
+                self.fault(DiskFault::Damage { damage: FileCorruption::Delete, file, distinct: false });
                 self.start(SUBJECT).await;
                 let is_reported = async |it: &Self| {
                     let obstacles = it.admin().status().await.unwrap().obstacles;
@@ -255,7 +256,7 @@ impl Fixture {
                 let lasting = Duration::from_secs(20);
                 let ends = Instant::now() + lasting;
                 self.start(ABSENT).await;
-                self.fault(DiskFault::Io { problem: IoProblem::Full, lasting });
+                self.fault(DiskFault::Io { problem: IoFaultKind::Full, lasting });
                 self.until("the absent node is back", async |it| it.cluster.doubts().is_empty()).await;
                 self.write_all(COORDINATOR, "new").await;
                 self.cluster.wait_until(ends).await.unwrap();
@@ -265,7 +266,7 @@ impl Fixture {
     }
 
     async fn join_again(&mut self) {
-        let change = RingChange { join: vec![SUBJECT.to_owned()], ..RingChange::default() };
+        let change = RingAction { join: vec![SUBJECT.to_owned()], ..RingAction::default() };
         self.cluster.change_ring(&change).await.unwrap();
         let is_member = async |it: &Self| it.standing().await == Some(NodeStatus::Member);
         self.until("the subject owns partitions again", is_member).await;
@@ -457,7 +458,11 @@ fn a_listing_does_not_count_a_node_that_has_lost_votes() {
             client.write(key(index), "only copy").await.unwrap();
         }
         fixture.stop(SUBJECT).await;
-        fixture.fault(DiskFault::Damage { damage: FileDamage::Delete, file: DiskFile::Wal, distinct: false });
+        fixture.fault(DiskFault::Damage {
+            damage: FileCorruption::Delete,
+            file: DiskFile::Wal,
+            distinct: false,
+        });
         fixture.start(SUBJECT).await;
         fixture.cluster.wait_until(Instant::now() + Duration::from_secs(10)).await.unwrap();
         let page = client.list("").await;

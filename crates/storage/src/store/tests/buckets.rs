@@ -36,12 +36,13 @@ fn replication_factors_have_separate_trees_and_clocks() {
         assert_eq!(counts(&store), [1, 2]);
         assert_eq!(store.groups_with_data(), [group(0), GROUP_N5]);
         assert!(
-            store.exchange_snapshot(TreeId { partition: 0, n: 4 }, Cut::NONE).is_none(),
+            store.exchange_snapshot(TreeId { partition: 0, n: 4 }, Cutoff::NONE).is_none(),
             "no bucket has this N"
         );
-        let interval = store.exchange_snapshot(group(0), Cut::NONE).unwrap().tree.directory.interval();
+        let interval = store.exchange_snapshot(group(0), Cutoff::NONE).unwrap().tree.leaf_index.interval();
         assert_eq!(
-            [group(0), GROUP_N5].map(|group_id| store.entries(group_id, interval, Cut::NONE).unwrap().len()),
+            [group(0), GROUP_N5]
+                .map(|group_id| store.entries(group_id, interval, Cutoff::NONE).unwrap().len()),
             [1, 2]
         );
         let at = |group_id| store.states_at(group_id, &[key("k").position], None, 9).unwrap().states.len();

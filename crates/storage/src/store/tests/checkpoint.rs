@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::engine::{ColumnFamily, FaultyDisk};
-use chinwag_merkle::Interval;
+use chinwag_merkle::PrefixInterval;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -98,11 +98,11 @@ fn a_clean_stop_leaves_nothing_to_scan() {
     drop(store);
     let store = open(&disk);
     assert!(
-        store.exchange_snapshot(group(0), Cut::NONE).is_none(),
+        store.exchange_snapshot(group(0), Cutoff::NONE).is_none(),
         "a tree is compared with nobody's before it is sure"
     );
     assert_eq!(count_rebuilt_leaves(&store), 1, "the leaf that was written to");
-    assert!(store.exchange_snapshot(group(0), Cut::NONE).is_some());
+    assert!(store.exchange_snapshot(group(0), Cutoff::NONE).is_some());
     assert_eq!(store.mismatched_groups().unwrap(), []);
 }
 
@@ -141,10 +141,10 @@ fn scrubber_rebuilds_a_mismatched_leaf() {
         store.scrub(leaves).unwrap(),
         ScrubStats { leaves: leaves as u64, keys: KEYS, mismatched: 0, passes: 0 }
     );
-    let leaf_index_of = |store: &Store| store.with_leaf_index(group(0), Directory::clone).unwrap();
+    let leaf_index_of = |store: &Store| store.with_leaf_index(group(0), LeafIndex::clone).unwrap();
     let before = leaf_index_of(&store);
-    let entry = store.entries(group(0), Interval::WHOLE, Cut::NONE).unwrap()[0];
-    store.lock().forest.apply(&spread_key(0), Some(entry.element), None, 0);
+    let entry = store.entries(group(0), PrefixInterval::WHOLE, Cutoff::NONE).unwrap()[0];
+    store.lock().forest.apply(&spread_key(0), Some(entry.entry_hash), None, 0);
     assert_ne!(leaf_index_of(&store).total(), before.total());
     let stats = store.scrub(leaves).unwrap();
     assert_eq!((stats.mismatched, stats.passes), (1, 1));
@@ -163,8 +163,8 @@ fn versions_after_the_cutoff_are_in_neither_digest_nor_clock() {
     let new = store.put(&key("k"), old.state.context(), value("new"), NOW_MS).unwrap();
     let newest = store.put(&key("l"), &no_context(), value("newest"), NOW_MS).unwrap();
     let at = |store: &Store, cutoff| store.root(group(0), cutoff).unwrap();
-    let cutoff = Cut::at(NOW_MS, 5 * SECOND);
-    assert_ne!(at(&store, Cut::NONE), at(&other, Cut::NONE));
+    let cutoff = Cutoff::at(NOW_MS, 5 * SECOND);
+    assert_ne!(at(&store, Cutoff::NONE), at(&other, Cutoff::NONE));
     assert_eq!(at(&store, cutoff), at(&other, cutoff), "what is on its way is no difference");
     assert!(!at(&store, cutoff).1.contains(new.dot));
 
@@ -174,7 +174,7 @@ fn versions_after_the_cutoff_are_in_neither_digest_nor_clock() {
     third.merge(&key("l"), &newest.state).unwrap();
     third.merge(&key("k"), &new.state).unwrap();
     third.merge(&key("k"), &old.state).unwrap();
-    assert_eq!(at(&third, Cut::NONE).0, at(&store, Cut::NONE).0);
+    assert_eq!(at(&third, Cutoff::NONE).0, at(&store, Cutoff::NONE).0);
 
     // Once it is old, it counts.
     other.merge(&key("k"), &new.state).unwrap();
@@ -183,10 +183,10 @@ fn versions_after_the_cutoff_are_in_neither_digest_nor_clock() {
     for store in [&store, &other, &third] {
         store.advance_time(later);
     }
-    let cutoff = Cut::at(later, 5 * SECOND);
+    let cutoff = Cutoff::at(later, 5 * SECOND);
     assert_eq!(at(&store, cutoff), at(&other, cutoff));
     assert!(at(&store, cutoff).1.contains(new.dot));
-    assert_eq!(store.root(group(0), Cut::at(NOW_MS, 5 * SECOND)), None, "too long ago");
+    assert_eq!(store.root(group(0), Cutoff::at(NOW_MS, 5 * SECOND)), None, "too long ago");
 }
 
 #[test]
@@ -206,12 +206,12 @@ fn dots_hidden_by_a_late_version_are_excluded_from_the_clock_at_the_cutoff() {
     store.merge(&key("k"), &second.state).unwrap();
     third.merge(&key("k"), &second.state).unwrap();
 
-    let cutoff = Cut::at(NOW_MS, 7 * SECOND);
+    let cutoff = Cutoff::at(NOW_MS, 7 * SECOND);
     let at = |store: &Store| store.root(group(0), cutoff).unwrap();
     assert_eq!(at(&store).0, at(&third).0, "equal, as neither shows more than the second");
     assert!(!at(&store).1.contains(first.dot), "the other has not seen it");
     merge_peer_clock(&third, group(0), &at(&store).1);
-    let snapshot = third.exchange_snapshot(group(0), Cut::NONE).unwrap();
+    let snapshot = third.exchange_snapshot(group(0), Cutoff::NONE).unwrap();
     let seen = store.lock().merge(&key("k"), &second.state, &snapshot.clock).unwrap();
     assert_eq!(contents(&seen.state).len(), 3, "nothing was overwritten");
 }

@@ -145,7 +145,7 @@ fn corrupt_clock_is_rebuilt_from_the_stored_versions() {
     let engine = data_dir.engine();
     corrupt_record(&*engine, ColumnFamily::Clocks, &format::clock_key(group(0), current.dot.actor));
     let store = Store::open(engine, &options()).unwrap();
-    assert_eq!(store.exchange_snapshot(group(0), Cut::NONE).map(drop), None, "not before it was read");
+    assert_eq!(store.exchange_snapshot(group(0), Cutoff::NONE).map(drop), None, "not before it was read");
     rebuild_all_leaves(&store);
     assert_eq!(store.clock(group(0)), [current.dot].into_iter().collect(), "less than before, and true");
     assert_eq!(store.counters().corrupt_records, 1);
@@ -182,8 +182,8 @@ fn clock_contains_only_stored_versions_after_a_loss() {
             (store, engine) = open_uncached(&data_dir);
         }
         let position = key("lost").position;
-        let interval = store.exchange_snapshot(group(0), Cut::NONE).unwrap().tree.directory.interval();
-        let seen = store.entries(group(0), interval, Cut::NONE).unwrap();
+        let interval = store.exchange_snapshot(group(0), Cutoff::NONE).unwrap().tree.leaf_index.interval();
+        let seen = store.entries(group(0), interval, Cutoff::NONE).unwrap();
         assert_eq!(seen.iter().filter(|entry| entry.position == position).count(), 1, "one of two keys");
         assert_eq!(store.clock(group(0)), [kept.dot].into_iter().collect(), "reopened: {reopened}");
         assert_eq!(store.merge(&key("lost"), &lost.state).unwrap().change, KeyStateChange::Versions);
@@ -200,16 +200,16 @@ fn corrupt_record_is_rewritten_from_the_cache() {
     let written = put(&store, &key("k"), &no_context(), "1");
     let raw_key = format::state_key(&key("k"));
     corrupt_record(&*engine, ColumnFamily::Keys, &raw_key);
-    let total = store.with_leaf_index(group(0), Directory::total).unwrap();
+    let total = store.with_leaf_index(group(0), LeafIndex::total).unwrap();
     let exchange = StateExchange::new(
-        &store.exchange_snapshot(group(0), Cut::NONE).unwrap(),
+        &store.exchange_snapshot(group(0), Cutoff::NONE).unwrap(),
         no_context(),
         no_context(),
     );
     assert_eq!(store.scan(None, 9).unwrap().states, [], "the disk was read");
     assert_eq!(store.scan(None, 9).unwrap().states, [(key("k"), written.state)]);
     assert_eq!(
-        (store.with_leaf_index(group(0), Directory::total), store.counters().corrupt_records),
+        (store.with_leaf_index(group(0), LeafIndex::total), store.counters().corrupt_records),
         (Some(total), 1)
     );
     assert!(store.clock(group(0)).contains(written.dot), "nothing was lost");
@@ -227,7 +227,7 @@ fn exchange_aborts_when_a_record_is_found_corrupt() {
     let (store, engine) = open_uncached(&data_dir);
     put(&store, &key("k"), &no_context(), "1");
     let mut exchange = StateExchange::new(
-        &store.exchange_snapshot(group(0), Cut::NONE).unwrap(),
+        &store.exchange_snapshot(group(0), Cutoff::NONE).unwrap(),
         no_context(),
         no_context(),
     );

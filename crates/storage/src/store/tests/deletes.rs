@@ -11,7 +11,7 @@
 use super::*;
 use crate::ColumnFamily;
 use crate::format;
-use chinwag_merkle::Entry;
+use chinwag_merkle::TreeEntry;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +57,7 @@ struct SimNode {
 struct Exchange {
     nodes: [usize; 2],
     generations: [u64; 2],
-    cutoff: Cut,
+    cutoff: Cutoff,
     stage: ExchangeStage,
 }
 
@@ -478,12 +478,12 @@ impl SimCluster {
     }
 
     /// Any cut at all: a grace that is too short shows differences that are none, and does no harm.
-    fn cutoff(&mut self) -> Cut {
+    fn cutoff(&mut self) -> Cutoff {
         let grace = 5000 * self.pick(3) as u64;
-        if self.chance(3) { Cut::NONE } else { Cut::at(self.now_ms, grace) }
+        if self.chance(3) { Cutoff::NONE } else { Cutoff::at(self.now_ms, grace) }
     }
 
-    fn exchange(&self, nodes: [usize; 2], cutoff: Cut) -> Option<Exchange> {
+    fn exchange(&self, nodes: [usize; 2], cutoff: Cutoff) -> Option<Exchange> {
         let snapshot = self.nodes[nodes[0]].store.exchange_snapshot(GROUP, cutoff)?;
         let generations = nodes.map(|it| self.nodes[it].generation);
         Some(Exchange { nodes, generations, cutoff, stage: ExchangeStage::Opened(snapshot) })
@@ -553,7 +553,7 @@ impl SimCluster {
         &self,
         nodes: [usize; 2],
         mine: &ExchangeSnapshot,
-        cutoff: Cut,
+        cutoff: Cutoff,
     ) -> Result<ExchangeStage, StateExchangeError> {
         let stores = nodes.map(|node| &self.nodes[node].store);
         let Some(theirs) = stores[1].exchange_snapshot(GROUP, cutoff) else {
@@ -565,14 +565,14 @@ impl SimCluster {
             StateExchange::new(mine, theirs.clock.clone(), theirs.recent_dots.clone()),
             StateExchange::new(&theirs, mine.clock.clone(), mine.recent_dots.clone()),
         ];
-        let is_complete = mine.tree.directory.total() == theirs.tree.directory.total();
-        let mut entries: [Vec<Entry>; 2] =
-            [0, 1].map(|side| stores[side].entries(GROUP, mine.tree.directory.interval(), cutoff).unwrap());
+        let is_complete = mine.tree.leaf_index.total() == theirs.tree.leaf_index.total();
+        let mut entries: [Vec<TreeEntry>; 2] =
+            [0, 1].map(|side| stores[side].entries(GROUP, mine.tree.leaf_index.interval(), cutoff).unwrap());
         for (side, store) in sides.iter().zip(stores) {
             side.check(store)?;
         }
         let [here, there] = &mut entries;
-        let differ = |ours: &[Entry], others: &[Entry]| {
+        let differ = |ours: &[TreeEntry], others: &[TreeEntry]| {
             let ours = ours.iter().filter(|entry| !others.contains(entry));
             ours.map(|entry| entry.position).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
         };
@@ -624,7 +624,7 @@ impl SimCluster {
         for round in 0..ROUNDS_MAX {
             // In the end nothing is young.
             self.now_ms += 60_000;
-            let cutoff = if round % 2 == 0 { Cut::NONE } else { Cut::at(self.now_ms, 5000) };
+            let cutoff = if round % 2 == 0 { Cutoff::NONE } else { Cutoff::at(self.now_ms, 5000) };
             (0..NODES).for_each(|node| self.nodes[node].store.advance_time(self.time_of(node)));
             (0..NODES).try_for_each(|fallback| self.deliver_hints(fallback))?;
             let before = self.states_and_clocks();

@@ -83,8 +83,8 @@ impl TestNode {
 
 /// One exchange over the key's tree; whether both held the same.
 fn exchange(one: &TestNode, two: &TestNode) -> bool {
-    let [ours, theirs] = [one, two].map(|node| node.store.exchange_snapshot(group(0), Cut::NONE).unwrap());
-    let is_equal = ours.tree.directory.total() == theirs.tree.directory.total();
+    let [ours, theirs] = [one, two].map(|node| node.store.exchange_snapshot(group(0), Cutoff::NONE).unwrap());
+    let is_equal = ours.tree.leaf_index.total() == theirs.tree.leaf_index.total();
     let mut left = StateExchange::new(&ours, theirs.clock.clone(), theirs.recent_dots.clone());
     let mut right = StateExchange::new(&theirs, ours.clock.clone(), ours.recent_dots.clone());
     if !is_equal {

@@ -3,28 +3,28 @@
 use super::*;
 use crate::ColumnFamily;
 use crate::format;
-use chinwag_merkle::{Directory, Entry, Interval};
+use chinwag_merkle::{LeafIndex, PrefixInterval, TreeEntry};
 use proptest::prelude::*;
 
-fn entries(store: &Store, group_id: TreeId, interval: Interval) -> Vec<Entry> {
-    store.entries(group_id, interval, Cut::NONE).unwrap()
+fn entries(store: &Store, group_id: TreeId, interval: PrefixInterval) -> Vec<TreeEntry> {
+    store.entries(group_id, interval, Cutoff::NONE).unwrap()
 }
 
 /// Every tree is what would be built from the records, and the records are what was `expected`.
 fn check(store: &Store, expected: &std::collections::BTreeMap<StoreKey, Arc<KeyState>>) {
     let mut count = 0;
     for partition in 0..4 {
-        let leaf_index = store.with_leaf_index(group(partition), Directory::clone).unwrap();
+        let leaf_index = store.with_leaf_index(group(partition), LeafIndex::clone).unwrap();
         let all = entries(store, group(partition), leaf_index.interval());
         assert!(all.is_sorted_by_key(|entry| entry.position));
-        let built = Directory::from_entries(leaf_index.interval(), all.iter().copied()).unwrap();
+        let built = LeafIndex::from_entries(leaf_index.interval(), all.iter().copied()).unwrap();
         assert_eq!(leaf_index.total(), built.total(), "partition {partition}");
         for leaf in leaf_index.leaves() {
             let of_leaf = entries(store, group(partition), leaf.interval)
                 .into_iter()
-                .map(|entry| entry.element)
+                .map(|entry| entry.entry_hash)
                 .collect();
-            assert_eq!(leaf.sum, of_leaf, "partition {partition}, {leaf:?}");
+            assert_eq!(leaf.digest, of_leaf, "partition {partition}, {leaf:?}");
         }
         count += all.len();
         assert_eq!(store.groups_with_data().contains(&group(partition)), !all.is_empty());
@@ -68,7 +68,7 @@ proptest! {
             expected.insert(key.clone(), state);
         }
         check(&store, &expected);
-        let totals = |store: &Store| (0..4).map(|partition| store.with_leaf_index(group(partition), Directory::total)).collect::<Vec<_>>();
+        let totals = |store: &Store| (0..4).map(|partition| store.with_leaf_index(group(partition), LeafIndex::total)).collect::<Vec<_>>();
         let live = totals(&store);
         drop(store);
         let reopened = data_dir.store();
@@ -86,7 +86,7 @@ fn replicas_with_equal_states_have_equal_trees() {
         one.merge(&key(name), &there).unwrap();
         two.merge(&key(name), &here).unwrap();
     }
-    let total = |store: &Store| store.with_leaf_index(group(0), Directory::total).unwrap();
+    let total = |store: &Store| store.with_leaf_index(group(0), LeafIndex::total).unwrap();
     assert_eq!(total(&one), total(&two));
     put(&one, &key("a"), &no_context(), "3");
     assert_ne!(total(&one), total(&two));

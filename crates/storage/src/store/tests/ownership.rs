@@ -18,7 +18,7 @@ fn assert_rule_needed(rule: SafetyRule, goes_wrong: impl Fn(&Store, &Store) -> b
 fn loses_by_offering(former: &Store, owner: &Store, meanwhile: impl Fn()) -> bool {
     let side = |here: &Store, there: &Store| {
         StateExchange::new(
-            &here.exchange_snapshot(group(0), Cut::NONE).unwrap(),
+            &here.exchange_snapshot(group(0), Cutoff::NONE).unwrap(),
             there.clock(group(0)),
             no_context(),
         )
@@ -59,7 +59,7 @@ fn dropped_key_is_not_visible_at_earlier_cutoffs() {
         former.advance_time(later);
         former.put(&key("a"), &no_context(), value("young"), later).unwrap();
         drop_one(former);
-        let digest = |store: &Store| store.root(group(0), Cut::at(later, 5_000)).unwrap().0;
+        let digest = |store: &Store| store.root(group(0), Cutoff::at(later, 5_000)).unwrap().0;
         digest(former) == digest(owner)
     });
 }

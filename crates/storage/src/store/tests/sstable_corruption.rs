@@ -109,8 +109,8 @@ fn check_recovery(directory: &TempDir, other: &Store, label: &str) -> usize {
     lost
 }
 
-fn totals(store: &Store) -> Vec<Option<chinwag_merkle::Sum>> {
-    (0..4).map(|partition| store.with_leaf_index(group(partition), Directory::total)).collect()
+fn totals(store: &Store) -> Vec<Option<chinwag_merkle::Digest>> {
+    (0..4).map(|partition| store.with_leaf_index(group(partition), LeafIndex::total)).collect()
 }
 
 fn copy_of(directory: &TempDir) -> TempDir {

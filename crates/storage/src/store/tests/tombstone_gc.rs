@@ -144,7 +144,7 @@ fn exchange_removes_versions_that_the_peer_has_purged() {
         drop(tombstone);
 
         let sides = if purged_begins { [&one, &two] } else { [&two, &one] };
-        let snapshots = sides.map(|store| store.exchange_snapshot(group(0), Cut::NONE).unwrap());
+        let snapshots = sides.map(|store| store.exchange_snapshot(group(0), Cutoff::NONE).unwrap());
         let mut mine = StateExchange::new(&snapshots[0], snapshots[1].clock.clone(), no_context());
         let mut theirs = StateExchange::new(&snapshots[1], snapshots[0].clock.clone(), no_context());
         let positions = [key("k").position];

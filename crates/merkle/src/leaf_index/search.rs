@@ -7,7 +7,7 @@ const WINDOW: usize = 8;
 
 /// Of a few intervals in order, the last that begins at or below `position`, or the first of all. Each of the two steps
 /// looks at several at once: what a search waits for is memory, and these it waits for together.
-pub(super) fn covering_few<T>(intervals: &[T], first: impl Fn(&T) -> u128, position: u128) -> usize {
+pub(super) fn strided_search<T>(intervals: &[T], first: impl Fn(&T) -> u128, position: u128) -> usize {
     const STRIDE: usize = 6;
     let is_below = |interval: &&T| first(interval) <= position;
     let from = STRIDE * intervals.iter().skip(STRIDE).step_by(STRIDE).filter(is_below).count();
@@ -15,15 +15,15 @@ pub(super) fn covering_few<T>(intervals: &[T], first: impl Fn(&T) -> u128, posit
 }
 
 /// The same among many intervals, each told by its first position, that are mostly of even size. If they were, it would be
-/// at `part` of them, in 2^64ths: there it is looked for first.
-pub(super) fn covering_even(firsts: &[u128], part: u64, position: u128) -> usize {
-    let [guess, _] = halves(u128::from(part) * firsts.len() as u128);
+/// at `fraction` of them, in 2^64ths: there it is looked for first.
+pub(super) fn interpolation_search(firsts: &[u128], fraction: u64, position: u128) -> usize {
+    let [guess, _] = halves(u128::from(fraction) * firsts.len() as u128);
     let guess = usize::try_from(guess).unwrap_or(firsts.len());
     let (from, to) = (guess.saturating_sub(WINDOW), guess + WINDOW);
     let is_within = firsts.get(from).is_some_and(|first| *first <= position)
         && firsts.get(to).is_some_and(|first| *first > position);
     let (from, to) = if is_within { (from, to) } else { (0, firsts.len()) };
-    from + covering(&firsts[from..to], position)
+    from + binary_search(&firsts[from..to], position)
 }
 
 /// The upper and the lower half of a number.
@@ -33,7 +33,7 @@ pub(super) fn halves(number: u128) -> [u64; 2] {
 }
 
 /// The same among intervals of any size.
-fn covering(firsts: &[u128], position: u128) -> usize {
+fn binary_search(firsts: &[u128], position: u128) -> usize {
     let (mut index, mut rest) = (0, firsts.len());
     while rest > 1 {
         let half = rest / 2;
@@ -53,7 +53,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_search_finds_what_a_look_at_all_finds(
+        fn searches_agree_with_a_linear_scan(
             mut firsts in proptest::collection::vec(any::<u128>().prop_map(|bits| bits >> (bits % 100)), 1..300),
             even: bool,
             position: u128,
@@ -64,12 +64,12 @@ mod tests {
             }
             firsts.sort_unstable();
             for position in [position, *near.get(&firsts), near.get(&firsts).wrapping_sub(1), 0, u128::MAX] {
-                let plain = firsts.iter().filter(|first| **first <= position).count().saturating_sub(1);
-                prop_assert_eq!(covering(&firsts, position), plain);
-                prop_assert_eq!(covering_few(&firsts, |first| *first, position), plain);
-                let [part, other] = halves(position);
-                prop_assert_eq!(covering_even(&firsts, part, position), plain);
-                prop_assert_eq!(covering_even(&firsts, other, position), plain, "the guess is but a guess");
+                let expected = firsts.iter().filter(|first| **first <= position).count().saturating_sub(1);
+                prop_assert_eq!(binary_search(&firsts, position), expected);
+                prop_assert_eq!(strided_search(&firsts, |first| *first, position), expected);
+                let [fraction, other] = halves(position);
+                prop_assert_eq!(interpolation_search(&firsts, fraction, position), expected);
+                prop_assert_eq!(interpolation_search(&firsts, other, position), expected, "the guess is but a guess");
             }
         }
     }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::leaf::{Flags, Kept};
-use super::search::covering_few;
-use crate::element::Sum;
-use crate::interval::Interval;
+use super::leaf::{LeafFlags, PackedLeaf};
+use super::search::strided_search;
+use crate::digest::Digest;
+use crate::interval::PrefixInterval;
 
 /// Most leaves in one chunk: what a write to a shared chunk copies, and a search in it goes through.
 const CHUNK_LEAVES_MAX: usize = 32;
@@ -16,49 +16,49 @@ const CHUNK_LEAVES_MIN: usize = CHUNK_LEAVES_MAX / 4;
 
 /// Neighbouring leaves in the order of positions.
 #[derive(Clone, Debug)]
-pub(super) struct Chunk(Arc<[Kept]>);
+pub(super) struct LeafChunk(Arc<[PackedLeaf]>);
 
-impl Chunk {
+impl LeafChunk {
     /// Packs leaves into chunks of good and even size.
-    pub(super) fn pack(leaves: &[Kept]) -> impl Iterator<Item = Self> + '_ {
+    pub(super) fn pack(leaves: &[PackedLeaf]) -> impl Iterator<Item = Self> + '_ {
         let chunks = leaves.len().div_ceil(CHUNK_LEAVES_PACKED).max(1);
         let size = leaves.len().div_ceil(chunks).max(1);
         leaves.chunks(size).map(|leaves| Self(leaves.into()))
     }
 
     /// Adds to a leaf, which then has changed; the leaf, if it is now over its limit.
-    pub(super) fn add(&mut self, index: usize, change: Sum) -> Option<Interval> {
+    pub(super) fn add(&mut self, index: usize, delta: Digest) -> Option<PrefixInterval> {
         let leaf = &mut Arc::make_mut(&mut self.0)[index];
-        leaf.add(change);
-        leaf.is_over().then(|| leaf.interval())
+        leaf.add(delta);
+        leaf.is_overfull().then(|| leaf.interval())
     }
 
-    pub(super) fn set_flags(&mut self, index: usize, flags: Flags) {
+    pub(super) fn set_flags(&mut self, index: usize, flags: LeafFlags) {
         Arc::make_mut(&mut self.0)[index].flags = flags;
     }
 
     /// Puts any number of leaves in the place of one.
-    pub(super) fn replace(&mut self, index: usize, by: &[Kept]) {
-        self.0 = [&self.0[..index], by, &self.0[index + 1..]].concat().into();
+    pub(super) fn replace(&mut self, index: usize, replacement: &[PackedLeaf]) {
+        self.0 = [&self.0[..index], replacement, &self.0[index + 1..]].concat().into();
     }
 
-    pub(super) fn leaves(&self) -> &[Kept] {
+    pub(super) fn leaves(&self) -> &[PackedLeaf] {
         &self.0
     }
 
-    pub(super) fn total(&self) -> Sum {
-        self.0.iter().map(Kept::sum).sum()
+    pub(super) fn total(&self) -> Digest {
+        self.0.iter().map(PackedLeaf::digest).sum()
     }
 
     /// The leaf that covers a position at or after the first.
     pub(super) fn index_of(&self, position: u128) -> usize {
-        covering_few(&self.0, Kept::first, position)
+        strided_search(&self.0, PackedLeaf::first, position)
     }
 
     /// The lowest position of the chunk. A chunk emptied for a moment sorts last and is packed away before it is
     /// searched.
     pub(super) fn first(&self) -> u128 {
-        self.0.first().map_or(u128::MAX, Kept::first)
+        self.0.first().map_or(u128::MAX, PackedLeaf::first)
     }
 
     pub(super) fn is_short(&self) -> bool {

@@ -6,35 +6,35 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// In so many ways at once, at most.
-const WAYS_MAX: u64 = 3;
+const FAULTS_MAX: u64 = 3;
 
 /// These faults, and one to three more. Bad, but not so bad that QUIC gives up.
-pub(super) fn trouble(mut faults: LinkFaults, random: &mut RandomStream) -> LinkFaults {
-    for _ in 0..=below(WAYS_MAX, random.unit()) {
-        let (way, how_bad, detail) = (below(8, random.unit()), random.unit(), random.unit());
-        match way {
-            0 => faults.drop = permille(5.0, 300.0, how_bad),
+pub(super) fn add_random_faults(mut faults: LinkFaults, random: &mut RandomStream) -> LinkFaults {
+    for _ in 0..=below(FAULTS_MAX, random.unit()) {
+        let (kind, severity, detail) = (below(8, random.unit()), random.unit(), random.unit());
+        match kind {
+            0 => faults.drop = permille(5.0, 300.0, severity),
             1 => {
-                let (enter, leave) = (permille(1.0, 20.0, how_bad), permille(50.0, 500.0, detail));
+                let (enter, leave) = (permille(1.0, 20.0, severity), permille(50.0, 500.0, detail));
                 faults.burst_loss = Some(GilbertElliott { enter, leave, drop: 1.0 });
             }
             2 => {
-                let median = Duration::from_millis(between(2.0, 100.0, how_bad));
+                let median = Duration::from_millis(log_uniform(2.0, 100.0, severity));
                 let sigma = permille(100.0, 1000.0, detail);
                 faults.latency = Latency::LogNormal { median, sigma, cap: 10 * median };
             }
-            3 => faults.duplicate = permille(5.0, 300.0, how_bad),
-            4 => faults.corrupt = permille(1.0, 50.0, how_bad),
+            3 => faults.duplicate = permille(5.0, 300.0, severity),
+            4 => faults.corrupt = permille(1.0, 50.0, severity),
             5 => {
-                faults.reorder = permille(1.0, 100.0, how_bad);
-                faults.reorder_by = Duration::from_millis(between(1.0, 20.0, detail));
+                faults.reorder = permille(1.0, 100.0, severity);
+                faults.reorder_by = Duration::from_millis(log_uniform(1.0, 20.0, detail));
             }
             6 => {
-                let bytes_per_second = NonZeroU64::MIN.saturating_add(between(20e3, 2e6, how_bad));
-                let queue_bytes = between(8e3, 256e3, detail);
+                let bytes_per_second = NonZeroU64::MIN.saturating_add(log_uniform(20e3, 2e6, severity));
+                let queue_bytes = log_uniform(8e3, 256e3, detail);
                 faults.bandwidth = Some(Bandwidth { bytes_per_second, queue_bytes });
             }
-            _ => faults.mtu = usize::try_from(between(1200.0, 1440.0, how_bad)).ok(),
+            _ => faults.mtu = usize::try_from(log_uniform(1200.0, 1440.0, severity)).ok(),
         }
     }
     faults
@@ -46,12 +46,12 @@ pub(super) fn trouble(mut faults: LinkFaults, random: &mut RandomStream) -> Link
     clippy::cast_sign_loss,
     reason = "the bounds are small and positive"
 )]
-fn between(min: f64, max: f64, unit: f64) -> u64 {
+fn log_uniform(min: f64, max: f64, unit: f64) -> u64 {
     let value = min * libm::exp(libm::log((max / min).max(1.0)) * unit);
     value.round() as u64
 }
 
 /// A probability from `min` to `max` thousandths.
 fn permille(min: f64, max: f64, unit: f64) -> f64 {
-    between(min, max, unit) as f64 / 1000.0
+    log_uniform(min, max, unit) as f64 / 1000.0
 }

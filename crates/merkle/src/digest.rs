@@ -10,7 +10,7 @@ use std::ops::{AddAssign, SubAssign};
 use siphasher::{sip::SipHasher24, sip128, sip128::Hasher128};
 
 /// The way elements are hashed and summed: announced on the wire, and to be stored with saved sums. It changes whenever
-/// an [`Element`] would.
+/// an [`EntryHash`] would.
 pub const SCHEME: u8 = 3;
 
 /// The secret that keys every element of a cluster.
@@ -28,9 +28,9 @@ impl TreeKey {
 
     /// The public name of this key: two replicas that announce different ones share no comparable tree.
     #[must_use]
-    pub fn id(&self) -> KeyId {
-        let name = sip128::SipHasher24::new_with_key(&self.0).hash(b"chinwag tree key").as_u128();
-        KeyId(u32::from_le_bytes(low_bytes(name)))
+    pub fn id(&self) -> TreeKeyId {
+        let fingerprint = sip128::SipHasher24::new_with_key(&self.0).hash(b"chinwag tree key").as_u128();
+        TreeKeyId(u32::from_le_bytes(low_bytes(fingerprint)))
     }
 }
 
@@ -42,9 +42,9 @@ impl fmt::Debug for TreeKey {
 
 /// The public name of a [`TreeKey`]: 32 bits that tell nothing of the key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
-pub struct KeyId(#[serde(with = "postcard::fixint::le")] u32);
+pub struct TreeKeyId(#[serde(with = "postcard::fixint::le")] u32);
 
-impl fmt::Display for KeyId {
+impl fmt::Display for TreeKeyId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:08x}", self.0)
     }
@@ -54,7 +54,7 @@ impl fmt::Display for KeyId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 // Aligned as its number is, one that may be missing would take 32 bytes and not 20. A busy replica remembers millions.
 #[repr(Rust, packed(4))]
-pub struct Element(#[serde(with = "postcard::fixint::le")] pub u128);
+pub struct EntryHash(#[serde(with = "postcard::fixint::le")] pub u128);
 
 /// Hashes a key and its canonically encoded record with SipHash-1-3-128, which takes little more than half the time of 2-4.
 ///
@@ -67,12 +67,12 @@ pub struct Element(#[serde(with = "postcard::fixint::le")] pub u128);
 ///
 /// What is hashed is the key, the record, and the key's length in 32 bits; SipHash itself tells lengths apart.
 #[must_use]
-pub fn element(tree_key: &TreeKey, record_key: &[u8], record: &[u8]) -> Element {
+pub fn entry_hash(tree_key: &TreeKey, record_key: &[u8], record: &[u8]) -> EntryHash {
     let mut hasher = sip128::SipHasher13::new_with_key(&tree_key.0);
     hasher.write(record_key);
     hasher.write(record);
     hasher.write(&low_bytes(record_key.len() as u128));
-    Element(hasher.finish128().as_u128())
+    EntryHash(hasher.finish128().as_u128())
 }
 
 /// How many elements a set has, and their sum modulo 2^128.
@@ -80,27 +80,27 @@ pub fn element(tree_key: &TreeKey, record_key: &[u8], record: &[u8]) -> Element 
 /// A sum depends on the set alone and not on the order in which it came to be. The count wraps like the sum, so that
 /// removing what was never added is undone exactly by adding it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Sum {
+pub struct Digest {
     /// Elements in the set.
     pub count: u64,
     /// The elements added up modulo 2^128.
     pub sum: u128,
 }
 
-impl Sum {
+impl Digest {
     /// The sum of the empty set.
     pub const EMPTY: Self = Self { count: 0, sum: 0 };
 
     /// Adds one element.
-    pub const fn add(&mut self, element: Element) {
+    pub const fn add(&mut self, entry_hash: EntryHash) {
         self.count = self.count.wrapping_add(1);
-        self.sum = self.sum.wrapping_add(element.0);
+        self.sum = self.sum.wrapping_add(entry_hash.0);
     }
 
     /// Takes one element away.
-    pub const fn remove(&mut self, element: Element) {
+    pub const fn remove(&mut self, entry_hash: EntryHash) {
         self.count = self.count.wrapping_sub(1);
-        self.sum = self.sum.wrapping_sub(element.0);
+        self.sum = self.sum.wrapping_sub(entry_hash.0);
     }
 
     /// Whether the set is empty.
@@ -110,32 +110,32 @@ impl Sum {
     }
 }
 
-impl AddAssign for Sum {
+impl AddAssign for Digest {
     fn add_assign(&mut self, other: Self) {
         self.count = self.count.wrapping_add(other.count);
         self.sum = self.sum.wrapping_add(other.sum);
     }
 }
 
-impl SubAssign for Sum {
+impl SubAssign for Digest {
     fn sub_assign(&mut self, other: Self) {
         self.count = self.count.wrapping_sub(other.count);
         self.sum = self.sum.wrapping_sub(other.sum);
     }
 }
 
-impl FromIterator<Element> for Sum {
-    fn from_iter<I: IntoIterator<Item = Element>>(elements: I) -> Self {
-        let mut sum = Self::EMPTY;
-        elements.into_iter().for_each(|element| sum.add(element));
-        sum
+impl FromIterator<EntryHash> for Digest {
+    fn from_iter<I: IntoIterator<Item = EntryHash>>(entry_hashes: I) -> Self {
+        let mut digest = Self::EMPTY;
+        entry_hashes.into_iter().for_each(|entry_hash| digest.add(entry_hash));
+        digest
     }
 }
 
-impl std::iter::Sum for Sum {
-    fn sum<I: Iterator<Item = Self>>(sums: I) -> Self {
+impl std::iter::Sum for Digest {
+    fn sum<I: Iterator<Item = Self>>(digests: I) -> Self {
         let mut total = Self::EMPTY;
-        sums.for_each(|sum| total += sum);
+        digests.for_each(|digest| total += digest);
         total
     }
 }
@@ -144,10 +144,10 @@ impl std::iter::Sum for Sum {
 ///
 /// Shortened hashes collide now and then and hide a difference; the next salt gives other hashes and finds it.
 #[must_use]
-pub fn salted_root(sum: &Sum, salt: u64) -> u64 {
+pub fn salted_hash(digest: &Digest, salt: u64) -> u64 {
     let mut bytes = [0; 24];
-    bytes[..8].copy_from_slice(&sum.count.to_le_bytes());
-    bytes[8..].copy_from_slice(&sum.sum.to_le_bytes());
+    bytes[..8].copy_from_slice(&digest.count.to_le_bytes());
+    bytes[8..].copy_from_slice(&digest.sum.to_le_bytes());
     SipHasher24::new_with_keys(salt, !salt).hash(&bytes)
 }
 
@@ -162,14 +162,14 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_element_is_pinned() {
+    fn hash_values_are_stable() {
         let key = TreeKey::new(*b"0123456789abcdef");
         assert_eq!(
-            element(&key, b"key", b"record"),
-            Element(174_399_863_724_390_591_889_011_147_906_482_937_340)
+            entry_hash(&key, b"key", b"record"),
+            EntryHash(174_399_863_724_390_591_889_011_147_906_482_937_340)
         );
         assert_eq!(key.id().to_string(), "e7ae6635");
-        assert_eq!(salted_root(&Sum { count: 3, sum: 5 }, 7), 13_680_774_249_425_722_864);
+        assert_eq!(salted_hash(&Digest { count: 3, sum: 5 }, 7), 13_680_774_249_425_722_864);
     }
 
     #[test]
@@ -180,30 +180,30 @@ mod tests {
     }
 
     #[test]
-    fn the_border_between_key_and_record_counts() {
+    fn boundary_between_key_and_record_affects_the_hash() {
         let key = TreeKey::new([7; 16]);
-        assert_ne!(element(&key, b"ab", b"c"), element(&key, b"a", b"bc"));
-        assert_ne!(element(&key, b"", b"abc"), element(&key, b"abc", b""));
+        assert_ne!(entry_hash(&key, b"ab", b"c"), entry_hash(&key, b"a", b"bc"));
+        assert_ne!(entry_hash(&key, b"", b"abc"), entry_hash(&key, b"abc", b""));
     }
 
     proptest! {
         #[test]
-        fn a_sum_depends_on_the_set_alone(
-            elements in proptest::collection::vec(any::<u128>().prop_map(Element), 1..50),
-            cut in any::<proptest::sample::Index>(),
+        fn digest_depends_only_on_the_set(
+            entry_hashes in proptest::collection::vec(any::<u128>().prop_map(EntryHash), 1..50),
+            split in any::<proptest::sample::Index>(),
         ) {
-            let whole: Sum = elements.iter().copied().collect();
-            let (head, tail) = elements.split_at(cut.index(elements.len()));
-            let (head, tail): (Sum, Sum) = (head.iter().copied().collect(), tail.iter().copied().collect());
-            prop_assert_eq!([tail, head].into_iter().sum::<Sum>(), whole);
+            let whole: Digest = entry_hashes.iter().copied().collect();
+            let (head, tail) = entry_hashes.split_at(split.index(entry_hashes.len()));
+            let (head, tail): (Digest, Digest) = (head.iter().copied().collect(), tail.iter().copied().collect());
+            prop_assert_eq!([tail, head].into_iter().sum::<Digest>(), whole);
             let mut rest = whole;
             rest -= head;
             prop_assert_eq!(rest, tail);
 
-            let mut emptied = Sum::EMPTY;
-            elements.iter().for_each(|element| emptied.remove(*element));
-            elements.iter().rev().for_each(|element| emptied.add(*element));
-            prop_assert_eq!(emptied, Sum::EMPTY);
+            let mut emptied = Digest::EMPTY;
+            entry_hashes.iter().for_each(|entry_hash| emptied.remove(*entry_hash));
+            entry_hashes.iter().rev().for_each(|entry_hash| emptied.add(*entry_hash));
+            prop_assert_eq!(emptied, Digest::EMPTY);
         }
     }
 }

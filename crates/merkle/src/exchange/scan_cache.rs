@@ -1,0 +1,150 @@
+//! Owns what this side knows of its own keys during an exchange: the directory as it stood, and each scanned leaf,
+//! once; refuses to read a store: it notes which leaves it misses.
+
+use std::collections::BTreeMap;
+
+use crate::digest::Digest;
+use crate::entries::{InvalidScanError, MerkleLeaf, TreeEntry, ValidatedEntries};
+use crate::interval::PrefixInterval;
+use crate::leaf_index::LeafIndex;
+
+/// Everything at one position. Keys with colliding positions are one item, so that they cannot make a list long.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct PositionDigest {
+    pub(super) position: u128,
+    pub(super) digest: Digest,
+}
+
+pub(super) struct ScanCache {
+    leaf_index: LeafIndex,
+    /// The items of each leaf scanned so far, by its first position.
+    scanned: BTreeMap<u128, Vec<PositionDigest>>,
+    /// Leaves that are needed and not asked for yet, by their first position.
+    missing: BTreeMap<u128, PrefixInterval>,
+    /// Leaves asked for and not here yet, by their first position.
+    outstanding: BTreeMap<u128, PrefixInterval>,
+    keys_scanned: u64,
+}
+
+impl ScanCache {
+    pub(super) const fn new(leaf_index: LeafIndex) -> Self {
+        Self {
+            leaf_index,
+            scanned: BTreeMap::new(),
+            missing: BTreeMap::new(),
+            outstanding: BTreeMap::new(),
+            keys_scanned: 0,
+        }
+    }
+
+    /// Takes a scan that was asked for; `None` if it was not.
+    pub(super) fn record_scan(
+        &mut self,
+        interval: PrefixInterval,
+        entries: &[TreeEntry],
+    ) -> Option<Result<(), InvalidScanError>> {
+        if self.outstanding.get(&interval.first()) != Some(&interval) {
+            return None;
+        }
+        Some(group_by_position(interval, entries).map(|items| {
+            self.outstanding.remove(&interval.first());
+            self.keys_scanned += entries.len() as u64;
+            self.scanned.insert(interval.first(), items);
+        }))
+    }
+
+    /// The next leaves to ask for, so that no more than `outstanding_max` are awaited at a time.
+    pub(super) fn request_scans(&mut self, outstanding_max: usize) -> Vec<PrefixInterval> {
+        let mut requested = Vec::new();
+        while self.outstanding.len() < outstanding_max
+            && let Some((first, interval)) = self.missing.pop_first()
+        {
+            self.outstanding.insert(first, interval);
+            requested.push(interval);
+        }
+        requested
+    }
+
+    /// The sum of a cell; `None` if a scan is missing.
+    pub(super) fn digest_of(&mut self, cell: PrefixInterval) -> Option<Digest> {
+        if let Some(digest) = self.leaf_index.digest_of(cell) {
+            return Some(digest);
+        }
+        let leaf = self.leaf_index.leaf_at(cell.first())?;
+        Some(self.items_of_leaf(&leaf, cell)?.iter().map(|item| item.digest).sum())
+    }
+
+    /// Everything in a cell; `None` if a scan is missing.
+    pub(super) fn items_of(&mut self, cell: PrefixInterval) -> Option<Vec<PositionDigest>> {
+        let (mut items, mut complete) = (Vec::new(), true);
+        for leaf in self.leaves_of(cell) {
+            match self.items_of_leaf(&leaf, cell) {
+                Some(more) => items.extend_from_slice(more),
+                None => complete = false,
+            }
+        }
+        complete.then_some(items)
+    }
+
+    /// The part of a leaf that lies in `cell`; `None`, and noted, if it has to be scanned first.
+    pub(super) fn items_of_leaf(
+        &mut self,
+        leaf: &MerkleLeaf,
+        cell: PrefixInterval,
+    ) -> Option<&[PositionDigest]> {
+        let first = leaf.interval.first();
+        if leaf.digest.is_empty() {
+            return Some(&[]);
+        }
+        if leaf.interval.is_point() {
+            // The sum of a single position is all there is to know of it.
+            self.scanned
+                .entry(first)
+                .or_insert_with(|| vec![PositionDigest { position: first, digest: leaf.digest }]);
+        } else if !self.scanned.contains_key(&first) {
+            self.missing.insert(first, leaf.interval);
+        }
+        let items = self.scanned.get(&first)?;
+        let from = items.partition_point(|item| item.position < cell.first());
+        let to = items.partition_point(|item| item.position <= cell.last());
+        Some(&items[from..to])
+    }
+
+    pub(super) const fn leaf_index(&self) -> &LeafIndex {
+        &self.leaf_index
+    }
+
+    /// The leaves that overlap a cell and hold something.
+    pub(super) fn leaves_of(&self, cell: PrefixInterval) -> Vec<MerkleLeaf> {
+        self.leaf_index.leaves_overlapping(cell).filter(|leaf| !leaf.digest.is_empty()).collect()
+    }
+
+    /// Whether a scan is missing or awaited.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.missing.is_empty() || !self.outstanding.is_empty()
+    }
+
+    /// Leaves and keys scanned so far.
+    pub(super) fn scanned(&self) -> (u64, u64) {
+        let leaves = self.scanned.len();
+        (leaves as u64, self.keys_scanned)
+    }
+}
+
+/// Groups a scan by position.
+fn group_by_position(
+    interval: PrefixInterval,
+    entries: &[TreeEntry],
+) -> Result<Vec<PositionDigest>, InvalidScanError> {
+    let mut items: Vec<PositionDigest> = Vec::with_capacity(entries.len());
+    for entry in ValidatedEntries::new(interval, entries.iter().copied()) {
+        let TreeEntry { position, entry_hash } = entry?;
+        match items.last_mut() {
+            Some(last) if last.position == position => last.digest.add(entry_hash),
+            Some(_) | None => {
+                items.push(PositionDigest { position, digest: [entry_hash].into_iter().collect() })
+            }
+        }
+    }
+    Ok(items)
+}
