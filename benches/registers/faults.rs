@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use chinwag_client::TIMEOUT_DEFAULT;
-use chinwag_observer::history::{Header, History, Kind, Level, Model, Operation};
+use chinwag_observer::compact::CompactHistory;
+use chinwag_observer::history::{
+    ConsistencyLevel, DataModel, History, HistoryHeader, Operation, OperationKind,
+};
 use chinwag_observer::lab::{Registers, Target};
-use chinwag_observer::ledger::Ledger;
 use chinwag_observer::registers::Linearizability;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -75,10 +77,11 @@ pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
     }
     let operations = sessions.join_all().await.concat();
     print_pauses(&operations, &owners, &episodes)?;
-    let header = Header { model: Model::Register, compare_and_set: true, ..Header::default() };
+    let header =
+        HistoryHeader { model: DataModel::Register, compare_and_set: true, ..HistoryHeader::default() };
     let mut violations = Vec::new();
     let verdict = Linearizability::judge(
-        &Ledger::of(&History { header, operations, ..History::default() }),
+        &CompactHistory::from_history(&History { header, operations, ..History::default() }),
         &mut violations,
     );
     writeln!(stdout(), "{verdict}")?;
@@ -112,12 +115,12 @@ async fn ask(
         let id = u64::from(session) << u32::BITS | operations.len() as u64;
         let mut operation = Operation {
             sent: since(zero),
-            ..Operation::new(id, session, "", Kind::Get, Level::Quorum, &key)
+            ..Operation::new(id, session, "", OperationKind::Get, ConsistencyLevel::Quorum, &key)
         };
         let answer = if basis.is_none() || id.is_multiple_of(4) {
             client.get(&mut operation, TIMEOUT_DEFAULT, None).await
         } else {
-            (operation.kind, operation.value) = (Kind::Put, Some(id.to_string()));
+            (operation.kind, operation.value) = (OperationKind::Put, Some(id.to_string()));
             client.write(&mut operation, Some(id.to_string().into()), basis, TIMEOUT_DEFAULT, None).await
         };
         operation.done = Some(since(zero));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chinwag_client::Guarantees;
 use chinwag_fuzz_net::{Scenario, ScenarioError};
 use chinwag_observer::advise::{Candidate, Probed, Question};
-use chinwag_observer::predict::{Fit, Seen};
+use chinwag_observer::predict::{DelaySamples, LatencyFit};
 use serde::Serialize;
 use serde_json::json;
 
@@ -175,7 +175,7 @@ impl AdviseCommand {
         scenario: Option<Scenario>,
         members: u16,
         copies_min: u8,
-    ) -> Result<(Question, Seen), Failure> {
+    ) -> Result<(Question, DelaySamples), Failure> {
         let question = |scenario, named| Question {
             fresh: self.fresh,
             after: self.within,
@@ -193,10 +193,10 @@ impl AdviseCommand {
                 let copies = if members == 2 { 2 } else { 3 };
                 let question = question(scenario.clone(), named);
                 let history = off_runtime(|| question.run([copies, 1, 1], 1)).map_err(LabError::from)?;
-                (Some((scenario, named)), Seen::of(&history.operations))
+                (Some((scenario, named)), DelaySamples::from_operations(&history.operations))
             }
-            (None, Some(path)) => (None, Seen::of(&read_history(path)?.operations)),
-            (None, None) => (None, Seen::of_fit(&Fit::published()[0], 1)),
+            (None, Some(path)) => (None, DelaySamples::from_operations(&read_history(path)?.operations)),
+            (None, None) => (None, DelaySamples::from_fit(&LatencyFit::published()[0], 1)),
         };
         if seen.is_empty() {
             return Err(AdviseError::NoDelays.into());

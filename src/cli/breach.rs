@@ -140,7 +140,7 @@ mod tests {
     use std::time::Duration;
 
     use chinwag_node::membership::Preset;
-    use chinwag_observer::invariants::Violation;
+    use chinwag_observer::invariants::InvariantViolation;
     use chinwag_observer::lab::Shape;
     use clap::Parser;
 
@@ -169,7 +169,7 @@ mod tests {
         let experiment = load.experiment(Shape::Preset(Preset::FourNode), scenario, 7).unwrap();
         let mut findings = experiment.clone().simulate(&mut |_| {}).unwrap();
         assert_eq!(describe_breach(&findings), None);
-        findings.violations.extend(invariant.map(|invariant| Violation {
+        findings.violations.extend(invariant.map(|invariant| InvariantViolation {
             invariant,
             key: "k".to_owned(),
             operations: Vec::new(),

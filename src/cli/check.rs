@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chinwag_observer::check::{
-    ANOMALIES_LISTED_MAX, Isolation, Metric, Reads, Report, Settings, Verdict, check, check_imported,
-    check_transactions, render,
+    ANOMALIES_LISTED_MAX, CheckMetric, CheckReport, CheckSettings, CheckVerdict, IsolationReport, ReadTable,
+    check, check_imported, check_transactions, render,
 };
-use chinwag_observer::history::{History, Model, ReadError};
-use chinwag_observer::import::{self, ImportError, Interpretation, Log};
-use chinwag_observer::ledger::Ledger;
+use chinwag_observer::compact::CompactHistory;
+use chinwag_observer::history::{DataModel, History, HistoryReadError};
+use chinwag_observer::import::{self, FileInterpretation, ImportError, ImportedFile};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
@@ -43,7 +43,7 @@ pub(crate) struct CheckCommand {
     initial: Option<String>,
     /// Only these metrics, by the names that are printed
     #[arg(long, value_name = "METRIC", value_delimiter = ',')]
-    only: Vec<Metric>,
+    only: Vec<CheckMetric>,
     /// How far clients' clocks may be apart: every operation is taken to begin so much earlier and end so much later
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
     clock_bound: Duration,
@@ -90,7 +90,7 @@ pub(crate) enum CheckError {
     History {
         path: String,
         #[source]
-        source: ReadError,
+        source: HistoryReadError,
     },
     /// It is another tool's, with a mistake in it.
     #[error("{path}: {source}")]
@@ -120,8 +120,8 @@ pub(crate) enum CheckError {
 
 /// What a check found: of operations on one key each, or of transactions.
 enum Found {
-    Report(Box<Report>),
-    Isolation(Box<Isolation>),
+    Report(Box<CheckReport>),
+    Isolation(Box<IsolationReport>),
 }
 
 impl Explained for CheckError {
@@ -148,17 +148,17 @@ impl CheckCommand {
                 (report.verdict, report.interpretation)
             }
             Found::Isolation(found) => {
-                self.print(&*found, Isolation::render)?;
+                self.print(&*found, IsolationReport::render)?;
                 (found.verdict, Some(found.interpretation))
             }
         };
-        if let Some(hint) = interpretation.as_ref().and_then(Interpretation::hint) {
+        if let Some(hint) = interpretation.as_ref().and_then(FileInterpretation::hint) {
             output::note(&format!("hint: {hint}"));
         }
         Ok(match verdict {
-            Verdict::Unasked | Verdict::NoAnomaly => Exit::Done,
-            Verdict::Anomalies => Exit::Broken,
-            Verdict::Undecided => Exit::Undecided,
+            CheckVerdict::Unasked | CheckVerdict::NoAnomaly => Exit::Done,
+            CheckVerdict::Anomalies => Exit::Broken,
+            CheckVerdict::Undecided => Exit::Undecided,
         })
     }
 
@@ -181,7 +181,7 @@ impl CheckCommand {
                 return Err(CheckError::Initial(name));
             }
             let mut ledger =
-                Ledger::read(source).map_err(|source| CheckError::History { path: name, source })?;
+                CompactHistory::read(source).map_err(|source| CheckError::History { path: name, source })?;
             ledger.widen(bound);
             let settings = self.settings(ledger.model());
             self.write_reads(&ledger, &settings)?;
@@ -189,23 +189,26 @@ impl CheckCommand {
         }
         let imported = import::read_with_initial(source, self.initial.as_deref());
         let log = match imported.map_err(|source| CheckError::Import { path: name.clone(), source })? {
-            Log::Operations(log) => log.widened(bound),
-            Log::Transactions(_) if self.reads.is_some() || !self.only.is_empty() => {
+            ImportedFile::Operations(log) => log.widened(bound),
+            ImportedFile::Transactions(_) if self.reads.is_some() || !self.only.is_empty() => {
                 return Err(CheckError::Transactions(name));
             }
-            Log::Transactions(log) => return Ok(Found::Isolation(Box::new(check_transactions(&log)))),
+            ImportedFile::Transactions(log) => {
+                return Ok(Found::Isolation(Box::new(check_transactions(&log))));
+            }
         };
-        let (ledger, settings) = (Ledger::of(&log.history()), log.settings(&self.settings(log.model)));
+        let (ledger, settings) =
+            (CompactHistory::from_history(&log.history()), log.settings(&self.settings(log.model)));
         self.write_reads(&ledger, &settings)?;
         Ok(Found::Report(Box::new(check_imported(&log, &ledger, &settings))))
     }
 
     /// Writes the table of reads, if it is wanted: beside its place, and there once it is whole.
-    fn write_reads(&self, ledger: &Ledger, settings: &Settings) -> Result<(), CheckError> {
+    fn write_reads(&self, ledger: &CompactHistory, settings: &CheckSettings) -> Result<(), CheckError> {
         let Some(path) = &self.reads else { return Ok(()) };
         let name = path.display().to_string();
         let is_parquet = path.extension().is_some_and(|extension| extension == "parquet");
-        let reads = Reads::of(ledger, settings);
+        let reads = ReadTable::new(ledger, settings);
         let write = || {
             let mut file = output::beside(path)?;
             if is_parquet {
@@ -218,19 +221,19 @@ impl CheckCommand {
         write().map_err(|source| CheckError::Reads { path: name, source })
     }
 
-    fn settings(&self, by_default: Model) -> Settings {
+    fn settings(&self, by_default: DataModel) -> CheckSettings {
         let model = match self.model {
             None => by_default,
-            Some(ModelName::Siblings) => Model::Siblings,
-            Some(ModelName::Register) => Model::Register,
+            Some(ModelName::Siblings) => DataModel::Siblings,
+            Some(ModelName::Register) => DataModel::Register,
         };
         let only = (!self.only.is_empty()).then(|| self.only.iter().copied().collect());
         let listed_max = if self.json { usize::MAX } else { ANOMALIES_LISTED_MAX };
-        Settings { only, budget: self.budget, listed_max, ..Settings::new(model) }
+        CheckSettings { only, step_budget: self.budget, listed_max, ..CheckSettings::new(model) }
     }
 
     fn self_test(&self) -> Result<Exit, Failure> {
-        let found = chinwag_observer::oracle::self_test(chinwag_observer::oracle::Effort::FULL);
+        let found = chinwag_observer::oracle::self_test(chinwag_observer::oracle::SelfTestSize::FULL);
         if self.json {
             let document = serde_json::to_value(&found).expect("every map of a self-test has string keys");
             output::print_json(&document)?;
@@ -242,12 +245,12 @@ impl CheckCommand {
 }
 
 #[cfg(feature = "parquet")]
-fn write_parquet(reads: &Reads<'_>, file: &mut File) -> io::Result<()> {
+fn write_parquet(reads: &ReadTable<'_>, file: &mut File) -> io::Result<()> {
     reads.write_parquet(file).map_err(io::Error::other)
 }
 
 #[cfg(not(feature = "parquet"))]
-fn write_parquet(_: &Reads<'_>, _: &mut File) -> io::Result<()> {
+fn write_parquet(_: &ReadTable<'_>, _: &mut File) -> io::Result<()> {
     Err(io::Error::other(
         "this chinwag was built without Parquet: name a .csv, or build it with --features parquet",
     ))

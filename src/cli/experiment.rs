@@ -10,7 +10,7 @@ use chinwag_node::{ConflictPolicy, WallClock};
 use chinwag_observer::beliefs::Beliefs;
 use chinwag_observer::history::History;
 use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape, Shrunk, StoreError, World};
-use chinwag_observer::metrics::{Settings, measure};
+use chinwag_observer::metrics::{MetricsSettings, measure};
 use chinwag_observer::report::report;
 use chinwag_observer::summary::{About, Repairs, Summary};
 use chinwag_observer::table::table;
@@ -226,7 +226,7 @@ pub(crate) fn summarize(findings: &Findings, command: String) -> Summary {
         sessions: findings.sessions.clone(),
         linearizability: findings.linearizability,
     };
-    Summary::new(&findings.history, measure(&findings.ledger, &Settings::default()), about)
+    Summary::new(&findings.history, measure(&findings.ledger, &MetricsSettings::default()), about)
 }
 
 /// 0 if everything held that must hold, 1 otherwise. Where no operation was answered, nothing could break: that is said, and 4.

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use chinwag_observer::explain::{Explanation, NotStale, explain, list, worst};
+use chinwag_observer::explain::{
+    NotStaleError, StaleReadExplanation, explain, format_stale_reads, worst_stale_reads,
+};
 use chinwag_observer::history::{History, Operation};
 use clap::Args;
 use serde_json::json;
@@ -42,7 +44,7 @@ impl ExplainCommand {
                 output::note("undecided: no read of this history was answered");
                 Ok(Exit::Undecided)
             }
-            None => self.list(&worst(&history, self.limit)),
+            None => self.list(&worst_stale_reads(&history, self.limit)),
         }
     }
 
@@ -51,7 +53,7 @@ impl ExplainCommand {
         match &explained {
             Ok(explanation) if self.json => output::print_json(&json!(explanation))?,
             Ok(explanation) => output::print(&explanation.to_string())?,
-            Err(mistaken @ (NotStale::Absent(_) | NotStale::Write(..))) => {
+            Err(mistaken @ (NotStaleError::Absent(_) | NotStaleError::Write(..))) => {
                 output::note(&format!("error: {mistaken}"));
                 return Ok(Exit::Failed);
             }
@@ -61,13 +63,13 @@ impl ExplainCommand {
         Ok(if explained.is_ok() { Exit::Done } else { Exit::NotFound })
     }
 
-    fn list(&self, reads: &[Explanation]) -> Result<Exit, Failure> {
+    fn list(&self, reads: &[StaleReadExplanation]) -> Result<Exit, Failure> {
         if self.json {
             output::print_json(&json!(reads))?;
         } else if reads.is_empty() {
             output::print("no read was stale\n")?;
         } else {
-            output::print(&list(reads))?;
+            output::print(&format_stale_reads(reads))?;
         }
         Ok(Exit::Done)
     }

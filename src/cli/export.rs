@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chinwag_observer::history::{ExportError, export};
+use chinwag_observer::history::{ParquetExportError, export};
 use clap::Args;
 
 use super::failure::{Exit, Explained, Failure};
@@ -42,7 +42,7 @@ pub(crate) enum ExportFailure {
     Export {
         path: String,
         #[source]
-        source: ExportError,
+        source: ParquetExportError,
     },
     /// The new file could not be begun or put in place.
     #[error("cannot write {path}: {source}")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chinwag_client::Guarantees;
 use chinwag_node::membership::Preset;
-use chinwag_observer::history::Level;
+use chinwag_observer::history::ConsistencyLevel;
 use chinwag_observer::lab::{Shape, Shrunk};
 use chinwag_observer::workload::{Arrivals, KeyError, Keys, SessionsAt, Spread, ValueBytes, Workload, Ycsb};
 use serde_json::{Value as Json, json};
@@ -64,11 +64,11 @@ pub(crate) struct LoadSettings {
 
     /// Consistency levels to ask at, each as often
     #[arg(long, value_name = "LEVEL,...", value_delimiter = ',', default_value = "one,quorum")]
-    levels: Vec<Level>,
+    levels: Vec<ConsistencyLevel>,
 
     /// The consistency level of all writes [default: as reads]
     #[arg(long, value_name = "LEVEL")]
-    write_level: Option<Level>,
+    write_level: Option<ConsistencyLevel>,
 
     /// Count only the owners of a key: no fallback answers in the place of one that cannot be reached
     #[arg(long)]
@@ -248,13 +248,19 @@ impl LoadSettings {
     /// The same for keys that are registers: there is one level.
     pub(crate) fn for_registers(&self) -> Result<Self, LoadSettingsError> {
         let flags = [
-            (!matches!(self.levels[..], [Level::One, Level::Quorum] | [Level::Quorum]), "--levels"),
+            (
+                !matches!(
+                    self.levels[..],
+                    [ConsistencyLevel::One, ConsistencyLevel::Quorum] | [ConsistencyLevel::Quorum]
+                ),
+                "--levels",
+            ),
             (self.write_level.is_some(), "--write-level"),
             (self.sessions_guarantee.is_some(), "--sessions-guarantee"),
         ];
         match flags.into_iter().find(|(is_given, _)| *is_given) {
             Some((_, flag)) => Err(LoadSettingsError::NotForRegisters(flag)),
-            None => Ok(Self { levels: vec![Level::Quorum], ..self.clone() }),
+            None => Ok(Self { levels: vec![ConsistencyLevel::Quorum], ..self.clone() }),
         }
     }
 
@@ -393,7 +399,7 @@ impl LoadSettings {
         flag(self.sessions_at != Place::Pinned, "sessions-at", word(&self.sessions_at));
         let guarantee = self.sessions_guarantee.map(|it| it.to_string());
         flag(guarantee.is_some(), "sessions-guarantee", guarantee.unwrap_or_default());
-        let levels = self.levels.iter().map(Level::to_string).collect::<Vec<_>>().join(",");
+        let levels = self.levels.iter().map(ConsistencyLevel::to_string).collect::<Vec<_>>().join(",");
         flag(levels != "one,quorum", "levels", levels.clone());
         let write_level = self.write_level.map(|it| it.to_string());
         flag(write_level.is_some(), "write-level", write_level.unwrap_or_default());

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use chinwag_fuzz_net::Scenario;
 use chinwag_node::ConflictPolicy;
 use chinwag_observer::beliefs::Beliefs;
-use chinwag_observer::invariants::Violation;
+use chinwag_observer::invariants::InvariantViolation;
 use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape};
-use chinwag_observer::metrics::{Rate, Settings, measure};
+use chinwag_observer::metrics::{MetricsSettings, Rate, measure};
 use chinwag_observer::registers::Linearizability;
 use chinwag_observer::sessions::{Fared, Told};
 use chinwag_observer::summary::Repairs;
@@ -198,7 +198,7 @@ impl ObserveCommand {
     fn one_of_many(&self, scenario: Scenario, seed: u64) -> Result<Ended, LabError> {
         let findings = self.load.experiment(self.shape(&scenario), scenario, seed)?.simulate(&mut |_| {})?;
         let breach = describe_breach(&findings);
-        let stale = measure(&findings.ledger, &Settings::default()).stale.rate;
+        let stale = measure(&findings.ledger, &MetricsSettings::default()).stale.rate;
         let repairs = Repairs::of(findings.activity.values());
         let Findings { beliefs, violations, sessions, linearizability, .. } = findings;
         Ok(Ended {
@@ -311,7 +311,7 @@ struct BrokenSeed {
     breach: String,
     /// The command that runs it again.
     replay: String,
-    violations: Vec<Violation>,
+    violations: Vec<InvariantViolation>,
 }
 
 /// What came of one seed of many.
@@ -319,7 +319,7 @@ struct Ended {
     stale: Rate,
     repairs: Repairs,
     beliefs: Beliefs,
-    violations: Vec<Violation>,
+    violations: Vec<InvariantViolation>,
     breach: Option<String>,
     told: Option<Told>,
     linearizability: Option<Linearizability>,

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use chinwag_observer::predict::{Fit, FreshAfter, PredictError, Prediction, Settings, Witnessed, predict};
+use chinwag_observer::predict::{
+    ComparisonSettings, FreshAfter, LatencyFit, MeasuredDelays, PbsPrediction, PredictError, predict,
+};
 use clap::Args;
 
 use super::check::read_history;
@@ -20,7 +22,7 @@ use super::table::{Align, table};
 pub(crate) struct PredictCommand {
     /// Published latencies: lnkd-ssd, lnkd-disk, ymmr or wan. All four by default
     #[arg(long, value_name = "NAME")]
-    fit: Vec<Fit>,
+    fit: Vec<LatencyFit>,
     /// Exponential latencies in place of published ones: the mean of a write's way to a replica, and of each other way, in
     /// milliseconds
     #[arg(long, value_names = ["WRITE_MS", "OTHER_MS"], num_args = 2, conflicts_with = "fit")]
@@ -62,9 +64,10 @@ impl PredictCommand {
     }
 
     fn compare(&self, run: &Path) -> Result<Exit, Failure> {
-        let mut witnessed = Witnessed::default();
-        witnessed.take(&read_history(run)?);
-        let settings = Settings { draws: self.trials, seed: self.seed, ..Settings::default() };
+        let mut witnessed = MeasuredDelays::default();
+        witnessed.add_history(&read_history(run)?);
+        let settings =
+            ComparisonSettings { draws: self.trials, seed: self.seed, ..ComparisonSettings::default() };
         let comparison = witnessed.compare(&settings);
         if self.json {
             output::print_json(&serde_json::json!(comparison))?;
@@ -95,16 +98,16 @@ impl PredictCommand {
         Ok(Exit::Done)
     }
 
-    fn fits(&self) -> Vec<Fit> {
+    fn fits(&self) -> Vec<LatencyFit> {
         match self.exponential.as_slice() {
-            &[write, other] => vec![Fit::exponential(write, other)],
-            _ if self.fit.is_empty() => Fit::published().into(),
+            &[write, other] => vec![LatencyFit::exponential(write, other)],
+            _ if self.fit.is_empty() => LatencyFit::published().into(),
             _ => self.fit.clone(),
         }
     }
 }
 
-fn rows(predictions: &[Prediction]) -> String {
+fn rows(predictions: &[PbsPrediction]) -> String {
     let right = |heading| (heading, Align::Right);
     let headings = [
         "R",
@@ -117,7 +120,7 @@ fn rows(predictions: &[Prediction]) -> String {
         "read p99.9",
         "write p99.9",
     ];
-    let row = |it: &Prediction| {
+    let row = |it: &PbsPrediction| {
         let after =
             |at: usize| it.fresh_after.get(at).map_or_else(String::new, |FreshAfter { t_ms, .. }| ms(*t_ms));
         vec![

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use chinwag_observer::compact::CompactHistory;
 use chinwag_observer::history::History;
-use chinwag_observer::ledger::Ledger;
-use chinwag_observer::metrics::{Settings, measure};
+use chinwag_observer::metrics::{MetricsSettings, measure};
 use chinwag_observer::summary::{About, Summary};
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ pub(crate) struct Thresholds {
 impl Thresholds {
     /// Refuses fields that no summary has, before anything is run.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        let metrics = measure(&Ledger::default(), &Settings::default());
+        let metrics = measure(&CompactHistory::default(), &MetricsSettings::default());
         let empty = json(&Summary::new(&History::default(), metrics, About::default()));
         for threshold in &self.fail_if {
             // What a level has is seen once there is one.

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_observer::history::{Kind, Level, Operation, Outcome};
+use chinwag_observer::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
 use chinwag_observer::lab::{ClusterPlan, Experiment, Findings, Shape};
 use chinwag_observer::workload::{Keys, Workload};
 
@@ -19,7 +19,7 @@ fn run_scenario(scenario: &str) -> Findings {
         read_share: 0.5,
         delete_share: 0.0,
         context_share: 0.5,
-        levels: vec![(Level::One, 1.0)],
+        levels: vec![(ConsistencyLevel::One, 1.0)],
         ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 1)
     };
     let experiment = Experiment {
@@ -64,10 +64,12 @@ fn both_sides_of_a_network_partition_serve_and_converge_within_five_seconds() {
             .operations
             .iter()
             .filter(|op| window_ns.contains(&op.sent) && first_half(op) == half);
-        for kind in [Kind::Get, Kind::Put] {
+        for kind in [OperationKind::Get, OperationKind::Put] {
             let requests: Vec<_> = during.clone().filter(|op| op.kind == kind).collect();
-            let served =
-                requests.iter().filter(|op| matches!(op.outcome, Outcome::Ok | Outcome::NotFound)).count();
+            let served = requests
+                .iter()
+                .filter(|op| matches!(op.outcome, OperationOutcome::Ok | OperationOutcome::NotFound))
+                .count();
             println!("{kind:?}: {served} of {} served at ONE by one half", requests.len());
             // Either needs one owner of its key on its side, and one key in nine has none.
             assert!(

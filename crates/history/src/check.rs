@@ -2,24 +2,25 @@
 //! not have come out as it did. It asks nothing of the cluster, and says so where a history does not tell enough.
 //!
 //! The definitions are those of [`crate::metrics`], with these added. A **register** overwrites whatever was there, so under
-//! [`Model::Register`] a read misses a write only if that began after the returned version's write had ended, or after a
+//! [`DataModel::Register`] a read misses a write only if that began after the returned version's write had ended, or after a
 //! read that returned it had. A session asks one thing at a time; its operations are in order of the time sent.
 
 use std::collections::BTreeSet;
 
-use crate::history::{Level, Model};
-use crate::import::Interpretation;
-use crate::ledger::Ledger;
+use crate::compact::CompactHistory;
+use crate::history::{ConsistencyLevel, DataModel};
+use crate::import::FileInterpretation;
 use crate::metrics::millis;
 use serde::{Deserialize, Serialize};
 
 mod anomaly;
 mod collection;
-mod each;
 mod elements;
 mod imported;
 mod key;
+mod messages;
 mod metric;
+mod per_read;
 mod reads;
 mod register;
 mod run;
@@ -28,42 +29,41 @@ mod text;
 mod transactions;
 mod verdict;
 mod windows;
-mod words;
 
-pub use anomaly::{ANOMALIES_LISTED_MAX, Anomalies, Anomaly};
-pub use each::Reads;
-pub use elements::Elements;
+pub use anomaly::{ANOMALIES_LISTED_MAX, Anomaly, AnomalyReport};
+pub use elements::ElementCounts;
 pub use imported::check_imported;
-pub use metric::{Metric, MetricError};
-pub use reads::{Ages, KtCell, LevelReport, SiblingReport, Sides};
-pub(crate) use register::NoTexts;
-pub use register::{Amounts, Linearizable, Registers};
+pub use metric::{CheckMetric, ParseMetricError};
+pub use per_read::ReadTable;
+pub use reads::{AckedAndObserved, KtCell, LevelReport, SiblingReport, StalenessAges};
+pub(crate) use register::NoAppends;
+pub use register::{AtomicityDistances, LinearizabilityCounts, RegisterReport};
 pub use sessions::SESSIONS_MAX;
 pub use text::render;
-pub use transactions::{Isolation, Phenomenon, check_transactions};
-pub use verdict::{Undecided, Verdict};
-pub use windows::{Closed, Windows};
+pub use transactions::{IsolationAnomaly, IsolationReport, check_transactions};
+pub use verdict::{CheckVerdict, UndecidedReason};
+pub use windows::{InconsistencyWindows, WindowQuantile};
 
 /// What to check, and how.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct CheckSettings {
     /// How values come about.
-    pub model: Model,
+    pub model: DataModel,
     /// The metrics wanted; none for all that the model has.
-    pub only: Option<BTreeSet<Metric>>,
+    pub only: Option<BTreeSet<CheckMetric>>,
     /// The most steps to look for a key's linear order.
-    pub budget: u64,
+    pub step_budget: u64,
     /// The seed of what is drawn for intervals.
     pub seed: u64,
     /// The most anomalies of one name that are listed; all are counted.
     pub listed_max: usize,
     /// What the history does not tell, and cannot be asked therefore.
-    pub untold: Untold,
+    pub missing: MissingInformation,
 }
 
 /// What a history does not tell. Our own tell all of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Untold {
+pub struct MissingInformation {
     /// When things happened: there is only an order.
     pub times: bool,
     /// Which write a read returned, as values were written more than once. What is said of reads then is what is certain,
@@ -79,47 +79,47 @@ pub struct Untold {
     pub operations: u64,
 }
 
-impl Settings {
+impl CheckSettings {
     /// Everything the model has, with up to ten million steps per key.
     #[must_use]
-    pub fn new(model: Model) -> Self {
+    pub fn new(model: DataModel) -> Self {
         Self {
             model,
             only: None,
-            budget: 10_000_000,
+            step_budget: 10_000_000,
             seed: 1,
             listed_max: ANOMALIES_LISTED_MAX,
-            untold: Untold::default(),
+            missing: MissingInformation::default(),
         }
     }
 
     /// Whether this metric is wanted. That a key is not linearizable is no anomaly where siblings are, unless it is asked
     /// for by name.
     #[must_use]
-    pub fn wants(&self, metric: Metric) -> bool {
-        let by_model = metric != Metric::Linearizability || self.model != Model::Siblings;
-        self.can_tell(metric) && self.only.as_ref().map_or(by_model, |only| only.contains(&metric))
+    pub fn wants(&self, metric: CheckMetric) -> bool {
+        let by_default = metric != CheckMetric::Linearizability || self.model != DataModel::Siblings;
+        self.can_compute(metric) && self.only.as_ref().map_or(by_default, |only| only.contains(&metric))
     }
 
     /// Whether the model has this metric, and the history tells what it needs.
-    fn can_tell(&self, metric: Metric) -> bool {
-        let is_of_model = match self.model {
-            Model::Siblings => true,
-            Model::Register => !metric.is_of_siblings(),
-            Model::Set | Model::List => metric.is_of_collections(),
+    fn can_compute(&self, metric: CheckMetric) -> bool {
+        let model_supports = match self.model {
+            DataModel::Siblings => true,
+            DataModel::Register => !metric.needs_siblings(),
+            DataModel::Set | DataModel::List => metric.applies_to_collections(),
         };
-        is_of_model
-            && !(self.untold.times && metric.needs_times())
-            && !(self.untold.writers && metric.needs_writers())
-            && !(self.untold.answers && metric != Metric::Linearizability)
+        model_supports
+            && !(self.missing.times && metric.needs_times())
+            && !(self.missing.writers && metric.needs_writers())
+            && !(self.missing.answers && metric != CheckMetric::Linearizability)
     }
 }
 
 /// Everything a check found.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct CheckReport {
     /// How values were taken to come about.
-    pub model: Model,
+    pub model: DataModel,
     /// All operations.
     pub operations: u64,
     /// Answered reads.
@@ -137,72 +137,72 @@ pub struct Report {
     /// From the run's start to the last moment in the history, in milliseconds.
     pub duration_ms: f64,
     /// What the history does not tell.
-    pub untold: Untold,
+    pub untold: MissingInformation,
     /// How the file was understood, if another tool wrote it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interpretation: Option<Interpretation>,
+    pub interpretation: Option<FileInterpretation>,
     /// The reads, by level.
     pub levels: Vec<LevelReport>,
     /// For how long acknowledged writes were missed.
-    pub windows: Option<Windows>,
+    pub windows: Option<InconsistencyWindows>,
     /// Acknowledged writes that no read after the end of all writing to their key knows, among those of keys that were read
     /// then, the last two times to the same effect.
     pub lost: Option<crate::metrics::Rate>,
     /// What became of the elements of sets and lists.
-    pub elements: Option<Elements>,
+    pub elements: Option<ElementCounts>,
     /// Keys as registers.
-    pub registers: Registers,
+    pub registers: RegisterReport,
     /// Whether causality was looked into: not with more than 4096 sessions.
     pub causality_checked: bool,
     /// What the check comes to.
-    pub verdict: Verdict,
+    pub verdict: CheckVerdict,
     /// What could not be told.
-    pub undecided: Vec<Undecided>,
+    pub undecided: Vec<UndecidedReason>,
     /// What should not have come out so.
-    pub anomalies: Anomalies,
+    pub anomalies: AnomalyReport,
 }
 
-impl Report {
-    fn new(ledger: &Ledger, settings: &Settings) -> Self {
-        let count = |of: fn(&crate::ledger::Entry) -> bool| {
-            ledger.entries().iter().filter(|entry| of(entry)).count() as u64
+impl CheckReport {
+    fn new(history: &CompactHistory, settings: &CheckSettings) -> Self {
+        let count = |predicate: fn(&crate::compact::CompactOperation) -> bool| {
+            history.entries().iter().filter(|entry| predicate(entry)).count() as u64
         };
-        let sessions: BTreeSet<u32> = ledger.entries().iter().map(|entry| entry.session).collect();
+        let sessions: BTreeSet<u32> = history.entries().iter().map(|entry| entry.session).collect();
         Self {
             model: settings.model,
-            operations: ledger.len() as u64,
+            operations: history.len() as u64,
             reads: count(|entry| entry.is_answered_read()),
-            writes: count(|entry| entry.is_write() && !entry.is_refused()),
+            writes: count(|entry| entry.is_write() && !entry.is_rejected()),
             unknown: count(|entry| entry.is_unknown()),
-            refused: count(|entry| entry.is_refused()),
-            keys: ledger.keys() as u64,
+            refused: count(|entry| entry.is_rejected()),
+            keys: history.key_count() as u64,
             sessions: sessions.len() as u64,
-            duration_ms: millis(ledger.end()),
-            untold: settings.untold,
+            duration_ms: millis(history.end_ns()),
+            untold: settings.missing,
             interpretation: None,
             levels: Vec::new(),
             windows: None,
             lost: None,
             elements: None,
-            registers: Registers::default(),
+            registers: RegisterReport::default(),
             causality_checked: true,
-            verdict: Verdict::default(),
+            verdict: CheckVerdict::default(),
             undecided: Vec::new(),
-            anomalies: Anomalies::new(settings.listed_max),
+            anomalies: AnomalyReport::new(settings.listed_max),
         }
     }
 
     /// What was found of one level's reads.
     #[must_use]
-    pub fn level(&self, level: Level) -> Option<&LevelReport> {
+    pub fn level(&self, level: ConsistencyLevel) -> Option<&LevelReport> {
         self.levels.iter().find(|report| report.level == level)
     }
 }
 
 /// Checks a history.
 #[must_use]
-pub fn check(ledger: &Ledger, settings: &Settings) -> Report {
-    run::run(ledger, settings, None)
+pub fn check(history: &CompactHistory, settings: &CheckSettings) -> CheckReport {
+    run::run(history, settings, None)
 }
 
 #[cfg(test)]

@@ -6,37 +6,39 @@ use std::fmt;
 use std::num::NonZeroU8;
 use std::str::FromStr;
 
-mod clock;
+mod context;
 mod file;
 #[cfg(feature = "parquet")]
 mod parquet;
 
-pub use clock::{Clock, Dot};
-pub use file::{HistoryReader, HistoryWriter, LINE_BYTES_MAX, ReadError, Record, VERSION};
+pub use context::{RecordedContext, RecordedDot};
+pub use file::{
+    FORMAT_VERSION, HistoryReadError, HistoryReader, HistoryRecord, HistoryWriter, LINE_BYTES_MAX,
+};
 #[cfg(feature = "parquet")]
-pub use parquet::{ExportError, export};
+pub use parquet::{ParquetExportError, export};
 
 /// The operations and scenario steps of one run.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct History {
     /// What was run.
-    pub header: Header,
+    pub header: HistoryHeader,
     /// Every operation the workload planned and sent, in the order they were recorded.
     pub operations: Vec<Operation>,
     /// What the scenario did, in time order.
-    pub events: Vec<Event>,
+    pub events: Vec<ScenarioEvent>,
     /// What came into force on the links between members, in time order.
     pub links: Vec<LinkChange>,
     /// What replicas were given beside the requests' own messages, in time order.
-    pub repairs: Vec<Repair>,
+    pub repairs: Vec<RepairEvent>,
     /// Nanoseconds since the run's start: what was sent earlier prepared the run and is not measured.
-    pub measured_from: u64,
+    pub measured_from_ns: u64,
 }
 
 /// What was run: enough to run it again.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Header {
+pub struct HistoryHeader {
     /// The seed of workload and faults, if the run had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
@@ -47,8 +49,8 @@ pub struct Header {
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub configuration: serde_json::Value,
     /// How its keys' values came about.
-    #[serde(default, skip_serializing_if = "Model::is_siblings")]
-    pub model: Model,
+    #[serde(default, skip_serializing_if = "DataModel::is_siblings")]
+    pub model: DataModel,
     /// Whether a write with a basis is a compare-and-set: it is applied only if the key holds what that operation read or wrote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compare_and_set: bool,
@@ -57,7 +59,7 @@ pub struct Header {
 /// How a key's values come about.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Model {
+pub enum DataModel {
     /// A put overwrites what its context covers, and stands beside the rest.
     #[default]
     Siblings,
@@ -69,7 +71,7 @@ pub enum Model {
     List,
 }
 
-impl Model {
+impl DataModel {
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
     fn is_siblings(&self) -> bool {
         *self == Self::Siblings
@@ -88,9 +90,9 @@ pub struct Operation {
     /// The member it was sent to, which coordinates it.
     pub node: String,
     /// What was asked.
-    pub kind: Kind,
+    pub kind: OperationKind,
     /// The consistency level it was asked at.
-    pub level: Level,
+    pub level: ConsistencyLevel,
     /// The key asked for.
     pub key: String,
     /// When the plan wanted it sent. Latency counts from here, so that waiting for a slow cluster is not left out.
@@ -108,29 +110,29 @@ pub struct Operation {
     pub value: Option<String>,
     /// The dot a write was given, when the client learned it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dot: Option<Dot>,
+    pub dot: Option<RecordedDot>,
     /// The versions a get returned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub returned: Vec<Version>,
+    pub returned: Vec<RecordedVersion>,
     /// The context a get returned: every version it covers was returned or had been overwritten.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seen: Option<Clock>,
+    pub seen: Option<RecordedContext>,
     /// How it ended.
-    pub outcome: Outcome,
+    pub outcome: OperationOutcome,
     /// The members that answered the coordinator, where known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<String>,
     /// What passed between its coordinator and each replica, where somebody saw both: those that the coordinator heard, in
     /// that order, before the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub legs: Vec<Leg>,
+    pub legs: Vec<ReplicaSpan>,
 }
 
 /// What passed between the coordinator of an operation and one replica of its key. Times are of the operation's clock: all
 /// members share it, so one way there and one way back are known, and not their sum alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Leg {
+pub struct ReplicaSpan {
     /// The replica, which may be the coordinator itself, or a fallback.
     pub replica: String,
     /// When the coordinator sent the request.
@@ -143,23 +145,23 @@ pub struct Leg {
     pub heard: Option<u64>,
     /// What befell packets from the coordinator to the replica until it had served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub there: Option<Packets>,
+    pub there: Option<SpanPacketStats>,
     /// What befell packets from the replica to the coordinator until the answer was heard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub back: Option<Packets>,
+    pub back: Option<SpanPacketStats>,
 }
 
 /// A message that takes longer than this many nanoseconds is late. Of others no history tells what befell their packets.
-pub const LATE: u64 = 10_000_000;
+pub const LATE_THRESHOLD_NS: u64 = 10_000_000;
 
 /// Who sent a message has given it up if it did not arrive within so many nanoseconds.
-pub const GIVEN_UP: u64 = 1_000_000_000;
+pub const LOST_THRESHOLD_NS: u64 = 1_000_000_000;
 
 /// What befell the packets of a link while a message was under way on it. Packets are encrypted: which of them carried the
 /// message nobody knows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Packets {
+pub struct SpanPacketStats {
     /// Lost by chance or for want of room.
     #[serde(skip_serializing_if = "is_zero")]
     pub lost: u64,
@@ -186,13 +188,13 @@ pub struct LinkChange {
     /// The member it sends to.
     pub to: String,
     /// What is in force.
-    pub now: Condition,
+    pub now: RecordedLinkState,
 }
 
 /// What is in force on a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Condition {
+pub enum RecordedLinkState {
     /// Nothing: packets arrive at once.
     Perfect,
     /// Packets suffer this, in words.
@@ -206,7 +208,7 @@ pub enum Condition {
 /// A replica holds other versions of a key since, and no leg of an operation tells of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Repair {
+pub struct RepairEvent {
     /// When: nanoseconds since the run's start.
     pub at: u64,
     /// The replica.
@@ -214,15 +216,15 @@ pub struct Repair {
     /// The key.
     pub key: String,
     /// What brought them.
-    pub by: RepairedBy,
+    pub by: RepairMechanism,
     /// All versions it holds since.
-    pub versions: Vec<Dot>,
+    pub versions: Vec<RecordedDot>,
 }
 
 /// What brings a replica versions it has missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RepairedBy {
+pub enum RepairMechanism {
     /// This operation: a read that found it lagging, or a write that came very late.
     Operation(u64),
     /// A hint that was kept for it.
@@ -234,7 +236,14 @@ pub enum RepairedBy {
 impl Operation {
     /// An operation that was just planned: all times 0, nothing returned, its outcome unknown.
     #[must_use]
-    pub fn new(id: u64, session: u32, node: &str, kind: Kind, level: Level, key: &str) -> Self {
+    pub fn new(
+        id: u64,
+        session: u32,
+        node: &str,
+        kind: OperationKind,
+        level: ConsistencyLevel,
+        key: &str,
+    ) -> Self {
         Self {
             id,
             session,
@@ -250,7 +259,7 @@ impl Operation {
             dot: None,
             returned: Vec::new(),
             seen: None,
-            outcome: Outcome::Unknown { reason: "the run ended first".to_owned() },
+            outcome: OperationOutcome::Unknown { reason: "the run ended first".to_owned() },
             replicas: Vec::new(),
             legs: Vec::new(),
         }
@@ -260,24 +269,24 @@ impl Operation {
     /// its version. That one was asked first, and no message is as fast as none.
     #[must_use]
     pub fn coordinator(&self) -> Option<&str> {
-        if self.kind == Kind::Get {
+        if self.kind == OperationKind::Get {
             return Some(&self.node);
         }
-        let served = self.legs.iter().filter_map(|leg| Some((leg, leg.served?)));
-        let first = served.min_by_key(|(leg, served)| (leg.asked, *served, leg.replica != self.node));
-        first.map(|(leg, _)| &*leg.replica)
+        let served = self.legs.iter().filter_map(|span| Some((span, span.served?)));
+        let first = served.min_by_key(|(span, served)| (span.asked, *served, span.replica != self.node));
+        first.map(|(span, _)| &*span.replica)
     }
 
     /// Whether it is a put or a delete.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        self.kind != Kind::Get
+        self.kind != OperationKind::Get
     }
 
     /// Whether it is a get that was answered, with versions or with their absence.
     #[must_use]
     pub fn is_answered_read(&self) -> bool {
-        self.kind == Kind::Get && self.is_answered() && self.done.is_some()
+        self.kind == OperationKind::Get && self.is_answered() && self.done.is_some()
     }
 
     /// Whether it is a write the client was told is stored.
@@ -289,14 +298,14 @@ impl Operation {
     /// Whether the client was told a result: neither refused nor unknown.
     #[must_use]
     pub fn is_answered(&self) -> bool {
-        matches!(self.outcome, Outcome::Ok | Outcome::NotFound)
+        matches!(self.outcome, OperationOutcome::Ok | OperationOutcome::NotFound)
     }
 }
 
 /// What an operation asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub enum OperationKind {
     /// Read a key's versions.
     Get,
     /// Write a value.
@@ -308,7 +317,7 @@ pub enum Kind {
 /// How an operation ended, as its client was told.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum OperationOutcome {
     /// Answered; a write is stored at as many replicas as its level asks for.
     Ok,
     /// A get was answered: the key has no value (tombstones may be returned).
@@ -325,7 +334,7 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
+impl OperationOutcome {
     /// Why it did not end well, in the words the client was told; nothing if it did.
     #[must_use]
     pub fn reason(&self) -> &str {
@@ -339,18 +348,18 @@ impl Outcome {
 /// One version of a key, as a read returned it or a replica holds it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Version {
+pub struct RecordedVersion {
     /// The value; absent for a tombstone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The dot of the write that made it.
-    pub dot: Dot,
+    pub dot: RecordedDot,
 }
 
 /// How many replicas must answer an operation. As text: `one`, `quorum`, `all`, or a number from 1 to 255.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub enum Level {
+pub enum ConsistencyLevel {
     /// One replica.
     One,
     /// A majority of the key's replicas.
@@ -364,11 +373,11 @@ pub enum Level {
 /// The text names no consistency level; nothing was done. Write `one`, `quorum`, `all` or a number from 1 to 255.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a consistency level: write one, quorum, all, or a number from 1 to 255")]
-pub struct LevelError(String);
+pub struct ParseLevelError(String);
 
-impl Level {
+impl ConsistencyLevel {
     /// How many of so many replicas must answer.
-    pub fn answers(self, replicas: usize) -> usize {
+    pub fn required_responses(self, replicas: usize) -> usize {
         match self {
             Self::One => 1,
             Self::Quorum => replicas / 2 + 1,
@@ -378,7 +387,7 @@ impl Level {
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for OperationKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Get => "get",
@@ -388,7 +397,7 @@ impl fmt::Display for Kind {
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for ConsistencyLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // `pad` rather than `write!`, so that a width given by the caller is kept.
         match self {
@@ -400,29 +409,31 @@ impl fmt::Display for Level {
     }
 }
 
-impl FromStr for Level {
-    type Err = LevelError;
+impl FromStr for ConsistencyLevel {
+    type Err = ParseLevelError;
 
-    fn from_str(text: &str) -> Result<Self, LevelError> {
+    fn from_str(text: &str) -> Result<Self, ParseLevelError> {
         match text {
             "one" => Ok(Self::One),
             "quorum" => Ok(Self::Quorum),
             "all" => Ok(Self::All),
-            number => number.parse().map(Self::Count).map_err(|_not_a_number| LevelError(number.to_owned())),
+            number => {
+                number.parse().map(Self::Count).map_err(|_not_a_number| ParseLevelError(number.to_owned()))
+            }
         }
     }
 }
 
-impl TryFrom<String> for Level {
-    type Error = LevelError;
+impl TryFrom<String> for ConsistencyLevel {
+    type Error = ParseLevelError;
 
-    fn try_from(text: String) -> Result<Self, LevelError> {
+    fn try_from(text: String) -> Result<Self, ParseLevelError> {
         text.parse()
     }
 }
 
-impl From<Level> for String {
-    fn from(level: Level) -> Self {
+impl From<ConsistencyLevel> for String {
+    fn from(level: ConsistencyLevel) -> Self {
         level.to_string()
     }
 }
@@ -430,7 +441,7 @@ impl From<Level> for String {
 /// One step of the scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Event {
+pub struct ScenarioEvent {
     /// When it happened: nanoseconds since the run's start.
     pub at: u64,
     /// The phase of the scenario that it begins or belongs to, in a word or two.

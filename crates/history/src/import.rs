@@ -4,25 +4,28 @@
 //! Their operations are told as a history like our own, so that everything can be asked of them that they tell. Values are
 //! compared as EDN compares them, and events come in the order of the file: what it says of time only measures.
 
-use crate::history::{Dot, History, Kind, Level, Model, Operation, Outcome, Version};
+use crate::history::{
+    ConsistencyLevel, DataModel, History, Operation, OperationKind, OperationOutcome, RecordedDot,
+    RecordedVersion,
+};
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read as _};
 
 mod appends;
 mod calls;
+mod columns;
 mod edn;
 mod etcd;
 mod events;
-mod form;
+mod file_format;
 mod initial;
 mod json;
-mod log;
 mod transactions;
 
-use events::{Event, Events};
-use form::Form;
+use events::{EventPairer, JepsenEvent};
+use file_format::FileFormat;
 use serde::{Deserialize, Serialize};
-pub use transactions::Transactions;
+pub use transactions::ImportedTransactions;
 
 /// The longest file read, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -46,7 +49,7 @@ pub enum ImportError {
         "line {line}: {what} is not judged: what can be are registers (read, write, cas), mutexes (acquire, release), sets (add, \
          broadcast), lists (append) and transactions of reads with writes or appends"
     )]
-    NotJudged {
+    Unsupported {
         /// Counted from 1.
         line: usize,
         /// What the history is about.
@@ -54,7 +57,7 @@ pub enum ImportError {
     },
     /// The file is none of the forms that are read.
     #[error("{0}")]
-    Form(String),
+    Format(String),
 }
 
 impl ImportError {
@@ -64,23 +67,23 @@ impl ImportError {
 }
 
 /// A key or value, as EDN writes it.
-pub type Text = String;
+pub type EdnText = String;
 
 /// A value; none for nil, and for a key that was never written.
-pub type Value = Option<Text>;
+pub type RegisterValue = Option<EdnText>;
 
 /// What a file holds.
 #[derive(Debug, Clone)]
-pub enum Log {
+pub enum ImportedFile {
     /// Operations on one key each.
-    Operations(Imported),
+    Operations(ImportedHistory),
     /// Transactions of several parts.
-    Transactions(Transactions),
+    Transactions(ImportedTransactions),
 }
 
 /// How a file was understood. Other tools' histories do not describe themselves, so this is inferred from their contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Interpretation {
+pub struct FileInterpretation {
     /// The format, where keys are found, and what registers hold at first. For people.
     pub read_as: Vec<String>,
     /// The parts of the file that are left out of the check. For people.
@@ -89,10 +92,10 @@ pub struct Interpretation {
     pub keys_left_out: u64,
     /// The value that all reads return which no write explains, if there are such reads and they agree. It is probably the
     /// initial value of the registers.
-    pub suspected_initial: Option<Text>,
+    pub suspected_initial: Option<EdnText>,
 }
 
-impl Interpretation {
+impl FileInterpretation {
     /// The hint for a [suspected initial value](Self::suspected_initial).
     #[must_use]
     pub fn hint(&self) -> Option<String> {
@@ -107,25 +110,25 @@ impl Interpretation {
 
 /// What a log of operations tells.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportedHistory {
     /// The operations of clients, in the order of their invocations.
     pub calls: Vec<ImportedCall>,
     /// What keys hold.
-    pub model: Model,
+    pub model: DataModel,
     /// All events, those of the nemesis included.
     pub events: u64,
     /// Operations that are none on a key's present value, such as etcd's leases: they are not judged.
-    pub left_out: u64,
+    pub skipped: u64,
     /// Whether every event tells its time. Otherwise times are places in the file.
     pub is_timed: bool,
     /// Whether it is known which writes made what a read returned. Texts appended to others may not tell.
-    pub is_told: bool,
+    pub has_known_writers: bool,
     /// Whether clocks are said to be apart, which cannot be allowed for without times.
-    pub is_skewed: bool,
+    pub has_unapplied_skew: bool,
     /// How many of the first [`calls`](Self::calls) are not in the file, and write the initial value of a key.
     pub initial_writes: u64,
     /// How the file was understood.
-    pub interpretation: Interpretation,
+    pub interpretation: FileInterpretation,
 }
 
 /// One operation.
@@ -136,20 +139,20 @@ pub struct ImportedCall {
     /// The process that made it.
     pub process: u32,
     /// The key; empty where there is only one.
-    pub key: Text,
+    pub key: EdnText,
     /// When it began, in nanoseconds, or its place in the file.
     pub start: u64,
     /// When it ended; none if it may have happened at any later time, or never.
     pub end: Option<u64>,
     /// What became of it.
-    pub ending: Ending,
+    pub outcome: CallOutcome,
     /// What it did.
-    pub act: Act,
+    pub action: CallAction,
 }
 
 /// What became of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum CallOutcome {
     /// It was answered.
     Answered,
     /// It did not happen.
@@ -160,88 +163,92 @@ pub enum Ending {
 
 /// What an operation did.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Act {
+pub enum CallAction {
     /// It returned this value.
-    Read(Value),
+    Read(RegisterValue),
     /// It wrote this value.
-    Write(Value),
+    Write(RegisterValue),
     /// It replaced the first value by the second.
-    CompareAndSet(Value, Value),
+    CompareAndSet(RegisterValue, RegisterValue),
     /// It added this text to the one that was there.
-    Append(Text),
+    Append(EdnText),
     /// It added this element to a set or list.
-    Add(Text),
+    Add(EdnText),
     /// It returned all these elements of one.
-    ReadAll(Vec<Text>),
+    ReadAll(Vec<EdnText>),
 }
 
 /// Reads a log in whatever form it is. Its registers start without a value.
 ///
 /// # Errors
 /// The first [`ImportError`] met.
-pub fn read(source: impl BufRead) -> Result<Log, ImportError> {
+pub fn read(source: impl BufRead) -> Result<ImportedFile, ImportError> {
     read_with_initial(source, None)
 }
 
 /// Reads a log whose registers hold `initial` before their first write. The value is written in EDN, such as `0` or `"a"`.
 ///
 /// # Errors
-/// The first [`ImportError`] met. [`ImportError::Form`] if `initial` is not valid EDN, or if the log has no registers.
-pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<Log, ImportError> {
+/// The first [`ImportError`] met. [`ImportError::Format`] if `initial` is not valid EDN, or if the log has no registers.
+pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<ImportedFile, ImportError> {
     let mut bytes = Vec::new();
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     parse(bytes, initial)
 }
 
 /// Not generic, so that it is compiled once, here.
-fn parse(bytes: Vec<u8>, initial: Option<&str>) -> Result<Log, ImportError> {
+fn parse(bytes: Vec<u8>, initial: Option<&str>) -> Result<ImportedFile, ImportError> {
     let initial = initial.map(initial::parse).transpose()?.flatten();
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(ImportError::Form(
+        return Err(ImportError::Format(
             "this is longer than 1 GiB, which other tools' histories may have".to_owned(),
         ));
     }
-    let form = Form::of(&bytes)?;
-    let text = String::from_utf8(bytes).map_err(|_no_text| ImportError::Form(form::UNKNOWN.to_owned()))?;
-    let mut events = Events::default();
-    match form {
-        Form::Edn => edn::read(&text, |line, form| events.push(Event::of(line, &form)?))?,
-        Form::Columns => log::read(&text, |event| events.push(event))?,
-        Form::Json => json::read(&text, |line, object| events.push(Event::of(line, &json::event(&object))?))?,
-        Form::Etcd => {
-            let mut reports = etcd::Reports::default();
+    let format = FileFormat::detect(&bytes)?;
+    let text =
+        String::from_utf8(bytes).map_err(|_no_text| ImportError::Format(file_format::UNKNOWN.to_owned()))?;
+    let mut events = EventPairer::default();
+    match format {
+        FileFormat::Edn => edn::read(&text, |line, event| events.push(JepsenEvent::from_edn(line, &event)?))?,
+        FileFormat::Columns => columns::read(&text, |event| events.push(event))?,
+        FileFormat::Json => json::read(&text, |line, object| {
+            events.push(JepsenEvent::from_edn(line, &json::event_to_edn(&object))?)
+        })?,
+        FileFormat::Etcd => {
+            let mut reports = etcd::EtcdImporter::default();
             json::read(&text, |line, object| reports.push(line, object))?;
-            return initial::apply(reports.finish(), initial.as_ref()).map(Log::Operations);
+            return initial::apply(reports.finish(), initial.as_ref()).map(ImportedFile::Operations);
         }
     }
     let paired = events.finish();
-    if paired.seen == 0 {
-        return Err(ImportError::Form(form::UNKNOWN.to_owned()));
+    if paired.event_count == 0 {
+        return Err(ImportError::Format(file_format::UNKNOWN.to_owned()));
     }
-    let interpretation = Interpretation {
-        read_as: vec![form.description().to_owned()],
+    let interpretation = FileInterpretation {
+        read_as: vec![format.description().to_owned()],
         not_judged: paired.describe_other_processes().into_iter().collect(),
-        ..Interpretation::default()
+        ..FileInterpretation::default()
     };
     if calls::are_transactions(&paired.pairs) {
-        return transactions::transactions(paired.pairs, initial.as_ref(), interpretation)
-            .map(Log::Transactions);
+        return transactions::import_transactions(paired.pairs, initial.as_ref(), interpretation)
+            .map(ImportedFile::Transactions);
     }
-    initial::apply(calls::calls(paired, interpretation)?, initial.as_ref()).map(Log::Operations)
+    initial::apply(calls::import_calls(paired, interpretation)?, initial.as_ref())
+        .map(ImportedFile::Operations)
 }
 
-impl Imported {
-    /// With every beginning earlier and every end later by `bound`, in nanoseconds. One without times stays as it is, and its
+impl ImportedHistory {
+    /// With every beginning earlier and every end later by `bound_ns`, in nanoseconds. One without times stays as it is, and its
     /// check says so.
     #[must_use]
-    pub fn widened(mut self, bound: u64) -> Self {
+    pub fn widened(mut self, bound_ns: u64) -> Self {
         if !self.is_timed {
-            self.is_skewed = bound > 0;
+            self.has_unapplied_skew = bound_ns > 0;
             return self;
         }
         for call in &mut self.calls {
-            call.start = call.start.saturating_sub(bound);
-            call.end = call.end.map(|end| end.saturating_add(bound));
+            call.start = call.start.saturating_sub(bound_ns);
+            call.end = call.end.map(|end| end.saturating_add(bound_ns));
         }
         self
     }
@@ -250,15 +257,17 @@ impl Imported {
     #[must_use]
     pub fn repeats_values(&self) -> bool {
         let mut written = BTreeSet::new();
-        let possible = self.calls.iter().filter(|call| call.ending != Ending::Failed);
-        possible.filter_map(|call| Some((&call.key, call.act.written()?))).any(|write| !written.insert(write))
+        let possible = self.calls.iter().filter(|call| call.outcome != CallOutcome::Failed);
+        possible
+            .filter_map(|call| Some((&call.key, call.action.written()?)))
+            .any(|write| !written.insert(write))
     }
 
     /// The operations as a history like our own: a compare-and-set is the write it was, and a write of nil a delete.
     #[must_use]
     pub fn history(&self) -> History {
         let mut history = History {
-            operations: self.calls.iter().map(ImportedCall::operation).collect(),
+            operations: self.calls.iter().map(ImportedCall::to_operation).collect(),
             ..History::default()
         };
         history.header.model = self.model;
@@ -266,9 +275,9 @@ impl Imported {
     }
 }
 
-impl Act {
+impl CallAction {
     /// The value it wrote; none if it only read.
-    fn written(&self) -> Option<Option<&Text>> {
+    fn written(&self) -> Option<Option<&EdnText>> {
         match self {
             Self::Write(value) | Self::CompareAndSet(_, value) => Some(value.as_ref()),
             Self::Append(text) | Self::Add(text) => Some(Some(text)),
@@ -278,28 +287,31 @@ impl Act {
 }
 
 impl ImportedCall {
-    fn operation(&self) -> Operation {
-        let (kind, value) = match self.act.written() {
-            None => (Kind::Get, None),
-            Some(None) => (Kind::Delete, None),
-            Some(value) => (Kind::Put, value.cloned()),
+    fn to_operation(&self) -> Operation {
+        let (kind, value) = match self.action.written() {
+            None => (OperationKind::Get, None),
+            Some(None) => (OperationKind::Delete, None),
+            Some(value) => (OperationKind::Put, value.cloned()),
         };
-        let returned = match &self.act {
-            Act::Read(value) => value.as_slice(),
-            Act::ReadAll(elements) => elements,
+        let returned = match &self.action {
+            CallAction::Read(value) => value.as_slice(),
+            CallAction::ReadAll(elements) => elements,
             _ => &[],
         };
-        let version = |value: &Text| Version { value: Some(value.clone()), dot: Dot::NONE };
-        let mut operation = Operation::new(self.id, self.process, "", kind, Level::One, &self.key);
+        let version =
+            |value: &EdnText| RecordedVersion { value: Some(value.clone()), dot: RecordedDot::NONE };
+        let mut operation = Operation::new(self.id, self.process, "", kind, ConsistencyLevel::One, &self.key);
         (operation.intended, operation.sent, operation.done) = (self.start, self.start, self.end);
         operation.value = value;
-        operation.outcome = match self.ending {
-            Ending::Answered if kind == Kind::Get && returned.is_empty() => Outcome::NotFound,
-            Ending::Answered => Outcome::Ok,
-            Ending::Failed => Outcome::Refused { reason: String::new() },
-            Ending::Unknown => Outcome::Unknown { reason: String::new() },
+        operation.outcome = match self.outcome {
+            CallOutcome::Answered if kind == OperationKind::Get && returned.is_empty() => {
+                OperationOutcome::NotFound
+            }
+            CallOutcome::Answered => OperationOutcome::Ok,
+            CallOutcome::Failed => OperationOutcome::Refused { reason: String::new() },
+            CallOutcome::Unknown => OperationOutcome::Unknown { reason: String::new() },
         };
-        if self.ending == Ending::Answered {
+        if self.outcome == CallOutcome::Answered {
             operation.returned = returned.iter().map(version).collect();
         }
         operation

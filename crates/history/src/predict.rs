@@ -9,33 +9,36 @@
 //! of freshness is the distribution of `t*`.
 //!
 //! The delays are those of a published fit ([`predict`]), or those that were seen inside a cluster while it ran
-//! ([`Witnessed`]); then the prediction stands beside what the same run measured.
+//! ([`MeasuredDelays`]); then the prediction stands beside what the same run measured.
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
 mod compare;
+mod delay_samples;
 mod fits;
+mod measured_delays;
 mod score;
-mod seen;
 mod text;
-mod witnessed;
 
-pub use compare::{Bins, Comparison, Latencies, Missed, Point, Reads, Settings};
-pub use fits::{Delay, Fit, FitError, Part};
-pub use seen::Seen;
-pub use witnessed::{LeftOut, MISSED_MAX, Witnessed};
+pub use compare::{
+    ComparisonSettings, FreshnessComparison, FreshnessPoint, KStalenessComparison, LatencyComparison,
+    PbsComparison, TimeBinning,
+};
+pub use delay_samples::DelaySamples;
+pub use fits::{DelayMixture, LatencyFit, MixtureComponent, ParseFitError};
+pub use measured_delays::{ExcludedReads, MISSED_MAX, MeasuredDelays};
 
 /// The most replicas of a key.
 pub const N_MAX: usize = 7;
 
 /// The chances of freshness whose times are given.
-const CHANCES: [f64; 3] = [0.9, 0.99, 0.999];
+const TARGET_PROBABILITIES: [f64; 3] = [0.9, 0.99, 0.999];
 
 /// What is predicted for one choice of R and W.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Prediction {
+pub struct PbsPrediction {
     /// Answers a read waits for.
     pub r: usize,
     /// Acknowledgements a write waits for.
@@ -90,23 +93,23 @@ pub enum PredictError {
 /// # Errors
 /// The first number that is out of range.
 pub fn predict(
-    fit: &Fit,
+    fit: &LatencyFit,
     n: usize,
     choices: &[(usize, usize)],
     trials: usize,
     seed: u64,
-) -> Result<Vec<Prediction>, PredictError> {
-    drawn(n, choices, trials, seed, |rng| Trial::draw(fit, n, rng))
+) -> Result<Vec<PbsPrediction>, PredictError> {
+    simulate(n, choices, trials, seed, |rng| WarsTrial::draw(fit, n, rng))
 }
 
 /// Predicts from trials that are drawn so.
-fn drawn(
+fn simulate(
     n: usize,
     choices: &[(usize, usize)],
     trials: usize,
     seed: u64,
-    draw: impl Fn(&mut StdRng) -> Trial,
-) -> Result<Vec<Prediction>, PredictError> {
+    draw: impl Fn(&mut StdRng) -> WarsTrial,
+) -> Result<Vec<PbsPrediction>, PredictError> {
     if !(1..=N_MAX).contains(&n) {
         return Err(PredictError::Replicas(n));
     }
@@ -119,7 +122,7 @@ fn drawn(
         return Err(PredictError::NoTrials);
     }
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut samples: Vec<Samples> = choices.iter().map(|_| Samples::default()).collect();
+    let mut samples: Vec<TrialResults> = choices.iter().map(|_| TrialResults::default()).collect();
     for _ in 0..trials {
         let trial = draw(&mut rng);
         for (&(r, w), samples) in choices.iter().zip(&mut samples) {
@@ -130,7 +133,7 @@ fn drawn(
     Ok(predicted.map(|(&(r, w), samples)| samples.prediction(n, r, w)).collect())
 }
 
-impl Prediction {
+impl PbsPrediction {
     /// The chance that a read sent so many milliseconds after a write was done returns it.
     #[must_use]
     pub fn fresh_at(&self, t_ms: f64) -> f64 {
@@ -140,63 +143,64 @@ impl Prediction {
 
 /// The delays of one write and one read, by replica.
 #[derive(Debug)]
-struct Trial {
+struct WarsTrial {
     write: Vec<f64>,
     /// When the coordinator of the write heard of each.
     acknowledged: Vec<f64>,
     read: Vec<f64>,
     /// Replicas and when the coordinator of the read heard of each, the first first.
-    answers: Vec<(f64, usize)>,
+    responses: Vec<(f64, usize)>,
 }
 
-impl Trial {
-    fn draw(fit: &Fit, n: usize, rng: &mut StdRng) -> Self {
-        let [writer_near, reader_near] = fit.nearest(n, rng);
-        let leg = |delay: &Delay, near: Option<usize>, rng: &mut StdRng| -> Vec<f64> {
-            (0..n).map(|replica| delay.draw(rng) + fit.apart(near, replica)).collect()
+impl WarsTrial {
+    fn draw(fit: &LatencyFit, n: usize, rng: &mut StdRng) -> Self {
+        let [writer_near, reader_near] = fit.pick_local_replicas(n, rng);
+        let sample_delays = |delay: &DelayMixture, near: Option<usize>, rng: &mut StdRng| -> Vec<f64> {
+            (0..n).map(|replica| delay.draw(rng) + fit.cross_site_delay_ms(near, replica)).collect()
         };
-        let write = leg(&fit.write, writer_near, rng);
-        let acknowledgement = leg(&fit.other, writer_near, rng);
-        let read = leg(&fit.other, reader_near, rng);
-        let answer = leg(&fit.other, reader_near, rng);
-        Self::new(write, acknowledgement, read, answer)
+        let write = sample_delays(&fit.write, writer_near, rng);
+        let acknowledgement = sample_delays(&fit.other, writer_near, rng);
+        let read = sample_delays(&fit.other, reader_near, rng);
+        let response = sample_delays(&fit.other, reader_near, rng);
+        Self::new(write, acknowledgement, read, response)
     }
 
     /// From the four delays of each replica.
-    fn new(write: Vec<f64>, acknowledgement: Vec<f64>, read: Vec<f64>, answer: Vec<f64>) -> Self {
+    fn new(write: Vec<f64>, acknowledgement: Vec<f64>, read: Vec<f64>, response: Vec<f64>) -> Self {
         let mut acknowledged: Vec<f64> = write.iter().zip(acknowledgement).map(|(w, a)| w + a).collect();
         acknowledged.sort_unstable_by(f64::total_cmp);
-        let mut answers: Vec<(f64, usize)> = read.iter().zip(answer).map(|(r, s)| r + s).zip(0..).collect();
-        answers.sort_by(|one, other| one.0.total_cmp(&other.0));
-        Self { write, acknowledged, read, answers }
+        let mut responses: Vec<(f64, usize)> =
+            read.iter().zip(response).map(|(r, s)| r + s).zip(0..).collect();
+        responses.sort_by(|one, other| one.0.total_cmp(&other.0));
+        Self { write, acknowledged, read, responses }
     }
 }
 
 /// What trials gave for one choice.
 #[derive(Debug, Default)]
-struct Samples {
+struct TrialResults {
     fresh_from: Vec<f64>,
     reads: Vec<f64>,
     writes: Vec<f64>,
 }
 
-impl Samples {
-    fn add(&mut self, trial: &Trial, r: usize, w: usize) {
+impl TrialResults {
+    fn add(&mut self, trial: &WarsTrial, r: usize, w: usize) {
         let done = trial.acknowledged[w - 1];
         let from = |&(_, replica): &(f64, usize)| trial.write[replica] - trial.read[replica] - done;
-        self.fresh_from.push(trial.answers[..r].iter().map(from).fold(f64::INFINITY, f64::min));
-        self.reads.push(trial.answers[r - 1].0);
+        self.fresh_from.push(trial.responses[..r].iter().map(from).fold(f64::INFINITY, f64::min));
+        self.reads.push(trial.responses[r - 1].0);
         self.writes.push(done);
     }
 
-    fn prediction(mut self, n: usize, r: usize, w: usize) -> Prediction {
+    fn prediction(mut self, n: usize, r: usize, w: usize) -> PbsPrediction {
         for samples in [&mut self.fresh_from, &mut self.reads, &mut self.writes] {
             samples.sort_unstable_by(f64::total_cmp);
         }
-        let p = disjoint(n, r, w);
-        let fresh_after =
-            CHANCES.map(|chance| FreshAfter { chance, t_ms: quantile(&self.fresh_from, chance).max(0.0) });
-        let mut prediction = Prediction {
+        let p = disjoint_probability(n, r, w);
+        let fresh_after = TARGET_PROBABILITIES
+            .map(|chance| FreshAfter { chance, t_ms: quantile(&self.fresh_from, chance).max(0.0) });
+        let mut prediction = PbsPrediction {
             r,
             w,
             fresh_at_once: 0.0,
@@ -212,15 +216,15 @@ impl Samples {
 }
 
 /// The least of ascending samples that at least this share is at or below.
-fn quantile(ascending: &[f64], share: f64) -> f64 {
-    let rank = libm::ceil(ascending.len() as f64 * share);
+fn quantile(ascending: &[f64], fraction: f64) -> f64 {
+    let rank = libm::ceil(ascending.len() as f64 * fraction);
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rank among samples")]
     let rank = (rank as usize).clamp(1, ascending.len());
     ascending[rank - 1]
 }
 
 /// The chance that R replicas, drawn at random, are none of the W that a write reached.
-fn disjoint(n: usize, r: usize, w: usize) -> f64 {
+fn disjoint_probability(n: usize, r: usize, w: usize) -> f64 {
     (0..r).map(|at| n.saturating_sub(w + at) as f64 / (n - at) as f64).product()
 }
 

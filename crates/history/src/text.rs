@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::metrics::{Curve, Rate};
+use crate::metrics::{Rate, VisibilityCurve};
 
 /// The narrowest column but the first.
 const COLUMN_MIN: usize = 14;
@@ -23,13 +23,13 @@ pub fn aligned(lines: &[(String, Vec<String>)]) -> String {
 }
 
 /// A share in percent with the digits it needs: three, or two significant ones below a tenth of a percent.
-pub fn percent(share: Option<f64>) -> String {
-    share.map_or_else(|| "-".to_owned(), |share| format!("{} %", percent_digits(share)))
+pub fn percent(fraction: Option<f64>) -> String {
+    fraction.map_or_else(|| "-".to_owned(), |fraction| format!("{} %", percent_digits(fraction)))
 }
 
 /// The same without its sign.
-pub fn percent_digits(share: f64) -> String {
-    let percent = share * 100.0;
+pub fn percent_digits(fraction: f64) -> String {
+    let percent = fraction * 100.0;
     match percent {
         0.0 => "0".to_owned(),
         ..0.1 => format!("{percent:.3}"),
@@ -73,7 +73,7 @@ pub fn decimal(value: Option<f64>, digits: usize) -> String {
 }
 
 /// The time of one of the reported chances.
-pub fn reached(curve: &Curve, target: usize) -> String {
+pub fn threshold_time(curve: &VisibilityCurve, target: usize) -> String {
     match curve.reached.get(target) {
         Some(reached) if reached.t_ms.is_some() => milliseconds(reached.t_ms),
         _ => "never".to_owned(),

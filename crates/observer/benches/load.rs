@@ -25,10 +25,10 @@ use chinwag_client::wire::{
     CausalMetadata, GetResponse, PutResponse, Request, Response, WireDot, WireSibling,
 };
 use chinwag_client::{Client, ClusterSecret, Credential, Role};
-use chinwag_observer::history::Header;
+use chinwag_observer::history::HistoryHeader;
 use chinwag_observer::lab::{Drive, Keep, Loaded, Recorder, Seat, drive};
-use chinwag_observer::metrics::{Settings, measure};
-use chinwag_observer::pacing::Pacing;
+use chinwag_observer::metrics::{MetricsSettings, measure};
+use chinwag_observer::pacing::PacingStats;
 use chinwag_observer::workload::{Arrivals, Keys, ValueBytes, Workload, Ycsb};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{Frame, FrameReader, frame_writer};
@@ -73,7 +73,7 @@ fn load() -> Workload {
 
 fn run(name: &str, address: SocketAddr, load: Workload) {
     let (rate, sessions, arrivals) = (load.rate, load.sessions, load.arrivals);
-    let recorder = Recorder::new(&Keep::Memory, Header::default()).unwrap();
+    let recorder = Recorder::new(&Keep::Memory, HistoryHeader::default()).unwrap();
     let (pacing, spent, took) = make(address, load, Duration::from_secs(SECONDS), &recorder);
     let (history, ledger) = recorder.finish().unwrap();
     let kept = pacing.summary(&ledger);
@@ -109,7 +109,12 @@ fn run(name: &str, address: SocketAddr, load: Workload) {
 }
 
 /// Makes the load, and gives the CPU time of this thread and the time that took, in seconds.
-fn make(address: SocketAddr, load: Workload, duration: Duration, recorder: &Recorder) -> (Pacing, f64, f64) {
+fn make(
+    address: SocketAddr,
+    load: Workload,
+    duration: Duration,
+    recorder: &Recorder,
+) -> (PacingStats, f64, f64) {
     runtime().block_on(async {
         let client = Client::new(&[address], &credential(Role::Client)).unwrap();
         // The handshake is no operation.
@@ -135,7 +140,7 @@ fn make(address: SocketAddr, load: Workload, duration: Duration, recorder: &Reco
 fn long_run(address: SocketAddr, operations: u64) {
     const RATE: f64 = 30_000.0;
     let path = std::env::temp_dir().join(format!("chinwag-load-{}.jsonl", std::process::id()));
-    let recorder = Recorder::new(&Keep::File(path.clone()), Header::default()).unwrap();
+    let recorder = Recorder::new(&Keep::File(path.clone()), HistoryHeader::default()).unwrap();
     // A session remembers a context of each key it met: what that takes is not the history's.
     let keys = (0..10_000).map(|key| format!("key{key}")).collect();
     let load = Workload { rate: RATE, sessions: 64, keys: Keys::uniform(keys).unwrap(), ..load() };
@@ -150,7 +155,7 @@ fn long_run(address: SocketAddr, operations: u64) {
         peak_mib()
     );
     let before = cpu_seconds();
-    let measured = measure(&ledger, &Settings::default());
+    let measured = measure(&ledger, &MetricsSettings::default());
     println!(
         "measured  {:>6.1} s of CPU, {} of {} reads stale",
         cpu_seconds() - before,

@@ -21,9 +21,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use chinwag_observer::history::Level;
+use chinwag_observer::history::ConsistencyLevel;
 use chinwag_observer::lab::{LAST_READ_MS, Ladder, Validation};
-use chinwag_observer::predict::{Bins, Comparison, Reads, Settings, Witnessed};
+use chinwag_observer::predict::{
+    ComparisonSettings, FreshnessComparison, MeasuredDelays, PbsComparison, TimeBinning,
+};
 use parking_lot::Mutex;
 
 const WRITE_MEANS_MS: [u64; 3] = [5, 10, 20];
@@ -51,13 +53,13 @@ const DRAWS: usize = 1_000_000;
 type Run = (u64, u64, usize);
 
 /// What was predicted and measured, and the means of `W`, `A`, `R` and `S` that were seen.
-type Compared = BTreeMap<Run, (Comparison, [Option<f64>; 4])>;
+type Compared = BTreeMap<Run, (PbsComparison, [Option<f64>; 4])>;
 
 fn main() {
     let number = std::env::args().skip(1).find_map(|argument| argument.parse().ok());
     let writes: u64 = number.unwrap_or(WRITES);
     let witnessed = witness(&chunks(writes));
-    let settings = Settings { bins: Bins::Milliseconds(T_MS), draws: DRAWS, seed: 1 };
+    let settings = ComparisonSettings { bins: TimeBinning::Milliseconds(T_MS), draws: DRAWS, seed: 1 };
     let compared: Mutex<Compared> = Mutex::default();
     side_by_side("compared", &witnessed.into_iter().collect::<Vec<_>>(), |(run, witnessed)| {
         let found = (witnessed.compare(&settings), witnessed.mean_delays_ms());
@@ -82,7 +84,8 @@ fn chunks(writes: u64) -> Vec<(Run, Validation)> {
                 while left > 0 {
                     let writes = left.min(CHUNK);
                     left -= writes;
-                    let level = |count: u8| Level::Count(count.try_into().expect("a level is above 0"));
+                    let level =
+                        |count: u8| ConsistencyLevel::Count(count.try_into().expect("a level is above 0"));
                     let validation = Validation {
                         write_mean: Duration::from_millis(write_mean),
                         other_mean: Duration::from_millis(other_mean),
@@ -107,11 +110,11 @@ fn ladders(write_mean_ms: u64) -> Vec<Ladder> {
 }
 
 /// Runs all simulations.
-fn witness(chunks: &[(Run, Validation)]) -> BTreeMap<Run, Witnessed> {
-    let witnessed: Mutex<BTreeMap<Run, Witnessed>> = Mutex::default();
+fn witness(chunks: &[(Run, Validation)]) -> BTreeMap<Run, MeasuredDelays> {
+    let witnessed: Mutex<BTreeMap<Run, MeasuredDelays>> = Mutex::default();
     side_by_side("simulated", chunks, |(run, validation)| {
         let history = validation.run().expect("a simulated cluster starts");
-        witnessed.lock().entry(*run).or_default().take(&history);
+        witnessed.lock().entry(*run).or_default().add_history(&history);
     });
     witnessed.into_inner()
 }
@@ -164,7 +167,7 @@ fn curves(compared: &Compared) {
 }
 
 /// The share of fresh reads of the first point, measured and predicted, in percent.
-fn at_once(reads: &Reads) -> (f64, f64) {
+fn at_once(reads: &FreshnessComparison) -> (f64, f64) {
     let point = reads.curve.first();
     point.map_or((f64::NAN, f64::NAN), |it| (100.0 * it.fresh.rate.unwrap_or(f64::NAN), 100.0 * it.predicted))
 }

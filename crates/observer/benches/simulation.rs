@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_node::ConflictPolicy as BucketKind;
-use chinwag_observer::history::Level;
+use chinwag_observer::history::ConsistencyLevel;
 use chinwag_observer::lab::{ClusterPlan, Experiment, Shape};
 use chinwag_observer::workload::{Keys, Workload};
 
@@ -66,7 +66,7 @@ fn experiment(members: u16, load: f64) -> Experiment {
         read_share: 0.5,
         delete_share: 0.0,
         context_share: 1.0,
-        levels: vec![(Level::Quorum, 1.0)],
+        levels: vec![(ConsistencyLevel::Quorum, 1.0)],
         ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 1)
     };
     let cluster = ClusterPlan {

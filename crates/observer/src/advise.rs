@@ -13,11 +13,13 @@ use chinwag_fuzz_net::{Latency, LinkFaults, Scenario};
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
-use crate::history::{History, Level};
+use crate::compact::CompactHistory;
+use crate::history::{ConsistencyLevel, History};
 use crate::lab::{ClusterPlan, Experiment, ExperimentError, Shape};
-use crate::ledger::Ledger;
-use crate::metrics::{Evidence, Judge, Order, Place, Rate, Trials, nearest_rank};
-use crate::predict::{PredictError, Seen};
+use crate::metrics::{
+    BlockedTrials, BootstrapBlock, Rate, StalenessChecker, VisibilityEvidence, WriteOrder, nearest_rank,
+};
+use crate::predict::{DelaySamples, PredictError};
 use crate::workload::{Keys, Workload};
 
 /// Probes a second, in a scenario of ordinary length.
@@ -70,7 +72,7 @@ pub struct Candidate {
 /// What probing a choice has shown so far.
 #[derive(Debug, Clone, Default)]
 pub struct Probed {
-    fresh: Trials,
+    fresh: BlockedTrials,
     /// Reads without an answer.
     pub unanswered: u64,
     /// How long the others took, in nanoseconds.
@@ -80,7 +82,7 @@ pub struct Probed {
 impl Question {
     /// A network whose delays are spread like those seen, with nothing else amiss, for a minute.
     #[must_use]
-    pub fn network(seen: &Seen) -> Scenario {
+    pub fn network(seen: &DelaySamples) -> Scenario {
         /// The 99 % quantile of the standard normal distribution.
         const Z_99: f64 = 2.326;
         let [median, late, last] = [0.5, 0.99, 1.0].map(|share| seen.quantile_ms(share).max(0.001));
@@ -98,7 +100,7 @@ impl Question {
     ///
     /// # Errors
     /// [`PredictError`] if so many copies cannot be predicted for.
-    pub fn candidates(&self, seen: &Seen) -> Result<Vec<Candidate>, PredictError> {
+    pub fn candidates(&self, seen: &DelaySamples) -> Result<Vec<Candidate>, PredictError> {
         let mut candidates = Vec::new();
         for n in self.copies_min..=N_MAX.min(u8::try_from(self.members).unwrap_or(N_MAX)) {
             let pairs = (1..=n).flat_map(|r| (1..=n + 1 - r).map(move |w| (r, w)));
@@ -155,7 +157,7 @@ impl Question {
         let n = ReplicationFactor::new(n).expect("no other n is considered");
         let shape = Shape::Copies { members: self.members, n, named: self.named };
         let keys: Vec<String> = (0..PAIRS).map(|key| format!("key{key}")).collect();
-        let level = |answers| NonZeroU8::new(answers).map_or(Level::One, Level::Count);
+        let level = |answers| NonZeroU8::new(answers).map_or(ConsistencyLevel::One, ConsistencyLevel::Count);
         let workload = Workload {
             sessions: 2 * PAIRS,
             rate: self.rate(),
@@ -177,14 +179,16 @@ impl Question {
 impl Probed {
     /// Adds the reads of one run. A session is refused what would be stale: of those `in_sessions`, one without an answer is not fresh.
     pub fn add(&mut self, history: &History, in_sessions: bool) {
-        let ledger = Ledger::of(history);
-        for key in 0..ledger.keys() {
+        let ledger = CompactHistory::from_history(history);
+        for key in 0..ledger.key_count() {
             let operations = ledger.operations(key);
-            let order = Order::new(operations.iter().collect(), Evidence::ReturnedOrCovered);
-            for verdict in Judge::new(&order).verdicts() {
+            let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
+            for verdict in StalenessChecker::new(&order).verdicts() {
                 // Runs share the blocks, which are many.
-                self.fresh
-                    .add(Place::new(key, verdict.sent, ledger.end()), verdict.acknowledged.missing == 0);
+                self.fresh.add(
+                    BootstrapBlock::new(key, verdict.sent_ns, ledger.end_ns()),
+                    verdict.acknowledged.missing == 0,
+                );
             }
             for read in operations.iter().filter(|it| !it.is_write()) {
                 if read.is_answered_read() {
@@ -193,7 +197,7 @@ impl Probed {
                 }
                 self.unanswered += 1;
                 if in_sessions {
-                    self.fresh.add(Place::new(key, read.sent, ledger.end()), false);
+                    self.fresh.add(BootstrapBlock::new(key, read.sent, ledger.end_ns()), false);
                 }
             }
         }

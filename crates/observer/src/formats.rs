@@ -1,7 +1,7 @@
 //! The summary in forms that other programs read: CSV for spreadsheets and data frames, Prometheus' text, the percentile
 //! distribution of HdrHistogram. All are made of the same numbers, and none computes any.
 
-use crate::metrics::{Estimate, LevelMetrics, Quantiles, Rate};
+use crate::metrics::{LatencyDistribution, LevelMetrics, Rate, RateEstimate};
 use crate::summary::Summary;
 use std::fmt::Write as _;
 
@@ -72,7 +72,7 @@ pub fn csv(summary: &Summary) -> String {
 /// from files named `.hgrm`. Readers take the rows of four columns, which begin with the shortest latency and end with the
 /// longest.
 #[must_use]
-pub fn hgrm(latency: &Quantiles) -> String {
+pub fn hgrm(latency: &LatencyDistribution) -> String {
     let mut text =
         format!("{:>12} {:>14} {:>10} {:>14}\n\n", "Value", "Percentile", "TotalCount", "1/(1-Percentile)");
     let mut row = |ms: f64, quantile: f64, count: u64| {
@@ -160,7 +160,7 @@ fn of_level(level: &LevelMetrics) -> Vec<Measurement> {
     all
 }
 
-fn stale(name: &'static str, help: &'static str, estimate: &Estimate) -> Measurement {
+fn stale(name: &'static str, help: &'static str, estimate: &RateEstimate) -> Measurement {
     Measurement::new(name, help, Unit::Ratio).rate(&estimate.widest())
 }
 
@@ -181,7 +181,7 @@ const QUANTILES: [f64; 5] = [0.5, 0.9, 0.95, 0.99, 0.999];
 fn latencies(
     name: &'static str,
     help: &'static str,
-    latency: &Quantiles,
+    latency: &LatencyDistribution,
 ) -> impl Iterator<Item = Measurement> {
     QUANTILES.into_iter().map(move |quantile| {
         let found = latency.at(quantile);

@@ -20,5 +20,5 @@ pub mod workload;
 
 pub(crate) use chinwag_history::text;
 pub use chinwag_history::{
-    check, explain, history, import, invariants, ledger, metrics, oracle, pacing, predict, steady,
+    check, compact, explain, history, import, invariants, metrics, oracle, pacing, predict, steady_state,
 };

@@ -6,10 +6,10 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use crate::check::{Metric, Settings, check};
-use crate::history::{Model, Operation, Outcome};
-use crate::invariants::{Invariant, Violation};
-use crate::ledger::Ledger;
+use crate::check::{CheckMetric, CheckSettings, check};
+use crate::compact::CompactHistory;
+use crate::history::{DataModel, Operation, OperationOutcome};
+use crate::invariants::{Invariant, InvariantViolation};
 
 /// What the linearizability checker made of one run, or of several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,10 +32,12 @@ pub struct Linearizability {
 
 impl Linearizability {
     /// Judges a run; what it finds wrong is added to `violations`.
-    pub fn judge(ledger: &Ledger, violations: &mut Vec<Violation>) -> Self {
-        let only = Some([Metric::Linearizability].into());
-        let report =
-            check(ledger, &Settings { only, listed_max: usize::MAX, ..Settings::new(Model::Register) });
+    pub fn judge(ledger: &CompactHistory, violations: &mut Vec<InvariantViolation>) -> Self {
+        let only = Some([CheckMetric::Linearizability].into());
+        let report = check(
+            ledger,
+            &CheckSettings { only, listed_max: usize::MAX, ..CheckSettings::new(DataModel::Register) },
+        );
         let mut broken: BTreeMap<_, _> =
             report.anomalies.listed.into_iter().map(|it| (it.key, (it.operations, it.what))).collect();
         let undecided = report.registers.linearizable.map_or(report.keys, |it| it.unknown);
@@ -43,10 +45,10 @@ impl Linearizability {
         for (key, operations) in ledger.by_key() {
             for write in operations.iter().filter(|it| it.is_write()) {
                 match write.outcome {
-                    Outcome::Ok if write.basis.is_some() => found.compare_and_sets += 1,
-                    Outcome::Ok => found.writes += 1,
-                    Outcome::Unknown { .. } => found.unknown += 1,
-                    Outcome::Refused { .. } | Outcome::NotFound => {}
+                    OperationOutcome::Ok if write.basis.is_some() => found.compare_and_sets += 1,
+                    OperationOutcome::Ok => found.writes += 1,
+                    OperationOutcome::Unknown { .. } => found.unknown += 1,
+                    OperationOutcome::Refused { .. } | OperationOutcome::NotFound => {}
                 }
             }
             if let Some(ids @ [one, other]) = versions_out_of_order(&operations) {
@@ -56,7 +58,7 @@ impl Linearizability {
             }
         }
         found.broken = broken.len() as u64;
-        violations.extend(broken.into_iter().map(|(key, (operations, what))| Violation {
+        violations.extend(broken.into_iter().map(|(key, (operations, what))| InvariantViolation {
             invariant: Invariant::Linearizable,
             key,
             operations,
@@ -118,7 +120,7 @@ impl AddAssign for Linearizability {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Header, History, Kind, Level};
+    use crate::history::{ConsistencyLevel, History, HistoryHeader, OperationKind};
 
     /// Of a read of nothing and then, one after the other, writes with these bases and versions.
     fn verdict(writes: &[(Option<u64>, u64)]) -> String {
@@ -126,21 +128,22 @@ mod tests {
             sent: 10 * id,
             done: Some(10 * id + 5),
             outcome,
-            ..Operation::new(id, 0, "a", kind, Level::Quorum, "key")
+            ..Operation::new(id, 0, "a", kind, ConsistencyLevel::Quorum, "key")
         };
         let write = |(id, &(basis, version)): (u64, &(_, u64))| Operation {
             basis,
             value: Some(id.to_string()),
             dot: Some((0, version).into()),
-            ..operation(id, Kind::Put, Outcome::Ok)
+            ..operation(id, OperationKind::Put, OperationOutcome::Ok)
         };
-        let operations = [operation(0, Kind::Get, Outcome::NotFound)]
+        let operations = [operation(0, OperationKind::Get, OperationOutcome::NotFound)]
             .into_iter()
             .chain((1..).zip(writes).map(write))
             .collect();
-        let header = Header { model: Model::Register, compare_and_set: true, ..Header::default() };
+        let header =
+            HistoryHeader { model: DataModel::Register, compare_and_set: true, ..HistoryHeader::default() };
         let history = History { header, operations, ..History::default() };
-        Linearizability::judge(&Ledger::of(&history), &mut Vec::new()).to_string()
+        Linearizability::judge(&CompactHistory::from_history(&history), &mut Vec::new()).to_string()
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! The summary as one HTML page that needs nothing else: own SVG, no script, no address of anywhere. It shows what the
 //! summary says and computes nothing of its own but intervals.
 
-use crate::history::Model;
-use crate::invariants::Violation;
+use crate::history::DataModel;
+use crate::invariants::InvariantViolation;
 use crate::metrics::Rate;
 use crate::summary::Summary;
 use crate::table::load;
@@ -101,10 +101,10 @@ fn headline(summary: &Summary) -> String {
     let cards =
         at_level.chain(agreed.into_iter().chain(rest).map(|(number, what)| (number, what.to_owned())));
     let meaning = match summary.model {
-        Model::Siblings | Model::Set | Model::List => {
+        DataModel::Siblings | DataModel::Set | DataModel::List => {
             "A read is stale if it missed any write that had been acknowledged before it was sent."
         }
-        Model::Register => {
+        DataModel::Register => {
             "The store keeps one value of a key, the last one written (model: register). A read is stale if a write was \
              acknowledged before the read was sent, and began only after that of what the read returned was over."
         }
@@ -122,11 +122,11 @@ fn with_interval(rate: &Rate) -> String {
     format!("{count} of {n} answered reads, 95 % interval {}", typeset(&interval(rate)))
 }
 
-fn violations(violations: &[Violation]) -> String {
+fn violations(violations: &[InvariantViolation]) -> String {
     if violations.is_empty() {
         return String::new();
     }
-    let item = |violation: &Violation| {
+    let item = |violation: &InvariantViolation| {
         let operations = match violation.operations.as_slice() {
             [] => String::new(),
             ids => format!(" (operations {})", ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")),

@@ -7,11 +7,11 @@ use std::time::Duration;
 use chinwag_client::Guarantees;
 use serde::{Deserialize, Serialize};
 
-use crate::check::{self, Anomalies};
-use crate::history::Level;
-use crate::invariants::{Invariant, Violation};
-use crate::ledger::Ledger;
-use crate::metrics::{Settings, measure, nearest_rank};
+use crate::check::{self, AnomalyReport};
+use crate::compact::CompactHistory;
+use crate::history::ConsistencyLevel;
+use crate::invariants::{Invariant, InvariantViolation};
+use crate::metrics::{MetricsSettings, measure, nearest_rank};
 use crate::text::{aligned, milliseconds, percent};
 
 /// What sessions were told, as it is counted during a run, or added up over many.
@@ -60,7 +60,7 @@ pub struct Fared {
     /// Operations that were refused, or whose outcome is unknown.
     pub unanswered: u64,
     /// By level, in milliseconds: p50 and p99 of reads, then of writes.
-    pub latency_ms: Vec<(Level, [Option<f64>; 4])>,
+    pub latency_ms: Vec<(ConsistencyLevel, [Option<f64>; 4])>,
 }
 
 impl Told {
@@ -114,12 +114,12 @@ impl AddAssign for Told {
 impl Fared {
     /// Of a history, held to these guarantees whether it was promised them or not.
     #[must_use]
-    pub fn of(ledger: &Ledger, guarantees: Guarantees) -> Self {
+    pub fn of(ledger: &CompactHistory, guarantees: Guarantees) -> Self {
         Self::with(ledger, &anomalies(ledger, guarantees))
     }
 
-    fn with(ledger: &Ledger, anomalies: &Anomalies) -> Self {
-        let metrics = measure(ledger, &Settings::default());
+    fn with(ledger: &CompactHistory, anomalies: &AnomalyReport) -> Self {
+        let metrics = measure(ledger, &MetricsSettings::default());
         let levels = metrics.levels.iter().map(|it| {
             let (reads, writes) = (&it.latency.reads, &it.latency.writes);
             (it.level, [reads.p50_ms, reads.p99_ms, writes.p50_ms, writes.p99_ms])
@@ -135,14 +135,14 @@ impl Fared {
 impl Sessions {
     /// Judges a run; adds what the guarantees forbid to `violations`.
     pub(crate) fn judge(
-        ledger: &Ledger,
+        ledger: &CompactHistory,
         guarantees: Guarantees,
         told: Told,
-        violations: &mut Vec<Violation>,
+        violations: &mut Vec<InvariantViolation>,
     ) -> Self {
         let anomalies = anomalies(ledger, guarantees);
         let (with, [wait_p50_ms, wait_p99_ms]) = (Fared::with(ledger, &anomalies), told.waits_ms());
-        violations.extend(anomalies.listed.into_iter().map(|it| Violation {
+        violations.extend(anomalies.listed.into_iter().map(|it| InvariantViolation {
             invariant: Invariant::SessionGuarantees,
             key: it.key,
             operations: it.operations,
@@ -185,12 +185,12 @@ impl Sessions {
     }
 }
 
-fn anomalies(ledger: &Ledger, guarantees: Guarantees) -> Anomalies {
+fn anomalies(ledger: &CompactHistory, guarantees: Guarantees) -> AnomalyReport {
     let only =
         guarantees.names().map(|name| name.parse().expect("each guarantee is a metric of the same name"));
     check::check(
         ledger,
-        &check::Settings { only: Some(only.collect()), ..check::Settings::new(ledger.model()) },
+        &check::CheckSettings { only: Some(only.collect()), ..check::CheckSettings::new(ledger.model()) },
     )
     .anomalies
 }

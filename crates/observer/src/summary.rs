@@ -2,12 +2,14 @@
 //! nothing that is not in it. The schema is in `docs/summary.md`.
 
 use crate::beliefs::Beliefs;
-use crate::explain::{Explanation, worst_by_cause};
-use crate::history::{Event, History, Model};
-use crate::invariants::Violation;
-use crate::metrics::{Estimate, Latency, LevelMetrics, MemberMetrics, Metrics, Rate};
-use crate::pacing::Load;
-use crate::predict::{Comparison, Settings, Witnessed};
+use crate::explain::{StaleReadExplanation, worst_by_cause};
+use crate::history::{DataModel, History, ScenarioEvent};
+use crate::invariants::InvariantViolation;
+use crate::metrics::{
+    CoordinatorMetrics, HistoryMetrics, LevelMetrics, OperationLatencies, Rate, RateEstimate,
+};
+use crate::pacing::LoadSummary;
+use crate::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
 use crate::registers::Linearizability;
 use crate::sessions::Sessions;
 use chinwag_node::{NodeActivity, QueueLoad};
@@ -25,7 +27,7 @@ pub struct Summary {
     /// [`SCHEMA_VERSION`] of the chinwag that wrote it.
     pub schema_version: u32,
     /// Stale reads among the answered reads of all levels.
-    pub stale: Estimate,
+    pub stale: RateEstimate,
     /// Operations whose outcome the clients never learned.
     pub unknown: u64,
     /// Operations that were planned and not sent, because their session was still waiting for an earlier one when the run,
@@ -33,11 +35,11 @@ pub struct Summary {
     pub unsent: u64,
     /// How well the load kept to its plan.
     #[serde(default)]
-    pub load: Load,
+    pub load: LoadSummary,
     /// Milliseconds from the last heal to when all replicas agreed; none if they did not, or it was not looked at.
     pub converged_after_ms: Option<f64>,
     /// What broke, if anything.
-    pub violations: Vec<Violation>,
+    pub violations: Vec<InvariantViolation>,
     /// The scenario's name, if there was one.
     pub scenario: Option<String>,
     /// The seed of workload and faults, if there was one.
@@ -50,7 +52,7 @@ pub struct Summary {
     pub configuration: serde_json::Value,
     /// How keys' values came about: what a read missed was judged by it.
     #[serde(default)]
-    pub model: Model,
+    pub model: DataModel,
     /// The member that decided the order of writes when the load began, on a store that has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
@@ -66,12 +68,12 @@ pub struct Summary {
     pub levels: Vec<LevelMetrics>,
     /// How long operations took, at all levels.
     #[serde(default)]
-    pub latency: Latency,
+    pub latency: OperationLatencies,
     /// What was measured of the operations that each member coordinated.
     #[serde(default)]
-    pub members: Vec<MemberMetrics>,
+    pub members: Vec<CoordinatorMetrics>,
     /// The steps of the scenario, in time order.
-    pub events: Vec<Event>,
+    pub events: Vec<ScenarioEvent>,
     /// What brought replicas together.
     #[serde(default)]
     pub repairs: Repairs,
@@ -92,10 +94,10 @@ pub struct Summary {
     pub beliefs: Beliefs,
     /// What the model of staleness predicts from the delays inside the cluster, beside what was measured.
     #[serde(default)]
-    pub predictions: Comparison,
+    pub predictions: PbsComparison,
     /// One of the worst stale reads for each kind of cause.
     #[serde(default)]
-    pub worst_reads: Vec<Explanation>,
+    pub worst_reads: Vec<StaleReadExplanation>,
     /// What a guarantee did for sessions, if they had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions: Option<Sessions>,
@@ -264,11 +266,11 @@ pub struct About {
     /// Milliseconds from the last heal to when all replicas agreed, if they did.
     pub converged_after_ms: Option<f64>,
     /// What the invariants found.
-    pub violations: Vec<Violation>,
+    pub violations: Vec<InvariantViolation>,
     /// Operations that were planned and not sent.
     pub unsent: u64,
     /// How well the load kept to its plan.
-    pub load: Load,
+    pub load: LoadSummary,
     /// What brought replicas together.
     pub repairs: Repairs,
     /// The exchanges that changed something.
@@ -290,10 +292,10 @@ pub struct About {
 impl Summary {
     /// Puts together what was measured of a history. Seed, scenario and configuration are its header's.
     #[must_use]
-    pub fn new(history: &History, metrics: Metrics, about: About) -> Self {
+    pub fn new(history: &History, metrics: HistoryMetrics, about: About) -> Self {
         let header = &history.header;
-        let mut witnessed = Witnessed::default();
-        witnessed.take(history);
+        let mut witnessed = MeasuredDelays::default();
+        witnessed.add_history(history);
         Self {
             schema_version: SCHEMA_VERSION,
             stale: metrics.stale,
@@ -325,7 +327,7 @@ impl Summary {
             beliefs: about.beliefs,
             sessions: about.sessions,
             linearizability: about.linearizability,
-            predictions: witnessed.compare(&Settings::default()),
+            predictions: witnessed.compare(&ComparisonSettings::default()),
             worst_reads: worst_by_cause(history),
         }
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use chinwag_fuzz_net::Latency;
 use serde::{Deserialize, Serialize};
 
-use crate::history::Level;
+use crate::history::ConsistencyLevel;
 
 pub use file::{Problem, SweepError};
 pub use results::{ResultsError, csv, read_results};
@@ -52,9 +52,9 @@ pub struct Configuration {
     /// Replicas of each key.
     pub n: u8,
     /// The answers a read waits for.
-    pub r: Level,
+    pub r: ConsistencyLevel,
     /// The answers a write waits for.
-    pub w: Level,
+    pub w: ConsistencyLevel,
     /// Sessions, each with its own member to ask.
     pub clients: u32,
     /// Where the keys live.
@@ -86,8 +86,8 @@ impl Default for Configuration {
         Self {
             nodes: 5,
             n: 3,
-            r: Level::One,
-            w: Level::One,
+            r: ConsistencyLevel::One,
+            w: ConsistencyLevel::One,
             clients: 16,
             pattern: Pattern::Distributed,
             delay: Latency::Fixed(Duration::from_millis(2)),

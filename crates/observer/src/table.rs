@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::history::Model;
-use crate::metrics::{AfterWrite, LevelMetrics, Quantiles, Rate, wilson};
-use crate::pacing::Load;
+use crate::history::DataModel;
+use crate::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness, Rate, wilson};
+use crate::pacing::LoadSummary;
 use crate::sessions::Sessions;
-use crate::steady::{Steadiness, Verdict};
+use crate::steady_state::{SteadyStateTest, SteadyStateVerdict};
 use crate::summary::{Queue, Summary};
-use crate::text::{aligned, decimal, interval, milliseconds, percent, reached};
+use crate::text::{aligned, decimal, interval, milliseconds, percent, threshold_time};
 
 /// How a cell is made of what was measured at a level.
 type Cell = fn(&LevelMetrics) -> String;
@@ -62,10 +62,10 @@ pub(crate) const ROWS: &[Row] = &[
     }),
     Row::new("  most", |level| level.k_staleness.max.to_string()),
     Row::heading("fresh after (no write in flight)"),
-    Row::new("  50 % of reads", |level| reached(&level.visibility.settled, 0)),
-    Row::new("  90 %", |level| reached(&level.visibility.settled, 1)),
-    Row::new("  99 %", |level| reached(&level.visibility.settled, 2)),
-    Row::new("  99.9 %", |level| reached(&level.visibility.settled, 3)),
+    Row::new("  50 % of reads", |level| threshold_time(&level.visibility.settled, 0)),
+    Row::new("  90 %", |level| threshold_time(&level.visibility.settled, 1)),
+    Row::new("  99 %", |level| threshold_time(&level.visibility.settled, 2)),
+    Row::new("  99.9 %", |level| threshold_time(&level.visibility.settled, 3)),
     Row::new("values per read", |level| decimal(level.siblings.mean, 3))
         .within(|level| mean_within(level.siblings.mean_within)),
     Row::new("  p99", |level| level.siblings.p99.to_string()),
@@ -121,7 +121,7 @@ pub fn table(summary: &Summary) -> String {
 /// How far replicas were apart, and when they agreed.
 fn replicas(summary: &Summary) -> String {
     let mut text = String::new();
-    if summary.model == Model::Register {
+    if summary.model == DataModel::Register {
         text.push_str("model: register (a put overwrites whatever is there)\n");
         text.push_str(&stale_after(summary));
     }
@@ -129,7 +129,7 @@ fn replicas(summary: &Summary) -> String {
         let (mean, most) = (percent(Some(mean)), percent(Some(most)));
         text.push_str(&format!("owners differed in {mean} of keys on average, {most} at most\n"));
     }
-    let predicted = summary.predictions.in_short();
+    let predicted = summary.predictions.summary_table();
     if !predicted.is_empty() {
         text.push_str(&predicted);
         text.push('\n');
@@ -154,7 +154,7 @@ fn stale_after(summary: &Summary) -> String {
     };
     for level in summary.levels.iter().filter(|level| level.stale.rate.count > 0) {
         // `node2` before `node10`.
-        let names = |of: fn(&AfterWrite) -> &String| {
+        let names = |of: fn(&NodePairStaleness) -> &String| {
             level.stale_after.iter().map(of).map(|name| (name.len(), name)).collect::<BTreeSet<_>>()
         };
         let (members, writers) = (names(|it| &it.member), names(|it| &it.writer));
@@ -177,8 +177,8 @@ fn stale_after(summary: &Summary) -> String {
 }
 
 /// How well the load kept to its plan: what came of it, whether it was steady, and whose fault it was if it was not made.
-pub(crate) fn load(load: &Load) -> Vec<String> {
-    let Load { late, measured_from_ms, steadiness, .. } = load;
+pub(crate) fn load(load: &LoadSummary) -> Vec<String> {
+    let LoadSummary { late, measured_from_ms, steadiness, .. } = load;
     let mut lines = vec![format!("{late} operations sent late because their session still waited")];
     // On a real clock the load begins some microseconds after the history.
     if *measured_from_ms >= 1.0 {
@@ -191,15 +191,15 @@ pub(crate) fn load(load: &Load) -> Vec<String> {
     lines
 }
 
-fn steady(Steadiness { verdict, latency_z, throughput_z }: &Steadiness) -> Option<String> {
+fn steady(SteadyStateTest { verdict, latency_z, throughput_z }: &SteadyStateTest) -> Option<String> {
     let score = |z: &Option<f64>| z.map_or_else(|| "-".to_owned(), |z| format!("{z:.1}"));
     let scores =
         format!("Mann-Kendall z {} of latency, {} of throughput", score(latency_z), score(throughput_z));
     match verdict {
         // A run of a few operations is not asked for averages.
-        Verdict::TooShort => None,
-        Verdict::Steady => Some(format!("what was measured was steady ({scores})")),
-        Verdict::NotSteady => Some(format!("what was measured was not steady ({scores})")),
+        SteadyStateVerdict::TooShort => None,
+        SteadyStateVerdict::Steady => Some(format!("what was measured was steady ({scores})")),
+        SteadyStateVerdict::NotSteady => Some(format!("what was measured was not steady ({scores})")),
     }
 }
 
@@ -207,14 +207,14 @@ fn steady(Steadiness { verdict, latency_z, throughput_z }: &Steadiness) -> Optio
 const VIOLATIONS_SHOWN_MAX: usize = 10;
 
 /// A latency quantile, marked if operations of unknown outcome reach into it: those took at least so long.
-pub(crate) fn at_least(latency: &Quantiles, value: Option<f64>, tail: f64) -> String {
+pub(crate) fn at_least(latency: &LatencyDistribution, value: Option<f64>, tail: f64) -> String {
     let reaches = latency.at_least as f64 > tail * latency.n as f64;
     let mark = if reaches && value.is_some() { ">= " } else { "" };
     format!("{mark}{}", milliseconds(value))
 }
 
 /// The interval of a latency quantile. One that has no upper end is said to have none.
-pub(crate) fn quantile_within(latency: &Quantiles, quantile: f64) -> String {
+pub(crate) fn quantile_within(latency: &LatencyDistribution, quantile: f64) -> String {
     let Some(found) = latency.at(quantile) else { return "-".to_owned() };
     let low = milliseconds(Some(found.low_ms));
     found

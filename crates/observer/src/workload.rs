@@ -3,7 +3,7 @@
 //! anything.
 
 use crate::check::SESSIONS_MAX;
-use crate::history::{Kind, Level};
+use crate::history::{ConsistencyLevel, OperationKind};
 use chinwag_client::Guarantees;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -66,9 +66,9 @@ pub struct Workload {
     /// The sizes of written values.
     pub value_bytes: ValueBytes,
     /// Consistency levels and the weight each is drawn with: above 0 and finite.
-    pub levels: Vec<(Level, f64)>,
+    pub levels: Vec<(ConsistencyLevel, f64)>,
     /// The level of all writes; none for the one drawn.
-    pub write_level: Option<Level>,
+    pub write_level: Option<ConsistencyLevel>,
     /// Count the owners of a key only, at every level: no fallback answers in the place of one that cannot be reached.
     pub primaries: bool,
     /// Plan probes in place of a mix: a put of one session, and so long after its acknowledgement that the times fill this
@@ -149,7 +149,7 @@ pub enum WorkloadError {
     #[error("the weight of level {level} must be above 0, not {weight}")]
     Weight {
         /// The level.
-        level: Level,
+        level: ConsistencyLevel,
         /// What its weight is.
         weight: f64,
     },
@@ -166,13 +166,13 @@ pub struct PlannedOperation<K = String> {
     /// The session it falls to.
     pub session: u32,
     /// What to ask.
-    pub kind: Kind,
+    pub kind: OperationKind,
     /// The key.
     pub key: K,
     /// The consistency level of a get, also of one that a write makes first.
-    pub level: Level,
+    pub level: ConsistencyLevel,
     /// The consistency level of a write.
-    pub write_level: Level,
+    pub write_level: ConsistencyLevel,
     /// What a write is to know of its key. A session that knows nothing yet sends a put blind, and a get in place of a
     /// delete.
     pub basis: Basis,
@@ -212,10 +212,10 @@ impl PlannedOperation {
         Self {
             intended: Duration::ZERO,
             session,
-            kind: Kind::Put,
+            kind: OperationKind::Put,
             key,
-            level: Level::All,
-            write_level: Level::All,
+            level: ConsistencyLevel::All,
+            write_level: ConsistencyLevel::All,
             basis: Basis::Blind,
             value: Some(format!("s{session}-{number}")),
             value_bytes,
@@ -281,7 +281,7 @@ impl Workload {
             context_share: 0.95,
             update: Basis::Read,
             value_bytes: ValueBytes::Name,
-            levels: vec![(Level::One, 1.0), (Level::Quorum, 1.0)],
+            levels: vec![(ConsistencyLevel::One, 1.0), (ConsistencyLevel::Quorum, 1.0)],
             write_level: None,
             primaries: false,
             probe: None,
@@ -431,13 +431,13 @@ impl Plan {
         };
         let inserts = delete_share + (1.0 - delete_share) * insert_share;
         let (kind, key, basis) = if kind < read_share {
-            (Kind::Get, key, Basis::Blind)
+            (OperationKind::Get, key, Basis::Blind)
         } else if write < delete_share {
-            (Kind::Delete, key, Basis::Read)
+            (OperationKind::Delete, key, Basis::Read)
         } else if write < inserts {
-            (Kind::Put, PlannedKey::New, Basis::Blind)
+            (OperationKind::Put, PlannedKey::New, Basis::Blind)
         } else {
-            (Kind::Put, key, if context < context_share { update } else { Basis::Blind })
+            (OperationKind::Put, key, if context < context_share { update } else { Basis::Blind })
         };
         self.operation(intended, session, kind, key, level, basis)
     }
@@ -446,7 +446,8 @@ impl Plan {
         let level = self.rng.random();
         let probes = self.probes.as_mut().expect("a plan of probes has them");
         let Probe { writer, key, then_read } = probes.next();
-        let put = self.operation(intended, writer, Kind::Put, PlannedKey::Named(key), level, Basis::Known);
+        let put =
+            self.operation(intended, writer, OperationKind::Put, PlannedKey::Named(key), level, Basis::Known);
         PlannedOperation { then_read: Some(then_read), ..put }
     }
 
@@ -455,14 +456,14 @@ impl Plan {
         &mut self,
         intended: Duration,
         session: u32,
-        kind: Kind,
+        kind: OperationKind,
         key: PlannedKey,
         level: f64,
         basis: Basis,
     ) -> PlannedOperation<PlannedKey> {
         let level = self.level(level);
         let write_level = self.workload.write_level.unwrap_or(level);
-        let value = (kind == Kind::Put).then(|| {
+        let value = (kind == OperationKind::Put).then(|| {
             let written = &mut self.written[session as usize];
             *written += 1;
             format!("s{session}-{written}")
@@ -502,7 +503,7 @@ impl Plan {
         if elapsed < ramp / 2.0 { libm::sqrt(2.0 * ramp * elapsed) } else { elapsed + ramp / 2.0 }
     }
 
-    fn level(&self, draw: f64) -> Level {
+    fn level(&self, draw: f64) -> ConsistencyLevel {
         let levels = &self.workload.levels;
         let mut left = draw * levels.iter().map(|(_, weight)| weight).sum::<f64>();
         let drawn = levels.iter().find(|(_, weight)| {

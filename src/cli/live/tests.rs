@@ -1,6 +1,6 @@
 //! The picture fits its terminal and says what there is to say.
 
-use chinwag_observer::history::{Header, Level};
+use chinwag_observer::history::{ConsistencyLevel, HistoryHeader};
 use chinwag_observer::lab::{Keep, Recorder};
 use chinwag_observer::metrics::Rate;
 
@@ -17,7 +17,7 @@ fn progress(members: usize) -> Progress {
         members: members.collect(),
         differing: 34,
         keys: 256,
-        recorder: Recorder::new(&Keep::Memory, Header::default()).unwrap(),
+        recorder: Recorder::new(&Keep::Memory, HistoryHeader::default()).unwrap(),
         now: 0,
     }
 }
@@ -31,7 +31,7 @@ fn levels() -> Vec<LevelPulse> {
         p50_ms: Some(2.71),
         p99_ms: None,
     };
-    vec![level(Level::One, 23), level(Level::Quorum, 0)]
+    vec![level(ConsistencyLevel::One, 23), level(ConsistencyLevel::Quorum, 0)]
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::metric::Metric;
+use super::metric::CheckMetric;
 use serde::{Deserialize, Serialize};
 
 /// The most anomalies of one name that are listed unless more are asked for; all are counted.
@@ -12,7 +12,7 @@ pub const ANOMALIES_LISTED_MAX: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anomaly {
     /// What was broken.
-    pub name: Metric,
+    pub name: CheckMetric,
     /// The key it shows on.
     pub key: String,
     /// The operations that show it, by id: the one that should have come out otherwise first.
@@ -24,9 +24,9 @@ pub struct Anomaly {
 /// All anomalies of a history. A read is in here once, under the most telling name it earned: one that misses its own
 /// session's write breaks read-your-writes, and is stale as well.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Anomalies {
+pub struct AnomalyReport {
     /// How many of each name.
-    pub counts: BTreeMap<Metric, u64>,
+    pub counts: BTreeMap<CheckMetric, u64>,
     /// The first of each name, as many as were asked for; the most telling names first.
     pub listed: Vec<Anomaly>,
     /// How many of each name are listed.
@@ -34,7 +34,7 @@ pub struct Anomalies {
     listed_max: usize,
 }
 
-impl Anomalies {
+impl AnomalyReport {
     /// None yet, and up to so many of each name to be listed.
     pub(crate) fn new(listed_max: usize) -> Self {
         Self { counts: BTreeMap::new(), listed: Vec::new(), listed_max }
@@ -47,8 +47,8 @@ impl Anomalies {
     }
 
     /// Counts an anomaly, and lists it if there is room for more of its name.
-    pub(crate) fn add(&mut self, name: Metric, describe: impl FnOnce() -> Anomaly) {
-        let count = self.counts.entry(name).or_default();
+    pub(crate) fn add(&mut self, metric: CheckMetric, describe: impl FnOnce() -> Anomaly) {
+        let count = self.counts.entry(metric).or_default();
         *count += 1;
         if *count <= self.listed_max as u64 {
             self.listed.push(describe());

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use crate::history::Operation;
-use crate::metrics::{Judge, Order};
+use crate::metrics::{StalenessChecker, WriteOrder};
 
 /// What is said of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum CollectionResult {
     Linearizable,
     /// The operations that show that it is not.
     NotLinearizable(Vec<u64>),
@@ -18,28 +18,32 @@ pub(crate) enum Found {
 
 /// An operation in the order. Those of one place may come in any order among themselves.
 #[derive(Debug, Clone, Copy)]
-struct Placed {
-    place: usize,
-    start: u64,
-    end: u64,
+struct RankedOperation {
+    rank: usize,
+    start_ns: u64,
+    end_ns: u64,
     id: u64,
 }
 
-impl Placed {
-    fn new(place: usize, operation: &Operation) -> Self {
-        let end = operation.done.filter(|_| operation.is_answered()).unwrap_or(u64::MAX);
-        Self { place, start: operation.sent, end, id: operation.id }
+impl RankedOperation {
+    fn new(rank: usize, operation: &Operation) -> Self {
+        let end_ns = operation.done.filter(|_| operation.is_answered()).unwrap_or(u64::MAX);
+        Self { rank, start_ns: operation.sent, end_ns, id: operation.id }
     }
 }
 
 /// Judges a key by its reads and writes.
-pub(crate) fn judge(order: &Order<'_>, judge: &Judge<'_>, is_list: bool) -> Found {
-    let reads = judge.reads.iter().map(|&at| order.operations()[at]);
+pub(crate) fn check_collection(
+    order: &WriteOrder<'_>,
+    check: &StalenessChecker<'_>,
+    is_list: bool,
+) -> CollectionResult {
+    let reads = check.reads.iter().map(|&index| order.operations()[index]);
     let mut reads: Vec<(&Operation, Vec<&str>)> = reads.map(|read| (read, elements(read, is_list))).collect();
     reads.sort_by_cached_key(|(_, elements)| elements.len());
     for ((one, fewer), (next, more)) in reads.iter().zip(reads.iter().skip(1)) {
-        if !(if is_list { more.starts_with(fewer) } else { is_within(fewer, more) }) {
-            return Found::NotLinearizable(vec![next.id, one.id]);
+        if !(if is_list { more.starts_with(fewer) } else { is_subset(fewer, more) }) {
+            return CollectionResult::NotLinearizable(vec![next.id, one.id]);
         }
     }
     let mut writers: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
@@ -48,31 +52,31 @@ pub(crate) fn judge(order: &Order<'_>, judge: &Judge<'_>, is_list: bool) -> Foun
     }
     let has_unwritten = |elements: &[&str]| elements.iter().any(|element| !writers.contains_key(element));
     if let Some((read, _)) = reads.iter().find(|(_, elements)| has_unwritten(elements)) {
-        return Found::NotLinearizable(vec![read.id]);
+        return CollectionResult::NotLinearizable(vec![read.id]);
     }
     if is_list && writers.values().any(|writers| writers.len() > 1) {
-        return Found::Unknown;
+        return CollectionResult::Unknown;
     }
     // Reads stand at odd places, behind the elements that they have.
-    let mut placed: Vec<Placed> =
-        reads.iter().map(|(read, elements)| Placed::new(2 * elements.len() + 1, read)).collect();
-    let mut places: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut ranked: Vec<RankedOperation> =
+        reads.iter().map(|(read, elements)| RankedOperation::new(2 * elements.len() + 1, read)).collect();
+    let mut ranks: BTreeMap<&str, usize> = BTreeMap::new();
     for (read, elements) in &reads {
-        for (at, &element) in elements.iter().enumerate() {
-            let place = if is_list { 2 * (at + 1) } else { 2 * elements.len() };
-            if *places.entry(element).or_insert(place) != place && is_list {
-                return Found::NotLinearizable(vec![read.id]);
+        for (index, &element) in elements.iter().enumerate() {
+            let rank = if is_list { 2 * (index + 1) } else { 2 * elements.len() };
+            if *ranks.entry(element).or_insert(rank) != rank && is_list {
+                return CollectionResult::NotLinearizable(vec![read.id]);
             }
         }
     }
-    let behind = 2 * reads.last().map_or(0, |(_, elements)| elements.len()) + 2;
-    placed.extend(writers.iter().filter_map(|(element, writers)| {
-        let place = places.get(element).copied().unwrap_or(behind);
-        first(writers.iter().map(|write| Placed::new(place, write)))
+    let last_rank = 2 * reads.last().map_or(0, |(_, elements)| elements.len()) + 2;
+    ranked.extend(writers.iter().filter_map(|(element, writers)| {
+        let rank = ranks.get(element).copied().unwrap_or(last_rank);
+        earliest_add(writers.iter().map(|write| RankedOperation::new(rank, write)))
     }));
     // What nobody saw and nobody acknowledged may never have happened.
-    placed.retain(|it| it.place < behind || it.end < u64::MAX);
-    in_time(placed)
+    ranked.retain(|operation| operation.rank < last_rank || operation.end_ns < u64::MAX);
+    check_real_time_order(ranked)
 }
 
 /// What a read returned: in its order for a list, and each element once for a set.
@@ -87,45 +91,47 @@ fn elements(read: &Operation, is_list: bool) -> Vec<&str> {
 }
 
 /// Whether all of `fewer` are in `more`; both are in order.
-fn is_within(fewer: &[&str], more: &[&str]) -> bool {
+fn is_subset(fewer: &[&str], more: &[&str]) -> bool {
     let mut more = more.iter();
     fewer.iter().all(|element| more.any(|other| other == element))
 }
 
 /// Of several adds of one element to a set the first put it there, whichever that was: it began with or after the first of them
 /// to begin, and was over when the first of them ended.
-fn first(writes: impl Iterator<Item = Placed> + Clone) -> Option<Placed> {
-    let start = writes.clone().map(|write| write.start).min()?;
-    writes.min_by_key(|write| write.end).map(|write| Placed { start, ..write })
+fn earliest_add(writes: impl Iterator<Item = RankedOperation> + Clone) -> Option<RankedOperation> {
+    let start_ns = writes.clone().map(|write| write.start_ns).min()?;
+    writes.min_by_key(|write| write.end_ns).map(|write| RankedOperation { start_ns, ..write })
 }
 
 /// Whether nobody ended before somebody began who comes earlier in the order.
-fn in_time(mut placed: Vec<Placed>) -> Found {
-    placed.sort_by_cached_key(|it| it.place);
+fn check_real_time_order(mut ranked: Vec<RankedOperation>) -> CollectionResult {
+    ranked.sort_by_cached_key(|it| it.rank);
     // The one that began last among all that come earlier.
-    let mut latest: Option<Placed> = None;
-    for same in placed.chunk_by(|one, next| one.place == next.place) {
+    let mut latest: Option<RankedOperation> = None;
+    for same in ranked.chunk_by(|one, next| one.rank == next.rank) {
         if let Some(before) = latest
-            && let Some(late) = same.iter().find(|it| it.end < before.start)
+            && let Some(late) = same.iter().find(|operation| operation.end_ns < before.start_ns)
         {
-            return Found::NotLinearizable(vec![before.id, late.id]);
+            return CollectionResult::NotLinearizable(vec![before.id, late.id]);
         }
-        latest = latest.into_iter().chain(same.iter().copied()).max_by_key(|it| it.start);
+        latest = latest.into_iter().chain(same.iter().copied()).max_by_key(|it| it.start_ns);
     }
-    Found::Linearizable
+    CollectionResult::Linearizable
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Found, judge};
-    use crate::history::{Dot, Kind, Level, Operation, Outcome, Version};
-    use crate::metrics::{Evidence, Judge, Order};
+    use super::{CollectionResult, check_collection};
+    use crate::history::{
+        ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
+    };
+    use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
     use proptest::prelude::{Just, Strategy, any, prop, prop_oneof, proptest};
 
     /// An operation: when it was sent and for how long, whether it was answered, and the elements it returned if it read.
-    type Drawn = (u64, u64, bool, Option<Vec<u8>>);
+    type GeneratedOperation = (u64, u64, bool, Option<Vec<u8>>);
 
-    fn operations() -> impl Strategy<Value = Vec<Drawn>> {
+    fn operations() -> impl Strategy<Value = Vec<GeneratedOperation>> {
         let returned = prop_oneof![
             Just(None),
             Just(Some(vec![])),
@@ -139,18 +145,21 @@ mod tests {
     }
 
     /// Writes add 0, 1 and so on, in the order drawn.
-    fn told(drawn: &[Drawn]) -> Vec<Operation> {
+    fn build_operations(generated: &[GeneratedOperation]) -> Vec<Operation> {
         let mut next = 0;
-        let of = |(id, (sent, length, answered, returned)): (usize, &Drawn)| {
-            let kind = if returned.is_some() { Kind::Get } else { Kind::Put };
-            let mut operation = Operation::new(id as u64, 0, "", kind, Level::One, "");
+        let build = |(id, (sent, length, answered, returned)): (usize, &GeneratedOperation)| {
+            let kind = if returned.is_some() { OperationKind::Get } else { OperationKind::Put };
+            let mut operation = Operation::new(id as u64, 0, "", kind, ConsistencyLevel::One, "");
             operation.sent = *sent;
             if *answered || returned.is_some() {
-                (operation.done, operation.outcome) = (Some(sent + length), Outcome::Ok);
+                (operation.done, operation.outcome) = (Some(sent + length), OperationOutcome::Ok);
             }
             match returned {
                 Some(elements) => {
-                    let version = |it: &u8| Version { value: Some(it.to_string()), dot: Dot::NONE };
+                    let version = |element: &u8| RecordedVersion {
+                        value: Some(element.to_string()),
+                        dot: RecordedDot::NONE,
+                    };
                     operation.returned = elements.iter().map(version).collect();
                 }
                 None => {
@@ -160,23 +169,23 @@ mod tests {
             }
             operation
         };
-        drawn.iter().enumerate().map(of).collect()
+        generated.iter().enumerate().map(build).collect()
     }
 
     /// Whether some order explains every answer: each is tried.
-    fn is_explained(left: &[&Operation], state: &[&str], is_list: bool) -> bool {
-        let end = |it: &Operation| it.done.unwrap_or(u64::MAX);
-        if left.iter().all(|it| it.done.is_none()) {
+    fn is_explained(remaining: &[&Operation], state: &[&str], is_list: bool) -> bool {
+        let end_ns = |operation: &Operation| operation.done.unwrap_or(u64::MAX);
+        if remaining.iter().all(|it| it.done.is_none()) {
             return true;
         }
-        (0..left.len()).any(|at| {
-            let mut left = left.to_vec();
-            let next = left.remove(at);
-            if left.iter().any(|other| end(other) < next.sent) {
+        (0..remaining.len()).any(|index| {
+            let mut remaining = remaining.to_vec();
+            let next = remaining.remove(index);
+            if remaining.iter().any(|other| end_ns(other) < next.sent) {
                 return false;
             }
             if let Some(element) = next.value.as_deref() {
-                return is_explained(&left, &[state, &[element]].concat(), is_list);
+                return is_explained(&remaining, &[state, &[element]].concat(), is_list);
             }
             let mut returned: Vec<&str> =
                 next.returned.iter().filter_map(|version| version.value.as_deref()).collect();
@@ -185,16 +194,16 @@ mod tests {
                 returned.sort_unstable();
                 state_now.sort_unstable();
             }
-            returned == state_now && is_explained(&left, state, is_list)
+            returned == state_now && is_explained(&remaining, state, is_list)
         })
     }
 
     proptest! {
         #[test]
-        fn the_order_of_reads_says_what_every_order_says(drawn in operations(), is_list in any::<bool>()) {
-            let operations = told(&drawn);
-            let order = Order::new(operations.iter().collect(), Evidence::Returned);
-            let found = judge(&order, &Judge::new(&order), is_list) == Found::Linearizable;
+        fn collection_check_matches_exhaustive_search(generated in operations(), is_list in any::<bool>()) {
+            let operations = build_operations(&generated);
+            let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::Returned);
+            let found = check_collection(&order, &StalenessChecker::new(&order), is_list) == CollectionResult::Linearizable;
             let every: Vec<&Operation> = operations.iter().collect();
             assert_eq!(found, is_explained(&every, &[], is_list), "{operations:#?}");
         }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::metrics::{Judge, Order, Slot};
+use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder};
 use serde::{Deserialize, Serialize};
 
 /// How many elements came to what.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Elements {
+pub struct ElementCounts {
     /// All that a client tried to add.
     pub tried: u64,
     /// Those in every read from some read on.
@@ -20,7 +20,7 @@ pub struct Elements {
     pub never_read: u64,
 }
 
-impl std::ops::AddAssign for Elements {
+impl std::ops::AddAssign for ElementCounts {
     fn add_assign(&mut self, other: Self) {
         self.tried += other.tried;
         self.stable += other.stable;
@@ -32,69 +32,71 @@ impl std::ops::AddAssign for Elements {
 
 /// What became of the elements of one key.
 #[derive(Debug, Default)]
-pub(crate) struct Course {
-    pub(crate) elements: Elements,
+pub(crate) struct ElementOutcomes {
+    pub(crate) elements: ElementCounts,
     /// The writes of lost elements; one for each.
-    pub(crate) lost: BTreeSet<Slot>,
+    pub(crate) lost: BTreeSet<WriteIndex>,
 }
 
 /// What reads tell of one element. Reads go by their place in order of time.
 #[derive(Debug, Default)]
-struct Seen {
+struct ElementObservations {
     /// When it was first known to be there.
-    known: Option<u64>,
+    known_since_ns: Option<u64>,
     /// The last read that had it, and the last that did not.
-    present: Option<usize>,
-    absent: Option<usize>,
-    write: Option<Slot>,
+    last_present: Option<usize>,
+    last_absent: Option<usize>,
+    write: Option<WriteIndex>,
 }
 
-impl Seen {
-    fn learn(&mut self, time: Option<u64>) {
-        self.known = [self.known, time].into_iter().flatten().min();
+impl ElementObservations {
+    fn record_known(&mut self, time_ns: Option<u64>) {
+        self.known_since_ns = [self.known_since_ns, time_ns].into_iter().flatten().min();
     }
 }
 
-impl Course {
-    pub(crate) fn of(order: &Order<'_>, judge: &Judge<'_>) -> Self {
+impl ElementOutcomes {
+    pub(crate) fn new(order: &WriteOrder<'_>, checker: &StalenessChecker<'_>) -> Self {
         let operations = order.operations();
-        let tried = operations.iter().filter_map(|op| Some((op.value.as_deref()?, Seen::default())));
-        let mut seen: BTreeMap<&str, Seen> = tried.collect();
-        for (slot, write) in order.writes() {
-            let Some(element) = write.value.as_deref().and_then(|value| seen.get_mut(value)) else {
+        let tried =
+            operations.iter().filter_map(|op| Some((op.value.as_deref()?, ElementObservations::default())));
+        let mut observations: BTreeMap<&str, ElementObservations> = tried.collect();
+        for (write_index, write) in order.writes() {
+            let Some(element) = write.value.as_deref().and_then(|value| observations.get_mut(value)) else {
                 continue;
             };
-            element.write = element.write.or(Some(slot));
-            element.learn(write.done.filter(|_| write.is_answered()));
+            element.write = element.write.or(Some(write_index));
+            element.record_known(write.done.filter(|_| write.is_answered()));
         }
-        for (read, &at) in judge.reads.iter().enumerate() {
-            for value in operations[at].returned.iter().filter_map(|version| version.value.as_deref()) {
-                let Some(element) = seen.get_mut(value) else { continue };
-                if element.present.map_or(0, |present| present + 1) < read {
-                    element.absent = Some(read - 1);
+        for (read, &index) in checker.reads.iter().enumerate() {
+            for value in operations[index].returned.iter().filter_map(|version| version.value.as_deref()) {
+                let Some(element) = observations.get_mut(value) else { continue };
+                if element.last_present.map_or(0, |last_present| last_present + 1) < read {
+                    element.last_absent = Some(read - 1);
                 }
-                element.present = Some(read);
-                element.learn(operations[at].done);
+                element.last_present = Some(read);
+                element.record_known(operations[index].done);
             }
         }
-        let mut course = Self::default();
-        let last = judge.reads.len().checked_sub(1);
-        for mut element in seen.into_values() {
-            if element.present != last {
-                element.absent = last;
+        let mut outcomes = Self::default();
+        let last = checker.reads.len().checked_sub(1);
+        for mut element in observations.into_values() {
+            if element.last_present != last {
+                element.last_absent = last;
             }
             // A read that was sent before the element was known to be there may well lack it.
-            let is_missed = element.absent.zip(element.known);
-            let is_missed = is_missed.is_some_and(|(read, known)| operations[judge.reads[read]].sent > known);
-            course.add(&element, is_missed);
+            let is_missed = element.last_absent.zip(element.known_since_ns);
+            let is_missed = is_missed
+                .is_some_and(|(read, known_since_ns)| operations[checker.reads[read]].sent > known_since_ns);
+            outcomes.add(&element, is_missed);
         }
-        course
+        outcomes
     }
 
-    fn add(&mut self, element: &Seen, is_missed: bool) {
-        let Elements { tried, stable, stale, lost, never_read } = &mut self.elements;
+    fn add(&mut self, element: &ElementObservations, is_missed: bool) {
+        let ElementCounts { tried, stable, stale, lost, never_read } = &mut self.elements;
         *tried += 1;
-        if element.absent < element.present {
+        if element.last_absent < element.last_present {
             *stable += 1;
             *stale += u64::from(is_missed);
         } else if is_missed {

@@ -1,133 +1,144 @@
 //! Checks of imported logs. They are judged as our own histories are; only whether a key is linearizable is asked of the
 //! operations as they were, since a compare-and-set is more than a write.
 
-use super::{Report, Settings, Undecided, Untold, Verdict, run};
-use crate::atomicity::search::Texts;
-use crate::atomicity::{ABSENT, AFTER, Action, Call, Value};
-use crate::history::Model;
-use crate::import::{Act, Ending, Imported, ImportedCall};
-use crate::ledger::Ledger;
+use super::{CheckReport, CheckSettings, CheckVerdict, MissingInformation, UndecidedReason, run};
+use crate::atomicity::search::Concatenate;
+use crate::atomicity::{ABSENT, AFTER_ALL, RegisterAction, RegisterCall, ValueId};
+use crate::compact::CompactHistory;
+use crate::history::DataModel;
+use crate::import::{CallAction, CallOutcome, ImportedCall, ImportedHistory};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-impl Imported {
+impl ImportedHistory {
     /// The settings for this log: without what it does not tell.
     #[must_use]
-    pub fn settings(&self, settings: &Settings) -> Settings {
+    pub fn settings(&self, settings: &CheckSettings) -> CheckSettings {
         let mut settings = settings.clone();
-        settings.untold = Untold {
+        settings.missing = MissingInformation {
             times: !self.is_timed,
             writers: self.repeats_values(),
             levels: true,
-            answers: !self.is_told,
-            clocks: self.is_skewed,
-            operations: self.left_out,
+            answers: !self.has_known_writers,
+            clocks: self.has_unapplied_skew,
+            operations: self.skipped,
         };
-        if self.model != Model::Register {
+        if self.model != DataModel::Register {
             settings.model = self.model;
         }
         settings
     }
 }
 
-/// Checks an imported log, given as a ledger of its [`history`](Imported::history) as well, with its own
-/// [`settings`](Imported::settings).
+/// Checks an imported log, given as a ledger of its [`history`](ImportedHistory::history) as well, with its own
+/// [`settings`](ImportedHistory::settings).
 #[must_use]
-pub fn check_imported(log: &Imported, ledger: &Ledger, settings: &Settings) -> Report {
-    let mut report = run::run(ledger, settings, Some(&Registers::of(log)));
+pub fn check_imported(
+    imported: &ImportedHistory,
+    history: &CompactHistory,
+    settings: &CheckSettings,
+) -> CheckReport {
+    let mut report = run::run(history, settings, Some(&CallsByKey::new(imported)));
     // The writes of initial values are not in the file.
-    report.operations -= log.initial_writes;
-    report.writes -= log.initial_writes;
-    report.sessions -= u64::from(log.initial_writes > 0);
-    if let keys @ 1.. = log.interpretation.keys_left_out
-        && report.verdict != Verdict::Unasked
+    report.operations -= imported.initial_writes;
+    report.writes -= imported.initial_writes;
+    report.sessions -= u64::from(imported.initial_writes > 0);
+    if let keys @ 1.. = imported.interpretation.keys_left_out
+        && report.verdict != CheckVerdict::Unasked
     {
-        report.undecided.push(Undecided::KeysLeftOut(keys));
-        report.verdict = Verdict::of(!report.anomalies.is_empty(), true);
+        report.undecided.push(UndecidedReason::KeysLeftOut(keys));
+        report.verdict = CheckVerdict::new(!report.anomalies.is_empty(), true);
     }
-    report.interpretation = Some(log.interpretation.clone());
+    report.interpretation = Some(imported.interpretation.clone());
     report
 }
 
 /// The operations of each key.
 #[derive(Debug)]
-pub(crate) struct Registers<'a>(BTreeMap<&'a str, Vec<&'a ImportedCall>>);
+pub(crate) struct CallsByKey<'a>(BTreeMap<&'a str, Vec<&'a ImportedCall>>);
 
-impl<'a> Registers<'a> {
-    fn of(log: &'a Imported) -> Self {
+impl<'a> CallsByKey<'a> {
+    fn new(imported: &'a ImportedHistory) -> Self {
         let mut keys: BTreeMap<&str, Vec<&ImportedCall>> = BTreeMap::new();
-        for call in log.calls.iter().filter(|call| call.ending != Ending::Failed) {
+        for call in imported.calls.iter().filter(|call| call.outcome != CallOutcome::Failed) {
             keys.entry(&call.key).or_default().push(call);
         }
         Self(keys)
     }
 
     /// Whether any answer shows what the store did: that of a read, or of a compare-and-set.
-    pub(crate) fn are_shown(&self) -> bool {
-        let shows = |call: &&ImportedCall| {
-            call.ending == Ending::Answered
-                && !matches!(call.act, Act::Write(_) | Act::Append(_) | Act::Add(_))
+    pub(crate) fn has_observations(&self) -> bool {
+        let reveals_state = |call: &&ImportedCall| {
+            call.outcome == CallOutcome::Answered
+                && !matches!(call.action, CallAction::Write(_) | CallAction::Append(_) | CallAction::Add(_))
         };
-        self.0.values().flatten().any(shows)
+        self.0.values().flatten().any(reveals_state)
     }
 
     /// One key's operations as calls on a register.
-    pub(crate) fn calls(&self, key: &str) -> (Vec<Call>, Numbers) {
-        let mut numbers = Numbers::default();
-        let calls = self.0.get(key).into_iter().flatten().filter_map(|call| numbers.call(call)).collect();
-        (calls, numbers)
+    pub(crate) fn calls(&self, key: &str) -> (Vec<RegisterCall>, ValueTable) {
+        let mut values = ValueTable::default();
+        let calls = self.0.get(key).into_iter().flatten().filter_map(|call| values.call(call)).collect();
+        (calls, values)
     }
 }
 
 /// The most bytes that the texts of one key may take that nobody wrote or read, but a search put together.
-const TOGETHER_BYTES_MAX: usize = 64 << 20;
+const CONCATENATED_BYTES_MAX: usize = 64 << 20;
 
 /// What a text takes beside its own bytes: its handles in a vector and a tree, and what the allocator adds.
-const TEXT_BYTES: usize = 96;
+const STRING_OVERHEAD_BYTES: usize = 96;
 
 /// The values of one key by number.
 #[derive(Debug, Default)]
-pub(crate) struct Numbers {
-    of: BTreeMap<Rc<str>, Value>,
+pub(crate) struct ValueTable {
+    ids: BTreeMap<Rc<str>, ValueId>,
     texts: Vec<Rc<str>>,
     /// What those take that were put together.
-    together: usize,
+    concatenated_bytes: usize,
 }
 
-impl Numbers {
-    fn number(&mut self, text: &str) -> Value {
-        if let Some(&known) = self.of.get(text) {
+impl ValueTable {
+    fn intern(&mut self, text: &str) -> ValueId {
+        if let Some(&known) = self.ids.get(text) {
             return known;
         }
         let text: Rc<str> = text.into();
         self.texts.push(Rc::clone(&text));
-        let number = Value::try_from(self.texts.len()).expect("a key has fewer than 2^32 values");
-        self.of.insert(text, number);
+        let number = ValueId::try_from(self.texts.len()).expect("a key has fewer than 2^32 values");
+        self.ids.insert(text, number);
         number
     }
 
-    fn text(&self, value: Value) -> &str {
+    fn text(&self, value: ValueId) -> &str {
         if value == ABSENT { "" } else { &self.texts[value as usize - 1] }
     }
 
     /// None for a read without an answer, which tells nothing.
-    fn call(&mut self, call: &ImportedCall) -> Option<Call> {
-        let mut number = |text: &Option<String>| text.as_ref().map_or(ABSENT, |text| self.number(text));
-        let action = match &call.act {
-            Act::Read(_) | Act::ReadAll(_) if call.ending != Ending::Answered => return None,
-            Act::Read(value) => Action::Read(number(value)),
-            Act::CompareAndSet(old, new) => Action::CompareAndSet(number(old), number(new)),
-            Act::Write(value) => Action::Write(number(value)),
-            Act::Append(text) => Action::Append(self.number(text)),
-            Act::Add(_) | Act::ReadAll(_) => return None,
+    fn call(&mut self, call: &ImportedCall) -> Option<RegisterCall> {
+        let mut value_id = |text: &Option<String>| text.as_ref().map_or(ABSENT, |text| self.intern(text));
+        let action = match &call.action {
+            CallAction::Read(_) | CallAction::ReadAll(_) if call.outcome != CallOutcome::Answered => {
+                return None;
+            }
+            CallAction::Read(value) => RegisterAction::Read(value_id(value)),
+            CallAction::CompareAndSet(old, new) => {
+                RegisterAction::CompareAndSet(value_id(old), value_id(new))
+            }
+            CallAction::Write(value) => RegisterAction::Write(value_id(value)),
+            CallAction::Append(text) => RegisterAction::Append(self.intern(text)),
+            CallAction::Add(_) | CallAction::ReadAll(_) => return None,
         };
-        let end = call.end.filter(|_| call.ending == Ending::Answered).map_or(AFTER, super::register::time);
-        Some(Call { id: call.id, start: super::register::time(call.start), end, action })
+        let end = call
+            .end
+            .filter(|_| call.outcome == CallOutcome::Answered)
+            .map_or(AFTER_ALL, super::register::call_time);
+        Some(RegisterCall { id: call.id, start: super::register::call_time(call.start), end, action })
     }
 }
 
-impl Texts for Numbers {
-    fn concatenated(&mut self, first: Value, second: Value) -> Value {
+impl Concatenate for ValueTable {
+    fn concatenate(&mut self, first: ValueId, second: ValueId) -> ValueId {
         let text = if first == ABSENT {
             self.text(second).to_owned()
         } else {
@@ -140,14 +151,14 @@ impl Texts for Numbers {
             )
         };
         let known = self.texts.len();
-        let number = self.number(&text);
+        let number = self.intern(&text);
         if self.texts.len() > known {
-            self.together += text.len() + TEXT_BYTES;
+            self.concatenated_bytes += text.len() + STRING_OVERHEAD_BYTES;
         }
         number
     }
 
-    fn are_too_many(&self) -> bool {
-        self.together > TOGETHER_BYTES_MAX
+    fn is_over_memory_limit(&self) -> bool {
+        self.concatenated_bytes > CONCATENATED_BYTES_MAX
     }
 }

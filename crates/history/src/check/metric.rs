@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// One metric. Those that name anomalies say so with [`names_anomalies`](Self::names_anomalies).
+/// One metric. Those that name anomalies say so with [`reports_anomalies`](Self::reports_anomalies).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Metric {
+pub enum CheckMetric {
     /// A read returned a value nobody wrote, or that was refused, or written only later.
     UnwrittenValue,
     /// An acknowledged write that no read after the end of all writing knows.
@@ -52,7 +52,7 @@ pub enum Metric {
     TwoAtomicity,
 }
 
-impl Metric {
+impl CheckMetric {
     /// All, those that name anomalies first and of these the most telling first.
     pub const ALL: [Self; 21] = [
         Self::UnwrittenValue,
@@ -80,13 +80,13 @@ impl Metric {
 
     /// Whether it says of single operations that they should not have come out so.
     #[must_use]
-    pub fn names_anomalies(self) -> bool {
+    pub fn reports_anomalies(self) -> bool {
         self <= Self::Linearizability
     }
 
     /// Whether it is measured in time, and not just a matter of order.
     pub(crate) fn needs_times(self) -> bool {
-        use Metric::{Age, Delta, Gamma, KtStaleness, TVisibility, Window};
+        use CheckMetric::{Age, Delta, Gamma, KtStaleness, TVisibility, Window};
         matches!(self, Age | TVisibility | KtStaleness | Window | Gamma | Delta)
     }
 
@@ -96,13 +96,13 @@ impl Metric {
     }
 
     /// Whether it is about versions that stand beside each other.
-    pub(crate) fn is_of_siblings(self) -> bool {
+    pub(crate) fn needs_siblings(self) -> bool {
         matches!(self, Self::FalseConcurrency | Self::FalseDominance)
     }
 
     /// Whether it makes sense where nothing is overwritten.
-    pub(crate) fn is_of_collections(self) -> bool {
-        use Metric::{Delta, FalseConcurrency, FalseDominance, Gamma, Seed, Siblings, TwoAtomicity};
+    pub(crate) fn applies_to_collections(self) -> bool {
+        use CheckMetric::{Delta, FalseConcurrency, FalseDominance, Gamma, Seed, Siblings, TwoAtomicity};
         !matches!(self, FalseConcurrency | FalseDominance | Seed | Siblings | Gamma | Delta | TwoAtomicity)
     }
 
@@ -135,7 +135,7 @@ impl Metric {
     }
 }
 
-impl fmt::Display for Metric {
+impl fmt::Display for CheckMetric {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
@@ -143,29 +143,31 @@ impl fmt::Display for Metric {
 
 /// The text names no metric; nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no metric: choose from {list}", list = Metric::ALL.map(Metric::name).join(", "))]
-pub struct MetricError(String);
+#[error("`{0}` is no metric: choose from {list}", list = CheckMetric::ALL.map(CheckMetric::name).join(", "))]
+pub struct ParseMetricError(String);
 
-impl FromStr for Metric {
-    type Err = MetricError;
+impl FromStr for CheckMetric {
+    type Err = ParseMetricError;
 
-    fn from_str(text: &str) -> Result<Self, MetricError> {
+    fn from_str(text: &str) -> Result<Self, ParseMetricError> {
         let mut all = Self::ALL.into_iter();
-        all.find(|metric| metric.name() == text).ok_or_else(|| MetricError(text.to_owned()))
+        all.find(|metric| metric.name() == text).ok_or_else(|| ParseMetricError(text.to_owned()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Metric;
+    use super::CheckMetric;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
-        for metric in Metric::ALL {
+    fn metric_names_round_trip() {
+        for metric in CheckMetric::ALL {
             assert_eq!(metric.to_string().parse(), Ok(metric));
             assert_eq!(serde_json::to_value(metric).unwrap(), metric.name());
         }
-        assert!(Metric::ALL.is_sorted());
-        assert!("staleness".parse::<Metric>().unwrap_err().to_string().contains("stale, linearizability"));
+        assert!(CheckMetric::ALL.is_sorted());
+        assert!(
+            "staleness".parse::<CheckMetric>().unwrap_err().to_string().contains("stale, linearizability")
+        );
     }
 }

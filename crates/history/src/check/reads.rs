@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::Settings;
-use super::metric::Metric;
-use crate::history::Level;
-use crate::metrics::{Bins, Estimate, Judgement, KStaleness, Place, Trials, Verdict, Visibility, millis};
+use super::CheckSettings;
+use super::metric::CheckMetric;
+use crate::history::ConsistencyLevel;
+use crate::metrics::{
+    BlockedTrials, BootstrapBlock, KStaleness, RateEstimate, ReadStaleness, ReadVerdict, TVisibility,
+    VisibilityHistogram, millis,
+};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
@@ -13,17 +16,17 @@ use serde::{Deserialize, Serialize};
 pub(crate) const K_MAX: usize = 5;
 
 /// The times of ⟨k,t⟩, in nanoseconds.
-pub(crate) const T_STEPS: [u64; 5] = [0, 1_000_000, 10_000_000, 100_000_000, 1_000_000_000];
+pub(crate) const T_STEPS_NS: [u64; 5] = [0, 1_000_000, 10_000_000, 100_000_000, 1_000_000_000];
 
 /// The run is cut into this many stretches to see siblings grow.
 pub(crate) const TENTHS: usize = 10;
 
 /// Ages above this many nanoseconds (a day) count as this.
-const AGE_MAX: u64 = 86_400_000_000_000;
+const AGE_MAX_NS: u64 = 86_400_000_000_000;
 
 /// A number of writes, against acknowledged writes and against acknowledged or observed ones.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Sides<T> {
+pub struct AckedAndObserved<T> {
     /// Against writes that were acknowledged.
     pub acknowledged: T,
     /// Against these and those of unknown outcome that a read had returned.
@@ -34,34 +37,34 @@ pub struct Sides<T> {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LevelReport {
     /// The level.
-    pub level: Level,
+    pub level: ConsistencyLevel,
     /// Answered reads.
     pub reads: u64,
     /// The seed's rate.
-    pub seed: Option<Estimate>,
+    pub seed: Option<RateEstimate>,
     /// Reads that miss a write.
-    pub stale: Option<Sides<Estimate>>,
+    pub stale: Option<AckedAndObserved<RateEstimate>>,
     /// Reads that know none of the newest writes.
-    pub stale_lenient: Option<Sides<Estimate>>,
+    pub stale_lenient: Option<AckedAndObserved<RateEstimate>>,
     /// Writes missed per read.
-    pub missed: Option<Sides<KStaleness>>,
+    pub missed: Option<AckedAndObserved<KStaleness>>,
     /// The longest chain of writes missed per read.
-    pub chain: Option<Sides<KStaleness>>,
+    pub chain: Option<AckedAndObserved<KStaleness>>,
     /// How long the oldest write that a stale read misses had been there.
-    pub age: Option<Sides<Ages>>,
+    pub age: Option<AckedAndObserved<StalenessAges>>,
     /// The chance of freshness by time since the last write.
-    pub visibility: Option<Sides<Visibility>>,
+    pub visibility: Option<AckedAndObserved<TVisibility>>,
     /// Reads at least so long after the end of the k-th latest write that miss the last k.
-    pub kt: Option<Sides<Vec<KtCell>>>,
+    pub kt: Option<AckedAndObserved<Vec<KtCell>>>,
     /// Rules that sessions rely on, with the share of reads (or pairs of reads) that broke each.
-    pub guarantees: BTreeMap<Metric, Estimate>,
+    pub guarantees: BTreeMap<CheckMetric, RateEstimate>,
     /// Values per read.
     pub siblings: Option<SiblingReport>,
 }
 
 /// Quantiles of ages in milliseconds, over stale reads.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Ages {
+pub struct StalenessAges {
     /// Stale reads.
     pub n: u64,
     /// The median.
@@ -80,7 +83,7 @@ pub struct KtCell {
     /// The least time since the end of the first of them, in milliseconds.
     pub t_ms: f64,
     /// The reads that miss them all.
-    pub missed: Estimate,
+    pub missed: RateEstimate,
 }
 
 /// Values per answered read.
@@ -96,64 +99,70 @@ pub struct SiblingReport {
 
 /// Tallies of one level.
 #[derive(Debug, Default)]
-pub(crate) struct ReadTally {
+pub(crate) struct ReadAccumulator {
     reads: u64,
-    seed: Trials,
-    sides: Sides<SideTally>,
-    guarantees: BTreeMap<Metric, Trials>,
-    siblings: SiblingTally,
+    baseline: BlockedTrials,
+    by_write_set: AckedAndObserved<StalenessAccumulator>,
+    guarantees: BTreeMap<CheckMetric, BlockedTrials>,
+    siblings: SiblingAccumulator,
 }
 
 #[derive(Debug)]
-struct SideTally {
-    stale: Trials,
-    lenient: Trials,
+struct StalenessAccumulator {
+    stale: BlockedTrials,
+    lenient: BlockedTrials,
     /// Reads by how many writes, and by how long a chain, they missed.
     missed: BTreeMap<u64, u64>,
     chain: BTreeMap<u64, u64>,
     ages: Histogram<u64>,
-    bins: [Bins; 2],
-    kt: Vec<Trials>,
+    bins: [VisibilityHistogram; 2],
+    kt: Vec<BlockedTrials>,
 }
 
 #[derive(Debug, Default)]
-struct SiblingTally {
+struct SiblingAccumulator {
     by_count: BTreeMap<u64, u64>,
     tenths: [(u64, u64); TENTHS],
 }
 
-impl Default for SideTally {
+impl Default for StalenessAccumulator {
     fn default() -> Self {
         Self {
-            stale: Trials::default(),
-            lenient: Trials::default(),
+            stale: BlockedTrials::default(),
+            lenient: BlockedTrials::default(),
             missed: BTreeMap::new(),
             chain: BTreeMap::new(),
-            ages: Histogram::new_with_max(AGE_MAX, 3)
+            ages: Histogram::new_with_max(AGE_MAX_NS, 3)
                 .expect("a day at 3 digits is within the histogram's range"),
-            bins: [Bins::default(), Bins::default()],
-            kt: vec![Trials::default(); K_MAX * T_STEPS.len()],
+            bins: [VisibilityHistogram::default(), VisibilityHistogram::default()],
+            kt: vec![BlockedTrials::default(); K_MAX * T_STEPS_NS.len()],
         }
     }
 }
 
 /// What one read adds to one side.
 #[derive(Debug)]
-pub(crate) struct SideOfRead {
-    pub(crate) judgement: Judgement,
+pub(crate) struct StalenessSample {
+    pub(crate) staleness: ReadStaleness,
     /// From the end of the key's latest write to the read.
-    pub(crate) since_write: Option<u64>,
+    pub(crate) since_write_ns: Option<u64>,
     /// For each `k` from 1: from the end of the k-th latest write to the read, and whether it misses the last k.
     pub(crate) latest: Vec<(u64, bool)>,
 }
 
-impl ReadTally {
+impl ReadAccumulator {
     /// Adds a read: its verdict, both sides of it, and whether the seed would have called it stale.
-    pub(crate) fn add(&mut self, place: Place, verdict: &Verdict, sides: &Sides<SideOfRead>, seed: bool) {
+    pub(crate) fn add(
+        &mut self,
+        block: BootstrapBlock,
+        verdict: &ReadVerdict,
+        by_write_set: &AckedAndObserved<StalenessSample>,
+        is_stale_by_baseline: bool,
+    ) {
         self.reads += 1;
-        self.seed.add(place, seed);
-        self.sides.acknowledged.add(place, verdict.contended, &sides.acknowledged);
-        self.sides.observed.add(place, verdict.contended, &sides.observed);
+        self.baseline.add(block, is_stale_by_baseline);
+        self.by_write_set.acknowledged.add(block, verdict.contended, &by_write_set.acknowledged);
+        self.by_write_set.observed.add(block, verdict.contended, &by_write_set.observed);
     }
 
     /// Adds the values that a read returned in one tenth of the run.
@@ -171,97 +180,105 @@ impl ReadTally {
         self.reads > 0
     }
 
-    pub(crate) fn add_guarantee(&mut self, metric: Metric, place: Place, broken: bool) {
-        self.guarantees.entry(metric).or_default().add(place, broken);
+    pub(crate) fn add_guarantee(&mut self, metric: CheckMetric, block: BootstrapBlock, is_violated: bool) {
+        self.guarantees.entry(metric).or_default().add(block, is_violated);
     }
 
-    pub(crate) fn report(&self, level: Level, settings: &Settings) -> LevelReport {
+    pub(crate) fn report(&self, level: ConsistencyLevel, settings: &CheckSettings) -> LevelReport {
         let seed = settings.seed;
         let wants = |metric| settings.wants(metric);
-        let both = |of: &dyn Fn(&SideTally) -> Estimate| Sides {
-            acknowledged: of(&self.sides.acknowledged),
-            observed: of(&self.sides.observed),
+        let both = |select: &dyn Fn(&StalenessAccumulator) -> RateEstimate| AckedAndObserved {
+            acknowledged: select(&self.by_write_set.acknowledged),
+            observed: select(&self.by_write_set.observed),
         };
-        let counts = |of: &dyn Fn(&SideTally) -> &BTreeMap<u64, u64>| Sides {
-            acknowledged: KStaleness::of(of(&self.sides.acknowledged)),
-            observed: KStaleness::of(of(&self.sides.observed)),
+        let counts = |select: &dyn Fn(&StalenessAccumulator) -> &BTreeMap<u64, u64>| AckedAndObserved {
+            acknowledged: KStaleness::from_histogram(select(&self.by_write_set.acknowledged)),
+            observed: KStaleness::from_histogram(select(&self.by_write_set.observed)),
         };
-        let sides = &self.sides;
+        let by_write_set = &self.by_write_set;
         let wanted = self.guarantees.iter().filter(|(metric, _)| wants(**metric));
         LevelReport {
             level,
             reads: self.reads,
-            seed: wants(Metric::Seed).then(|| self.seed.estimate(seed)),
-            stale: wants(Metric::Stale).then(|| both(&|side| side.stale.estimate(seed))),
-            stale_lenient: wants(Metric::Stale).then(|| both(&|side| side.lenient.estimate(seed))),
-            missed: wants(Metric::KStaleness).then(|| counts(&|side| &side.missed)),
-            chain: wants(Metric::KStaleness).then(|| counts(&|side| &side.chain)),
-            age: wants(Metric::Age)
-                .then(|| Sides { acknowledged: sides.acknowledged.ages(), observed: sides.observed.ages() }),
-            visibility: wants(Metric::TVisibility).then(|| Sides {
-                acknowledged: sides.acknowledged.visibility(),
-                observed: sides.observed.visibility(),
+            seed: wants(CheckMetric::Seed).then(|| self.baseline.estimate(seed)),
+            stale: wants(CheckMetric::Stale).then(|| both(&|accumulator| accumulator.stale.estimate(seed))),
+            stale_lenient: wants(CheckMetric::Stale)
+                .then(|| both(&|accumulator| accumulator.lenient.estimate(seed))),
+            missed: wants(CheckMetric::KStaleness).then(|| counts(&|accumulator| &accumulator.missed)),
+            chain: wants(CheckMetric::KStaleness).then(|| counts(&|accumulator| &accumulator.chain)),
+            age: wants(CheckMetric::Age).then(|| AckedAndObserved {
+                acknowledged: by_write_set.acknowledged.ages(),
+                observed: by_write_set.observed.ages(),
             }),
-            kt: wants(Metric::KtStaleness).then(|| Sides {
-                acknowledged: sides.acknowledged.kt(seed),
-                observed: sides.observed.kt(seed),
+            visibility: wants(CheckMetric::TVisibility).then(|| AckedAndObserved {
+                acknowledged: by_write_set.acknowledged.visibility(),
+                observed: by_write_set.observed.visibility(),
+            }),
+            kt: wants(CheckMetric::KtStaleness).then(|| AckedAndObserved {
+                acknowledged: by_write_set.acknowledged.kt(seed),
+                observed: by_write_set.observed.kt(seed),
             }),
             guarantees: wanted.map(|(&metric, trials)| (metric, trials.estimate(seed))).collect(),
-            siblings: wants(Metric::Siblings).then(|| self.siblings.report()),
+            siblings: wants(CheckMetric::Siblings).then(|| self.siblings.report()),
         }
     }
 }
 
-impl SideTally {
-    fn add(&mut self, place: Place, contended: bool, read: &SideOfRead) {
-        let Judgement { missing, chain, age, nothing_new } = read.judgement;
-        self.stale.add(place, missing > 0);
-        self.lenient.add(place, nothing_new);
+impl StalenessAccumulator {
+    fn add(&mut self, block: BootstrapBlock, contended: bool, read: &StalenessSample) {
+        let ReadStaleness { missing, chain, age_ns: age, missed_all_newest: nothing_new } = read.staleness;
+        self.stale.add(block, missing > 0);
+        self.lenient.add(block, nothing_new);
         *self.missed.entry(missing).or_default() += 1;
         *self.chain.entry(chain).or_default() += 1;
         if let Some(age) = age {
             self.ages.saturating_record(age);
         }
-        if let Some(t) = read.since_write {
+        if let Some(t) = read.since_write_ns {
             self.bins[usize::from(contended)].add(t, missing == 0);
         }
-        for (k, &(since, missed)) in read.latest.iter().enumerate() {
-            for (step, _) in T_STEPS.iter().enumerate().filter(|(_, t)| since >= **t) {
-                self.kt[k * T_STEPS.len() + step].add(place, missed);
+        for (k, &(since_ns, missed)) in read.latest.iter().enumerate() {
+            for (step, _) in T_STEPS_NS.iter().enumerate().filter(|(_, t)| since_ns >= **t) {
+                self.kt[k * T_STEPS_NS.len() + step].add(block, missed);
             }
         }
     }
 
-    fn ages(&self) -> Ages {
+    fn ages(&self) -> StalenessAges {
         let quantile = |q| (!self.ages.is_empty()).then(|| millis(self.ages.value_at_quantile(q)));
-        Ages { n: self.ages.len(), p50_ms: quantile(0.5), p99_ms: quantile(0.99), max_ms: quantile(1.0) }
+        StalenessAges {
+            n: self.ages.len(),
+            p50_ms: quantile(0.5),
+            p99_ms: quantile(0.99),
+            max_ms: quantile(1.0),
+        }
     }
 
-    fn visibility(&self) -> Visibility {
+    fn visibility(&self) -> TVisibility {
         let [settled, contended] = &self.bins;
-        Visibility { settled: settled.curve(), contended: contended.curve() }
+        TVisibility { settled: settled.curve(), contended: contended.curve() }
     }
 
     fn kt(&self, seed: u64) -> Vec<KtCell> {
         let cells = self.kt.iter().enumerate().map(|(cell, trials)| KtCell {
-            k: cell / T_STEPS.len() + 1,
-            t_ms: millis(T_STEPS[cell % T_STEPS.len()]),
+            k: cell / T_STEPS_NS.len() + 1,
+            t_ms: millis(T_STEPS_NS[cell % T_STEPS_NS.len()]),
             missed: trials.estimate(seed),
         });
         cells.filter(|cell| cell.missed.rate.n > 0).collect()
     }
 }
 
-impl SiblingTally {
+impl SiblingAccumulator {
     fn report(&self) -> SiblingReport {
         let mut reads_by_count = Vec::new();
         for (&values, &reads) in &self.by_count {
             let last = crate::metrics::DISTRIBUTION_LEN_MAX - 1;
-            let at = usize::try_from(values).map_or(last, |values| values.min(last));
-            if reads_by_count.len() <= at {
-                reads_by_count.resize(at + 1, 0);
+            let index = usize::try_from(values).map_or(last, |values| values.min(last));
+            if reads_by_count.len() <= index {
+                reads_by_count.resize(index + 1, 0);
             }
-            reads_by_count[at] += reads;
+            reads_by_count[index] += reads;
         }
         let mean = |&(sum, n): &(u64, u64)| (n > 0).then(|| sum as f64 / n as f64);
         SiblingReport {

@@ -3,18 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Settings;
-use super::metric::Metric;
-use crate::atomicity::search::{Found, Texts, search};
-use crate::atomicity::{ABSENT, AFTER, Action, Call, Clusters, Time, Value};
-use crate::history::{Kind, Outcome};
-use crate::ledger::NEVER;
-use crate::metrics::{Order, millis};
+use super::CheckSettings;
+use super::metric::CheckMetric;
+use crate::atomicity::search::{Concatenate, SearchResult, search};
+use crate::atomicity::{ABSENT, AFTER_ALL, KeyClusters, RegisterAction, RegisterCall, TimeNs, ValueId};
+use crate::compact::NEVER;
+use crate::history::{OperationKind, OperationOutcome};
+use crate::metrics::{WriteOrder, millis};
 use serde::{Deserialize, Serialize};
 
 /// How keys did as registers.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Registers {
+pub struct RegisterReport {
     /// Keys with any operation.
     pub keys: u64,
     /// Of these, the ones whose operations are those of a register: no read of them returned two values.
@@ -23,18 +23,18 @@ pub struct Registers {
     /// are about. A key with deletes has none.
     pub zoned: u64,
     /// Γ: by how much operations would have to be longer.
-    pub gamma: Option<Amounts>,
+    pub gamma: Option<AtomicityDistances>,
     /// Δ: by how much reads would have to begin earlier.
-    pub delta: Option<Amounts>,
+    pub delta: Option<AtomicityDistances>,
     /// Keys each of whose reads returned one of the last two writes.
     pub two_atomic: Option<u64>,
     /// Linearizable keys, those that are not, and those not decided within the budget.
-    pub linearizable: Option<Linearizable>,
+    pub linearizable: Option<LinearizabilityCounts>,
 }
 
 /// An amount over all zoned keys.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Amounts {
+pub struct AtomicityDistances {
     /// Keys for which it is 0.
     pub none: u64,
     /// The median over the others, in milliseconds.
@@ -47,7 +47,7 @@ pub struct Amounts {
 
 /// Verdicts on keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Linearizable {
+pub struct LinearizabilityCounts {
     /// Keys some order explains.
     pub yes: u64,
     /// Keys none does.
@@ -60,147 +60,167 @@ pub struct Linearizable {
 
 /// Tallies over keys.
 #[derive(Debug, Default)]
-pub(crate) struct RegisterTally {
-    found: Registers,
-    gammas: Vec<Time>,
-    deltas: Vec<Time>,
+pub(crate) struct RegisterAccumulator {
+    totals: RegisterReport,
+    gammas: Vec<TimeNs>,
+    deltas: Vec<TimeNs>,
     two_atomic: u64,
-    linearizable: Linearizable,
+    linearizable: LinearizabilityCounts,
 }
 
-impl RegisterTally {
+impl RegisterAccumulator {
     /// Adds a key of siblings, which is left out.
-    pub(crate) fn add_siblings(&mut self) {
-        self.found.keys += 1;
+    pub(crate) fn add_key_with_siblings(&mut self) {
+        self.totals.keys += 1;
     }
 
     /// Adds a key whose elements are never overwritten; names the operations that show that it is not linearizable.
-    pub(crate) fn add_collection(&mut self, found: super::collection::Found) -> Option<Vec<u64>> {
-        use super::collection::Found;
-        self.found.keys += 1;
-        self.found.registers += 1;
-        let (count, shown) = match found {
-            Found::Linearizable => (&mut self.linearizable.yes, None),
-            Found::NotLinearizable(shown) => (&mut self.linearizable.no, Some(shown)),
-            Found::Unknown => (&mut self.linearizable.unknown, None),
+    pub(crate) fn add_collection(&mut self, result: super::collection::CollectionResult) -> Option<Vec<u64>> {
+        use super::collection::CollectionResult;
+        self.totals.keys += 1;
+        self.totals.registers += 1;
+        let (count, evidence) = match result {
+            CollectionResult::Linearizable => (&mut self.linearizable.yes, None),
+            CollectionResult::NotLinearizable(evidence) => (&mut self.linearizable.no, Some(evidence)),
+            CollectionResult::Unknown => (&mut self.linearizable.unknown, None),
         };
         *count += 1;
-        shown
+        evidence
     }
 
     /// Adds a key by its calls; names those that show that it is not linearizable.
     pub(crate) fn add(
         &mut self,
-        calls: &[Call],
-        texts: &mut impl Texts,
-        settings: &Settings,
+        calls: &[RegisterCall],
+        strings: &mut impl Concatenate,
+        settings: &CheckSettings,
     ) -> Option<Vec<u64>> {
-        self.found.keys += 1;
-        self.found.registers += 1;
-        let clusters = Clusters::of(calls).ok();
+        self.totals.keys += 1;
+        self.totals.registers += 1;
+        let clusters = KeyClusters::from_calls(calls).ok();
         if let Some(clusters) = &clusters {
-            self.found.zoned += 1;
-            let endless = clusters.unwritten().map(|_| AFTER);
-            let by =
-                |conflict: Option<crate::atomicity::Conflict>| conflict.map_or(0, |conflict| conflict.by);
-            self.gammas.push(endless.unwrap_or_else(|| by(clusters.gamma())));
-            self.deltas.push(endless.unwrap_or_else(|| by(clusters.delta())));
-            self.two_atomic += u64::from(clusters.are_two_atomic());
+            self.totals.zoned += 1;
+            let endless = clusters.unwritten_read().map(|_| AFTER_ALL);
+            let amount_of = |conflict: Option<crate::atomicity::ZoneConflict>| {
+                conflict.map_or(0, |conflict| conflict.amount_ns)
+            };
+            self.gammas.push(endless.unwrap_or_else(|| amount_of(clusters.gamma())));
+            self.deltas.push(endless.unwrap_or_else(|| amount_of(clusters.delta())));
+            self.two_atomic += u64::from(clusters.is_two_atomic());
         }
-        if !settings.wants(Metric::Linearizability) {
+        if !settings.wants(CheckMetric::Linearizability) {
             return None;
         }
         let (verdict, calls) = match clusters {
             // One key is linearizable exactly if it is atomic, and zones say so at once.
-            Some(clusters) => match (clusters.unwritten(), clusters.gamma()) {
-                (Some(read), _) => (Found::NotLinearizable(read), Some(vec![read])),
-                (None, Some(conflict)) => (Found::NotLinearizable(conflict.calls[0]), Some(conflict.calls)),
-                (None, None) => (Found::Linearizable, None),
+            Some(clusters) => match (clusters.unwritten_read(), clusters.gamma()) {
+                (Some(read), _) => (SearchResult::NotLinearizable(read), Some(vec![read])),
+                (None, Some(conflict)) => {
+                    (SearchResult::NotLinearizable(conflict.calls[0]), Some(conflict.calls))
+                }
+                (None, None) => (SearchResult::Linearizable, None),
             },
-            None => match search(calls, texts, settings.budget) {
-                Found::NotLinearizable(call) => (Found::NotLinearizable(call), Some(vec![call])),
+            None => match search(calls, strings, settings.step_budget) {
+                SearchResult::NotLinearizable(call) => {
+                    (SearchResult::NotLinearizable(call), Some(vec![call]))
+                }
                 other => (other, None),
             },
         };
-        self.linearizable.too_long += u64::from(verdict == Found::Unknown && texts.are_too_many());
+        self.linearizable.too_long +=
+            u64::from(verdict == SearchResult::Unknown && strings.is_over_memory_limit());
         *match verdict {
-            Found::Linearizable => &mut self.linearizable.yes,
-            Found::NotLinearizable(_) => &mut self.linearizable.no,
-            Found::Unknown => &mut self.linearizable.unknown,
+            SearchResult::Linearizable => &mut self.linearizable.yes,
+            SearchResult::NotLinearizable(_) => &mut self.linearizable.no,
+            SearchResult::Unknown => &mut self.linearizable.unknown,
         } += 1;
         calls
     }
 
-    pub(crate) fn report(mut self, settings: &Settings) -> Registers {
+    pub(crate) fn report(mut self, settings: &CheckSettings) -> RegisterReport {
         let wants = |metric| settings.wants(metric);
-        self.found.gamma = wants(Metric::Gamma).then(|| Amounts::of(self.gammas));
-        self.found.delta = wants(Metric::Delta).then(|| Amounts::of(self.deltas));
-        self.found.two_atomic = wants(Metric::TwoAtomicity).then_some(self.two_atomic);
-        self.found.linearizable = wants(Metric::Linearizability).then_some(self.linearizable);
-        self.found
+        self.totals.gamma =
+            wants(CheckMetric::Gamma).then(|| AtomicityDistances::from_distances(self.gammas));
+        self.totals.delta =
+            wants(CheckMetric::Delta).then(|| AtomicityDistances::from_distances(self.deltas));
+        self.totals.two_atomic = wants(CheckMetric::TwoAtomicity).then_some(self.two_atomic);
+        self.totals.linearizable = wants(CheckMetric::Linearizability).then_some(self.linearizable);
+        self.totals
     }
 }
 
-impl Amounts {
-    fn of(mut amounts: Vec<Time>) -> Self {
-        amounts.sort_unstable();
-        let none = amounts.partition_point(|&amount| amount <= 0);
-        let endless = amounts.len() - amounts.partition_point(|&amount| amount < AFTER);
-        let some = &amounts[none..amounts.len() - endless];
-        let in_ms = |amount: &Time| millis(amount.unsigned_abs());
+impl AtomicityDistances {
+    fn from_distances(mut distances: Vec<TimeNs>) -> Self {
+        distances.sort_unstable();
+        let none = distances.partition_point(|&distance| distance <= 0);
+        let endless = distances.len() - distances.partition_point(|&distance| distance < AFTER_ALL);
+        let finite = &distances[none..distances.len() - endless];
+        let in_ms = |distance: &TimeNs| millis(distance.unsigned_abs());
         Self {
             none: none as u64,
-            p50_ms: some.get(some.len().saturating_sub(1) / 2).map(in_ms),
-            max_ms: some.last().map(in_ms),
+            p50_ms: finite.get(finite.len().saturating_sub(1) / 2).map(in_ms),
+            max_ms: finite.last().map(in_ms),
             endless: endless as u64,
         }
     }
 }
 
 /// The calls on one key; none if a read returned two values.
-pub(crate) fn calls(order: &Order<'_>, compare_and_set: bool) -> Option<Vec<Call>> {
-    let mut numbers = Numbers::default();
+pub(crate) fn register_calls(order: &WriteOrder<'_>, compare_and_set: bool) -> Option<Vec<RegisterCall>> {
+    let mut value_ids = ValueIds::default();
     let calls = order.operations().iter().filter_map(|operation| {
         let action = match operation.kind {
-            Kind::Get if !operation.is_answered_read() => return None,
-            Kind::Get => {
+            OperationKind::Get if !operation.is_answered_read() => return None,
+            OperationKind::Get => {
                 let mut values = operation.returned.iter().filter_map(|version| version.value.as_ref());
                 let value = values.next();
                 if values.next().is_some() {
                     return Some(None);
                 }
-                Action::Read(numbers.of(value))
+                RegisterAction::Read(value_ids.id_of(value))
             }
-            Kind::Put | Kind::Delete if matches!(operation.outcome, Outcome::Refused { .. }) => return None,
-            Kind::Put => Action::Write(numbers.of(operation.value.as_ref())),
-            Kind::Delete => Action::Write(ABSENT),
+            OperationKind::Put | OperationKind::Delete
+                if matches!(operation.outcome, OperationOutcome::Refused { .. }) =>
+            {
+                return None;
+            }
+            OperationKind::Put => RegisterAction::Write(value_ids.id_of(operation.value.as_ref())),
+            OperationKind::Delete => RegisterAction::Write(ABSENT),
         };
         let end = if operation.is_answered() { operation.done.unwrap_or(NEVER) } else { NEVER };
-        Some(Some(Call { id: operation.id, start: time(operation.sent), end: time(end), action }))
+        Some(Some(RegisterCall {
+            id: operation.id,
+            start: call_time(operation.sent),
+            end: call_time(end),
+            action,
+        }))
     });
-    let calls: Vec<Call> = calls.collect::<Option<_>>()?;
-    Some(if compare_and_set { with_conditions(calls, order) } else { calls })
+    let calls: Vec<RegisterCall> = calls.collect::<Option<_>>()?;
+    Some(if compare_and_set { to_compare_and_set(calls, order) } else { calls })
 }
 
 /// The same calls, with each write expecting the value of its basis. A write of unknown outcome that nobody saw is left out: to
 /// have happened explains nothing, and each would double the search.
-fn with_conditions(mut calls: Vec<Call>, order: &Order<'_>) -> Vec<Call> {
-    let value = |call: &Call| {
-        let (Action::Read(value)
-        | Action::Write(value)
-        | Action::CompareAndSet(_, value)
-        | Action::Append(value)) = call.action;
+fn to_compare_and_set(mut calls: Vec<RegisterCall>, order: &WriteOrder<'_>) -> Vec<RegisterCall> {
+    let value = |call: &RegisterCall| {
+        let (RegisterAction::Read(value)
+        | RegisterAction::Write(value)
+        | RegisterAction::CompareAndSet(_, value)
+        | RegisterAction::Append(value)) = call.action;
         value
     };
-    let values: BTreeMap<u64, Value> = calls.iter().map(|it| (it.id, value(it))).collect();
-    let expected: BTreeMap<u64, Value> =
-        order.operations().iter().filter_map(|it| Some((it.id, *values.get(&it.basis?)?))).collect();
-    let read = calls.iter().filter(|it| matches!(it.action, Action::Read(_))).map(value);
-    let seen: BTreeSet<Value> = read.chain(expected.values().copied()).collect();
-    calls.retain(|it| it.end < AFTER || seen.contains(&value(it)));
+    let values: BTreeMap<u64, ValueId> = calls.iter().map(|call| (call.id, value(call))).collect();
+    let expected: BTreeMap<u64, ValueId> = order
+        .operations()
+        .iter()
+        .filter_map(|operation| Some((operation.id, *values.get(&operation.basis?)?)))
+        .collect();
+    let read = calls.iter().filter(|call| matches!(call.action, RegisterAction::Read(_))).map(value);
+    let seen: BTreeSet<ValueId> = read.chain(expected.values().copied()).collect();
+    calls.retain(|call| call.end < AFTER_ALL || seen.contains(&value(call)));
     for call in &mut calls {
         if let Some(&old) = expected.get(&call.id) {
-            call.action = Action::CompareAndSet(old, value(call));
+            call.action = RegisterAction::CompareAndSet(old, value(call));
         }
     }
     calls
@@ -208,26 +228,26 @@ fn with_conditions(mut calls: Vec<Call>, order: &Order<'_>) -> Vec<Call> {
 
 /// A key's values by number.
 #[derive(Debug, Default)]
-struct Numbers<'a>(BTreeMap<&'a str, Value>);
+struct ValueIds<'a>(BTreeMap<&'a str, ValueId>);
 
-impl<'a> Numbers<'a> {
-    fn of(&mut self, value: Option<&'a String>) -> Value {
-        let next = Value::try_from(self.0.len() + 1).expect("a key has fewer than 2^32 values");
+impl<'a> ValueIds<'a> {
+    fn id_of(&mut self, value: Option<&'a String>) -> ValueId {
+        let next = ValueId::try_from(self.0.len() + 1).expect("a key has fewer than 2^32 values");
         value.map_or(ABSENT, |value| *self.0.entry(value).or_insert(next))
     }
 }
 
 /// Nanoseconds as a time of a call: 36 years are as good as never.
-pub(crate) fn time(nanoseconds: u64) -> Time {
-    Time::try_from(nanoseconds).map_or(AFTER, |time| time.min(AFTER))
+pub(crate) fn call_time(nanoseconds: u64) -> TimeNs {
+    TimeNs::try_from(nanoseconds).map_or(AFTER_ALL, |time| time.min(AFTER_ALL))
 }
 
 /// Values of histories that never append.
 #[derive(Debug)]
-pub(crate) struct NoTexts;
+pub(crate) struct NoAppends;
 
-impl Texts for NoTexts {
-    fn concatenated(&mut self, _: Value, _: Value) -> Value {
+impl Concatenate for NoAppends {
+    fn concatenate(&mut self, _: ValueId, _: ValueId) -> ValueId {
         ABSENT
     }
 }

@@ -4,172 +4,215 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::anomaly::Anomaly;
 use super::collection;
-use super::elements::Elements;
-use super::imported::Registers;
-use super::key::Key;
-use super::metric::Metric;
-use super::reads::{K_MAX, ReadTally, SideOfRead, Sides, TENTHS};
-use super::register::{NoTexts, RegisterTally, calls};
-use super::sessions::{Breach, Sessions, Suspect, breaches};
-use super::windows::{Window, Windows, windows};
-use super::words::{Named, called, describe, listed};
-use super::{Model, Report, Settings};
-use crate::history::{Kind, Level, Operation};
-use crate::invariants::{Violation, false_concurrency_on, false_dominance_on};
-use crate::ledger::{Entry, Ledger};
-use crate::metrics::{Evidence, Judge, Order, Place, Rate, Slot};
+use super::elements::ElementCounts;
+use super::imported::CallsByKey;
+use super::key::KeyCheck;
+use super::messages::{ReadViolation, describe, format_ids, format_operation};
+use super::metric::CheckMetric;
+use super::reads::{AckedAndObserved, K_MAX, ReadAccumulator, StalenessSample, TENTHS};
+use super::register::{NoAppends, RegisterAccumulator, register_calls};
+use super::sessions::{SessionPositions, SessionViolation, ViolationCandidate, find_session_violations};
+use super::windows::{InconsistencyWindows, WriteWindow, write_windows};
+use super::{CheckReport, CheckSettings, DataModel};
+use crate::compact::{CompactHistory, CompactOperation};
+use crate::history::{ConsistencyLevel, Operation, OperationKind};
+use crate::invariants::{InvariantViolation, false_concurrency_on, false_dominance_on};
+use crate::metrics::{BootstrapBlock, Rate, StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder};
 
 /// Checks a history. An imported one comes with its operations as they were.
-pub(super) fn run(ledger: &Ledger, settings: &Settings, imported: Option<&Registers<'_>>) -> Report {
-    let mut run = Run::new(ledger, settings, imported);
-    for number in 0..ledger.keys() {
+pub(super) fn run(
+    history: &CompactHistory,
+    settings: &CheckSettings,
+    imported: Option<&CallsByKey<'_>>,
+) -> CheckReport {
+    let mut run = CheckRun::new(history, settings, imported);
+    for number in 0..history.key_count() {
         run.check_key(number);
     }
     run.check_sessions();
     run.finish()
 }
 
-struct Run<'a> {
-    ledger: &'a Ledger,
-    settings: &'a Settings,
-    imported: Option<&'a Registers<'a>>,
-    sessions: Sessions<'a>,
-    end: u64,
-    report: Report,
-    levels: BTreeMap<Level, ReadTally>,
-    windows: Vec<Window>,
+struct CheckRun<'a> {
+    history: &'a CompactHistory,
+    settings: &'a CheckSettings,
+    imported: Option<&'a CallsByKey<'a>>,
+    sessions: SessionPositions<'a>,
+    end_ns: u64,
+    report: CheckReport,
+    levels: BTreeMap<ConsistencyLevel, ReadAccumulator>,
+    windows: Vec<WriteWindow>,
     lost: (u64, u64),
     /// Where the lost writes are in the ledger: a read that misses one is named for nothing else.
-    lost_places: BTreeSet<u32>,
-    registers: RegisterTally,
-    elements: Elements,
+    lost_writes: BTreeSet<u32>,
+    registers: RegisterAccumulator,
+    elements: ElementCounts,
     /// Each read with each write it returned.
     returned: Vec<(u32, u32)>,
-    suspects: Vec<Suspect>,
-    named: Vec<Named>,
+    candidates: Vec<ViolationCandidate>,
+    read_violations: Vec<ReadViolation>,
 }
 
-impl<'a> Run<'a> {
-    fn new(ledger: &'a Ledger, settings: &'a Settings, imported: Option<&'a Registers<'a>>) -> Self {
+impl<'a> CheckRun<'a> {
+    fn new(
+        history: &'a CompactHistory,
+        settings: &'a CheckSettings,
+        imported: Option<&'a CallsByKey<'a>>,
+    ) -> Self {
         Self {
-            ledger,
+            history,
             settings,
             imported,
-            sessions: Sessions::new(ledger),
-            end: ledger.end(),
-            report: Report::new(ledger, settings),
+            sessions: SessionPositions::new(history),
+            end_ns: history.end_ns(),
+            report: CheckReport::new(history, settings),
             levels: BTreeMap::new(),
             windows: Vec::new(),
             lost: (0, 0),
-            lost_places: BTreeSet::new(),
-            registers: RegisterTally::default(),
-            elements: Elements::default(),
+            lost_writes: BTreeSet::new(),
+            registers: RegisterAccumulator::default(),
+            elements: ElementCounts::default(),
             returned: Vec::new(),
-            suspects: Vec::new(),
-            named: Vec::new(),
+            candidates: Vec::new(),
+            read_violations: Vec::new(),
         }
     }
 
     fn check_key(&mut self, number: usize) {
-        let operations = self.ledger.operations(number);
-        let order = Order::new(operations.iter().collect(), Evidence::of(self.settings.model));
-        let judge = Judge::new(&order);
-        let key = Key::new(number, self.ledger.places(number), &order, &judge, self.settings.model);
+        let operations = self.history.operations(number);
+        let order =
+            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(self.settings.model));
+        let checker = StalenessChecker::new(&order);
+        let key =
+            KeyCheck::new(number, self.history.entry_indexes(number), &order, &checker, self.settings.model);
         self.elements += key.elements;
 
-        let before = self.found();
-        self.judge_reads(&key);
-        self.own_session(&key);
-        if self.settings.wants(Metric::Window) {
-            self.windows.extend(windows(&order, &judge).into_iter().map(|(_, window)| window));
+        let before = self.violation_count();
+        self.check_staleness(&key);
+        self.check_key_sessions(&key);
+        if self.settings.wants(CheckMetric::Window) {
+            self.windows.extend(write_windows(&order, &checker).into_iter().map(|(_, window)| window));
         }
-        key.suspects(&self.sessions, &mut self.suspects);
-        for &at in &judge.reads {
-            let returned = key.returned(at);
-            self.returned.extend(returned.into_iter().map(|slot| (key.place(at), key.place_of(slot))));
+        key.collect_candidates(&self.sessions, &mut self.candidates);
+        for &index in &checker.reads {
+            let returned = key.returned(index);
+            self.returned.extend(
+                returned
+                    .into_iter()
+                    .map(|write_index| (key.entry_index(index), key.entry_index_of_write(write_index))),
+            );
         }
-        self.lost_updates(&key);
-        self.unwritten_values(&key);
-        if self.settings.model == Model::Siblings {
-            self.causal_structure(number, &operations);
+        self.check_lost_updates(&key);
+        self.check_unwritten_values(&key);
+        if self.settings.model == DataModel::Siblings {
+            self.check_siblings(number, &operations);
         }
-        let is_explained = self.found() > before;
-        self.as_register(&key, is_explained);
+        let is_explained = self.violation_count() > before;
+        self.check_register(&key, is_explained);
     }
 
     /// How many anomalies and named reads there are so far.
-    fn found(&self) -> u64 {
-        self.named.len() as u64 + self.report.anomalies.counts.values().sum::<u64>()
+    fn violation_count(&self) -> u64 {
+        self.read_violations.len() as u64 + self.report.anomalies.counts.values().sum::<u64>()
     }
 
     /// What each read missed, by acknowledged writes and by observed ones.
-    fn judge_reads(&mut self, key: &Key<'_>) {
+    fn check_staleness(&mut self, key: &KeyCheck<'_>) {
         let order = key.order;
-        let verdicts = key.judge.verdicts();
-        for (verdict, &at) in verdicts.iter().zip(&key.judge.reads) {
-            let read = order.operations()[at];
-            let side = |elements: &[(u64, Slot)], judgement| side_of_read(order, at, elements, judgement);
-            let sides = Sides {
-                acknowledged: side(&key.judge.acknowledged, verdict.acknowledged),
-                observed: side(&key.judge.observed, verdict.observed),
+        let verdicts = key.checker.verdicts();
+        for (verdict, &index) in verdicts.iter().zip(&key.checker.reads) {
+            let read = order.operations()[index];
+            let sample =
+                |writes: &[(u64, WriteIndex)], staleness| staleness_sample(order, index, writes, staleness);
+            let samples = AckedAndObserved {
+                acknowledged: sample(&key.checker.acknowledged, verdict.acknowledged),
+                observed: sample(&key.checker.observed, verdict.observed),
             };
-            let place = Place::new(key.number, read.sent, self.end);
-            let tally = self.levels.entry(read.level).or_default();
-            tally.add(place, verdict, &sides, is_stale_to_the_seed(key, at));
-            let tenth = u128::from(read.sent) * TENTHS as u128 / (u128::from(self.end) + 1);
+            let block = BootstrapBlock::new(key.number, read.sent, self.end_ns);
+            let accumulator = self.levels.entry(read.level).or_default();
+            accumulator.add(block, verdict, &samples, is_stale_by_baseline(key, index));
+            let tenth = u128::from(read.sent) * TENTHS as u128 / (u128::from(self.end_ns) + 1);
             let values = read.returned.iter().filter(|version| version.value.is_some()).count() as u64;
-            tally.add_siblings(usize::try_from(tenth).unwrap_or(0).min(TENTHS - 1), values);
+            accumulator.add_siblings(usize::try_from(tenth).unwrap_or(0).min(TENTHS - 1), values);
 
-            if verdict.acknowledged.missing > 0 && self.settings.wants(Metric::Stale) {
-                let before = key.judge.acknowledged.iter().take_while(|(end, _)| *end < read.sent);
-                let missed: Vec<Slot> = before.map(|&(_, slot)| slot).collect();
-                let missed: Vec<Slot> =
-                    missed.into_iter().filter(|&slot| !order.known(at).contains(slot)).collect();
-                if let Some(slot) = key.most_telling(&missed) {
-                    self.name(Metric::Stale, key.place(at), key.place_of(slot), None);
+            if verdict.acknowledged.missing > 0 && self.settings.wants(CheckMetric::Stale) {
+                let before = key.checker.acknowledged.iter().take_while(|(end, _)| *end < read.sent);
+                let missed: Vec<WriteIndex> = before.map(|&(_, write_index)| write_index).collect();
+                let missed: Vec<WriteIndex> = missed
+                    .into_iter()
+                    .filter(|&write_index| !order.visible_to(index).contains(write_index))
+                    .collect();
+                if let Some(write_index) = key.pick_write_to_report(&missed) {
+                    self.record_violation(
+                        CheckMetric::Stale,
+                        key.entry_index(index),
+                        key.entry_index_of_write(write_index),
+                        None,
+                    );
                 }
             }
         }
     }
 
     /// What a session may rely on within one key.
-    fn own_session(&mut self, key: &Key<'_>) {
-        for ((first, second), gone) in key.consecutive(&self.sessions) {
-            self.guarantee(Metric::MonotonicReads, key.place(second), gone.is_some());
-            if let Some(slot) = gone {
-                let through = Some(key.place(first));
-                self.name(Metric::MonotonicReads, key.place(second), key.place_of(slot), through);
+    fn check_key_sessions(&mut self, key: &KeyCheck<'_>) {
+        for ((first, second), missed_write) in key.consecutive_reads(&self.sessions) {
+            self.record_guarantee_trial(
+                CheckMetric::MonotonicReads,
+                key.entry_index(second),
+                missed_write.is_some(),
+            );
+            if let Some(write_index) = missed_write {
+                let through = Some(key.entry_index(first));
+                self.record_violation(
+                    CheckMetric::MonotonicReads,
+                    key.entry_index(second),
+                    key.entry_index_of_write(write_index),
+                    through,
+                );
             }
         }
-        for (at, gone) in key.after_own_write(&self.sessions) {
-            self.guarantee(Metric::ReadYourWrites, key.place(at), gone.is_some());
-            if let Some(slot) = gone {
-                self.name(Metric::ReadYourWrites, key.place(at), key.place_of(slot), None);
+        for (index, missed_write) in key.reads_after_own_write(&self.sessions) {
+            self.record_guarantee_trial(
+                CheckMetric::ReadYourWrites,
+                key.entry_index(index),
+                missed_write.is_some(),
+            );
+            if let Some(write_index) = missed_write {
+                self.record_violation(
+                    CheckMetric::ReadYourWrites,
+                    key.entry_index(index),
+                    key.entry_index_of_write(write_index),
+                    None,
+                );
             }
         }
     }
 
-    fn lost_updates(&mut self, key: &Key<'_>) {
-        if !key.is_settled || !self.settings.wants(Metric::LostUpdate) {
+    fn check_lost_updates(&mut self, key: &KeyCheck<'_>) {
+        if !key.is_quiescent || !self.settings.wants(CheckMetric::LostUpdate) {
             return;
         }
-        self.lost_places.extend(key.lost.iter().map(|&slot| key.place_of(slot)));
+        self.lost_writes.extend(key.lost.iter().map(|&write_index| key.entry_index_of_write(write_index)));
         self.lost.0 += key.lost.len() as u64;
         let elements = key.elements.stable + key.elements.lost;
-        self.lost.1 += if elements > 0 { elements } else { key.judge.acknowledged.len() as u64 };
-        for &slot in &key.lost {
-            let (write, read) = (key.order.write(slot), key.last_read);
-            let read = read.map(|read| self.ledger.entries()[read as usize].id);
-            self.report.anomalies.add(Metric::LostUpdate, || Anomaly {
-                name: Metric::LostUpdate,
-                key: self.ledger.key(key.number).to_owned(),
+        self.lost.1 += if elements > 0 { elements } else { key.checker.acknowledged.len() as u64 };
+        for &write_index in &key.lost {
+            let (write, read) = (key.order.write(write_index), key.last_read);
+            let read = read.map(|read| self.history.entries()[read as usize].id);
+            self.report.anomalies.add(CheckMetric::LostUpdate, || Anomaly {
+                name: CheckMetric::LostUpdate,
+                key: self.history.key(key.number).to_owned(),
                 operations: [write.id].into_iter().chain(read).collect(),
                 what: if elements > 0 {
-                    format!("{} was there, and the last reads lack it", called(write.kind, write.id))
+                    format!(
+                        "{} was there, and the last reads lack it",
+                        format_operation(write.kind, write.id)
+                    )
                 } else {
                     format!(
                         "{} was acknowledged, and no get after the end of all writing to the key knows it{}",
-                        called(write.kind, write.id),
+                        format_operation(write.kind, write.id),
                         read.map_or_else(String::new, |read| format!(", the last of them {read}"))
                     )
                 },
@@ -177,16 +220,16 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn unwritten_values(&mut self, key: &Key<'_>) {
-        if !self.settings.wants(Metric::UnwrittenValue) {
+    fn check_unwritten_values(&mut self, key: &KeyCheck<'_>) {
+        if !self.settings.wants(CheckMetric::UnwrittenValue) {
             return;
         }
-        for (at, value) in key.unwritten() {
-            let read = key.order.operations()[at];
+        for (index, value) in key.unwritten_values() {
+            let read = key.order.operations()[index];
             let writer = key.order.operations().iter().find(|op| op.value.as_ref() == Some(&value));
-            self.report.anomalies.add(Metric::UnwrittenValue, || Anomaly {
-                name: Metric::UnwrittenValue,
-                key: self.ledger.key(key.number).to_owned(),
+            self.report.anomalies.add(CheckMetric::UnwrittenValue, || Anomaly {
+                name: CheckMetric::UnwrittenValue,
+                key: self.history.key(key.number).to_owned(),
                 operations: [read.id].into_iter().chain(writer.map(|writer| writer.id)).collect(),
                 what: match writer {
                     None => format!("get {} returned {value}, which nobody wrote to the key", read.id),
@@ -202,52 +245,53 @@ impl<'a> Run<'a> {
     }
 
     /// Siblings that are none, and overwrites that nobody made.
-    fn causal_structure(&mut self, number: usize, operations: &[Operation]) {
-        let wanted =
-            [Metric::FalseConcurrency, Metric::FalseDominance].map(|metric| self.settings.wants(metric));
+    fn check_siblings(&mut self, number: usize, operations: &[Operation]) {
+        let wanted = [CheckMetric::FalseConcurrency, CheckMetric::FalseDominance]
+            .map(|metric| self.settings.wants(metric));
         if wanted == [false, false] {
             return;
         }
-        let key = self.ledger.key(number);
-        let order = Order::new(operations.iter().collect(), Evidence::Returned);
-        let found: [(Metric, Vec<Violation>); 2] = [
-            (Metric::FalseConcurrency, false_concurrency_on(key, &order)),
-            (Metric::FalseDominance, false_dominance_on(key, &order)),
+        let key = self.history.key(number);
+        let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::Returned);
+        let by_metric: [(CheckMetric, Vec<InvariantViolation>); 2] = [
+            (CheckMetric::FalseConcurrency, false_concurrency_on(key, &order)),
+            (CheckMetric::FalseDominance, false_dominance_on(key, &order)),
         ];
-        for (name, violations) in found.into_iter().filter(|(name, _)| self.settings.wants(*name)) {
-            for Violation { key, operations, what, .. } in violations {
+        for (name, violations) in by_metric.into_iter().filter(|(name, _)| self.settings.wants(*name)) {
+            for InvariantViolation { key, operations, what, .. } in violations {
                 self.report.anomalies.add(name, || Anomaly { name, key, operations, what });
             }
         }
     }
 
     /// A key with an anomaly that has a more telling name is no register's for that.
-    fn as_register(&mut self, key: &Key<'_>, is_explained: bool) {
-        let wanted = [Metric::Gamma, Metric::Delta, Metric::TwoAtomicity, Metric::Linearizability];
+    fn check_register(&mut self, key: &KeyCheck<'_>, is_explained: bool) {
+        let wanted =
+            [CheckMetric::Gamma, CheckMetric::Delta, CheckMetric::TwoAtomicity, CheckMetric::Linearizability];
         if !wanted.iter().any(|&metric| self.settings.wants(metric)) {
             return;
         }
-        let shown = match (self.settings.model, self.imported) {
-            (Model::Set | Model::List, _) => {
-                let is_list = self.settings.model == Model::List;
-                self.registers.add_collection(collection::judge(key.order, key.judge, is_list))
+        let evidence = match (self.settings.model, self.imported) {
+            (DataModel::Set | DataModel::List, _) => {
+                let is_list = self.settings.model == DataModel::List;
+                self.registers.add_collection(collection::check_collection(key.order, key.checker, is_list))
             }
             (_, Some(imported)) => {
-                let (calls, mut texts) = imported.calls(self.ledger.key(key.number));
-                self.registers.add(&calls, &mut texts, self.settings)
+                let (calls, mut strings) = imported.calls(self.history.key(key.number));
+                self.registers.add(&calls, &mut strings, self.settings)
             }
-            (_, None) => match calls(key.order, self.ledger.compare_and_set) {
-                None => return self.registers.add_siblings(),
-                Some(calls) => self.registers.add(&calls, &mut NoTexts, self.settings),
+            (_, None) => match register_calls(key.order, self.history.compare_and_set) {
+                None => return self.registers.add_key_with_siblings(),
+                Some(calls) => self.registers.add(&calls, &mut NoAppends, self.settings),
             },
         };
-        let Some(shown) = shown else { return };
+        let Some(evidence) = evidence else { return };
         if !is_explained {
-            self.report.anomalies.add(Metric::Linearizability, || Anomaly {
-                name: Metric::Linearizability,
-                key: self.ledger.key(key.number).to_owned(),
-                what: format!("no order of the operations on the key explains {}", listed(&shown)),
-                operations: shown,
+            self.report.anomalies.add(CheckMetric::Linearizability, || Anomaly {
+                name: CheckMetric::Linearizability,
+                key: self.history.key(key.number).to_owned(),
+                what: format!("no order of the operations on the key explains {}", format_ids(&evidence)),
+                operations: evidence,
             });
         }
     }
@@ -256,103 +300,111 @@ impl<'a> Run<'a> {
     fn check_sessions(&mut self) {
         self.returned.sort_unstable();
         self.returned.dedup();
-        self.suspects.sort_by_cached_key(|suspect| suspect.read);
-        let found = breaches(self.ledger, &self.sessions, &self.returned, &self.suspects);
-        self.report.causality_checked = found.causal.is_some();
-        self.rule(Metric::MonotonicWrites, &found.monotonic_writes);
-        self.rule(Metric::WritesFollowReads, &found.writes_follow_reads);
-        if let Some(causal) = found.causal {
-            self.rule(Metric::Causal, &causal);
+        self.candidates.sort_by_cached_key(|candidate| candidate.read);
+        let result = find_session_violations(self.history, &self.sessions, &self.returned, &self.candidates);
+        self.report.causality_checked = result.causal.is_some();
+        self.record_guarantee_violations(CheckMetric::MonotonicWrites, &result.monotonic_writes);
+        self.record_guarantee_violations(CheckMetric::WritesFollowReads, &result.writes_follow_reads);
+        if let Some(causal) = result.causal {
+            self.record_guarantee_violations(CheckMetric::Causal, &causal);
         }
     }
 
-    fn rule(&mut self, metric: Metric, breaches: &[Breach]) {
-        let mut broken = breaches.iter().map(|breach| breach.read).collect::<Vec<_>>();
-        broken.sort_unstable();
-        let reads = (0..).zip(self.ledger.entries()).filter(|(_, entry)| entry.is_answered_read());
-        for (place, _) in reads.collect::<Vec<(u32, &Entry)>>() {
-            self.guarantee(metric, place, broken.binary_search(&place).is_ok());
+    fn record_guarantee_violations(&mut self, metric: CheckMetric, session_violations: &[SessionViolation]) {
+        let mut violated = session_violations.iter().map(|violation| violation.read).collect::<Vec<_>>();
+        violated.sort_unstable();
+        let reads = (0..).zip(self.history.entries()).filter(|(_, entry)| entry.is_answered_read());
+        for (entry_index, _) in reads.collect::<Vec<(u32, &CompactOperation)>>() {
+            self.record_guarantee_trial(metric, entry_index, violated.binary_search(&entry_index).is_ok());
         }
-        for &Breach { read, write, through } in breaches {
-            self.name(metric, read, write, through);
-        }
-    }
-
-    fn guarantee(&mut self, metric: Metric, read: u32, broken: bool) {
-        let entry = &self.ledger.entries()[read as usize];
-        let place = Place::new(entry.key as usize, entry.sent, self.end);
-        self.levels.entry(entry.level).or_default().add_guarantee(metric, place, broken);
-    }
-
-    fn name(&mut self, name: Metric, read: u32, write: u32, through: Option<u32>) {
-        if self.settings.wants(name) {
-            self.named.push(Named { read, name, write, through });
+        for &SessionViolation { read, write, through } in session_violations {
+            self.record_violation(metric, read, write, through);
         }
     }
 
-    fn finish(mut self) -> Report {
-        self.named.retain(|named| !self.lost_places.contains(&named.write));
-        self.named.sort_unstable();
-        self.named.dedup_by_key(|named| named.read);
-        for named in std::mem::take(&mut self.named) {
-            let ledger = self.ledger;
-            let is_timed = !self.settings.untold.times;
-            self.report.anomalies.add(named.name, || describe(ledger, named, is_timed));
+    fn record_guarantee_trial(&mut self, metric: CheckMetric, read: u32, violated: bool) {
+        let entry = &self.history.entries()[read as usize];
+        let block = BootstrapBlock::new(entry.key as usize, entry.sent_ns, self.end_ns);
+        self.levels.entry(entry.level).or_default().add_guarantee(metric, block, violated);
+    }
+
+    fn record_violation(&mut self, flag: CheckMetric, read: u32, write: u32, through: Option<u32>) {
+        if self.settings.wants(flag) {
+            self.read_violations.push(ReadViolation { read, name: flag, write, through });
+        }
+    }
+
+    fn finish(mut self) -> CheckReport {
+        self.read_violations.retain(|violation| !self.lost_writes.contains(&violation.write));
+        self.read_violations.sort_unstable();
+        self.read_violations.dedup_by_key(|violation| violation.read);
+        for violation in std::mem::take(&mut self.read_violations) {
+            let history = self.history;
+            let is_timed = !self.settings.missing.times;
+            self.report.anomalies.add(violation.name, || describe(history, violation, is_timed));
         }
         self.report.anomalies.sort();
         let settings = self.settings;
-        let levels = self.levels.iter().filter(|(_, tally)| tally.has_reads());
-        self.report.levels = levels.map(|(&level, tally)| tally.report(level, settings)).collect();
-        self.report.windows = settings.wants(Metric::Window).then(|| Windows::of(self.windows));
-        self.report.lost = settings.wants(Metric::LostUpdate).then(|| Rate::new(self.lost.0, self.lost.1));
+        let levels = self.levels.iter().filter(|(_, accumulator)| accumulator.has_reads());
+        self.report.levels =
+            levels.map(|(&level, accumulator)| accumulator.report(level, settings)).collect();
+        self.report.windows =
+            settings.wants(CheckMetric::Window).then(|| InconsistencyWindows::estimate(self.windows));
+        self.report.lost =
+            settings.wants(CheckMetric::LostUpdate).then(|| Rate::new(self.lost.0, self.lost.1));
         self.report.registers = self.registers.report(settings);
-        if matches!(settings.model, Model::Set | Model::List) {
+        if matches!(settings.model, DataModel::Set | DataModel::List) {
             self.report.elements = Some(self.elements);
         }
-        let is_shown = self.report.reads > 0 || self.imported.is_some_and(Registers::are_shown);
-        self.report.conclude(settings, is_shown);
+        let has_observations =
+            self.report.reads > 0 || self.imported.is_some_and(CallsByKey::has_observations);
+        self.report.conclude(settings, has_observations);
         self.report
     }
 }
 
-fn side_of_read(
-    order: &Order<'_>,
-    at: usize,
-    elements: &[(u64, Slot)],
-    judgement: crate::metrics::Judgement,
-) -> SideOfRead {
-    let sent = order.operations()[at].sent;
-    let before = &elements[..elements.partition_point(|&(end, _)| end < sent)];
+fn staleness_sample(
+    order: &WriteOrder<'_>,
+    index: usize,
+    writes: &[(u64, WriteIndex)],
+    staleness: crate::metrics::ReadStaleness,
+) -> StalenessSample {
+    let sent = order.operations()[index].sent;
+    let before = &writes[..writes.partition_point(|&(end, _)| end < sent)];
     let mut misses_all = true;
-    let mut since = |&(end, slot): &(u64, Slot)| {
-        misses_all &= !order.known(at).contains(slot);
+    let mut since = |&(end, write_index): &(u64, WriteIndex)| {
+        misses_all &= !order.visible_to(index).contains(write_index);
         (sent - end, misses_all)
     };
-    SideOfRead {
-        judgement,
-        since_write: before.last().map(|&(end, _)| sent - end),
+    StalenessSample {
+        staleness,
+        since_write_ns: before.last().map(|&(end, _)| sent - end),
         latest: before.iter().rev().take(K_MAX).map(&mut since).collect(),
     }
 }
 
 /// Whether the seed would have called a read stale: it returned neither the last write that was completed before it began,
 /// nor one that was not finished when that began.
-fn is_stale_to_the_seed(key: &Key<'_>, at: usize) -> bool {
+fn is_stale_by_baseline(key: &KeyCheck<'_>, index: usize) -> bool {
     let order = key.order;
-    let read = order.operations()[at];
-    let before = key.judge.acknowledged.partition_point(|&(end, _)| end < read.sent);
-    let Some(&(_, last)) = before.checked_sub(1).and_then(|last| key.judge.acknowledged.get(last)) else {
+    let read = order.operations()[index];
+    let before = key.checker.acknowledged.partition_point(|&(end, _)| end < read.sent);
+    let Some(&(_, last)) = before.checked_sub(1).and_then(|last| key.checker.acknowledged.get(last)) else {
         return false;
     };
     let began = order.write(last).sent;
-    let is_acceptable = |slot: Slot| {
-        let write = order.write(slot);
-        slot == last || !write.is_answered() || write.done.is_none_or(|done| done >= began)
+    let is_acceptable = |write_index: WriteIndex| {
+        let write = order.write(write_index);
+        write_index == last || !write.is_answered() || write.done.is_none_or(|done| done >= began)
     };
     let has_value = read.returned.iter().any(|version| version.value.is_some());
     if has_value {
-        return !read.returned.iter().flat_map(|version| order.slots_of(read, version)).any(is_acceptable);
+        return !read
+            .returned
+            .iter()
+            .flat_map(|version| order.possible_writers_of(read, version))
+            .any(is_acceptable);
     }
-    let mut deletes = order.writes().filter(|(_, write)| write.kind == Kind::Delete);
-    !deletes.any(|(slot, _)| is_acceptable(slot))
+    let mut deletes = order.writes().filter(|(_, write)| write.kind == OperationKind::Delete);
+    !deletes.any(|(write_index, _)| is_acceptable(write_index))
 }

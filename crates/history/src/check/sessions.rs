@@ -6,56 +6,56 @@
 
 use std::collections::BTreeMap;
 
-use crate::ledger::{Entry, Ledger};
+use crate::compact::{CompactHistory, CompactOperation};
 
 /// With more sessions than this, causality is not looked into: a vector for each would not fit.
 pub const SESSIONS_MAX: usize = 4096;
 
 /// Where each operation stands in its session.
 #[derive(Debug)]
-pub(crate) struct Sessions<'a> {
-    ledger: &'a Ledger,
+pub(crate) struct SessionPositions<'a> {
+    history: &'a CompactHistory,
     /// By operation: its place among its session's operations, in order of time sent.
     pub(crate) position: Vec<u32>,
     /// How many sessions there are.
     pub(crate) count: usize,
 }
 
-impl<'a> Sessions<'a> {
-    pub(crate) fn new(ledger: &'a Ledger) -> Self {
-        let entries = ledger.entries();
+impl<'a> SessionPositions<'a> {
+    pub(crate) fn new(history: &'a CompactHistory) -> Self {
+        let entries = history.entries();
         let mut order: Vec<u32> = (0..).take(entries.len()).collect();
-        order.sort_unstable_by_key(|&at| (entries[at as usize].sent, at));
-        let mut next = vec![0; ledger.sessions()];
+        order.sort_unstable_by_key(|&index| (entries[index as usize].sent_ns, index));
+        let mut next = vec![0; history.session_count()];
         let mut position = vec![0; entries.len()];
-        for at in order {
-            let next = &mut next[entries[at as usize].session as usize];
-            position[at as usize] = *next;
+        for index in order {
+            let next = &mut next[entries[index as usize].session as usize];
+            position[index as usize] = *next;
             *next += 1;
         }
-        Self { ledger, position, count: ledger.sessions() }
+        Self { history, position, count: history.session_count() }
     }
 
     /// The number of an operation's session, from 0.
-    pub(crate) fn of(&self, place: u32) -> u32 {
-        self.ledger.entries()[place as usize].session
+    pub(crate) fn session_of(&self, entry_index: u32) -> u32 {
+        self.history.entries()[entry_index as usize].session
     }
 }
 
 /// A write that a read misses, and an operation that would oblige the read to know it if it is in the read's past: the
 /// write itself, or a read that returned it. Of all in one session that a read misses, the earliest is enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Suspect {
+pub(crate) struct ViolationCandidate {
     /// The read that misses the write.
     pub(crate) read: u32,
     pub(crate) write: u32,
     /// The write, if it was acknowledged, or the read that returned it.
-    pub(crate) obliging: u32,
+    pub(crate) dependency: u32,
 }
 
 /// A read that broke a rule, with what shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Breach {
+pub(crate) struct SessionViolation {
     pub(crate) read: u32,
     pub(crate) write: u32,
     /// The operation in between: what the reading session knew, or had read before.
@@ -64,172 +64,181 @@ pub(crate) struct Breach {
 
 /// What was found of each rule: one breach at most per read.
 #[derive(Debug, Default)]
-pub(crate) struct Breaches {
-    pub(crate) monotonic_writes: Vec<Breach>,
-    pub(crate) writes_follow_reads: Vec<Breach>,
+pub(crate) struct SessionViolations {
+    pub(crate) monotonic_writes: Vec<SessionViolation>,
+    pub(crate) writes_follow_reads: Vec<SessionViolation>,
     /// None if there are more than [`SESSIONS_MAX`] sessions.
-    pub(crate) causal: Option<Vec<Breach>>,
+    pub(crate) causal: Option<Vec<SessionViolation>>,
 }
 
 /// Looks for breaches.
 ///
-/// `returned` has each read with each write it returned, once and ascending; `suspects` is ascending by read.
-pub(crate) fn breaches(
-    ledger: &Ledger,
-    sessions: &Sessions<'_>,
+/// `returned` has each read with each write it returned, once and ascending; `candidates` is ascending by read.
+pub(crate) fn find_session_violations(
+    history: &CompactHistory,
+    sessions: &SessionPositions<'_>,
     returned: &[(u32, u32)],
-    suspects: &[Suspect],
-) -> Breaches {
-    let mut pass = Pass::new(ledger, sessions, returned);
-    let mut found =
-        Breaches { causal: (sessions.count <= SESSIONS_MAX).then(Vec::new), ..Breaches::default() };
-    for event in pass.events() {
-        let at = match event {
-            Event::Begin(write) => {
-                pass.begin(write);
+    candidates: &[ViolationCandidate],
+) -> SessionViolations {
+    let mut checker = SessionChecker::new(history, sessions, returned);
+    let mut found = SessionViolations {
+        causal: (sessions.count <= SESSIONS_MAX).then(Vec::new),
+        ..SessionViolations::default()
+    };
+    for event in checker.events() {
+        let index = match event {
+            SessionEvent::Begin(write) => {
+                checker.handle_write_start(write);
                 continue;
             }
-            Event::End(read) => read,
+            SessionEvent::End(read) => read,
         };
-        let writes = rows(returned, at, |row| row.0);
-        pass.end(at, writes);
-        for &suspect in rows(suspects, at, |suspect| suspect.read) {
-            pass.judge(suspect, &mut found);
+        let writes = rows_of(returned, index, |row| row.0);
+        checker.handle_read_end(index, writes);
+        for &candidate in rows_of(candidates, index, |candidate| candidate.read) {
+            checker.check_candidate(candidate, &mut found);
         }
     }
     found
 }
 
 /// The rows of one operation among rows in order of operations.
-fn rows<T>(all: &[T], at: u32, operation: impl Fn(&T) -> u32) -> &[T] {
-    let from = all.partition_point(|row| operation(row) < at);
-    let len = all[from..].partition_point(|row| operation(row) == at);
+fn rows_of<T>(all: &[T], index: u32, operation: impl Fn(&T) -> u32) -> &[T] {
+    let from = all.partition_point(|row| operation(row) < index);
+    let len = all[from..].partition_point(|row| operation(row) == index);
     &all[from..from + len]
 }
 
 /// What happens in time, by the operation's place.
 #[derive(Debug, Clone, Copy)]
-enum Event {
+enum SessionEvent {
     /// A write that some read returned is sent.
     Begin(u32),
     /// An answered read ends.
     End(u32),
 }
 
-struct Pass<'a> {
-    ledger: &'a Ledger,
-    sessions: &'a Sessions<'a>,
+struct SessionChecker<'a> {
+    history: &'a CompactHistory,
+    sessions: &'a SessionPositions<'a>,
     /// By session: how many operations of each session are in its past.
-    pasts: Vec<Vec<u32>>,
+    vector_clocks: Vec<Vec<u32>>,
     /// The past of each write that reads are still to return, and how many are.
     snapshots: BTreeMap<u32, Vec<u32>>,
-    awaited: Vec<u32>,
+    pending_reads: Vec<u32>,
     /// By session, then by session: the latest write of the other that it has read.
     read_from: Vec<BTreeMap<u32, u32>>,
 }
 
-impl<'a> Pass<'a> {
-    fn new(ledger: &'a Ledger, sessions: &'a Sessions<'a>, returned: &[(u32, u32)]) -> Self {
+impl<'a> SessionChecker<'a> {
+    fn new(history: &'a CompactHistory, sessions: &'a SessionPositions<'a>, returned: &[(u32, u32)]) -> Self {
         let width = if sessions.count <= SESSIONS_MAX { sessions.count } else { 0 };
-        let mut awaited = vec![0; ledger.len()];
+        let mut pending_reads = vec![0; history.len()];
         for &(_, write) in returned {
-            awaited[write as usize] += 1;
+            pending_reads[write as usize] += 1;
         }
         Self {
-            ledger,
+            history,
             sessions,
-            pasts: vec![vec![0; width]; sessions.count],
+            vector_clocks: vec![vec![0; width]; sessions.count],
             snapshots: BTreeMap::new(),
-            awaited,
+            pending_reads,
             read_from: vec![BTreeMap::new(); sessions.count],
         }
     }
 
     /// The beginnings of writes and the ends of answered reads, in time. At one time ends come first: a session may ask on
     /// at the moment it was answered, and nothing is returned at the moment it is sent.
-    fn events(&self) -> impl Iterator<Item = Event> + use<'a> {
-        let entries = self.ledger.entries();
-        let in_time = |wanted: &dyn Fn(u32, &Entry) -> bool, time: fn(&Entry) -> u64| {
-            let mut places: Vec<u32> =
-                (0..).zip(entries).filter(|&(at, entry)| wanted(at, entry)).map(|(at, _)| at).collect();
-            places.sort_unstable_by_key(|&at| {
-                (time(&entries[at as usize]), self.sessions.position[at as usize], at)
+    fn events(&self) -> impl Iterator<Item = SessionEvent> + use<'a> {
+        let entries = self.history.entries();
+        let sorted_by_time = |wanted: &dyn Fn(u32, &CompactOperation) -> bool,
+                              time: fn(&CompactOperation) -> u64| {
+            let mut indexes: Vec<u32> = (0..)
+                .zip(entries)
+                .filter(|&(index, entry)| wanted(index, entry))
+                .map(|(index, _)| index)
+                .collect();
+            indexes.sort_unstable_by_key(|&index| {
+                (time(&entries[index as usize]), self.sessions.position[index as usize], index)
             });
-            places
+            indexes
         };
-        let begins =
-            in_time(&|at, entry| entry.is_write() && self.awaited[at as usize] > 0, |entry| entry.sent);
-        let ends = in_time(&|_, entry| entry.is_answered_read(), |entry| entry.done);
+        let begins = sorted_by_time(
+            &|index, entry| entry.is_write() && self.pending_reads[index as usize] > 0,
+            |entry| entry.sent_ns,
+        );
+        let ends = sorted_by_time(&|_, entry| entry.is_answered_read(), |entry| entry.done_ns);
         let (mut begins, mut ends) = (begins.into_iter().peekable(), ends.into_iter().peekable());
-        let ledger = self.ledger;
+        let history = self.history;
         std::iter::from_fn(move || {
-            let begin = begins.peek().map(|&at| ledger.entries()[at as usize].sent);
-            let ended =
-                ends.next_if(|&at| begin.is_none_or(|begin| ledger.entries()[at as usize].done <= begin));
-            ended.map(Event::End).or_else(|| begins.next().map(Event::Begin))
+            let begin = begins.peek().map(|&index| history.entries()[index as usize].sent_ns);
+            let ended = ends.next_if(|&index| {
+                begin.is_none_or(|begin| history.entries()[index as usize].done_ns <= begin)
+            });
+            ended.map(SessionEvent::End).or_else(|| begins.next().map(SessionEvent::Begin))
         })
     }
 
-    fn begin(&mut self, write: u32) {
-        let (session, position) = self.place(write);
-        let mut past = self.pasts[session as usize].clone();
-        if let Some(own) = past.get_mut(session as usize) {
+    fn handle_write_start(&mut self, write: u32) {
+        let (session, position) = self.session_and_position(write);
+        let mut clock = self.vector_clocks[session as usize].clone();
+        if let Some(own) = clock.get_mut(session as usize) {
             *own = position + 1;
         }
-        self.snapshots.insert(write, past);
+        self.snapshots.insert(write, clock);
     }
 
-    fn end(&mut self, read: u32, returned: &[(u32, u32)]) {
-        let (session, position) = self.place(read);
+    fn handle_read_end(&mut self, read: u32, returned: &[(u32, u32)]) {
+        let (session, position) = self.session_and_position(read);
         for &(_, write) in returned {
-            let (writer, written) = self.place(write);
+            let (writer, written) = self.session_and_position(write);
             // One that is not there was returned before it was sent: that is an unwritten value, and no evidence.
-            let Some(past) = self.snapshots.get(&write) else { continue };
-            for (known, &more) in self.pasts[session as usize].iter_mut().zip(past) {
+            let Some(clock) = self.snapshots.get(&write) else { continue };
+            for (known, &more) in self.vector_clocks[session as usize].iter_mut().zip(clock) {
                 *known = more.max(*known);
             }
             let latest = self.read_from[session as usize].entry(writer).or_insert(write);
             if self.sessions.position[*latest as usize] < written {
                 *latest = write;
             }
-            self.awaited[write as usize] -= 1;
-            if self.awaited[write as usize] == 0 {
+            self.pending_reads[write as usize] -= 1;
+            if self.pending_reads[write as usize] == 0 {
                 self.snapshots.remove(&write);
             }
         }
-        if let Some(own) = self.pasts[session as usize].get_mut(session as usize) {
+        if let Some(own) = self.vector_clocks[session as usize].get_mut(session as usize) {
             *own = (*own).max(position + 1);
         }
     }
 
-    fn judge(&self, suspect: Suspect, found: &mut Breaches) {
-        let Suspect { read, write, obliging } = suspect;
-        let (reader, _) = self.place(read);
-        let (session, position) = self.place(obliging);
-        let push = |breaches: &mut Vec<Breach>, through| {
-            if breaches.last().is_none_or(|last| last.read != read) {
-                breaches.push(Breach { read, write, through });
+    fn check_candidate(&self, candidate: ViolationCandidate, found: &mut SessionViolations) {
+        let ViolationCandidate { read, write, dependency } = candidate;
+        let (reader, _) = self.session_and_position(read);
+        let (session, position) = self.session_and_position(dependency);
+        let push = |violations: &mut Vec<SessionViolation>, through| {
+            if violations.last().is_none_or(|last| last.read != read) {
+                violations.push(SessionViolation { read, write, through });
             }
         };
         let later = self.read_from[reader as usize].get(&session).copied();
         if let Some(later) = later.filter(|&later| self.sessions.position[later as usize] > position) {
-            let is_own = obliging == write;
+            let is_own = dependency == write;
             push(
                 if is_own { &mut found.monotonic_writes } else { &mut found.writes_follow_reads },
                 Some(later),
             );
         }
-        let known = self.pasts[reader as usize].get(session as usize).copied().unwrap_or(0);
+        let known = self.vector_clocks[reader as usize].get(session as usize).copied().unwrap_or(0);
         // Its own place is in its own past by now, and no obligation.
         if let Some(causal) = &mut found.causal
             && known > position
-            && obliging != read
+            && dependency != read
         {
             push(causal, later.filter(|&later| self.sessions.position[later as usize] > position));
         }
     }
 
-    fn place(&self, at: u32) -> (u32, u32) {
-        (self.sessions.of(at), self.sessions.position[at as usize])
+    fn session_and_position(&self, index: u32) -> (u32, u32) {
+        (self.sessions.session_of(index), self.sessions.position[index as usize])
     }
 }

@@ -1,33 +1,33 @@
 //! A report as text: a table per level of reads, what is said of the history as a whole, and the anomalies by name.
 
-use super::anomaly::Anomalies;
-use super::metric::Metric;
-use super::reads::{Ages, LevelReport, Sides};
-use super::register::Amounts;
-use super::{Elements, Model, Report, Untold, Verdict};
-use crate::metrics::{Curve, Estimate, KStaleness, Rate};
-use crate::text::{decimal, interval, milliseconds, percent, reached};
+use super::anomaly::AnomalyReport;
+use super::metric::CheckMetric;
+use super::reads::{AckedAndObserved, LevelReport, StalenessAges};
+use super::register::AtomicityDistances;
+use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation};
+use crate::metrics::{KStaleness, Rate, RateEstimate, VisibilityCurve};
+use crate::text::{decimal, interval, milliseconds, percent, threshold_time};
 use std::fmt::Write as _;
 
 /// The most anomalies of one name that are shown.
 pub(super) const SHOWN_MAX: usize = 5;
 
 /// The width of the first column.
-const LABEL: usize = 34;
+const LABEL_WIDTH: usize = 34;
 
 /// The report for people. Its lines may change; scripts read the JSON.
 #[must_use]
-pub fn render(report: &Report) -> String {
+pub fn render(report: &CheckReport) -> String {
     let mut out = String::new();
     let model = match report.model {
-        Model::Siblings => "siblings",
-        Model::Register => "register",
-        Model::Set => "set",
-        Model::List => "list",
+        DataModel::Siblings => "siblings",
+        DataModel::Register => "register",
+        DataModel::Set => "set",
+        DataModel::List => "list",
     };
-    let Untold { times, writers, operations, .. } = report.untold;
+    let MissingInformation { times, writers, operations, .. } = report.untold;
     let length = if times { String::new() } else { format!(", {:.1} s", report.duration_ms / 1e3) };
-    line(
+    write_line(
         &mut out,
         "history",
         &format!(
@@ -41,72 +41,72 @@ pub fn render(report: &Report) -> String {
             report.refused
         ),
     );
-    line(&mut out, "model", model);
+    write_line(&mut out, "model", model);
     if let Some(interpretation) = &report.interpretation {
-        line(&mut out, "read as", &interpretation.read_as.join("; "));
-        interpretation.not_judged.iter().for_each(|part| line(&mut out, "not judged", part));
+        write_line(&mut out, "read as", &interpretation.read_as.join("; "));
+        interpretation.not_judged.iter().for_each(|part| write_line(&mut out, "not judged", part));
     }
     if operations > 0 {
         let text = format!("{operations} operations such as leases, compactions and reads of old revisions");
-        line(&mut out, "not judged", &text);
+        write_line(&mut out, "not judged", &text);
     }
     if times {
-        line(&mut out, "times", "not told: what is measured in time is left out");
+        write_line(&mut out, "times", "not told: what is measured in time is left out");
     }
     if writers {
         let least =
             "some were written more than once: only what is certain is counted, so rates are \"at least\"";
-        line(&mut out, "values", least);
+        write_line(&mut out, "values", least);
     }
     for level in &report.levels {
         render_level(&mut out, level, report.untold);
     }
-    render_whole(&mut out, report);
+    render_history_metrics(&mut out, report);
     render_anomalies(&mut out, &report.anomalies);
     render_verdict(&mut out, report);
     out
 }
 
-fn line(out: &mut String, label: &str, text: &str) {
+fn write_line(out: &mut String, label: &str, text: &str) {
     // Writing to a string cannot fail.
-    writeln!(out, "{label:<LABEL$} {text}").ok();
+    writeln!(out, "{label:<LABEL_WIDTH$} {text}").ok();
 }
 
-fn render_level(out: &mut String, level: &LevelReport, untold: Untold) {
-    let at = if untold.levels { String::new() } else { format!(" at {}", level.level) };
+fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformation) {
+    let at = if missing.levels { String::new() } else { format!(" at {}", level.level) };
     writeln!(out, "\nreads{at}: {}", level.reads).ok();
-    let estimate = |it: &Estimate| {
-        let least = if untold.writers && it.rate.n > 0 { "at least " } else { "" };
-        format!("{least}{}", estimate(it))
+    let estimate = |value: &RateEstimate| {
+        let least = if missing.writers && value.rate.n > 0 { "at least " } else { "" };
+        format!("{least}{}", estimate(value))
     };
-    let missed = |it: &KStaleness| {
-        let least = if untold.writers { "at least: " } else { "" };
-        format!("{least}{}", missed(it))
+    let missed = |staleness: &KStaleness| {
+        let least = if missing.writers { "at least: " } else { "" };
+        format!("{least}{}", missed(staleness))
     };
     if let Some(seed) = &level.seed {
-        line(out, "  seed's stale rate", &estimate(seed));
+        write_line(out, "  seed's stale rate", &estimate(seed));
     }
-    both(out, "  stale", level.stale.as_ref(), estimate);
-    both(out, "  stale, knowing nothing new", level.stale_lenient.as_ref(), estimate);
-    both(out, "  writes missed", level.missed.as_ref(), missed);
-    both(out, "  longest chain missed", level.chain.as_ref(), missed);
-    both(out, "  age of what is missed", level.age.as_ref(), ages);
-    both(out, "  fresh after, settled", level.visibility.as_ref(), |it| curve(&it.settled));
-    both(out, "  fresh after, write in flight", level.visibility.as_ref(), |it| curve(&it.contended));
+    write_both(out, "  stale", level.stale.as_ref(), estimate);
+    write_both(out, "  stale, knowing nothing new", level.stale_lenient.as_ref(), estimate);
+    write_both(out, "  writes missed", level.missed.as_ref(), missed);
+    write_both(out, "  longest chain missed", level.chain.as_ref(), missed);
+    write_both(out, "  age of what is missed", level.age.as_ref(), ages);
+    write_both(out, "  fresh after, settled", level.visibility.as_ref(), |it| curve(&it.settled));
+    write_both(out, "  fresh after, write in flight", level.visibility.as_ref(), |it| curve(&it.contended));
     if let Some(kt) = &level.kt {
         for cells in kt.acknowledged.chunk_by(|one, next| one.k == next.k) {
             let times =
                 cells.iter().map(|cell| format!("{} {} ms on", percent(cell.missed.rate.rate), cell.t_ms));
             let label = format!("  misses last {}", cells[0].k);
-            line(out, &label, &times.collect::<Vec<_>>().join(", "));
+            write_line(out, &label, &times.collect::<Vec<_>>().join(", "));
         }
     }
     for (metric, found) in &level.guarantees {
-        line(out, &format!("  {metric} broken"), &estimate(found));
+        write_line(out, &format!("  {metric} broken"), &estimate(found));
     }
     if let Some(siblings) = &level.siblings {
         let tenths: Vec<String> = siblings.mean_by_tenth.iter().map(|&mean| decimal(mean, 2)).collect();
-        line(
+        write_line(
             out,
             "  values per read",
             &format!("at most {}; by tenths of the run {}", siblings.max, tenths.join(" ")),
@@ -115,16 +115,21 @@ fn render_level(out: &mut String, level: &LevelReport, untold: Untold) {
 }
 
 /// One line if both sides say the same, two otherwise.
-fn both<T: PartialEq>(out: &mut String, label: &str, sides: Option<&Sides<T>>, text: impl Fn(&T) -> String) {
-    let Some(sides) = sides else { return };
-    line(out, label, &text(&sides.acknowledged));
-    if sides.observed != sides.acknowledged {
-        line(out, "    or observed", &text(&sides.observed));
+fn write_both<T: PartialEq>(
+    out: &mut String,
+    label: &str,
+    by_write_set: Option<&AckedAndObserved<T>>,
+    text: impl Fn(&T) -> String,
+) {
+    let Some(by_write_set) = by_write_set else { return };
+    write_line(out, label, &text(&by_write_set.acknowledged));
+    if by_write_set.observed != by_write_set.acknowledged {
+        write_line(out, "    or observed", &text(&by_write_set.observed));
     }
 }
 
-fn estimate(estimate: &Estimate) -> String {
-    let Estimate { rate, blocks } = estimate;
+fn estimate(estimate: &RateEstimate) -> String {
+    let RateEstimate { rate, blocks } = estimate;
     let mut text = rate_text(rate);
     if let Some(blocks) = blocks {
         let wide = Rate { low: blocks.low, high: blocks.high, ..*rate };
@@ -146,22 +151,22 @@ fn missed(missed: &KStaleness) -> String {
     format!("mean {mean}, most {}; more than 0: {}, 1: {}, 3: {}", missed.max, above(0), above(1), above(3))
 }
 
-fn ages(ages: &Ages) -> String {
-    let Ages { n, p50_ms, p99_ms, max_ms } = ages;
-    let [p50, p99, max] = [p50_ms, p99_ms, max_ms].map(|it| milliseconds(*it));
+fn ages(ages: &StalenessAges) -> String {
+    let StalenessAges { n, p50_ms, p99_ms, max_ms } = ages;
+    let [p50, p99, max] = [p50_ms, p99_ms, max_ms].map(|age_ms| milliseconds(*age_ms));
     format!("p50 {p50}, p99 {p99}, oldest {max} ({n} stale reads)")
 }
 
-fn curve(curve: &Curve) -> String {
+fn curve(curve: &VisibilityCurve) -> String {
     if curve.bins.is_empty() {
         return "no read to judge".to_owned();
     }
     let targets = ["50 %", "90 %", "99 %", "99.9 %"].into_iter().enumerate();
-    let times = targets.map(|(target, share)| format!("{share} {}", reached(curve, target)));
+    let times = targets.map(|(target, share)| format!("{share} {}", threshold_time(curve, target)));
     times.collect::<Vec<_>>().join(", ")
 }
 
-fn render_whole(out: &mut String, report: &Report) {
+fn render_history_metrics(out: &mut String, report: &CheckReport) {
     out.push('\n');
     if let Some(windows) = &report.windows {
         let closed = windows.closed.iter().map(|closed| {
@@ -170,58 +175,58 @@ fn render_whole(out: &mut String, report: &Report) {
         });
         let closed = closed.collect::<Vec<_>>().join(", ");
         let of = format!("{} writes, {} of them censored", windows.writes, windows.censored);
-        line(
+        write_line(
             out,
             "windows closed",
             &format!("{closed}; longest {} ({of})", milliseconds(Some(windows.longest_ms))),
         );
     }
-    if let Some(Elements { tried, stable, stale, lost, never_read }) = report.elements {
+    if let Some(ElementCounts { tried, stable, stale, lost, never_read }) = report.elements {
         let text = format!(
             "{tried} tried; {stable} stable, {stale} of them stale before; {lost} lost, {never_read} never read"
         );
-        line(out, "elements", &text);
+        write_line(out, "elements", &text);
     }
     if let (Some(lost), None) = (&report.lost, &report.elements) {
-        line(out, "acknowledged writes lost", &rate_text(lost));
+        write_line(out, "acknowledged writes lost", &rate_text(lost));
     }
     if !report.causality_checked {
-        line(out, "causality", "not looked into: more than 4096 sessions");
+        write_line(out, "causality", "not looked into: more than 4096 sessions");
     }
     let registers = &report.registers;
-    let asked = [registers.gamma.is_some(), registers.delta.is_some(), registers.linearizable.is_some()];
-    if !asked.contains(&true) && registers.two_atomic.is_none() {
+    let requested = [registers.gamma.is_some(), registers.delta.is_some(), registers.linearizable.is_some()];
+    if !requested.contains(&true) && registers.two_atomic.is_none() {
         return;
     }
     let of =
         format!("{} of {} keys, {} of them with zones", registers.registers, registers.keys, registers.zoned);
     if report.elements.is_none() {
-        line(out, "keys that are registers", &of);
+        write_line(out, "keys that are registers", &of);
     }
-    for (label, amounts) in [("  gamma", &registers.gamma), ("  delta", &registers.delta)] {
-        if let Some(amounts) = amounts {
-            line(out, label, &amounts_text(amounts));
+    for (label, distances) in [("  gamma", &registers.gamma), ("  delta", &registers.delta)] {
+        if let Some(distances) = distances {
+            write_line(out, label, &distances_text(distances));
         }
     }
     if let Some(two_atomic) = registers.two_atomic {
-        line(out, "  2-atomic", &format!("{two_atomic} of {} keys", registers.zoned));
+        write_line(out, "  2-atomic", &format!("{two_atomic} of {} keys", registers.zoned));
     }
     if let Some(keys) = registers.linearizable {
         let text = format!("{} keys; {} not, {} unknown within the budget", keys.yes, keys.no, keys.unknown);
-        line(out, "  linearizable", &text);
+        write_line(out, "  linearizable", &text);
     }
 }
 
-fn amounts_text(amounts: &Amounts) -> String {
-    let [p50, max] = [amounts.p50_ms, amounts.max_ms].map(milliseconds);
+fn distances_text(distances: &AtomicityDistances) -> String {
+    let [p50, max] = [distances.p50_ms, distances.max_ms].map(milliseconds);
     format!(
         "0 for {} keys; else p50 {p50}, greatest {max}; none is enough for {}",
-        amounts.none, amounts.endless
+        distances.none, distances.endless
     )
 }
 
-fn render_anomalies(out: &mut String, anomalies: &Anomalies) {
-    for metric in Metric::ALL {
+fn render_anomalies(out: &mut String, anomalies: &AnomalyReport) {
+    for metric in CheckMetric::ALL {
         let Some(count) = anomalies.counts.get(&metric) else { continue };
         writeln!(out, "\n{metric}: {count}").ok();
         let listed: Vec<_> = anomalies.listed.iter().filter(|anomaly| anomaly.name == metric).collect();
@@ -237,15 +242,15 @@ fn render_anomalies(out: &mut String, anomalies: &Anomalies) {
 }
 
 /// What was found has been said by name; anything else is said in the last line.
-fn render_verdict(out: &mut String, report: &Report) {
+fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons: Vec<String> = report.undecided.iter().map(ToString::to_string).collect();
     let reasons = reasons.join("; ");
     match report.verdict {
-        Verdict::Unasked => Ok(()),
-        Verdict::NoAnomaly => writeln!(out, "\nno anomaly"),
-        Verdict::Anomalies if reasons.is_empty() => Ok(()),
-        Verdict::Anomalies => writeln!(out, "\nnot decided besides: {reasons}"),
-        Verdict::Undecided => writeln!(out, "\nundecided: no anomaly was found, but {reasons}"),
+        CheckVerdict::Unasked => Ok(()),
+        CheckVerdict::NoAnomaly => writeln!(out, "\nno anomaly"),
+        CheckVerdict::Anomalies if reasons.is_empty() => Ok(()),
+        CheckVerdict::Anomalies => writeln!(out, "\nnot decided besides: {reasons}"),
+        CheckVerdict::Undecided => writeln!(out, "\nundecided: no anomaly was found, but {reasons}"),
     }
     .ok();
 }

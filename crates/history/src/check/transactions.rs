@@ -1,8 +1,8 @@
 //! The check of transactions: which anomalies of isolation a history shows, and which levels of isolation it rules out. What is
 //! looked for is the strictest level, strict serializability.
 
-use super::Verdict;
-use crate::import::{Interpretation, Transactions};
+use super::CheckVerdict;
+use crate::import::{FileInterpretation, ImportedTransactions};
 use adya::{Opts, Valid, Workload};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -14,23 +14,23 @@ use std::time::Duration;
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The names under which it is said that nothing could be told.
-const UNTOLD: [&str; 2] = ["empty-transaction-graph", "cycle-search-timeout"];
+const INCONCLUSIVE: [&str; 2] = ["empty-transaction-graph", "cycle-search-timeout"];
 
 /// What was found of a history of transactions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Isolation {
+pub struct IsolationReport {
     /// All transactions.
     pub transactions: u64,
     /// Whether keys are `lists` or `registers`.
     pub keys: String,
     /// How the file was understood.
-    pub interpretation: Interpretation,
+    pub interpretation: FileInterpretation,
     /// What the check comes to.
-    pub verdict: Verdict,
+    pub verdict: CheckVerdict,
     /// Why not everything could be told.
     pub undecided: Vec<String>,
     /// The anomalies by the names that Adya, and Elle after him, gave them.
-    pub anomalies: BTreeMap<String, Vec<Phenomenon>>,
+    pub anomalies: BTreeMap<String, Vec<IsolationAnomaly>>,
     /// The weakest levels of isolation that these rule out.
     pub not: Vec<String>,
     /// The stronger ones, which are ruled out with them.
@@ -39,7 +39,7 @@ pub struct Isolation {
 
 /// One anomaly.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Phenomenon {
+pub struct IsolationAnomaly {
     /// The transactions that show it, by the lines of their answers.
     pub transactions: Vec<u64>,
     /// What happened.
@@ -48,53 +48,53 @@ pub struct Phenomenon {
 
 /// Checks a history of transactions.
 #[must_use]
-pub fn check_transactions(log: &Transactions) -> Isolation {
-    let workload = if log.are_lists { Workload::ListAppend } else { Workload::RwRegister };
+pub fn check_transactions(imported: &ImportedTransactions) -> IsolationReport {
+    let workload = if imported.are_lists { Workload::ListAppend } else { Workload::RwRegister };
     let options = Opts { timeout: SEARCH_TIME_MAX, ..Opts::default() };
-    let mut found = adya::check(&log.history, workload, &options);
-    if !log.are_lists && found.valid == Valid::True {
+    let mut result = adya::check(&imported.history, workload, &options);
+    if !imported.are_lists && result.valid == Valid::True {
         // Registers do not show in which order they were written. If the store is strictly serializable, it is that of time; so
         // what contradicts it rules out that level, and no other.
-        found = adya::check(&log.history, workload, &Opts { linearizable_keys: true, ..options });
-        if found.valid == Valid::False {
-            (found.not, found.also_not) = (vec!["strict-serializable".to_owned()], Vec::new());
+        result = adya::check(&imported.history, workload, &Opts { linearizable_keys: true, ..options });
+        if result.valid == Valid::False {
+            (result.not, result.also_not) = (vec!["strict-serializable".to_owned()], Vec::new());
         }
     }
-    let mut anomalies: BTreeMap<String, Vec<Phenomenon>> = BTreeMap::new();
+    let mut anomalies: BTreeMap<String, Vec<IsolationAnomaly>> = BTreeMap::new();
     let mut undecided = Vec::new();
-    if log.unclear > 0 {
+    if imported.ambiguous_keys > 0 {
         undecided.push(format!(
             "{} of the keys were left out, as a value was written to them more than once, or reads returned lists of some keys \
              and single values of others",
-            log.unclear
+            imported.ambiguous_keys
         ));
     }
-    if !log.has_reads {
+    if !imported.has_reads {
         undecided.push("no read was answered".to_owned());
     }
-    for (name, all) in found.anomalies {
+    for (name, all) in result.anomalies {
         for anomaly in all {
-            if UNTOLD.contains(&name.as_str()) {
+            if INCONCLUSIVE.contains(&name.as_str()) {
                 undecided.push(anomaly.explanation);
             } else {
-                let shown = Phenomenon { transactions: anomaly.ops, what: anomaly.explanation };
-                anomalies.entry(name.clone()).or_default().push(shown);
+                let reported = IsolationAnomaly { transactions: anomaly.ops, what: anomaly.explanation };
+                anomalies.entry(name.clone()).or_default().push(reported);
             }
         }
     }
-    Isolation {
-        transactions: log.count,
-        keys: if log.are_lists { "lists" } else { "registers" }.to_owned(),
-        interpretation: log.interpretation.clone(),
-        verdict: Verdict::of(!anomalies.is_empty(), !undecided.is_empty()),
+    IsolationReport {
+        transactions: imported.count,
+        keys: if imported.are_lists { "lists" } else { "registers" }.to_owned(),
+        interpretation: imported.interpretation.clone(),
+        verdict: CheckVerdict::new(!anomalies.is_empty(), !undecided.is_empty()),
         undecided,
         anomalies,
-        not: found.not,
-        also_not: found.also_not,
+        not: result.not,
+        also_not: result.also_not,
     }
 }
 
-impl Isolation {
+impl IsolationReport {
     /// The report for people.
     #[must_use]
     pub fn render(&self) -> String {
@@ -119,7 +119,7 @@ impl Isolation {
             }
         }
         match self.verdict {
-            Verdict::Anomalies => {
+            CheckVerdict::Anomalies => {
                 writeln!(out, "\nruled out: {}", self.not.join(", ")).ok();
                 if !self.also_not.is_empty() {
                     writeln!(out, "and so what is stronger: {}", self.also_not.join(", ")).ok();
@@ -128,10 +128,10 @@ impl Isolation {
                     writeln!(out, "not decided besides: {}", self.undecided.join("; ")).ok();
                 }
             }
-            Verdict::Undecided => {
+            CheckVerdict::Undecided => {
                 writeln!(out, "\nundecided: no anomaly was found, but {}", self.undecided.join("; ")).ok();
             }
-            Verdict::NoAnomaly | Verdict::Unasked => out.push_str("\nno anomaly\n"),
+            CheckVerdict::NoAnomaly | CheckVerdict::Unasked => out.push_str("\nno anomaly\n"),
         }
         out
     }
@@ -139,58 +139,63 @@ impl Isolation {
 
 #[cfg(test)]
 mod tests {
-    use super::{Isolation, check_transactions};
-    use crate::check::Verdict;
-    use crate::import::{Log, read};
+    use super::{IsolationReport, check_transactions};
+    use crate::check::CheckVerdict;
+    use crate::import::{ImportedFile, read};
 
     /// Checks transactions of one process after another: what each was answered, or was to do if it `fail`ed.
-    fn checked(transactions: &[(&str, &str)]) -> Isolation {
-        let events = transactions.iter().enumerate().map(|(at, (ending, parts))| {
-            let event = |kind: &str| format!("{{:process {at} :type :{kind} :f :txn :value {parts}}}\n");
-            event("invoke") + &event(ending)
+    fn check_sequential(transactions: &[(&str, &str)]) -> IsolationReport {
+        let events = transactions.iter().enumerate().map(|(index, (completion, parts))| {
+            let event = |kind: &str| format!("{{:process {index} :type :{kind} :f :txn :value {parts}}}\n");
+            event("invoke") + &event(completion)
         });
-        let Log::Transactions(log) = read(events.collect::<String>().as_bytes()).unwrap() else {
+        let ImportedFile::Transactions(imported) = read(events.collect::<String>().as_bytes()).unwrap()
+        else {
             panic!("{transactions:?}")
         };
-        check_transactions(&log)
+        check_transactions(&imported)
     }
 
     #[test]
-    fn a_value_written_twice_hides_no_other_key() {
+    fn duplicate_write_does_not_hide_anomalies_on_other_keys() {
         let retried = [("fail", "[[:append y 1]]"), ("ok", "[[:append y 1]]")];
         let stale = [("ok", "[[:append x 1]]"), ("ok", "[[:append x 2]]"), ("ok", "[[:r x [1]]]")];
-        let found = checked(&[&retried[..], &stale[..]].concat());
-        assert_eq!(found.verdict, Verdict::Anomalies, "{}", found.render());
+        let result = check_sequential(&[&retried[..], &stale[..]].concat());
+        assert_eq!(result.verdict, CheckVerdict::Anomalies, "{}", result.render());
         assert!(
-            found.render().contains("\nnot decided besides: 1 of the keys were left out"),
+            result.render().contains("\nnot decided besides: 1 of the keys were left out"),
             "{}",
-            found.render()
+            result.render()
         );
-        let found = checked(&[&retried[..], &[("ok", "[[:r x []]]")]].concat());
-        assert_eq!(found.verdict, Verdict::Undecided, "{}", found.render());
+        let result = check_sequential(&[&retried[..], &[("ok", "[[:r x []]]")]].concat());
+        assert_eq!(result.verdict, CheckVerdict::Undecided, "{}", result.render());
         // The same of registers, and of reads that return something else.
-        for clear in ["[:w y 1] [:r x nil]", "[:append y 1] [:r x [2]] [:r x 2]"] {
-            let transaction = format!("[{clear}]");
-            let found = checked(&[("ok", &transaction), ("ok", &transaction)]);
-            assert_eq!(found.verdict, Verdict::Undecided, "{}", found.render());
+        for micro_ops in ["[:w y 1] [:r x nil]", "[:append y 1] [:r x [2]] [:r x 2]"] {
+            let transaction = format!("[{micro_ops}]");
+            let result = check_sequential(&[("ok", &transaction), ("ok", &transaction)]);
+            assert_eq!(result.verdict, CheckVerdict::Undecided, "{}", result.render());
         }
     }
 
     #[test]
-    fn a_stale_read_of_a_register_rules_out_strict_serializability_alone() {
-        let found = checked(&[("ok", "[[:w x 1]]"), ("ok", "[[:w x 2]]"), ("ok", "[[:r x 1]]")]);
-        assert_eq!(found.verdict, Verdict::Anomalies, "{}", found.render());
-        assert_eq!((found.not, found.also_not), (vec!["strict-serializable".to_owned()], vec![]));
-        let fresh = checked(&[("ok", "[[:w x 1]]"), ("ok", "[[:w x 2]]"), ("ok", "[[:r x 2]]")]);
-        assert_eq!(fresh.verdict, Verdict::NoAnomaly, "{}", fresh.render());
+    fn stale_register_read_rules_out_only_strict_serializability() {
+        let result = check_sequential(&[("ok", "[[:w x 1]]"), ("ok", "[[:w x 2]]"), ("ok", "[[:r x 1]]")]);
+        assert_eq!(result.verdict, CheckVerdict::Anomalies, "{}", result.render());
+        assert_eq!((result.not, result.also_not), (vec!["strict-serializable".to_owned()], vec![]));
+        let fresh = check_sequential(&[("ok", "[[:w x 1]]"), ("ok", "[[:w x 2]]"), ("ok", "[[:r x 2]]")]);
+        assert_eq!(fresh.verdict, CheckVerdict::NoAnomaly, "{}", fresh.render());
     }
 
     #[test]
-    fn transactions_of_which_no_read_was_answered_are_undecided() {
-        let found = checked(&[("ok", "[[:append x 1]]"), ("fail", "[[:r x nil]]"), ("info", "[[:r x nil]]")]);
+    fn transactions_without_answered_reads_are_undecided() {
+        let result = check_sequential(&[
+            ("ok", "[[:append x 1]]"),
+            ("fail", "[[:r x nil]]"),
+            ("info", "[[:r x nil]]"),
+        ]);
         assert_eq!(
-            (found.verdict, found.undecided),
-            (Verdict::Undecided, vec!["no read was answered".to_owned()])
+            (result.verdict, result.undecided),
+            (CheckVerdict::Undecided, vec!["no read was answered".to_owned()])
         );
     }
 }

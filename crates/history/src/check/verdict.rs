@@ -1,15 +1,15 @@
 //! What a check comes to. That nothing was found is a verdict only where everything that was asked could be told.
 
-use super::metric::Metric;
-use super::{Report, Settings};
-use crate::history::Model;
+use super::metric::CheckMetric;
+use super::{CheckReport, CheckSettings};
+use crate::history::DataModel;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// What a check comes to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum CheckVerdict {
     /// Only numbers were asked for.
     #[default]
     Unasked,
@@ -21,8 +21,8 @@ pub enum Verdict {
     Undecided,
 }
 
-impl Verdict {
-    pub(super) fn of(has_anomalies: bool, is_undecided: bool) -> Self {
+impl CheckVerdict {
+    pub(super) fn new(has_anomalies: bool, is_undecided: bool) -> Self {
         match (has_anomalies, is_undecided) {
             (true, _) => Self::Anomalies,
             (false, false) => Self::NoAnomaly,
@@ -34,7 +34,7 @@ impl Verdict {
 /// Something that could not be told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Undecided {
+pub enum UndecidedReason {
     /// No read was answered, and only reads show what a store did.
     NoReads,
     /// The steps allowed were spent before it was known whether so many keys are linearizable.
@@ -54,10 +54,10 @@ pub enum Undecided {
     /// Clocks are said to be apart, and there are no times.
     Clocks,
     /// This metric was asked for, and the model does not have it or the history does not tell what it needs.
-    Untold(Metric),
+    Untold(CheckMetric),
 }
 
-impl fmt::Display for Undecided {
+impl fmt::Display for UndecidedReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = |keys: u64| if keys == 1 { "1 key is".to_owned() } else { format!("{keys} keys are") };
         match *self {
@@ -87,38 +87,46 @@ impl fmt::Display for Undecided {
     }
 }
 
-impl Report {
+impl CheckReport {
     /// Says what the check came to, once everything else is known.
     ///
-    /// `is_shown` says whether any answer shows what the store did.
-    pub(super) fn conclude(&mut self, settings: &Settings, is_shown: bool) {
-        let asked = |metric| settings.only.as_ref().is_some_and(|only| only.contains(&metric));
-        let untold = settings.only.iter().flatten().filter(|metric| !settings.can_tell(**metric));
-        let mut undecided: Vec<Undecided> = untold.map(|metric| Undecided::Untold(*metric)).collect();
-        let mut names = Metric::ALL.into_iter().filter(|metric| metric.names_anomalies());
-        if undecided.is_empty() && !names.any(|metric| settings.wants(metric)) {
+    /// `has_observations` says whether any answer shows what the store did.
+    pub(super) fn conclude(&mut self, settings: &CheckSettings, has_observations: bool) {
+        let is_requested = |metric| settings.only.as_ref().is_some_and(|only| only.contains(&metric));
+        let unavailable = settings.only.iter().flatten().filter(|metric| !settings.can_compute(**metric));
+        let mut undecided: Vec<UndecidedReason> =
+            unavailable.map(|metric| UndecidedReason::Untold(*metric)).collect();
+        let mut anomaly_metrics = CheckMetric::ALL.into_iter().filter(|metric| metric.reports_anomalies());
+        if undecided.is_empty() && !anomaly_metrics.any(|metric| settings.wants(metric)) {
             return;
         }
-        undecided.extend(settings.untold.clocks.then_some(Undecided::Clocks));
-        if !is_shown {
-            undecided.push(Undecided::NoReads);
+        undecided.extend(settings.missing.clocks.then_some(UndecidedReason::Clocks));
+        if !has_observations {
+            undecided.push(UndecidedReason::NoReads);
         }
         if let Some(keys) = self.registers.linearizable {
-            let why = if self.model == Model::List { Undecided::Repeated } else { Undecided::Budget };
+            let reason = if self.model == DataModel::List {
+                UndecidedReason::Repeated
+            } else {
+                UndecidedReason::Budget
+            };
             let by_budget = keys.unknown - keys.too_long;
-            undecided.extend((by_budget > 0).then(|| why(by_budget)));
-            undecided.extend((keys.too_long > 0).then_some(Undecided::TooLong(keys.too_long)));
+            undecided.extend((by_budget > 0).then(|| reason(by_budget)));
+            undecided.extend((keys.too_long > 0).then_some(UndecidedReason::TooLong(keys.too_long)));
             let others = self.registers.keys - self.registers.registers;
-            undecided.extend((others > 0).then_some(Undecided::NoRegisters(others)));
+            undecided.extend((others > 0).then_some(UndecidedReason::NoRegisters(others)));
         }
-        if settings.wants(Metric::Causal) && !self.causality_checked {
-            undecided.push(Undecided::Causality);
+        if settings.wants(CheckMetric::Causal) && !self.causality_checked {
+            undecided.push(UndecidedReason::Causality);
         }
         // Most histories end with their load: that nothing could be lost is news only to who asked for it.
-        if asked(Metric::LostUpdate) && is_shown && self.lost.as_ref().is_none_or(|lost| lost.n == 0) {
-            undecided.push(Undecided::NothingAtRest);
+        if is_requested(CheckMetric::LostUpdate)
+            && has_observations
+            && self.lost.as_ref().is_none_or(|lost| lost.n == 0)
+        {
+            undecided.push(UndecidedReason::NothingAtRest);
         }
-        self.verdict = Verdict::of(!self.anomalies.is_empty(), !undecided.is_empty());
+        self.verdict = CheckVerdict::new(!self.anomalies.is_empty(), !undecided.is_empty());
         self.undecided = undecided;
     }
 }

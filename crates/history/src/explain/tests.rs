@@ -1,52 +1,59 @@
 //! Each cause in a history written by hand, in which `a` gave put 1 its version and get 2 was answered by `c` without it.
 
-use super::{Brought, Explanation, NotStale, Why, explain, list, worst, worst_by_cause};
+use super::{
+    CauseKind, DeliveryMechanism, NotStaleError, StaleReadExplanation, explain, format_stale_reads,
+    worst_by_cause, worst_stale_reads,
+};
 use crate::history::{
-    Condition, Event, History, Kind, Leg, Level, LinkChange, Operation, Outcome, Packets, Repair, RepairedBy,
-    Version,
+    ConsistencyLevel, History, LinkChange, Operation, OperationKind, OperationOutcome, RecordedLinkState,
+    RecordedVersion, RepairEvent, RepairMechanism, ReplicaSpan, ScenarioEvent, SpanPacketStats,
 };
 
 const MS: u64 = 1_000_000;
 
-fn leg(replica: &str, asked: u64, served: Option<u64>, heard: Option<u64>) -> Leg {
+fn span(replica: &str, asked: u64, served: Option<u64>, heard: Option<u64>) -> ReplicaSpan {
     let [served, heard] = [served, heard].map(|at| at.map(|at| at * MS));
-    Leg { replica: replica.to_owned(), asked: asked * MS, served, heard, ..Leg::default() }
+    ReplicaSpan { replica: replica.to_owned(), asked: asked * MS, served, heard, ..ReplicaSpan::default() }
 }
 
-fn put(id: u64, at: u64, legs: Vec<Leg>) -> Operation {
+fn put(id: u64, at: u64, spans: Vec<ReplicaSpan>) -> Operation {
     Operation {
         sent: at * MS,
         done: Some((at + 1) * MS),
         value: Some(format!("v{id}")),
         dot: Some((1, id).into()),
-        outcome: Outcome::Ok,
-        legs,
-        ..Operation::new(id, 0, "a", Kind::Put, Level::One, "k")
+        outcome: OperationOutcome::Ok,
+        legs: spans,
+        ..Operation::new(id, 0, "a", OperationKind::Put, ConsistencyLevel::One, "k")
     }
 }
 
 /// A read at one that asks all three and takes the first answer.
-fn get(id: u64, at: u64, first: &str, legs: Vec<Leg>) -> Operation {
+fn get(id: u64, at: u64, first: &str, spans: Vec<ReplicaSpan>) -> Operation {
     Operation {
         sent: at * MS,
         done: Some((at + 2) * MS),
-        outcome: Outcome::NotFound,
+        outcome: OperationOutcome::NotFound,
         replicas: vec![first.to_owned()],
-        legs,
-        ..Operation::new(id, 1, first, Kind::Get, Level::One, "k")
+        legs: spans,
+        ..Operation::new(id, 1, first, OperationKind::Get, ConsistencyLevel::One, "k")
     }
 }
 
 /// Put 1 at 100 ms reaches `b` 2 ms later, and `c` as `to_c` says; get 2 at 110 ms is answered by `c` alone, then by `b`.
-fn history(to_c: Option<Leg>) -> History {
-    let legs = [leg("a", 100, Some(100), Some(100)), leg("b", 100, Some(102), Some(104))];
-    let answers = [leg("c", 110, Some(110), Some(110)), leg("b", 110, Some(112), Some(115))];
+fn history(to_c: Option<ReplicaSpan>) -> History {
+    let spans = [span("a", 100, Some(100), Some(100)), span("b", 100, Some(102), Some(104))];
+    let answers = [span("c", 110, Some(110), Some(110)), span("b", 110, Some(112), Some(115))];
     let operations = vec![
-        put(1, 100, legs.into_iter().chain(to_c).collect()),
-        get(2, 110, "c", answers.into_iter().chain([leg("a", 110, None, None)]).collect()),
+        put(1, 100, spans.into_iter().chain(to_c).collect()),
+        get(2, 110, "c", answers.into_iter().chain([span("a", 110, None, None)]).collect()),
     ];
-    let phase =
-        |at, phase: &str| Event { at: at * MS, phase: phase.to_owned(), what: String::new(), fault: true };
+    let phase = |at, phase: &str| ScenarioEvent {
+        at: at * MS,
+        phase: phase.to_owned(),
+        what: String::new(),
+        fault: true,
+    };
     let mut history =
         History { operations, events: vec![phase(0, "quiet"), phase(30, "trouble")], ..History::default() };
     history.header.configuration = serde_json::json!({ "n": 3 });
@@ -55,21 +62,28 @@ fn history(to_c: Option<Leg>) -> History {
 
 /// The same with the message to `c` lost.
 fn with_a_lost_write() -> History {
-    history(Some(leg("c", 100, None, None)))
+    history(Some(span("c", 100, None, None)))
 }
 
-fn with_link(to_c: Option<Leg>, now: Condition) -> History {
+fn with_link(to_c: Option<ReplicaSpan>, now: RecordedLinkState) -> History {
     let link = |from: &str, to: &str, now| LinkChange { at: 40 * MS, from: from.into(), to: to.into(), now };
-    let links = vec![link("a", "c", now), link("c", "a", Condition::Faulty("not this one".to_owned()))];
+    let links =
+        vec![link("a", "c", now), link("c", "a", RecordedLinkState::Faulty("not this one".to_owned()))];
     History { links, ..history(to_c) }
 }
 
 /// `c` is given put 1 after all.
-fn repaired(at: u64, by: RepairedBy) -> Repair {
-    Repair { at: at * MS, replica: "c".to_owned(), key: "k".to_owned(), by, versions: vec![(1, 1).into()] }
+fn repaired(at: u64, by: RepairMechanism) -> RepairEvent {
+    RepairEvent {
+        at: at * MS,
+        replica: "c".to_owned(),
+        key: "k".to_owned(),
+        by,
+        versions: vec![(1, 1).into()],
+    }
 }
 
-fn explained(history: &History) -> Explanation {
+fn explained(history: &History) -> StaleReadExplanation {
     let explanation = explain(history, 2).unwrap();
     assert_eq!((explanation.missed, explanation.write.id, explanation.read.id), (1, 1, 2));
     assert_eq!(explanation.cause.replica, "c");
@@ -81,11 +95,11 @@ fn a_to_c() -> Option<(String, String)> {
 }
 
 #[test]
-fn late() {
-    let packets = Packets { slowest: 50 * MS, ..Packets::default() };
-    let to_c = Leg { there: Some(packets), ..leg("c", 100, Some(150), Some(152)) };
-    let explanation = explained(&with_link(Some(to_c), Condition::Faulty("50ms".to_owned())));
-    assert_eq!((explanation.cause.why, &explanation.cause.link), (Why::Late, &a_to_c()));
+fn slow_link_is_reported_as_late() {
+    let packets = SpanPacketStats { slowest: 50 * MS, ..SpanPacketStats::default() };
+    let to_c = ReplicaSpan { there: Some(packets), ..span("c", 100, Some(150), Some(152)) };
+    let explanation = explained(&with_link(Some(to_c), RecordedLinkState::Faulty("50ms".to_owned())));
+    assert_eq!((explanation.cause.why, &explanation.cause.link), (CauseKind::Late, &a_to_c()));
     assert_eq!(
         explanation.cause.text,
         "a → c was slow: it was sent at 0.1000 s and 50.0 ms under way, packets taking up to 50.0 ms (since 0.0400 s, in the \
@@ -119,16 +133,16 @@ fn late() {
 }
 
 #[test]
-fn lost_and_late_or_lost_for_good() {
-    let lossy = || Condition::Faulty("30 % dropped".to_owned());
-    let there = Some(Packets { lost: 3, ..Packets::default() });
-    let to_c = Leg { there, ..leg("c", 100, Some(300), None) };
+fn packet_loss_is_reported_for_delayed_and_undelivered_writes() {
+    let lossy = || RecordedLinkState::Faulty("30 % dropped".to_owned());
+    let there = Some(SpanPacketStats { lost: 3, ..SpanPacketStats::default() });
+    let to_c = ReplicaSpan { there, ..span("c", 100, Some(300), None) };
     let cause = explained(&with_link(Some(to_c), lossy())).cause;
-    assert_eq!((cause.why, cause.link), (Why::Lost, a_to_c()));
+    assert_eq!((cause.why, cause.link), (CauseKind::Lost, a_to_c()));
     assert!(cause.text.contains("lost 3 packets") && cause.text.contains("30 % dropped"), "{}", cause.text);
 
-    let explanation = explained(&with_link(Some(leg("c", 100, None, None)), lossy()));
-    assert_eq!(explanation.cause.why, Why::Lost);
+    let explanation = explained(&with_link(Some(span("c", 100, None, None)), lossy()));
+    assert_eq!(explanation.cause.why, CauseKind::Lost);
     assert!(explanation.cause.text.contains("never arrived"), "{}", explanation.cause.text);
     assert!(
         explanation.cause.arrival.ends_with("did not get it while the run lasted"),
@@ -139,33 +153,41 @@ fn lost_and_late_or_lost_for_good() {
 }
 
 #[test]
-fn cut_before_it_was_sent_or_on_the_way() {
-    let mut history = with_link(Some(leg("c", 100, None, None)), Condition::Cut);
-    history.repairs = vec![repaired(910, RepairedBy::Exchange)];
+fn link_cut_before_or_during_send_is_reported() {
+    let mut history = with_link(Some(span("c", 100, None, None)), RecordedLinkState::Cut);
+    history.repairs = vec![repaired(910, RepairMechanism::Exchange)];
     let cause = explained(&history).cause;
-    assert_eq!((cause.why, cause.link), (Why::Cut, a_to_c()));
+    assert_eq!((cause.why, cause.link), (CauseKind::Cut, a_to_c()));
     assert_eq!(cause.text, "the link a → c was cut (since 0.0400 s, in the phase \"trouble\")");
     assert_eq!(cause.arrival, "c had it 800 ms after it had answered, by anti-entropy");
-    let there = Some(Packets { cut: 1, ..Packets::default() });
+    let there = Some(SpanPacketStats { cut: 1, ..SpanPacketStats::default() });
     let mut history = history_with(there);
     let cause = explained(&history).cause;
-    assert_eq!((cause.why, cause.link), (Why::Cut, a_to_c()));
-    let (from, to, now) = ("a".to_owned(), "c".to_owned(), Condition::Down("c".to_owned()));
+    assert_eq!((cause.why, cause.link), (CauseKind::Cut, a_to_c()));
+    let (from, to, now) = ("a".to_owned(), "c".to_owned(), RecordedLinkState::Down("c".to_owned()));
     history.links = vec![LinkChange { at: 101 * MS, from, to, now }];
-    assert_eq!(explained(&history).cause.why, Why::Down, "it went down a moment after the write was sent");
+    assert_eq!(
+        explained(&history).cause.why,
+        CauseKind::Down,
+        "it went down a moment after the write was sent"
+    );
 }
 
-fn history_with(there: Option<Packets>) -> History {
-    history(Some(Leg { there, ..leg("c", 100, None, None) }))
+fn history_with(there: Option<SpanPacketStats>) -> History {
+    history(Some(ReplicaSpan { there, ..span("c", 100, None, None) }))
 }
 
 #[test]
-fn down_until_its_hint_came() {
-    let mut history = with_link(None, Condition::Down("c".to_owned()));
-    history.links.push(LinkChange { at: 105 * MS, now: Condition::Perfect, ..history.links[0].clone() });
-    history.repairs = vec![repaired(125, RepairedBy::Hint)];
+fn down_replica_receives_write_by_hinted_handoff() {
+    let mut history = with_link(None, RecordedLinkState::Down("c".to_owned()));
+    history.links.push(LinkChange {
+        at: 105 * MS,
+        now: RecordedLinkState::Perfect,
+        ..history.links[0].clone()
+    });
+    history.repairs = vec![repaired(125, RepairMechanism::Hint)];
     let explanation = explained(&history);
-    assert_eq!(explanation.cause.why, Why::Down);
+    assert_eq!(explanation.cause.why, CauseKind::Down);
     assert!(explanation.cause.text.starts_with("c was down (since 0.0400 s"), "{}", explanation.cause.text);
     assert!(
         explanation.cause.arrival.ends_with("15.0 ms after it had answered, by a hint"),
@@ -176,9 +198,9 @@ fn down_until_its_hint_came() {
 }
 
 #[test]
-fn nothing_was_wrong() {
-    let explanation = explained(&history(Some(leg("c", 109, Some(111), Some(113)))));
-    assert_eq!((explanation.cause.why, explanation.cause.link), (Why::OnItsWay, a_to_c()));
+fn write_still_in_flight_is_reported_without_fault() {
+    let explanation = explained(&history(Some(span("c", 109, Some(111), Some(113)))));
+    assert_eq!((explanation.cause.why, explanation.cause.link), (CauseKind::OnItsWay, a_to_c()));
     assert!(
         explanation.cause.text.contains("and 2.00 ms under way, and came 1.00 ms too late"),
         "{}",
@@ -187,74 +209,79 @@ fn nothing_was_wrong() {
 }
 
 #[test]
-fn not_sent_though_nothing_is_known_to_have_been_in_the_way() {
+fn missing_span_is_reported_as_not_sent() {
     let cause = explained(&history(None)).cause;
-    assert_eq!((cause.why, cause.link), (Why::NotSent, None));
+    assert_eq!((cause.why, cause.link), (CauseKind::NotSent, None));
 }
 
 #[test]
-fn had_and_lost_again() {
-    let cause = explained(&history(Some(leg("c", 100, Some(102), Some(104))))).cause;
-    assert_eq!(cause.why, Why::Gone);
+fn write_stored_before_read_is_reported_as_gone() {
+    let cause = explained(&history(Some(span("c", 100, Some(102), Some(104))))).cause;
+    assert_eq!(cause.why, CauseKind::Gone);
 }
 
 #[test]
-fn without_legs_only_what_reads_show_is_known() {
+fn without_spans_deliveries_are_inferred_from_reads() {
     let mut history = history(None);
-    history.operations.iter_mut().for_each(|it| it.legs.clear());
+    history.operations.iter_mut().for_each(|operation| operation.legs.clear());
     let mut fresh = get(3, 200, "c", Vec::new());
-    fresh.returned = vec![Version { value: Some("v1".to_owned()), dot: (1, 1).into() }];
-    fresh.outcome = Outcome::Ok;
+    fresh.returned = vec![RecordedVersion { value: Some("v1".to_owned()), dot: (1, 1).into() }];
+    fresh.outcome = OperationOutcome::Ok;
     history.operations.push(fresh);
     let explanation = explained(&history);
-    assert_eq!(explanation.cause.why, Why::NotFollowed);
+    assert_eq!(explanation.cause.why, CauseKind::NotFollowed);
     let had = explanation.replicas[0].had.map(|had| (had.at, had.by));
-    assert_eq!(had, Some((202 * MS, Brought::ShownBy(3))));
+    assert_eq!(had, Some((202 * MS, DeliveryMechanism::ShownBy(3))));
     history.operations[1].replicas.clear();
     let explanation = explain(&history, 2).unwrap();
-    assert_eq!((explanation.cause.why, &*explanation.cause.replica), (Why::NotFollowed, ""));
+    assert_eq!((explanation.cause.why, &*explanation.cause.replica), (CauseKind::NotFollowed, ""));
 }
 
 #[test]
-fn a_later_write_brings_what_its_coordinator_held() {
+fn later_write_delivers_earlier_write() {
     let mut history = with_a_lost_write();
-    let legs = vec![leg("b", 120, Some(120), Some(120)), leg("c", 120, Some(123), Some(125))];
-    history.operations.push(put(4, 120, legs));
+    let spans = vec![span("b", 120, Some(120), Some(120)), span("c", 120, Some(123), Some(125))];
+    history.operations.push(put(4, 120, spans));
     let had = explained(&history).replicas[2].had.map(|had| (had.at, had.by));
-    assert_eq!(had, Some((123 * MS, Brought::Write(4))), "b had it since 102 ms");
+    assert_eq!(had, Some((123 * MS, DeliveryMechanism::Write(4))), "b had it since 102 ms");
 }
 
 #[test]
-fn the_worst_of_each_key_missed_most_and_then_for_longest() {
+fn worst_reads_are_ranked_by_missed_writes_then_age() {
     let mut history = with_a_lost_write();
-    let lost = |at| vec![leg("a", at, Some(at), Some(at)), leg("c", at, None, None)];
+    let lost = |at| vec![span("a", at, Some(at), Some(at)), span("c", at, None, None)];
     history.operations.push(put(4, 120, lost(120)));
     for (id, at) in [(5, 130), (6, 140), (8, 115)] {
-        history.operations.push(get(id, at, "c", vec![leg("c", at, Some(at), Some(at))]));
+        history.operations.push(get(id, at, "c", vec![span("c", at, Some(at), Some(at))]));
     }
-    let legs = vec![leg("c", 139, Some(139), Some(139))];
-    let other = [put(10, 100, lost(100)), get(11, 139, "c", legs)];
-    history.operations.extend(other.map(|it| Operation { key: "l".to_owned(), ..it }));
-    let reads = worst(&history, 3);
-    assert_eq!(reads.iter().map(|it| (it.read.id, it.missed)).collect::<Vec<_>>(), [(6, 2), (11, 1)]);
+    let spans = vec![span("c", 139, Some(139), Some(139))];
+    let other = [put(10, 100, lost(100)), get(11, 139, "c", spans)];
+    history.operations.extend(other.map(|operation| Operation { key: "l".to_owned(), ..operation }));
+    let reads = worst_stale_reads(&history, 3);
+    assert_eq!(
+        reads.iter().map(|explanation| (explanation.read.id, explanation.missed)).collect::<Vec<_>>(),
+        [(6, 2), (11, 1)]
+    );
     assert_eq!(reads[0].later, [4]);
-    let text = list(&reads);
+    let text = format_stale_reads(&reads);
     let begin =
         "get  missed      for  key  because\n  6       2  39.0 ms  k    it was sent on a → c at 0.1000 s";
     assert!(text.starts_with(begin), "{text}");
     assert_eq!(worst_by_cause(&history), reads[..1], "both were lost");
-    history.measured_from = 140 * MS;
-    assert_eq!(worst(&history, 3), reads[..1], "what prepared the run is left out");
+    history.measured_from_ns = 140 * MS;
+    assert_eq!(worst_stale_reads(&history, 3), reads[..1], "what prepared the run is left out");
 }
 
 #[test]
-fn what_was_not_stale_is_said_so() {
+fn explain_rejects_operations_that_are_not_stale_reads() {
     let mut history = history(None);
-    let unanswered =
-        Operation { outcome: Outcome::Unknown { reason: "timeout".into() }, ..get(3, 120, "c", Vec::new()) };
+    let unanswered = Operation {
+        outcome: OperationOutcome::Unknown { reason: "timeout".into() },
+        ..get(3, 120, "c", Vec::new())
+    };
     history.operations.extend([unanswered, get(4, 50, "c", Vec::new())]);
-    assert_eq!(explain(&history, 9), Err(NotStale::Absent(9)));
-    assert_eq!(explain(&history, 1), Err(NotStale::Write(1, Kind::Put)));
-    assert_eq!(explain(&history, 3), Err(NotStale::Unanswered(3)));
-    assert_eq!(explain(&history, 4), Err(NotStale::Fresh(4, "k".to_owned())));
+    assert_eq!(explain(&history, 9), Err(NotStaleError::Absent(9)));
+    assert_eq!(explain(&history, 1), Err(NotStaleError::Write(1, OperationKind::Put)));
+    assert_eq!(explain(&history, 3), Err(NotStaleError::Unanswered(3)));
+    assert_eq!(explain(&history, 4), Err(NotStaleError::Fresh(4, "k".to_owned())));
 }

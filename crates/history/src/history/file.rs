@@ -1,13 +1,15 @@
 //! The history file: JSON Lines, a header first, then operations and events as they end. It refuses what it does not
 //! understand, and every refusal names its line. The schema is in `docs/history.md`.
 
-use super::{Event, Header, History, Kind, Leg, LinkChange, Operation, Repair};
+use super::{
+    History, HistoryHeader, LinkChange, Operation, OperationKind, RepairEvent, ReplicaSpan, ScenarioEvent,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufWriter, Read as _, Write};
 
 /// The version of the format written. Readers take older ones too, which lack some records, and refuse newer ones.
-pub const VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 2;
 
 /// The longest line a reader takes, in bytes: a guard against files that are no histories.
 pub const LINE_BYTES_MAX: u64 = 16 << 20;
@@ -15,15 +17,15 @@ pub const LINE_BYTES_MAX: u64 = 16 << 20;
 /// One line after the header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "almost every record is the large one")]
-pub enum Record {
+pub enum HistoryRecord {
     /// An operation of a client.
     Operation(Operation),
     /// A step of the scenario.
-    Event(Event),
+    Event(ScenarioEvent),
     /// Something came into force on a link.
     Link(LinkChange),
     /// A replica was given versions it had missed.
-    Repair(Repair),
+    Repair(RepairEvent),
     /// When measuring began, in nanoseconds since the run's start.
     MeasuredFrom(u64),
 }
@@ -31,11 +33,11 @@ pub enum Record {
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum LineOut<'a> {
-    ChinwagHistory(Versioned<&'a Header>),
+    ChinwagHistory(VersionedHeader<&'a HistoryHeader>),
     Op(&'a Operation),
-    Event(&'a Event),
+    Event(&'a ScenarioEvent),
     Link(&'a LinkChange),
-    Repair(&'a Repair),
+    Repair(&'a RepairEvent),
     MeasuredFrom(u64),
 }
 
@@ -43,17 +45,17 @@ enum LineOut<'a> {
 #[serde(rename_all = "snake_case")]
 #[expect(clippy::large_enum_variant, reason = "almost every line is the large one")]
 enum LineIn {
-    ChinwagHistory(Versioned<serde_json::Value>),
+    ChinwagHistory(VersionedHeader<serde_json::Value>),
     Op(Operation),
-    Event(Event),
+    Event(ScenarioEvent),
     Link(LinkChange),
-    Repair(Repair),
+    Repair(RepairEvent),
     MeasuredFrom(u64),
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Versioned<T> {
+struct VersionedHeader<T> {
     version: u32,
     run: T,
 }
@@ -70,9 +72,9 @@ impl<W: Write> HistoryWriter<W> {
     ///
     /// # Errors
     /// The sink's own; the history is unusable then.
-    pub fn new(sink: W, header: &Header) -> io::Result<Self> {
+    pub fn new(sink: W, header: &HistoryHeader) -> io::Result<Self> {
         let mut writer = Self { out: BufWriter::new(sink), line: Vec::new() };
-        writer.line(&LineOut::ChinwagHistory(Versioned { version: VERSION, run: header }))?;
+        writer.line(&LineOut::ChinwagHistory(VersionedHeader { version: FORMAT_VERSION, run: header }))?;
         Ok(writer)
     }
 
@@ -88,7 +90,7 @@ impl<W: Write> HistoryWriter<W> {
     ///
     /// # Errors
     /// The sink's own; the line may be there in part.
-    pub fn event(&mut self, event: &Event) -> io::Result<()> {
+    pub fn event(&mut self, event: &ScenarioEvent) -> io::Result<()> {
         self.line(&LineOut::Event(event))
     }
 
@@ -104,7 +106,7 @@ impl<W: Write> HistoryWriter<W> {
     ///
     /// # Errors
     /// The sink's own; the line may be there in part.
-    pub fn repair(&mut self, repair: &Repair) -> io::Result<()> {
+    pub fn repair(&mut self, repair: &RepairEvent) -> io::Result<()> {
         self.line(&LineOut::Repair(repair))
     }
 
@@ -112,8 +114,8 @@ impl<W: Write> HistoryWriter<W> {
     ///
     /// # Errors
     /// The sink's own; the line may be there in part.
-    pub fn measured_from(&mut self, time: u64) -> io::Result<()> {
-        self.line(&LineOut::MeasuredFrom(time))
+    pub fn measured_from(&mut self, time_ns: u64) -> io::Result<()> {
+        self.line(&LineOut::MeasuredFrom(time_ns))
     }
 
     /// Hands everything to the sink and returns it.
@@ -142,7 +144,7 @@ impl LineOut<'_> {
 
 /// Why a history could not be read. Nothing after the named line was looked at; mend or cut the file there.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum HistoryReadError {
     /// The source failed; a retry may succeed.
     #[error("line {line}: {source}")]
     Io {
@@ -175,7 +177,7 @@ pub enum ReadError {
         line: usize,
     },
     /// A newer format version, or none there ever was; use the chinwag that wrote it.
-    #[error("line 1: history version {found}; this chinwag reads versions 1 to {VERSION}")]
+    #[error("line 1: history version {found}; this chinwag reads versions 1 to {FORMAT_VERSION}")]
     Version {
         /// The version found.
         found: u32,
@@ -219,7 +221,7 @@ pub enum ReadError {
 #[derive(Debug)]
 pub struct HistoryReader<R> {
     source: R,
-    header: Header,
+    header: HistoryHeader,
     line: usize,
     buffer: Vec<u8>,
     failed: bool,
@@ -229,24 +231,24 @@ impl<R: BufRead> HistoryReader<R> {
     /// Reads the header line.
     ///
     /// # Errors
-    /// Any [`ReadError`] of line 1.
-    pub fn new(source: R) -> Result<Self, ReadError> {
-        let header = Header::default();
+    /// Any [`HistoryReadError`] of line 1.
+    pub fn new(source: R) -> Result<Self, HistoryReadError> {
+        let header = HistoryHeader::default();
         let mut reader = Self { source, header, line: 0, buffer: Vec::new(), failed: false };
-        let Some(LineIn::ChinwagHistory(Versioned { version, run })) = reader.advance()? else {
-            return Err(ReadError::HeaderMissing);
+        let Some(LineIn::ChinwagHistory(VersionedHeader { version, run })) = reader.next_line()? else {
+            return Err(HistoryReadError::HeaderMissing);
         };
         // The version is looked at first: another version's header may well have other fields.
-        if !(1..=VERSION).contains(&version) {
-            return Err(ReadError::Version { found: version });
+        if !(1..=FORMAT_VERSION).contains(&version) {
+            return Err(HistoryReadError::Version { found: version });
         }
         reader.header =
-            serde_json::from_value(run).map_err(|source| ReadError::Malformed { line: 1, source })?;
+            serde_json::from_value(run).map_err(|source| HistoryReadError::Malformed { line: 1, source })?;
         Ok(reader)
     }
 
     /// What was run.
-    pub fn header(&self) -> &Header {
+    pub fn header(&self) -> &HistoryHeader {
         &self.header
     }
 
@@ -256,44 +258,44 @@ impl<R: BufRead> HistoryReader<R> {
     }
 
     /// The next line that is not blank, or none at the end.
-    fn advance(&mut self) -> Result<Option<LineIn>, ReadError> {
+    fn next_line(&mut self) -> Result<Option<LineIn>, HistoryReadError> {
         loop {
             self.line += 1;
             let line = self.line;
             self.buffer.clear();
             let mut bounded = self.source.by_ref().take(LINE_BYTES_MAX + 1);
-            let taken = bounded
+            let bytes_read = bounded
                 .read_until(b'\n', &mut self.buffer)
-                .map_err(|source| ReadError::Io { line, source })?;
-            if taken == 0 {
+                .map_err(|source| HistoryReadError::Io { line, source })?;
+            if bytes_read == 0 {
                 return Ok(None);
             }
-            if taken as u64 > LINE_BYTES_MAX {
-                return Err(ReadError::TooLong { line });
+            if bytes_read as u64 > LINE_BYTES_MAX {
+                return Err(HistoryReadError::TooLong { line });
             }
             if self.buffer.iter().any(|byte| !byte.is_ascii_whitespace()) {
                 let parsed = serde_json::from_slice(&self.buffer);
-                return parsed.map(Some).map_err(|source| ReadError::Malformed { line, source });
+                return parsed.map(Some).map_err(|source| HistoryReadError::Malformed { line, source });
             }
         }
     }
 }
 
 impl<R: BufRead> Iterator for HistoryReader<R> {
-    type Item = Result<Record, ReadError>;
+    type Item = Result<HistoryRecord, HistoryReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.failed {
             return None;
         }
-        let item = match self.advance() {
+        let item = match self.next_line() {
             Ok(None) => return None,
-            Ok(Some(LineIn::Op(operation))) => Ok(Record::Operation(operation)),
-            Ok(Some(LineIn::Event(event))) => Ok(Record::Event(event)),
-            Ok(Some(LineIn::Link(change))) => Ok(Record::Link(change)),
-            Ok(Some(LineIn::Repair(repair))) => Ok(Record::Repair(repair)),
-            Ok(Some(LineIn::MeasuredFrom(time))) => Ok(Record::MeasuredFrom(time)),
-            Ok(Some(LineIn::ChinwagHistory(_))) => Err(ReadError::HeaderRepeated { line: self.line }),
+            Ok(Some(LineIn::Op(operation))) => Ok(HistoryRecord::Operation(operation)),
+            Ok(Some(LineIn::Event(event))) => Ok(HistoryRecord::Event(event)),
+            Ok(Some(LineIn::Link(change))) => Ok(HistoryRecord::Link(change)),
+            Ok(Some(LineIn::Repair(repair))) => Ok(HistoryRecord::Repair(repair)),
+            Ok(Some(LineIn::MeasuredFrom(time_ns))) => Ok(HistoryRecord::MeasuredFrom(time_ns)),
+            Ok(Some(LineIn::ChinwagHistory(_))) => Err(HistoryReadError::HeaderRepeated { line: self.line }),
             Err(error) => Err(error),
         };
         self.failed = item.is_err();
@@ -306,13 +308,13 @@ impl History {
     /// ends before it was sent.
     ///
     /// # Errors
-    /// The first [`ReadError`] met.
-    pub fn read(mut source: impl BufRead) -> Result<Self, ReadError> {
+    /// The first [`HistoryReadError`] met.
+    pub fn read(mut source: impl BufRead) -> Result<Self, HistoryReadError> {
         Self::read_from(&mut source)
     }
 
     /// Not generic, so that it is compiled once, here.
-    fn read_from(source: &mut dyn BufRead) -> Result<Self, ReadError> {
+    fn read_from(source: &mut dyn BufRead) -> Result<Self, HistoryReadError> {
         let mut reader = HistoryReader::new(source)?;
         let mut history = Self::default();
         let mut ids: BTreeMap<u64, usize> = BTreeMap::new();
@@ -320,19 +322,19 @@ impl History {
         while let Some(record) = reader.next().transpose()? {
             let line = reader.line();
             match record {
-                Record::Event(event) => history.events.push(event),
-                Record::Link(change) => history.links.push(change),
-                Record::Repair(repair) => history.repairs.push(repair),
-                Record::MeasuredFrom(time) => history.measured_from = time,
-                Record::Operation(operation) => {
+                HistoryRecord::Event(event) => history.events.push(event),
+                HistoryRecord::Link(change) => history.links.push(change),
+                HistoryRecord::Repair(repair) => history.repairs.push(repair),
+                HistoryRecord::MeasuredFrom(time_ns) => history.measured_from_ns = time_ns,
+                HistoryRecord::Operation(operation) => {
                     let id = operation.id;
-                    operation.check(line)?;
+                    operation.validate(line)?;
                     if let Some(first) = ids.insert(id, line) {
-                        return Err(ReadError::IdRepeated { line, id, first });
+                        return Err(HistoryReadError::IdRepeated { line, id, first });
                     }
                     let written = operation.value.clone().and_then(|value| values.insert(value, line));
                     if let Some(first) = written {
-                        return Err(ReadError::ValueRepeated { line, id, first });
+                        return Err(HistoryReadError::ValueRepeated { line, id, first });
                     }
                     history.operations.push(operation);
                 }
@@ -365,8 +367,8 @@ impl History {
     /// The sink's own; the file may be there in part.
     pub fn write<W: Write>(&self, sink: W) -> io::Result<W> {
         let mut writer = HistoryWriter::new(sink, &self.header)?;
-        if self.measured_from > 0 {
-            writer.measured_from(self.measured_from)?;
+        if self.measured_from_ns > 0 {
+            writer.measured_from(self.measured_from_ns)?;
         }
         for event in &self.events {
             writer.event(event)?;
@@ -384,9 +386,9 @@ impl History {
     }
 }
 
-impl Leg {
+impl ReplicaSpan {
     /// Whether nothing happened before what it follows from.
-    fn is_possible(&self) -> bool {
+    fn is_consistent(&self) -> bool {
         let Self { asked, served, heard, .. } = self;
         served.is_none_or(|served| *asked <= served)
             && heard.is_none_or(|heard| served.unwrap_or(*asked) <= heard)
@@ -395,24 +397,30 @@ impl Leg {
 
 impl Operation {
     /// Refuses what cannot have happened.
-    pub(crate) fn check(&self, line: usize) -> Result<(), ReadError> {
+    pub(crate) fn validate(&self, line: usize) -> Result<(), HistoryReadError> {
         let what = match self {
             Self { done: Some(done), sent, .. } if done < sent => "ended before it was sent",
             Self { done: None, .. } if self.is_answered() => "was answered at no time",
-            _ if self.legs.iter().any(|leg| !leg.is_possible()) => {
+            _ if self.legs.iter().any(|span| !span.is_consistent()) => {
                 "has a leg whose end was before its beginning"
             }
-            Self { kind: Kind::Put, value: None, .. } => "is a put without a value",
+            Self { kind: OperationKind::Put, value: None, .. } => "is a put without a value",
             Self { id: u64::MAX, .. } => "has the one id that is taken to be none",
-            Self { kind: Kind::Get | Kind::Delete, value: Some(_), .. } => "has a value and is not a put",
-            Self { kind: Kind::Get, dot: Some(_), .. } => "is a get with a dot of its own",
-            Self { kind: Kind::Get, basis: Some(_), .. } => "is a get that supplies a context",
-            Self { kind: Kind::Put | Kind::Delete, seen: Some(_), .. } => "has a context and is not a get",
-            Self { kind: Kind::Put | Kind::Delete, returned, .. } if !returned.is_empty() => {
+            Self { kind: OperationKind::Get | OperationKind::Delete, value: Some(_), .. } => {
+                "has a value and is not a put"
+            }
+            Self { kind: OperationKind::Get, dot: Some(_), .. } => "is a get with a dot of its own",
+            Self { kind: OperationKind::Get, basis: Some(_), .. } => "is a get that supplies a context",
+            Self { kind: OperationKind::Put | OperationKind::Delete, seen: Some(_), .. } => {
+                "has a context and is not a get"
+            }
+            Self { kind: OperationKind::Put | OperationKind::Delete, returned, .. }
+                if !returned.is_empty() =>
+            {
                 "returned versions and is not a get"
             }
             _ => return Ok(()),
         };
-        Err(ReadError::Impossible { line, id: self.id, what })
+        Err(HistoryReadError::Impossible { line, id: self.id, what })
     }
 }

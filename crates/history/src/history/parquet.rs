@@ -1,7 +1,9 @@
 //! The history as a Parquet file, for tools that read columns: one row per operation, with the names of `docs/history.md`. It
 //! streams, a group of rows at a time, and judges nothing.
 
-use super::{Clock, Dot, HistoryReader, Operation, Outcome, ReadError, Record};
+use super::{
+    HistoryReadError, HistoryReader, HistoryRecord, Operation, OperationOutcome, RecordedContext, RecordedDot,
+};
 use parquet::basic::Compression;
 use parquet::data_type::{ByteArray, ByteArrayType, Int64Type};
 use parquet::errors::ParquetError;
@@ -15,7 +17,7 @@ use std::sync::Arc;
 /// So many operations are held in memory and make one group of rows.
 const ROWS_PER_GROUP: usize = 100_000;
 
-/// Numbers are unsigned, as in JSON. The columns follow in the order of [`Rows::columns`].
+/// Numbers are unsigned, as in JSON. The columns follow in the order of [`RowGroup::columns`].
 const SCHEMA: &str = "
 message operation {
     required int64 id (INTEGER(64, false));
@@ -81,10 +83,10 @@ message operation {
 
 /// Why a history was not written. The file is unusable then.
 #[derive(Debug, thiserror::Error)]
-pub enum ExportError {
+pub enum ParquetExportError {
     /// The history has a mistake in it; mend the line.
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(#[from] HistoryReadError),
     /// The file could not be written.
     #[error("cannot write it: {0}")]
     Write(#[from] ParquetError),
@@ -94,21 +96,21 @@ pub enum ExportError {
 /// as the JSON of their lines, under `chinwag.run` and `chinwag.events`.
 ///
 /// # Errors
-/// The first [`ExportError`] met.
-pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, ExportError> {
+/// The first [`ParquetExportError`] met.
+pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, ParquetExportError> {
     let mut reader = HistoryReader::new(source)?;
     let schema = Arc::new(parse_message_type(SCHEMA)?);
     let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
     let mut file = SerializedFileWriter::new(sink, schema, Arc::new(properties))?;
-    let (mut rows, mut events, mut count, mut measured_from) = (Rows::default(), Vec::new(), 0, 0);
+    let (mut rows, mut events, mut count, mut measured_from) = (RowGroup::default(), Vec::new(), 0, 0);
     while let Some(record) = reader.next().transpose()? {
         match record {
-            Record::Event(event) => events.push(event),
-            Record::MeasuredFrom(time) => measured_from = time,
+            HistoryRecord::Event(event) => events.push(event),
+            HistoryRecord::MeasuredFrom(time) => measured_from = time,
             // What `chinwag explain` reads of the inside of the cluster stays in the history.
-            Record::Link(_) | Record::Repair(_) => {}
-            Record::Operation(operation) => {
-                operation.check(reader.line())?;
+            HistoryRecord::Link(_) | HistoryRecord::Repair(_) => {}
+            HistoryRecord::Operation(operation) => {
+                operation.validate(reader.line())?;
                 rows.add(operation);
                 count += 1;
                 if rows.len == ROWS_PER_GROUP {
@@ -135,21 +137,21 @@ pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, Expo
 #[derive(Debug)]
 struct Column<T> {
     values: Vec<T>,
-    defined: Vec<i16>,
-    repeated: Vec<i16>,
+    definition: Vec<i16>,
+    repetition: Vec<i16>,
 }
 
 impl<T> Default for Column<T> {
     fn default() -> Self {
-        Self { values: Vec::new(), defined: Vec::new(), repeated: Vec::new() }
+        Self { values: Vec::new(), definition: Vec::new(), repetition: Vec::new() }
     }
 }
 
 impl<T> Column<T> {
-    fn push(&mut self, value: Option<T>, defined: i16, repeated: i16) {
+    fn push(&mut self, value: Option<T>, definition: i16, repetition: i16) {
         self.values.extend(value);
-        self.defined.push(defined);
-        self.repeated.push(repeated);
+        self.definition.push(definition);
+        self.repetition.push(repetition);
     }
 
     fn required(&mut self, value: T) {
@@ -157,67 +159,67 @@ impl<T> Column<T> {
     }
 
     fn optional(&mut self, value: Option<T>) {
-        let defined = i16::from(value.is_some());
-        self.push(value, defined, 0);
+        let definition = i16::from(value.is_some());
+        self.push(value, definition, 0);
     }
 
-    /// A list inside `around` groups that are there. The items of `items` are there themselves.
-    fn list(&mut self, around: i16, items: impl IntoIterator<Item = T>) {
-        self.list_of_optional(around, items.into_iter().map(|item| (Some(item), around + 1)));
+    /// A list inside `parent_level` groups that are there. The items of `items` are there themselves.
+    fn list(&mut self, parent_level: i16, items: impl IntoIterator<Item = T>) {
+        self.list_of_optional(parent_level, items.into_iter().map(|item| (Some(item), parent_level + 1)));
     }
 
     /// The same, each item with how much of it is there.
-    fn list_of_optional(&mut self, around: i16, items: impl IntoIterator<Item = (Option<T>, i16)>) {
-        let mut repeated = 0;
-        for (item, defined) in items {
-            self.push(item, defined, repeated);
-            repeated = 1;
+    fn list_of_optional(&mut self, parent_level: i16, items: impl IntoIterator<Item = (Option<T>, i16)>) {
+        let mut repetition = 0;
+        for (item, definition) in items {
+            self.push(item, definition, repetition);
+            repetition = 1;
         }
-        if repeated == 0 {
-            self.push(None, around, 0);
+        if repetition == 0 {
+            self.push(None, parent_level, 0);
         }
     }
 }
 
-type Numbers = Column<i64>;
-type Texts = Column<ByteArray>;
+type IntColumn = Column<i64>;
+type StringColumn = Column<ByteArray>;
 
 /// The rows of one group, by column.
 #[derive(Debug, Default)]
-struct Rows {
+struct RowGroup {
     len: usize,
-    id: Numbers,
-    session: Numbers,
-    node: Texts,
-    kind: Texts,
-    level: Texts,
-    key: Texts,
-    intended: Numbers,
-    sent: Numbers,
-    done: Numbers,
-    basis: Numbers,
-    value: Texts,
-    dot: [Numbers; 2],
-    returned_value: Texts,
-    returned_dot: [Numbers; 2],
-    seen_vv: [Numbers; 2],
-    seen_dots: [Numbers; 2],
-    outcome: Texts,
-    reason: Texts,
-    replicas: Texts,
-    leg_replica: Texts,
-    leg_asked: Numbers,
-    leg_served: Numbers,
-    leg_heard: Numbers,
+    id: IntColumn,
+    session: IntColumn,
+    node: StringColumn,
+    kind: StringColumn,
+    level: StringColumn,
+    key: StringColumn,
+    intended: IntColumn,
+    sent: IntColumn,
+    done: IntColumn,
+    basis: IntColumn,
+    value: StringColumn,
+    dot: [IntColumn; 2],
+    returned_value: StringColumn,
+    returned_dot: [IntColumn; 2],
+    seen_vv: [IntColumn; 2],
+    seen_dots: [IntColumn; 2],
+    outcome: StringColumn,
+    reason: StringColumn,
+    replicas: StringColumn,
+    span_replica: StringColumn,
+    span_asked: IntColumn,
+    span_served: IntColumn,
+    span_heard: IntColumn,
 }
 
 /// A column of either type.
-enum Either {
-    Numbers(Numbers),
-    Texts(Texts),
+enum AnyColumn {
+    Int(IntColumn),
+    Utf8(StringColumn),
 }
 
-impl Rows {
+impl RowGroup {
     fn add(&mut self, operation: Operation) {
         let Operation { id, session, node, kind, level, key, intended, sent, done, basis, .. } = operation;
         let Operation { value, dot, returned, seen, outcome, replicas, legs, .. } = operation;
@@ -233,79 +235,83 @@ impl Rows {
         self.done.optional(done.map(u64::cast_signed));
         self.basis.optional(basis.map(u64::cast_signed));
         self.value.optional(value.map(text));
-        for (column, of) in self.dot.iter_mut().zip(HALVES) {
-            column.optional(dot.as_ref().map(|dot| of(dot).cast_signed()));
+        for (column, accessor) in self.dot.iter_mut().zip(DOT_FIELDS) {
+            column.optional(dot.as_ref().map(|dot| accessor(dot).cast_signed()));
         }
-        for (column, of) in self.returned_dot.iter_mut().zip(HALVES) {
-            column.list(0, returned.iter().map(|version| of(&version.dot).cast_signed()));
+        for (column, accessor) in self.returned_dot.iter_mut().zip(DOT_FIELDS) {
+            column.list(0, returned.iter().map(|version| accessor(&version.dot).cast_signed()));
         }
         let values = returned.into_iter().map(|version| version.value.map(text));
         self.returned_value.list_of_optional(
             0,
             values.map(|value| {
-                let defined = 1 + i16::from(value.is_some());
-                (value, defined)
+                let definition = 1 + i16::from(value.is_some());
+                (value, definition)
             }),
         );
-        let around = i16::from(seen.is_some());
-        let Clock { vv, dots } = seen.unwrap_or_default();
-        let vv: Vec<Dot> = vv.into_iter().map(Dot::from).collect();
+        let parent_level = i16::from(seen.is_some());
+        let RecordedContext { vv, dots } = seen.unwrap_or_default();
+        let vv: Vec<RecordedDot> = vv.into_iter().map(RecordedDot::from).collect();
         for (columns, dots) in [(&mut self.seen_vv, vv), (&mut self.seen_dots, dots)] {
-            for (column, of) in columns.iter_mut().zip(HALVES) {
-                column.list(around, dots.iter().map(|dot| of(dot).cast_signed()));
+            for (column, accessor) in columns.iter_mut().zip(DOT_FIELDS) {
+                column.list(parent_level, dots.iter().map(|dot| accessor(dot).cast_signed()));
             }
         }
         let (outcome, reason) = match outcome {
-            Outcome::Ok => ("ok", None),
-            Outcome::NotFound => ("not_found", None),
-            Outcome::Refused { reason } => ("refused", Some(reason)),
-            Outcome::Unknown { reason } => ("unknown", Some(reason)),
+            OperationOutcome::Ok => ("ok", None),
+            OperationOutcome::NotFound => ("not_found", None),
+            OperationOutcome::Refused { reason } => ("refused", Some(reason)),
+            OperationOutcome::Unknown { reason } => ("unknown", Some(reason)),
         };
         self.outcome.required(text(outcome.to_owned()));
         self.reason.optional(reason.map(text));
         self.replicas.list(0, replicas.into_iter().map(text));
         let optional = |time: Option<u64>| (time.map(u64::cast_signed), 1 + i16::from(time.is_some()));
-        self.leg_asked.list(0, legs.iter().map(|leg| leg.asked.cast_signed()));
-        self.leg_served.list_of_optional(0, legs.iter().map(|leg| optional(leg.served)));
-        self.leg_heard.list_of_optional(0, legs.iter().map(|leg| optional(leg.heard)));
-        self.leg_replica.list(0, legs.into_iter().map(|leg| text(leg.replica)));
+        self.span_asked.list(0, legs.iter().map(|span| span.asked.cast_signed()));
+        self.span_served.list_of_optional(0, legs.iter().map(|span| optional(span.served)));
+        self.span_heard.list_of_optional(0, legs.iter().map(|span| optional(span.heard)));
+        self.span_replica.list(0, legs.into_iter().map(|span| text(span.replica)));
     }
 
     /// In the order of [`SCHEMA`].
-    fn columns(self) -> impl Iterator<Item = Either> {
-        use Either::{Numbers, Texts};
-        let pair = |[actor, seq]: [Column<i64>; 2]| [Numbers(actor), Numbers(seq)];
+    fn columns(self) -> impl Iterator<Item = AnyColumn> {
+        use AnyColumn::{Int, Utf8};
+        let pair = |[actor, seq]: [Column<i64>; 2]| [Int(actor), Int(seq)];
         let head = [
-            Numbers(self.id),
-            Numbers(self.session),
-            Texts(self.node),
-            Texts(self.kind),
-            Texts(self.level),
-            Texts(self.key),
-            Numbers(self.intended),
-            Numbers(self.sent),
-            Numbers(self.done),
-            Numbers(self.basis),
-            Texts(self.value),
+            Int(self.id),
+            Int(self.session),
+            Utf8(self.node),
+            Utf8(self.kind),
+            Utf8(self.level),
+            Utf8(self.key),
+            Int(self.intended),
+            Int(self.sent),
+            Int(self.done),
+            Int(self.basis),
+            Utf8(self.value),
         ];
         head.into_iter()
             .chain(pair(self.dot))
-            .chain([Texts(self.returned_value)])
+            .chain([Utf8(self.returned_value)])
             .chain([self.returned_dot, self.seen_vv, self.seen_dots].into_iter().flat_map(pair))
-            .chain([Texts(self.outcome), Texts(self.reason), Texts(self.replicas)])
-            .chain([Texts(self.leg_replica), Numbers(self.leg_asked)])
-            .chain([Numbers(self.leg_served), Numbers(self.leg_heard)])
+            .chain([Utf8(self.outcome), Utf8(self.reason), Utf8(self.replicas)])
+            .chain([Utf8(self.span_replica), Int(self.span_asked)])
+            .chain([Int(self.span_served), Int(self.span_heard)])
     }
 
     fn write<W: Write + Send>(self, mut group: SerializedRowGroupWriter<'_, W>) -> Result<(), ParquetError> {
         for column in self.columns() {
             let mut writer = group.next_column()?.expect("the schema has as many columns as the rows");
             match column {
-                Either::Numbers(Column { values, defined, repeated }) => {
-                    writer.typed::<Int64Type>().write_batch(&values, Some(&defined), Some(&repeated))?;
+                AnyColumn::Int(Column { values, definition, repetition }) => {
+                    writer.typed::<Int64Type>().write_batch(&values, Some(&definition), Some(&repetition))?;
                 }
-                Either::Texts(Column { values, defined, repeated }) => {
-                    writer.typed::<ByteArrayType>().write_batch(&values, Some(&defined), Some(&repeated))?;
+                AnyColumn::Utf8(Column { values, definition, repetition }) => {
+                    writer.typed::<ByteArrayType>().write_batch(
+                        &values,
+                        Some(&definition),
+                        Some(&repetition),
+                    )?;
                 }
             }
             writer.close()?;
@@ -316,7 +322,7 @@ impl Rows {
 }
 
 /// The two numbers of a dot.
-const HALVES: [fn(&Dot) -> u64; 2] = [|dot| dot.actor, |dot| dot.seq];
+const DOT_FIELDS: [fn(&RecordedDot) -> u64; 2] = [|dot| dot.actor, |dot| dot.seq];
 
 fn text(text: String) -> ByteArray {
     text.into_bytes().into()

@@ -4,27 +4,28 @@
 //! A state is named by the text appended last. That is enough as long as each text is written once, and none is the beginning of
 //! another, so that a state can be taken apart in one way only.
 
-use super::{Act, Ending, ImportedCall, Text};
+use super::{CallAction, CallOutcome, EdnText, ImportedCall};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// Puts appends in terms of states, and says whether that could be done for every key; the calls are as before if not.
 pub(super) fn resolve(calls: &mut [ImportedCall]) -> bool {
-    let mut by_key: BTreeMap<&Text, Vec<&ImportedCall>> = BTreeMap::new();
+    let mut by_key: BTreeMap<&EdnText, Vec<&ImportedCall>> = BTreeMap::new();
     for call in calls.iter() {
         by_key.entry(&call.key).or_default().push(call);
     }
-    by_key.retain(|_, calls| calls.iter().any(|call| matches!(call.act, Act::Append(_))));
-    let chains = by_key.into_iter().map(|(key, calls)| Some((key.clone(), Chains::of(&calls)?)));
-    let Some(chains) = chains.collect::<Option<BTreeMap<Text, Chains>>>() else { return false };
+    by_key.retain(|_, calls| calls.iter().any(|call| matches!(call.action, CallAction::Append(_))));
+    let chains =
+        by_key.into_iter().map(|(key, calls)| Some((key.clone(), AppendChains::from_calls(&calls)?)));
+    let Some(chains) = chains.collect::<Option<BTreeMap<EdnText, AppendChains>>>() else { return false };
     for call in calls.iter_mut() {
         let Some(chains) = chains.get(&call.key) else { continue };
-        call.act = match &call.act {
-            Act::Read(Some(text)) => Act::Read(Some(chains.state(text))),
-            Act::Append(text) => match chains.before.get(text) {
-                Some(before) => Act::CompareAndSet(before.clone(), Some(text.clone())),
+        call.action = match &call.action {
+            CallAction::Read(Some(text)) => CallAction::Read(Some(chains.state(text))),
+            CallAction::Append(text) => match chains.predecessors.get(text) {
+                Some(before) => CallAction::CompareAndSet(before.clone(), Some(text.clone())),
                 // Nobody saw it, so it made a state that nobody saw.
-                None => Act::Write(Some(text.clone())),
+                None => CallAction::Write(Some(text.clone())),
             },
             other => other.clone(),
         };
@@ -34,27 +35,29 @@ pub(super) fn resolve(calls: &mut [ImportedCall]) -> bool {
 
 /// The texts of one key, and which came before each.
 #[derive(Debug, Default)]
-struct Chains {
+struct AppendChains {
     /// What was put or appended, as it stands within what reads return.
-    texts: BTreeSet<Text>,
+    texts: BTreeSet<EdnText>,
     /// Those that were put: nothing stands before them.
-    put: BTreeSet<Text>,
+    put: BTreeSet<EdnText>,
     /// By a text that some read returned: the one before it, or none if it was the first.
-    before: BTreeMap<Text, Option<Text>>,
+    predecessors: BTreeMap<EdnText, Option<EdnText>>,
 }
 
-impl Chains {
-    fn of(calls: &[&ImportedCall]) -> Option<Self> {
+impl AppendChains {
+    fn from_calls(calls: &[&ImportedCall]) -> Option<Self> {
         let mut chains = Self::default();
         let mut read = Vec::new();
         for call in calls {
-            match &call.act {
-                Act::Write(Some(text)) | Act::Append(text) if !chains.texts.insert(bare(text).to_owned()) => {
+            match &call.action {
+                CallAction::Write(Some(text)) | CallAction::Append(text)
+                    if !chains.texts.insert(unquoted(text).to_owned()) =>
+                {
                     return None;
                 }
-                Act::Write(Some(text)) => _ = chains.put.insert(bare(text).to_owned()),
-                Act::CompareAndSet(..) => return None,
-                Act::Read(Some(text)) if call.ending == Ending::Answered => read.push(text),
+                CallAction::Write(Some(text)) => _ = chains.put.insert(unquoted(text).to_owned()),
+                CallAction::CompareAndSet(..) => return None,
+                CallAction::Read(Some(text)) if call.outcome == CallOutcome::Answered => read.push(text),
                 _ => {}
             }
         }
@@ -68,10 +71,10 @@ impl Chains {
             return None;
         }
         for text in read {
-            let Some(parts) = chains.apart(text) else { continue };
+            let Some(parts) = chains.split(text) else { continue };
             let mut before = None;
             for part in parts {
-                chains.before.entry(part.clone()).or_insert(before);
+                chains.predecessors.entry(part.clone()).or_insert(before);
                 before = Some(part);
             }
         }
@@ -79,8 +82,8 @@ impl Chains {
     }
 
     /// The texts that a state consists of; none if it is of anything else, or if one was put behind others.
-    fn apart(&self, state: &str) -> Option<Vec<Text>> {
-        let mut rest = bare(state);
+    fn split(&self, state: &str) -> Option<Vec<EdnText>> {
+        let mut rest = unquoted(state);
         let mut parts = Vec::new();
         while !rest.is_empty() {
             let part = self
@@ -96,11 +99,11 @@ impl Chains {
     }
 
     /// The name of a state: its last text, or itself if its texts cannot have come one after another like this.
-    fn state(&self, state: &str) -> Text {
-        let parts = self.apart(state).unwrap_or_default();
-        let follows = |at: usize| {
-            let before = at.checked_sub(1).map(|before| &parts[before]);
-            self.before.get(&parts[at]).is_some_and(|it| it.as_ref() == before)
+    fn state(&self, state: &str) -> EdnText {
+        let parts = self.split(state).unwrap_or_default();
+        let follows = |index: usize| {
+            let before = index.checked_sub(1).map(|before| &parts[before]);
+            self.predecessors.get(&parts[index]).is_some_and(|predecessor| predecessor.as_ref() == before)
         };
         match parts.last() {
             Some(last) if (0..parts.len()).all(follows) => last.clone(),
@@ -110,10 +113,10 @@ impl Chains {
 }
 
 /// A text without the quotes it is written with.
-fn bare(text: &str) -> &str {
+fn unquoted(text: &str) -> &str {
     text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text)
 }
 
-fn quoted(text: &str) -> Text {
+fn quoted(text: &str) -> EdnText {
     format!("\"{text}\"")
 }

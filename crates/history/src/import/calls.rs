@@ -4,12 +4,14 @@
 use std::collections::BTreeSet;
 
 use super::edn::Edn;
-use super::events::{Pair, Paired};
-use super::{Act, Ending, ImportError, Imported, ImportedCall, Interpretation, appends};
-use crate::history::Model;
+use super::events::{EventPair, PairedEvents};
+use super::{
+    CallAction, CallOutcome, FileInterpretation, ImportError, ImportedCall, ImportedHistory, appends,
+};
+use crate::history::DataModel;
 
 /// Workloads that are not judged, by the name of an operation that only they have.
-const NOT_JUDGED: [(&str, &str); 15] = [
+const UNSUPPORTED_WORKLOADS: [(&str, &str); 15] = [
     ("transfer", "a bank's accounts"),
     ("enqueue", "a queue"),
     ("dequeue", "a queue"),
@@ -28,42 +30,45 @@ const NOT_JUDGED: [(&str, &str); 15] = [
 ];
 
 /// The names that a mutex is judged by: to hold it is to have replaced nothing by this.
-const HELD: &str = "held";
+const LOCKED: &str = "held";
 
 /// Whether operations are transactions of several parts, such as `[[:r 1 nil] [:append 2 3]]`.
-pub(super) fn are_transactions(pairs: &[Pair]) -> bool {
-    let is_part = |part: &Edn| match part {
+pub(super) fn are_transactions(pairs: &[EventPair]) -> bool {
+    let is_micro_op = |part: &Edn| match part {
         Edn::Sequence(words) => matches!(words.first().and_then(Edn::keyword), Some("r" | "w" | "append")),
         _ => false,
     };
-    pairs.iter().any(|pair| match &pair.asked {
-        Edn::Sequence(parts) if !parts.is_empty() => parts.iter().all(is_part),
+    pairs.iter().any(|pair| match &pair.input {
+        Edn::Sequence(parts) if !parts.is_empty() => parts.iter().all(is_micro_op),
         _ => pair.f.as_deref() == Some("txn"),
     })
 }
 
 /// Says what each operation did, and adds to `interpretation` how its keys were found.
-pub(super) fn calls(paired: Paired, mut interpretation: Interpretation) -> Result<Imported, ImportError> {
-    let Paired { mut pairs, seen, is_timed, .. } = paired;
+pub(super) fn import_calls(
+    paired: PairedEvents,
+    mut interpretation: FileInterpretation,
+) -> Result<ImportedHistory, ImportError> {
+    let PairedEvents { mut pairs, event_count, is_timed, .. } = paired;
     let layout = key_layout(&pairs)?;
     interpretation.read_as.push(layout.description().to_owned());
     if layout == KeyLayout::InValue {
-        pairs.iter_mut().try_for_each(take_key)?;
+        pairs.iter_mut().try_for_each(extract_key)?;
     }
-    drop_unjudgeable_keys(&mut pairs, &mut interpretation);
-    let model = model(&pairs)?;
+    drop_unsupported_keys(&mut pairs, &mut interpretation);
+    let model = infer_model(&pairs)?;
     let calls: Result<Vec<ImportedCall>, ImportError> =
-        pairs.into_iter().map(|pair| call(pair, model)).collect();
+        pairs.into_iter().map(|pair| import_call(pair, model)).collect();
     let mut calls = calls?;
-    let is_told = appends::resolve(&mut calls);
-    Ok(Imported {
+    let has_known_writers = appends::resolve(&mut calls);
+    Ok(ImportedHistory {
         calls,
         model,
-        events: seen,
-        left_out: 0,
+        events: event_count,
+        skipped: 0,
         is_timed,
-        is_told,
-        is_skewed: false,
+        has_known_writers,
+        has_unapplied_skew: false,
         initial_writes: 0,
         interpretation,
     })
@@ -101,11 +106,11 @@ impl KeyLayout {
     }
 
     /// The layout that an operation shows. `None` if its pair may be a plain value as well.
-    fn shown_by(pair: &Pair) -> Option<Self> {
+    fn implied_by(pair: &EventPair) -> Option<Self> {
         if pair.key.is_some() {
             return Some(Self::Field);
         }
-        let Edn::Sequence(items) = &pair.asked else { return Some(Self::Single) };
+        let Edn::Sequence(items) = &pair.input else { return Some(Self::Single) };
         let [first, second] = &items[..] else { return Some(Self::Single) };
         let is_pair = |form: &Edn| form.items().is_some_and(|items| items.len() == 2);
         match pair.f.as_deref() {
@@ -120,47 +125,54 @@ impl KeyLayout {
 }
 
 /// The layout that all operations agree on. Otherwise the error names the first operation that differs from most.
-fn key_layout(pairs: &[Pair]) -> Result<KeyLayout, ImportError> {
-    let shown = || pairs.iter().filter_map(|pair| Some((pair, KeyLayout::shown_by(pair)?)));
-    let count = |layout| shown().filter(|(_, its)| *its == layout).count();
-    let ambiguous = pairs.len() - shown().count();
+fn key_layout(pairs: &[EventPair]) -> Result<KeyLayout, ImportError> {
+    let implied = || pairs.iter().filter_map(|pair| Some((pair, KeyLayout::implied_by(pair)?)));
+    let count = |layout| implied().filter(|(_, actual)| *actual == layout).count();
+    let ambiguous = pairs.len() - implied().count();
     // Once any operation shows keys in values, the pairs that could be either do too.
     let support = |layout| match count(layout) {
-        shown @ 1.. if layout == KeyLayout::InValue => shown + ambiguous,
-        shown => shown,
+        implied @ 1.. if layout == KeyLayout::InValue => implied + ambiguous,
+        implied => implied,
     };
-    let usual =
+    let majority =
         KeyLayout::ALL.into_iter().rev().max_by_key(|&layout| support(layout)).unwrap_or(KeyLayout::Single);
-    let Some((odd, its)) = shown().find(|(_, its)| *its != usual) else { return Ok(usual) };
+    let Some((outlier, actual)) = implied().find(|(_, actual)| *actual != majority) else {
+        return Ok(majority);
+    };
     let what = format!(
         "this operation has {}, but {} others have {}: correct or remove it",
-        its.shape(),
-        support(usual),
-        usual.shape()
+        actual.shape(),
+        support(majority),
+        majority.shape()
     );
-    Err(ImportError::new(odd.line, what))
+    Err(ImportError::new(outlier.line, what))
 }
 
 /// Takes the key out of a pair's values.
-fn take_key(pair: &mut Pair) -> Result<(), ImportError> {
-    let apart = |both: &mut Edn| match std::mem::replace(both, Edn::Nil) {
+fn extract_key(pair: &mut EventPair) -> Result<(), ImportError> {
+    let split_key = |both: &mut Edn| match std::mem::replace(both, Edn::Nil) {
         Edn::Sequence(mut items) if items.len() == 2 => {
             *both = items.pop().unwrap_or(Edn::Nil);
             items.pop()
         }
         _ => None,
     };
-    pair.key = apart(&mut pair.asked);
-    let Some(told) = pair.told.filter(|_| pair.ending == Ending::Answered) else { return Ok(()) };
-    let what = match apart(&mut pair.answer) {
+    pair.key = split_key(&mut pair.input);
+    let Some(completion) = pair.completion.filter(|_| pair.outcome == CallOutcome::Answered) else {
+        return Ok(());
+    };
+    let what = match split_key(&mut pair.output) {
         key if key == pair.key => return Ok(()),
         Some(_) => "is on another key",
         None => "has no [key value] pair as :value",
     };
-    Err(ImportError::new(told.line, format!("this response to the invocation on line {} {what}", pair.line)))
+    Err(ImportError::new(
+        completion.line,
+        format!("this response to the invocation on line {} {what}", pair.line),
+    ))
 }
 
-fn is_judged(f: &str) -> bool {
+fn is_supported(f: &str) -> bool {
     matches!(
         f,
         "read" | "get" | "write" | "put" | "cas" | "append" | "acquire" | "release" | "add" | "broadcast"
@@ -168,8 +180,8 @@ fn is_judged(f: &str) -> bool {
 }
 
 /// Leaves out every key with an operation of unknown meaning, which may have changed it. Does nothing if no key would be left.
-fn drop_unjudgeable_keys(pairs: &mut Vec<Pair>, interpretation: &mut Interpretation) {
-    let unknown = || pairs.iter().filter(|pair| !is_judged(pair.f.as_deref().unwrap_or_default()));
+fn drop_unsupported_keys(pairs: &mut Vec<EventPair>, interpretation: &mut FileInterpretation) {
+    let unknown = || pairs.iter().filter(|pair| !is_supported(pair.f.as_deref().unwrap_or_default()));
     let keys: BTreeSet<Option<Edn>> = unknown().map(|pair| pair.key.clone()).collect();
     let Some(first) = unknown().next().filter(|_| pairs.iter().any(|pair| !keys.contains(&pair.key))) else {
         return;
@@ -185,56 +197,56 @@ fn drop_unjudgeable_keys(pairs: &mut Vec<Pair>, interpretation: &mut Interpretat
 }
 
 /// What keys hold, by the names of operations and by what reads return.
-fn model(pairs: &[Pair]) -> Result<Model, ImportError> {
-    let not_judged =
-        |pair: &Pair, what: &str| ImportError::NotJudged { line: pair.line, what: what.to_owned() };
-    let mut model = Model::Register;
+fn infer_model(pairs: &[EventPair]) -> Result<DataModel, ImportError> {
+    let unsupported =
+        |pair: &EventPair, what: &str| ImportError::Unsupported { line: pair.line, what: what.to_owned() };
+    let mut model = DataModel::Register;
     for pair in pairs {
         let f = pair.f.as_deref().unwrap_or_default();
         match f {
-            "add" | "broadcast" => model = Model::Set,
-            _ if is_judged(f) => {}
+            "add" | "broadcast" => model = DataModel::Set,
+            _ if is_supported(f) => {}
             _ => {
-                let known = NOT_JUDGED.iter().find(|(name, _)| *name == f);
+                let known = UNSUPPORTED_WORKLOADS.iter().find(|(name, _)| *name == f);
                 let what = known.map_or_else(|| format!("`:{f}`"), |(_, what)| format!("{what} (`:{f}`)"));
-                return Err(not_judged(pair, &what));
+                return Err(unsupported(pair, &what));
             }
         }
     }
     let mut reads = pairs.iter().filter(|pair| matches!(pair.f.as_deref(), Some("read" | "get")));
     let appends = pairs.iter().any(|pair| pair.f.as_deref() == Some("append"));
-    if model == Model::Set {
-        return match reads.find(|read| matches!(read.answer, Edn::Number(_))) {
-            Some(read) => Err(not_judged(read, "a counter (`:add`, and reads of a number)")),
+    if model == DataModel::Set {
+        return match reads.find(|read| matches!(read.output, Edn::Number(_))) {
+            Some(read) => Err(unsupported(read, "a counter (`:add`, and reads of a number)")),
             None => Ok(model),
         };
     }
-    let Some(read) = reads.find(|read| read.answer.items().is_some()) else { return Ok(model) };
-    let written: Vec<&Edn> = pairs.iter().filter_map(written).collect();
+    let Some(read) = reads.find(|read| read.output.items().is_some()) else { return Ok(model) };
+    let written_values: Vec<&Edn> = pairs.iter().filter_map(written_value).collect();
     if appends {
-        Ok(Model::List)
-    } else if written.is_empty() {
+        Ok(DataModel::List)
+    } else if written_values.is_empty() {
         // Whatever was read, nobody added to it.
-        Ok(Model::Set)
-    } else if written.iter().any(|value| value.items().is_some())
-        || read.answer.items().is_some_and(|items| items.iter().any(|item| !written.contains(&item)))
+        Ok(DataModel::Set)
+    } else if written_values.iter().any(|value| value.items().is_some())
+        || read.output.items().is_some_and(|items| items.iter().any(|item| !written_values.contains(&item)))
     {
         Ok(model)
     } else {
-        Err(not_judged(read, "a read of all that was written (Jepsen's comments)"))
+        Err(unsupported(read, "a read of all that was written (Jepsen's comments)"))
     }
 }
 
 /// What an operation on a register was to write.
-fn written(pair: &Pair) -> Option<&Edn> {
+fn written_value(pair: &EventPair) -> Option<&Edn> {
     match pair.f.as_deref()? {
-        "write" | "put" => Some(&pair.asked),
-        "cas" => pair.asked.items()?.last(),
+        "write" | "put" => Some(&pair.input),
+        "cas" => pair.input.items()?.last(),
         _ => None,
     }
 }
 
-fn call(pair: Pair, model: Model) -> Result<ImportedCall, ImportError> {
+fn import_call(pair: EventPair, model: DataModel) -> Result<ImportedCall, ImportError> {
     let f = pair.f.as_deref().unwrap_or_default();
     // Stores of texts call an absent value an empty one.
     let is_text = matches!(f, "get" | "put" | "append");
@@ -243,19 +255,19 @@ fn call(pair: Pair, model: Model) -> Result<ImportedCall, ImportError> {
         Edn::Text(text) if is_text && text.is_empty() => None,
         other => Some(other.to_string()),
     };
-    let some =
+    let required_value =
         |form: &Edn| value(form).ok_or_else(|| ImportError::new(pair.line, "nothing is no value to add"));
-    let act = match f {
-        "read" | "get" if model == Model::Register => Act::Read(value(&pair.answer)),
-        "read" | "get" => Act::ReadAll(elements(&pair)?),
-        "write" | "put" => Act::Write(value(&pair.asked)),
-        "add" | "broadcast" => Act::Add(some(&pair.asked)?),
-        "append" if model == Model::List => Act::Add(some(&pair.asked)?),
-        "append" => Act::Append(some(&pair.asked)?),
-        "acquire" => Act::CompareAndSet(None, Some(HELD.to_owned())),
-        "release" => Act::CompareAndSet(Some(HELD.to_owned()), None),
-        _ => match pair.asked.items() {
-            Some([old, new]) => Act::CompareAndSet(value(old), value(new)),
+    let action = match f {
+        "read" | "get" if model == DataModel::Register => CallAction::Read(value(&pair.output)),
+        "read" | "get" => CallAction::ReadAll(elements(&pair)?),
+        "write" | "put" => CallAction::Write(value(&pair.input)),
+        "add" | "broadcast" => CallAction::Add(required_value(&pair.input)?),
+        "append" if model == DataModel::List => CallAction::Add(required_value(&pair.input)?),
+        "append" => CallAction::Append(required_value(&pair.input)?),
+        "acquire" => CallAction::CompareAndSet(None, Some(LOCKED.to_owned())),
+        "release" => CallAction::CompareAndSet(Some(LOCKED.to_owned()), None),
+        _ => match pair.input.items() {
+            Some([old, new]) => CallAction::CompareAndSet(value(old), value(new)),
             _ => return Err(ImportError::new(pair.line, "a :cas has a pair [old new] as its value")),
         },
     };
@@ -265,14 +277,14 @@ fn call(pair: Pair, model: Model) -> Result<ImportedCall, ImportError> {
         key: pair.key.map_or_else(String::new, |key| key.to_string()),
         start: pair.start,
         end: pair.end,
-        ending: pair.ending,
-        act,
+        outcome: pair.outcome,
+        action,
     })
 }
 
 /// What a read of a set or list returned. Nothing is as good as an empty one.
-fn elements(pair: &Pair) -> Result<Vec<String>, ImportError> {
-    match &pair.answer {
+fn elements(pair: &EventPair) -> Result<Vec<String>, ImportError> {
+    match &pair.output {
         Edn::Nil => Ok(Vec::new()),
         other => match other.items() {
             Some(items) => Ok(items.iter().map(ToString::to_string).collect()),

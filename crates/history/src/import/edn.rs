@@ -35,9 +35,12 @@ pub(super) enum Edn {
 
 impl Edn {
     /// What a map holds under a keyword.
-    pub(super) fn under(&self, key: &str) -> Option<&Self> {
+    pub(super) fn get(&self, key: &str) -> Option<&Self> {
         let Self::Map(pairs) = self else { return None };
-        pairs.iter().find(|(name, _)| matches!(name, Self::Keyword(name) if name == key)).map(|(_, it)| it)
+        pairs
+            .iter()
+            .find(|(name, _)| matches!(name, Self::Keyword(name) if name == key))
+            .map(|(_, value)| value)
     }
 
     /// The name of a keyword.
@@ -62,10 +65,10 @@ impl Edn {
     }
 
     /// A word that is no string, keyword or character: a number if it reads as one.
-    fn word(word: &str) -> Self {
-        match word {
+    fn token(token: &str) -> Self {
+        match token {
             "nil" => Self::Nil,
-            _ => number(word).map_or_else(|| Self::Symbol(word.to_owned()), Self::Number),
+            _ => canonical_number(token).map_or_else(|| Self::Symbol(token.to_owned()), Self::Number),
         }
     }
 }
@@ -84,7 +87,7 @@ impl fmt::Display for Edn {
             Self::Nil => f.write_str("nil"),
             Self::Number(text) | Self::Symbol(text) => f.write_str(text),
             Self::Text(text) => quote(f, text),
-            Self::Character(it) => write!(f, "\\{it}"),
+            Self::Character(character) => write!(f, "\\{character}"),
             Self::Keyword(name) => write!(f, ":{name}"),
             Self::Sequence(items) => all(f, "[", items, ']'),
             Self::Set(items) => all(f, "#{", items, '}'),
@@ -118,7 +121,7 @@ fn quote(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
 }
 
 /// A number in the form that it shares with all it is equal to; none for a word that is none.
-fn number(word: &str) -> Option<String> {
+fn canonical_number(word: &str) -> Option<String> {
     let (sign, digits) = match word.strip_prefix(['-', '+']) {
         Some(digits) if word.starts_with('-') => ("-", digits),
         Some(digits) => ("", digits),
@@ -141,8 +144,9 @@ fn number(word: &str) -> Option<String> {
         };
         return Some(format!("{sign}{exact}M"));
     }
-    if let Some((above, below)) = digits.split_once('/') {
-        let is_ratio = [above, below].iter().all(|it| it.bytes().all(|digit| digit.is_ascii_digit()));
+    if let Some((numerator, denominator)) = digits.split_once('/') {
+        let is_ratio =
+            [numerator, denominator].iter().all(|part| part.bytes().all(|digit| digit.is_ascii_digit()));
         return is_ratio.then(|| format!("{sign}{digits}"));
     }
     // Zero has no sign.
@@ -151,14 +155,14 @@ fn number(word: &str) -> Option<String> {
 }
 
 /// Reads one form from the beginning of a text, whatever follows it; nil if there is none.
-pub(super) fn first(text: &str, line: usize) -> Result<Edn, ImportError> {
-    let mut reader = Reader { rest: text, line };
+pub(super) fn parse_first(text: &str, line: usize) -> Result<Edn, ImportError> {
+    let mut reader = EdnReader { rest: text, line };
     if reader.skip_blank(0)? { reader.form(0) } else { Ok(Edn::Nil) }
 }
 
 /// The only form in `text`; `None` if it is invalid, or if there is none or more than one.
-pub(super) fn only(text: &str) -> Option<Edn> {
-    let mut reader = Reader { rest: text, line: 1 };
+pub(super) fn parse_only(text: &str) -> Option<Edn> {
+    let mut reader = EdnReader { rest: text, line: 1 };
     if !reader.skip_blank(0).ok()? {
         return None;
     }
@@ -169,9 +173,9 @@ pub(super) fn only(text: &str) -> Option<Edn> {
 /// Reads forms one after another, or all in one vector or list, and hands each over with its line.
 pub(super) fn read(
     text: &str,
-    mut take: impl FnMut(usize, Edn) -> Result<(), ImportError>,
+    mut on_form: impl FnMut(usize, Edn) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
-    let mut reader = Reader { rest: text, line: 1 };
+    let mut reader = EdnReader { rest: text, line: 1 };
     let mut is_open = false;
     while reader.skip_blank(0)? {
         // A vector around the whole history is opened here and closed below, so that its forms come one at a time.
@@ -188,7 +192,7 @@ pub(super) fn read(
         }
         let line = reader.line;
         let form = reader.form(0)?;
-        take(line, form)?;
+        on_form(line, form)?;
     }
     if is_open {
         Err(ImportError::new(reader.line, "nothing closes the vector around the history"))
@@ -197,12 +201,12 @@ pub(super) fn read(
     }
 }
 
-struct Reader<'a> {
+struct EdnReader<'a> {
     rest: &'a str,
     line: usize,
 }
 
-impl Reader<'_> {
+impl EdnReader<'_> {
     fn advance(&mut self, bytes: usize) {
         let (skipped, rest) = self.rest.split_at(bytes);
         self.line += skipped.bytes().filter(|byte| *byte == b'\n').count();
@@ -217,7 +221,10 @@ impl Reader<'_> {
     fn skip_blank(&mut self, depth: usize) -> Result<bool, ImportError> {
         loop {
             let blank = self.rest.len()
-                - self.rest.trim_start_matches(|it: char| it.is_whitespace() || it == ',').len();
+                - self
+                    .rest
+                    .trim_start_matches(|character: char| character.is_whitespace() || character == ',')
+                    .len();
             self.advance(blank);
             if self.rest.starts_with(';') {
                 self.advance(self.rest.find('\n').unwrap_or(self.rest.len()));
@@ -238,17 +245,17 @@ impl Reader<'_> {
             return Err(self.error("the file ends within a form"));
         }
         if self.rest.starts_with("#{") {
-            return Ok(Edn::set(self.until("#{", '}', depth)?));
+            return Ok(Edn::set(self.delimited("#{", '}', depth)?));
         }
         match self.rest.chars().next() {
             Some('"') => self.string(),
             Some('\\') => self.character(),
-            Some('[') => Ok(Edn::Sequence(self.until("[", ']', depth)?)),
-            Some('(') => Ok(Edn::Sequence(self.until("(", ')', depth)?)),
+            Some('[') => Ok(Edn::Sequence(self.delimited("[", ']', depth)?)),
+            Some('(') => Ok(Edn::Sequence(self.delimited("(", ')', depth)?)),
             Some('#') => self.tagged(depth),
             Some('{') => {
                 let line = self.line;
-                let items = self.until("{", '}', depth)?;
+                let items = self.delimited("{", '}', depth)?;
                 if !items.len().is_multiple_of(2) {
                     return Err(ImportError::new(line, "a map has a key without a value"));
                 }
@@ -258,13 +265,15 @@ impl Reader<'_> {
             Some(other @ (']' | ')' | '}')) => Err(self.error(format!("a stray `{other}`"))),
             _ => {
                 let word = self.word();
-                Ok(word.strip_prefix(':').map_or_else(|| Edn::word(&word), |it| Edn::Keyword(it.to_owned())))
+                Ok(word
+                    .strip_prefix(':')
+                    .map_or_else(|| Edn::token(&word), |name| Edn::Keyword(name.to_owned())))
             }
         }
     }
 
     /// The forms between a bracket and the one that closes it.
-    fn until(&mut self, open: &str, close: char, depth: usize) -> Result<Vec<Edn>, ImportError> {
+    fn delimited(&mut self, open: &str, close: char, depth: usize) -> Result<Vec<Edn>, ImportError> {
         let line = self.line;
         self.advance(open.len());
         let mut items = Vec::new();
@@ -343,8 +352,9 @@ impl Reader<'_> {
 
     /// Everything up to the next blank or bracket.
     fn word(&mut self) -> String {
-        let ends = |it: char| {
-            it.is_whitespace() || matches!(it, ',' | '[' | ']' | '(' | ')' | '{' | '}' | '"' | ';')
+        let ends = |character: char| {
+            character.is_whitespace()
+                || matches!(character, ',' | '[' | ']' | '(' | ')' | '{' | '}' | '"' | ';')
         };
         let end = self.rest.find(ends).unwrap_or(self.rest.len());
         let word = self.rest[..end].to_owned();
@@ -359,14 +369,14 @@ fn unicode(digits: &str) -> Option<char> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Edn, first, read};
+    use super::{Edn, parse_first, read};
 
     fn form(text: &str) -> Edn {
-        first(text, 1).unwrap()
+        parse_first(text, 1).unwrap()
     }
 
     #[test]
-    fn values_are_equal_where_clojure_says_so() {
+    fn equality_matches_clojure() {
         let same = [
             ("[1 2]", "(1 2)"),
             ("1", "+1N"),
@@ -384,7 +394,7 @@ mod tests {
             assert_eq!(form(one), form(other), "{one} {other}");
             assert_eq!(form(one).to_string(), form(other).to_string());
         }
-        let apart = [
+        let different = [
             ("1", "1.0"),
             ("1", "\"1\""),
             ("1", "1M"),
@@ -401,14 +411,14 @@ mod tests {
             ("1/2", "2"),
             ("##Inf", "##-Inf"),
         ];
-        for (one, other) in apart {
+        for (one, other) in different {
             assert_ne!(form(one), form(other), "{one} {other}");
             assert_ne!(form(one).to_string(), form(other).to_string());
         }
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn display_output_parses_to_same_form() {
         for text in [r#"{:a [1 "x\"y" nil], "b" #{:c \d}}"#, "#foo/bar [1.5 2/3 sym]", r#""\n\b\\ é""#] {
             assert_eq!(form(&form(text).to_string()), form(text), "{text}");
         }
@@ -417,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vector_around_everything_must_be_closed() {
+    fn unclosed_outer_vector_is_rejected() {
         let count = |text: &str| {
             let mut forms = 0;
             read(text, |_, _| {

@@ -5,27 +5,29 @@
 use std::collections::BTreeMap;
 
 use super::edn::Edn;
-use super::form::Form;
-use super::{Act, Ending, ImportError, Imported, ImportedCall, Interpretation, Value};
-use crate::history::Model;
+use super::file_format::FileFormat;
+use super::{
+    CallAction, CallOutcome, FileInterpretation, ImportError, ImportedCall, ImportedHistory, RegisterValue,
+};
+use crate::history::DataModel;
 use serde::Deserialize;
 
 /// One line of `operations.json`. Fields that are not needed are left out.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Operation {
+struct EtcdOperation {
     #[serde(alias = "ClientID")]
     client_id: i64,
-    input: Request,
+    input: EtcdRequest,
     call: i64,
-    output: Response,
+    output: EtcdResponse,
     #[serde(rename = "Return")]
     returned: i64,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Request {
+struct EtcdRequest {
     r#type: String,
     #[serde(default)]
     range: Option<RangeRequest>,
@@ -55,30 +57,30 @@ struct RangeRequest {
 #[serde(rename_all = "PascalCase")]
 struct TxnRequest {
     #[serde(default)]
-    operations_on_success: Option<Vec<Part>>,
+    operations_on_success: Option<Vec<TxnOperation>>,
     #[serde(default)]
-    operations_on_failure: Option<Vec<Part>>,
+    operations_on_failure: Option<Vec<TxnOperation>>,
 }
 
 /// One part of a transaction: which field counts is told by its type.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Part {
+struct TxnOperation {
     r#type: String,
     #[serde(default)]
     range: Option<RangeRequest>,
     #[serde(default)]
-    put: Option<Put>,
+    put: Option<PutRequest>,
     #[serde(default)]
-    delete: Option<Delete>,
+    delete: Option<DeleteRequest>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Put {
+struct PutRequest {
     key: String,
     #[serde(default)]
-    value: Written,
+    value: ValueOrHash,
     /// 0 for none.
     #[serde(default, rename = "LeaseID")]
     lease: i64,
@@ -86,14 +88,14 @@ struct Put {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Delete {
+struct DeleteRequest {
     key: String,
 }
 
 /// A value, or its hash if it is long.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Written {
+struct ValueOrHash {
     #[serde(default)]
     value: String,
     #[serde(default)]
@@ -102,11 +104,11 @@ struct Written {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Response {
+struct EtcdResponse {
     #[serde(default)]
     txn: Option<TxnResponse>,
     #[serde(default)]
-    range: Option<Found>,
+    range: Option<RangeResponse>,
     #[serde(default)]
     revision: i64,
     #[serde(default)]
@@ -124,11 +126,11 @@ struct TxnResponse {
     #[serde(default)]
     failure: bool,
     #[serde(default)]
-    results: Option<Vec<Found>>,
+    results: Option<Vec<RangeResponse>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Found {
+struct RangeResponse {
     #[serde(default, rename = "KVs")]
     pairs: Option<Vec<KeyValue>>,
 }
@@ -138,25 +140,25 @@ struct Found {
 struct KeyValue {
     key: String,
     #[serde(default)]
-    value: Written,
+    value: ValueOrHash,
 }
 
 /// Gathers the operations of all clients.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(super) struct EtcdImporter {
     calls: Vec<ImportedCall>,
     processes: BTreeMap<i64, u32>,
     /// What was put with each lease: key and value.
-    leased: BTreeMap<i64, Vec<(String, Value)>>,
+    leased: BTreeMap<i64, Vec<(String, RegisterValue)>>,
     /// The leases revoked, each with a call that says when.
     revoked: Vec<(i64, ImportedCall)>,
     last_id: u64,
-    seen: u64,
-    left_out: u64,
+    event_count: u64,
+    skipped: u64,
 }
 
-impl Written {
-    fn text(&self) -> Value {
+impl ValueOrHash {
+    fn text(&self) -> RegisterValue {
         Some(if self.hash == 0 {
             Edn::Text(self.value.clone()).to_string()
         } else {
@@ -165,139 +167,145 @@ impl Written {
     }
 }
 
-impl Found {
+impl RangeResponse {
     /// What a read of one key found.
-    fn of(&self, key: &str) -> Value {
+    fn value_of(&self, key: &str) -> RegisterValue {
         self.pairs.iter().flatten().find(|pair| pair.key == key).and_then(|pair| pair.value.text())
     }
 }
 
-impl Reports {
+impl EtcdImporter {
     /// Takes one operation.
     pub(super) fn push(&mut self, line: usize, object: serde_json::Value) -> Result<(), ImportError> {
-        let operation: Operation = serde_json::from_value(object).map_err(|error| {
+        let operation: EtcdOperation = serde_json::from_value(object).map_err(|error| {
             ImportError::new(line, format!("no operation of etcd's robustness tests: {error}"))
         })?;
-        self.seen += 1;
+        self.event_count += 1;
         let next = u32::try_from(self.processes.len()).expect("there are fewer clients than lines");
         let process = *self.processes.entry(operation.client_id).or_insert(next);
         let time = |time: i64| u64::try_from(time).unwrap_or(0);
-        let ending = operation.output.ending();
+        let outcome = operation.output.outcome();
         // Reports that share a line are counted on from it.
         self.last_id = (line as u64).max(self.last_id + 1);
-        let call = |key, act| ImportedCall {
+        let call = |key, action| ImportedCall {
             id: self.last_id,
             process,
             key,
             start: time(operation.call),
-            end: (ending != Ending::Unknown).then(|| time(operation.returned)),
-            ending,
-            act,
+            end: (outcome != CallOutcome::Unknown).then(|| time(operation.returned)),
+            outcome,
+            action,
         };
         for put in operation.puts().filter(|put| put.lease != 0) {
             self.leased.entry(put.lease).or_default().push((put.key.clone(), put.value.text()));
         }
-        let acts = operation.acts();
+        let actions = operation.actions();
         match &operation.input.lease_revoke {
-            Some(revoke) if ending != Ending::Failed => {
-                self.revoked.push((revoke.lease, call(String::new(), Act::Write(None))));
+            Some(revoke) if outcome != CallOutcome::Failed => {
+                self.revoked.push((revoke.lease, call(String::new(), CallAction::Write(None))));
             }
-            _ => self.left_out += u64::from(acts.is_empty()),
+            _ => self.skipped += u64::from(actions.is_empty()),
         }
-        self.calls.extend(acts.into_iter().map(|(key, act)| call(key, act)));
+        self.calls.extend(actions.into_iter().map(|(key, action)| call(key, action)));
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> Imported {
+    pub(super) fn finish(mut self) -> ImportedHistory {
         for (lease, revoke) in self.revoked {
             // A key is gone with its lease, unless it was put again without it: so each may have been deleted or not.
             for (key, value) in self.leased.get(&lease).into_iter().flatten().cloned() {
-                let act = Act::CompareAndSet(value, None);
-                self.calls.push(ImportedCall { key, act, end: None, ending: Ending::Unknown, ..revoke });
+                let action = CallAction::CompareAndSet(value, None);
+                self.calls.push(ImportedCall {
+                    key,
+                    action,
+                    end: None,
+                    outcome: CallOutcome::Unknown,
+                    ..revoke
+                });
             }
         }
         self.calls.sort_by_cached_key(|call| (call.start, call.id));
         // Times may count from any moment.
-        let zero = self.calls.first().map_or(0, |call| call.start);
+        let origin_ns = self.calls.first().map_or(0, |call| call.start);
         for call in &mut self.calls {
-            call.start -= zero;
-            call.end = call.end.map(|end| end.saturating_sub(zero));
+            call.start -= origin_ns;
+            call.end = call.end.map(|end| end.saturating_sub(origin_ns));
         }
-        Imported {
+        ImportedHistory {
             calls: self.calls,
-            model: Model::Register,
-            events: self.seen,
-            left_out: self.left_out,
+            model: DataModel::Register,
+            events: self.event_count,
+            skipped: self.skipped,
             is_timed: true,
-            is_told: true,
-            is_skewed: false,
+            has_known_writers: true,
+            has_unapplied_skew: false,
             initial_writes: 0,
-            interpretation: Interpretation {
-                read_as: vec![Form::Etcd.description().to_owned()],
-                ..Interpretation::default()
+            interpretation: FileInterpretation {
+                read_as: vec![FileFormat::Etcd.description().to_owned()],
+                ..FileInterpretation::default()
             },
         }
     }
 }
 
-impl Response {
-    fn ending(&self) -> Ending {
+impl EtcdResponse {
+    fn outcome(&self) -> CallOutcome {
         if !self.client_error.is_empty() {
-            Ending::Failed
+            CallOutcome::Failed
         } else if !self.error.is_empty() || self.persisted {
-            Ending::Unknown
+            CallOutcome::Unknown
         } else {
-            Ending::Answered
+            CallOutcome::Answered
         }
     }
 }
 
-impl Operation {
+impl EtcdOperation {
     /// All that it may have put.
-    fn puts(&self) -> impl Iterator<Item = &Put> {
+    fn puts(&self) -> impl Iterator<Item = &PutRequest> {
         let parts =
             self.input.txn.iter().flat_map(|txn| [&txn.operations_on_success, &txn.operations_on_failure]);
         parts.flatten().flatten().filter_map(|part| part.put.as_ref())
     }
 
     /// What it did, key by key.
-    fn acts(&self) -> Vec<(String, Act)> {
+    fn actions(&self) -> Vec<(String, CallAction)> {
         // A read that asked for no agreement may be old, and one of the past is.
-        let is_now = |range: &RangeRequest| range.revision == 0 && self.output.revision >= 0;
-        let none = Found::default();
+        let is_current = |range: &RangeRequest| range.revision == 0 && self.output.revision >= 0;
+        let none = RangeResponse::default();
         match (&self.input.range, &self.input.txn) {
-            (Some(range), _) if self.input.r#type == "range" && is_now(range) => {
+            (Some(range), _) if self.input.r#type == "range" && is_current(range) => {
                 reads(range, self.output.range.as_ref().unwrap_or(&none))
             }
             (_, Some(txn)) if self.input.r#type == "txn" => {
                 let response = self.output.txn.as_ref();
                 let failed = response.is_some_and(|txn| txn.failure);
-                let done = if failed { &txn.operations_on_failure } else { &txn.operations_on_success };
+                let executed = if failed { &txn.operations_on_failure } else { &txn.operations_on_success };
                 let results = response.and_then(|txn| txn.results.as_deref()).unwrap_or_default();
-                let parts = done.iter().flatten().enumerate();
-                parts.flat_map(|(at, part)| part.acts(results.get(at).unwrap_or(&none))).collect()
+                let parts = executed.iter().flatten().enumerate();
+                parts.flat_map(|(index, part)| part.actions(results.get(index).unwrap_or(&none))).collect()
             }
             _ => Vec::new(),
         }
     }
 }
 
-impl Part {
-    fn acts(&self, found: &Found) -> Vec<(String, Act)> {
+impl TxnOperation {
+    fn actions(&self, result: &RangeResponse) -> Vec<(String, CallAction)> {
         match (self.r#type.as_str(), &self.put, &self.delete, &self.range) {
-            ("put-operation", Some(put), ..) => vec![(put.key.clone(), Act::Write(put.value.text()))],
-            ("delete-operation", _, Some(delete), _) => vec![(delete.key.clone(), Act::Write(None))],
-            ("range-operation", .., Some(range)) => reads(range, found),
+            ("put-operation", Some(put), ..) => vec![(put.key.clone(), CallAction::Write(put.value.text()))],
+            ("delete-operation", _, Some(delete), _) => vec![(delete.key.clone(), CallAction::Write(None))],
+            ("range-operation", .., Some(range)) => reads(range, result),
             _ => Vec::new(),
         }
     }
 }
 
 /// A read of one key, or of those that it found of many.
-fn reads(range: &RangeRequest, found: &Found) -> Vec<(String, Act)> {
+fn reads(range: &RangeRequest, result: &RangeResponse) -> Vec<(String, CallAction)> {
     if range.end.is_empty() {
-        return vec![(range.start.clone(), Act::Read(found.of(&range.start)))];
+        return vec![(range.start.clone(), CallAction::Read(result.value_of(&range.start)))];
     }
-    let pairs = found.pairs.iter().flatten();
-    pairs.map(|pair| (pair.key.clone(), Act::Read(pair.value.text()))).collect()
+    let pairs = result.pairs.iter().flatten();
+    pairs.map(|pair| (pair.key.clone(), CallAction::Read(pair.value.text()))).collect()
 }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use super::edn::Edn;
-use super::{Ending, ImportError};
+use super::{CallOutcome, ImportError};
 
 /// The latest time that is believed: 36 years after the first.
-const TIME_MAX: u64 = 1 << 60;
+const TIME_MAX_NS: u64 = 1 << 60;
 
 /// One event of a log.
 #[derive(Debug, Clone)]
-pub(super) struct Event {
+pub(super) struct JepsenEvent {
     pub(super) line: usize,
     pub(super) process: Edn,
     pub(super) kind: Edn,
@@ -27,7 +27,7 @@ pub(super) struct Event {
 
 /// An invocation, and what became of it.
 #[derive(Debug)]
-pub(super) struct Pair {
+pub(super) struct EventPair {
     pub(super) line: usize,
     /// The line of its invocation; where events share lines its number.
     pub(super) id: u64,
@@ -35,19 +35,19 @@ pub(super) struct Pair {
     pub(super) f: Option<String>,
     pub(super) key: Option<Edn>,
     /// The value it was invoked with.
-    pub(super) asked: Edn,
+    pub(super) input: Edn,
     /// The value it was answered with.
-    pub(super) answer: Edn,
+    pub(super) output: Edn,
     pub(super) start: u64,
     pub(super) end: Option<u64>,
     /// The event that ended it, if there is one, whatever it said.
-    pub(super) told: Option<Told>,
-    pub(super) ending: Ending,
+    pub(super) completion: Option<CompletionEvent>,
+    pub(super) outcome: CallOutcome,
 }
 
 /// The event that ended an operation.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Told {
+pub(super) struct CompletionEvent {
     pub(super) line: usize,
     /// Its line or number, like the operation's.
     pub(super) id: u64,
@@ -57,36 +57,36 @@ pub(super) struct Told {
 
 /// The events of one log.
 #[derive(Debug, Default)]
-pub(super) struct Events {
-    pairs: Vec<Pair>,
+pub(super) struct EventPairer {
+    pairs: Vec<EventPair>,
     /// The places of invocations without an answer yet.
-    open: BTreeMap<Edn, usize>,
+    pending: BTreeMap<Edn, usize>,
     processes: BTreeMap<Edn, u32>,
     /// Events of any process, those of the nemesis included.
-    seen: u64,
+    event_count: u64,
     /// The number of events of each process that is not a client.
     other_processes: BTreeMap<Edn, u64>,
     /// Client events that tell their time.
-    timed: u64,
-    clients: u64,
+    timed_events: u64,
+    client_events: u64,
     /// What the first time told says. It may count from 1970, or from any other moment.
-    zero: Option<u64>,
+    origin_ns: Option<u64>,
     /// The earliest place in time for the next event.
-    next: u64,
+    next_ns: u64,
     line: usize,
     shares_lines: bool,
 }
 
 /// What the events of a log come to.
 #[derive(Debug)]
-pub(super) struct Paired {
-    pub(super) pairs: Vec<Pair>,
-    pub(super) seen: u64,
+pub(super) struct PairedEvents {
+    pub(super) pairs: Vec<EventPair>,
+    pub(super) event_count: u64,
     pub(super) is_timed: bool,
     other_processes: BTreeMap<Edn, u64>,
 }
 
-impl Paired {
+impl PairedEvents {
     /// Says which events were skipped because their process is not a number. `None` if there are none.
     pub(super) fn describe_other_processes(&self) -> Option<String> {
         const NAMED_MAX: usize = 3;
@@ -98,11 +98,11 @@ impl Paired {
     }
 }
 
-impl Event {
+impl JepsenEvent {
     /// Reads the map that Jepsen, Knossos and Elle write for an event.
-    pub(super) fn of(line: usize, form: &Edn) -> Result<Self, ImportError> {
-        let under = |key: &str| form.under(key).filter(|it| **it != Edn::Nil).cloned();
-        let missing = |what: &str| match form.under("valid?").or_else(|| form.under("workload")) {
+    pub(super) fn from_edn(line: usize, form: &Edn) -> Result<Self, ImportError> {
+        let field = |key: &str| form.get(key).filter(|value| **value != Edn::Nil).cloned();
+        let missing = |what: &str| match form.get("valid?").or_else(|| form.get("workload")) {
             Some(_) => {
                 ImportError::new(line, "this is what Jepsen found (results.edn): history.edn is beside it")
             }
@@ -114,7 +114,7 @@ impl Event {
         if !matches!(form, Edn::Map(_)) {
             return Err(missing("no map"));
         }
-        let time = match under("time") {
+        let time = match field("time") {
             None => None,
             Some(Edn::Number(text)) => Some(nanoseconds(&text)),
             Some(other) => {
@@ -123,19 +123,19 @@ impl Event {
         };
         Ok(Self {
             line,
-            kind: under("type").ok_or_else(|| missing("no :type"))?,
+            kind: field("type").ok_or_else(|| missing("no :type"))?,
             // Elle takes events without a process for those of one.
-            process: under("process").unwrap_or_else(|| Edn::Number("0".to_owned())),
-            f: under("f").map(|f| f.keyword().map_or_else(|| f.to_string(), str::to_owned)),
-            key: under("key"),
-            value: under("value").unwrap_or(Edn::Nil),
+            process: field("process").unwrap_or_else(|| Edn::Number("0".to_owned())),
+            f: field("f").map(|f| f.keyword().map_or_else(|| f.to_string(), str::to_owned)),
+            key: field("key"),
+            value: field("value").unwrap_or(Edn::Nil),
             time,
-            index: under("index").and_then(|index| index.to_string().parse().ok()),
+            index: field("index").and_then(|index| index.to_string().parse().ok()),
         })
     }
 
     /// Whether a client sent it. What is named is no client, but the nemesis or the like.
-    fn is_of_client(&self) -> bool {
+    fn is_from_client(&self) -> bool {
         matches!(self.process, Edn::Number(_))
     }
 }
@@ -153,95 +153,103 @@ fn nanoseconds(text: &str) -> u64 {
     }
 }
 
-impl Events {
-    pub(super) fn push(&mut self, event: Event) -> Result<(), ImportError> {
+impl EventPairer {
+    pub(super) fn push(&mut self, event: JepsenEvent) -> Result<(), ImportError> {
         let malformed = |what: String| ImportError::new(event.line, what);
-        self.seen += 1;
+        self.event_count += 1;
         self.shares_lines |= event.line == std::mem::replace(&mut self.line, event.line);
-        if !event.is_of_client() {
+        if !event.is_from_client() {
             *self.other_processes.entry(event.process).or_default() += 1;
             return Ok(());
         }
-        let id = event.index.unwrap_or(self.seen);
-        let time = self.tick(event.time).ok_or_else(|| {
+        let id = event.index.unwrap_or(self.event_count);
+        let time = self.assign_time(event.time).ok_or_else(|| {
             malformed("its :time is more than 36 years after the first: it counts nanoseconds".to_owned())
         })?;
-        let ending = match event.kind.keyword() {
+        let outcome = match event.kind.keyword() {
             Some("invoke") => return self.invoke(event, id, time),
-            Some("ok") => Ending::Answered,
-            Some("fail") => Ending::Failed,
-            Some("info") => Ending::Unknown,
+            Some("ok") => CallOutcome::Answered,
+            Some("fail") => CallOutcome::Failed,
+            Some("info") => CallOutcome::Unknown,
             _ => {
                 let what = format!("`{}` is no :type: it is :invoke, :ok, :fail or :info", event.kind);
                 return Err(malformed(what));
             }
         };
-        let Some(place) = self.open.remove(&event.process) else {
+        let Some(pair_index) = self.pending.remove(&event.process) else {
             // A client may say something that belongs to no operation.
-            return match ending {
-                Ending::Unknown => Ok(()),
+            return match outcome {
+                CallOutcome::Unknown => Ok(()),
                 _ => Err(malformed("an answer to nothing: its process has invoked nothing".to_owned())),
             };
         };
-        let pair = &mut self.pairs[place];
+        let pair = &mut self.pairs[pair_index];
         if event.f.is_some() && event.f != pair.f {
             return Err(malformed("an answer to another :f than its process invoked".to_owned()));
         }
-        pair.ending = ending;
-        pair.told = Some(Told { line: event.line, id, time });
-        if ending != Ending::Unknown {
+        pair.outcome = outcome;
+        pair.completion = Some(CompletionEvent { line: event.line, id, time });
+        if outcome != CallOutcome::Unknown {
             pair.end = Some(time);
-            pair.answer = event.value;
+            pair.output = event.value;
         }
         Ok(())
     }
 
     /// The event's place in time, counted from the first event; none if it cannot be. The next one comes after it, though its
     /// clock may say otherwise.
-    fn tick(&mut self, time: Option<u64>) -> Option<u64> {
-        self.clients += 1;
-        self.timed += u64::from(time.is_some());
-        let since = time.map_or(0, |time| time.saturating_sub(*self.zero.get_or_insert(time)));
-        if since > TIME_MAX {
+    fn assign_time(&mut self, time: Option<u64>) -> Option<u64> {
+        self.client_events += 1;
+        self.timed_events += u64::from(time.is_some());
+        let since = time.map_or(0, |time| time.saturating_sub(*self.origin_ns.get_or_insert(time)));
+        if since > TIME_MAX_NS {
             return None;
         }
-        let place = since.max(self.next);
-        self.next = place + 1;
-        Some(place)
+        let assigned_ns = since.max(self.next_ns);
+        self.next_ns = assigned_ns + 1;
+        Some(assigned_ns)
     }
 
-    fn invoke(&mut self, event: Event, id: u64, start: u64) -> Result<(), ImportError> {
+    fn invoke(&mut self, event: JepsenEvent, id: u64, start: u64) -> Result<(), ImportError> {
         let next = u32::try_from(self.processes.len()).expect("there are fewer processes than lines");
         let process = *self.processes.entry(event.process.clone()).or_insert(next);
-        if let Some(&open) = self.open.get(&event.process) {
-            let what = format!("a process invokes while its call of line {} is open", self.pairs[open].line);
+        if let Some(&pending) = self.pending.get(&event.process) {
+            let what =
+                format!("a process invokes while its call of line {} is open", self.pairs[pending].line);
             return Err(ImportError::new(event.line, what));
         }
-        self.open.insert(event.process, self.pairs.len());
-        self.pairs.push(Pair {
+        self.pending.insert(event.process, self.pairs.len());
+        self.pairs.push(EventPair {
             line: event.line,
             id,
             process,
             f: event.f,
             key: event.key,
-            asked: event.value,
-            answer: Edn::Nil,
+            input: event.value,
+            output: Edn::Nil,
             start,
             end: None,
-            told: None,
-            ending: Ending::Unknown,
+            completion: None,
+            outcome: CallOutcome::Unknown,
         });
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> Paired {
+    pub(super) fn finish(mut self) -> PairedEvents {
         if !self.shares_lines {
             for pair in &mut self.pairs {
                 pair.id = pair.line as u64;
-                pair.told = pair.told.map(|told| Told { id: told.line as u64, ..told });
+                pair.completion = pair
+                    .completion
+                    .map(|completion| CompletionEvent { id: completion.line as u64, ..completion });
             }
         }
-        let is_timed = self.timed > 0 && self.timed == self.clients;
-        Paired { pairs: self.pairs, seen: self.seen, is_timed, other_processes: self.other_processes }
+        let is_timed = self.timed_events > 0 && self.timed_events == self.client_events;
+        PairedEvents {
+            pairs: self.pairs,
+            event_count: self.event_count,
+            is_timed,
+            other_processes: self.other_processes,
+        }
     }
 }

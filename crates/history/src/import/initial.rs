@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::edn::{self, Edn};
-use super::{Act, Ending, ImportError, Imported, ImportedCall, Text};
-use crate::history::Model;
+use super::{CallAction, CallOutcome, EdnText, ImportError, ImportedCall, ImportedHistory};
+use crate::history::DataModel;
 
 /// Parses an initial value. Returns `None` for `nil`, which is the default.
 pub(super) fn parse(text: &str) -> Result<Option<Edn>, ImportError> {
-    let invalid =
-        || ImportError::Form(format!("the initial value `{text}` is not one EDN value, such as 0 or \"a\""));
-    Ok(Some(edn::only(text).ok_or_else(invalid)?).filter(|value| *value != Edn::Nil))
+    let invalid = || {
+        ImportError::Format(format!("the initial value `{text}` is not one EDN value, such as 0 or \"a\""))
+    };
+    Ok(Some(edn::parse_only(text).ok_or_else(invalid)?).filter(|value| *value != Edn::Nil))
 }
 
 /// The error for an initial value in a history that has no registers.
 pub(super) fn without_registers() -> ImportError {
-    ImportError::Form("this history has sets or lists, which start empty: leave out --initial".to_owned())
+    ImportError::Format("this history has sets or lists, which start empty: leave out --initial".to_owned())
 }
 
 /// The report's description of the initial value.
@@ -27,34 +28,37 @@ pub(super) fn describe(initial: Option<&Edn>) -> String {
 }
 
 /// The only value in `values`, if there is exactly one.
-pub(super) fn only_value(values: impl Iterator<Item = Text>) -> Option<Text> {
-    let mut distinct: BTreeSet<Text> = values.collect();
+pub(super) fn only_value(values: impl Iterator<Item = EdnText>) -> Option<EdnText> {
+    let mut distinct: BTreeSet<EdnText> = values.collect();
     distinct.pop_first().filter(|_| distinct.is_empty())
 }
 
-/// Begins each key of `log` with a write of `initial`. Without one, looks for signs that there should be one.
-pub(super) fn apply(mut log: Imported, initial: Option<&Edn>) -> Result<Imported, ImportError> {
-    if log.model != Model::Register {
-        return if initial.is_some() { Err(without_registers()) } else { Ok(log) };
+/// Begins each key of `imported` with a write of `initial`. Without one, looks for signs that there should be one.
+pub(super) fn apply(
+    mut imported: ImportedHistory,
+    initial: Option<&Edn>,
+) -> Result<ImportedHistory, ImportError> {
+    if imported.model != DataModel::Register {
+        return if initial.is_some() { Err(without_registers()) } else { Ok(imported) };
     }
-    log.interpretation.read_as.push(describe(initial));
+    imported.interpretation.read_as.push(describe(initial));
     match initial {
-        Some(value) => prepend_writes(&mut log, value),
-        None if log.is_told => {
-            log.interpretation.suspected_initial = only_value(unwritten_values(&log.calls))
+        Some(value) => prepend_writes(&mut imported, value),
+        None if imported.has_known_writers => {
+            imported.interpretation.suspected_initial = only_value(unwritten_values(&imported.calls))
         }
         None => {}
     }
-    Ok(log)
+    Ok(imported)
 }
 
 /// The writes come from a process of their own, one after another, and have the id 0.
-fn prepend_writes(log: &mut Imported, value: &Edn) {
-    let keys: BTreeSet<Text> = log.calls.iter().map(|call| call.key.clone()).collect();
-    let process = log.calls.iter().map(|call| call.process.saturating_add(1)).max().unwrap_or(0);
-    log.initial_writes = keys.len() as u64;
-    let shift = 2 * log.initial_writes;
-    for call in &mut log.calls {
+fn prepend_writes(imported: &mut ImportedHistory, value: &Edn) {
+    let keys: BTreeSet<EdnText> = imported.calls.iter().map(|call| call.key.clone()).collect();
+    let process = imported.calls.iter().map(|call| call.process.saturating_add(1)).max().unwrap_or(0);
+    imported.initial_writes = keys.len() as u64;
+    let shift = 2 * imported.initial_writes;
+    for call in &mut imported.calls {
         call.start = call.start.saturating_add(shift);
         call.end = call.end.map(|end| end.saturating_add(shift));
     }
@@ -64,22 +68,24 @@ fn prepend_writes(log: &mut Imported, value: &Edn) {
         key,
         start,
         end: Some(start + 1),
-        ending: Ending::Answered,
-        act: Act::Write(Some(value.to_string())),
+        outcome: CallOutcome::Answered,
+        action: CallAction::Write(Some(value.to_string())),
     };
-    log.calls.splice(..0, (0..).step_by(2).zip(keys).map(write));
+    imported.calls.splice(..0, (0..).step_by(2).zip(keys).map(write));
 }
 
 /// The values that a read returned, or a successful compare-and-set found, before any write of them had begun.
-fn unwritten_values(calls: &[ImportedCall]) -> impl Iterator<Item = Text> {
+fn unwritten_values(calls: &[ImportedCall]) -> impl Iterator<Item = EdnText> {
     let mut first_written = BTreeMap::new();
-    for call in calls.iter().filter(|call| call.ending != Ending::Failed) {
-        if let Some(Some(value)) = call.act.written() {
+    for call in calls.iter().filter(|call| call.outcome != CallOutcome::Failed) {
+        if let Some(Some(value)) = call.action.written() {
             first_written.entry((&call.key, value)).or_insert(call.start);
         }
     }
-    calls.iter().filter(|call| call.ending == Ending::Answered).filter_map(move |call| {
-        let (Act::Read(Some(value)) | Act::CompareAndSet(Some(value), _)) = &call.act else { return None };
+    calls.iter().filter(|call| call.outcome == CallOutcome::Answered).filter_map(move |call| {
+        let (CallAction::Read(Some(value)) | CallAction::CompareAndSet(Some(value), _)) = &call.action else {
+            return None;
+        };
         let is_written = first_written.get(&(&call.key, value)).is_some_and(|&start| Some(start) <= call.end);
         (!is_written).then(|| value.clone())
     })

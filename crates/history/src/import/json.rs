@@ -7,20 +7,24 @@ use serde_json::Value;
 /// Reads objects one after another, or all in one array, and hands each over with its line.
 pub(super) fn read(
     text: &str,
-    mut take: impl FnMut(usize, Value) -> Result<(), ImportError>,
+    mut on_value: impl FnMut(usize, Value) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
     let (mut rest, mut line) = (text, 1);
     let mut advance = |rest: &mut &str, bytes: usize| {
-        let (skipped, behind) = rest.split_at(bytes);
+        let (skipped, after) = rest.split_at(bytes);
         line += skipped.matches('\n').count();
-        *rest = behind;
+        *rest = after;
         line
     };
     // An array around the whole history is opened here and closed below, so that its elements come one at a time.
     let mut is_open = false;
     loop {
-        let blank =
-            rest.len() - rest.trim_start_matches(|it: char| it.is_whitespace() || is_open && it == ',').len();
+        let blank = rest.len()
+            - rest
+                .trim_start_matches(|character: char| {
+                    character.is_whitespace() || is_open && character == ','
+                })
+                .len();
         let line = advance(&mut rest, blank);
         if rest.starts_with(if is_open { ']' } else { '[' }) {
             advance(&mut rest, 1);
@@ -36,20 +40,20 @@ pub(super) fn read(
             Some(Err(error)) => return Err(ImportError::new(line + error.line() - 1, error.to_string())),
             Some(Ok(value)) => {
                 advance(&mut rest, values.byte_offset());
-                take(line, value)?;
+                on_value(line, value)?;
             }
         }
     }
 }
 
 /// An event as the map it would be in EDN.
-pub(super) fn event(object: &Value) -> Edn {
-    let Value::Object(fields) = object else { return form(object) };
+pub(super) fn event_to_edn(object: &Value) -> Edn {
+    let Value::Object(fields) = object else { return to_edn(object) };
     let pairs = fields.iter().map(|(name, value)| {
         let value = match (name.as_str(), value) {
             ("type" | "f", Value::String(name)) => Edn::Keyword(name.trim_start_matches(':').to_owned()),
-            ("value", Value::Array(parts)) => Edn::Sequence(parts.iter().map(part).collect()),
-            _ => form(value),
+            ("value", Value::Array(parts)) => Edn::Sequence(parts.iter().map(micro_op).collect()),
+            _ => to_edn(value),
         };
         (Edn::Keyword(name.trim_start_matches(':').to_owned()), value)
     });
@@ -57,26 +61,26 @@ pub(super) fn event(object: &Value) -> Edn {
 }
 
 /// One part of a transaction, such as `["r", 1, null]`, has a keyword in front; anything else is a value.
-fn part(value: &Value) -> Edn {
+fn micro_op(value: &Value) -> Edn {
     match value {
         Value::Array(words) if words.len() == 3 && words[0].is_string() => {
             let name = words[0].as_str().unwrap_or_default().trim_start_matches(':');
             let name = Edn::Keyword(name.to_owned());
-            Edn::Sequence(std::iter::once(name).chain(words[1..].iter().map(form)).collect())
+            Edn::Sequence(std::iter::once(name).chain(words[1..].iter().map(to_edn)).collect())
         }
-        other => form(other),
+        other => to_edn(other),
     }
 }
 
-fn form(value: &Value) -> Edn {
+fn to_edn(value: &Value) -> Edn {
     match value {
         Value::Null => Edn::Nil,
-        Value::Bool(it) => Edn::Symbol(it.to_string()),
+        Value::Bool(flag) => Edn::Symbol(flag.to_string()),
         Value::Number(number) => Edn::Number(number.to_string()),
         Value::String(text) => Edn::Text(text.clone()),
-        Value::Array(items) => Edn::Sequence(items.iter().map(form).collect()),
+        Value::Array(items) => Edn::Sequence(items.iter().map(to_edn).collect()),
         Value::Object(fields) => {
-            Edn::map(fields.iter().map(|(name, value)| (Edn::Text(name.clone()), form(value))).collect())
+            Edn::map(fields.iter().map(|(name, value)| (Edn::Text(name.clone()), to_edn(value))).collect())
         }
     }
 }

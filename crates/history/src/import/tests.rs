@@ -1,19 +1,19 @@
 //! Logs of other tools, by hand: what is read of them, and how they are refused.
 
-use super::{Act, Ending, ImportError, Imported, Log, read, read_with_initial};
-use crate::check::{Report, Settings, Verdict, check_imported, check_transactions};
-use crate::history::Model;
-use crate::ledger::Ledger;
+use super::{CallAction, CallOutcome, ImportError, ImportedFile, ImportedHistory, read, read_with_initial};
+use crate::check::{CheckReport, CheckSettings, CheckVerdict, check_imported, check_transactions};
+use crate::compact::CompactHistory;
+use crate::history::DataModel;
 use proptest::prelude::proptest;
 
-fn log(text: &str) -> Imported {
+fn import_operations(text: &str) -> ImportedHistory {
     match read(text.as_bytes()).unwrap() {
-        Log::Operations(log) => log,
-        Log::Transactions(log) => panic!("{log:?}"),
+        ImportedFile::Operations(log) => log,
+        ImportedFile::Transactions(log) => panic!("{log:?}"),
     }
 }
 
-fn refused(text: &str) -> String {
+fn import_error(text: &str) -> String {
     read(text.as_bytes()).unwrap_err().to_string()
 }
 
@@ -22,32 +22,35 @@ fn some(text: &str) -> Option<String> {
 }
 
 /// What each operation did, with its key.
-fn acts(log: &Imported) -> Vec<(&str, &Act)> {
-    log.calls.iter().map(|call| (call.key.as_str(), &call.act)).collect()
+fn actions(log: &ImportedHistory) -> Vec<(&str, &CallAction)> {
+    log.calls.iter().map(|call| (call.key.as_str(), &call.action)).collect()
 }
 
 #[test]
-fn a_jepsen_history_is_read_in_a_vector_or_line_by_line() {
+fn jepsen_history_parses_with_or_without_outer_vector() {
     let events = "{:process 0, :type :invoke, :f :write, :value 3, :time 10, :index 0}\n\
         {:process :nemesis, :type :info, :f :start, :value nil, :time 11}\n\
         {:process 1, :type :invoke, :f :read, :value nil, :time 12}\n\
         {:process 0, :type :ok, :f :write, :value 3, :time 20}\n\
         {:process 1, :type :ok, :f :read, :value 3, :time 30}\n";
-    let read = log(events);
-    assert_eq!(read.calls, log(&format!("[{events}]")).calls);
+    let read = import_operations(events);
+    assert_eq!(read.calls, import_operations(&format!("[{events}]")).calls);
     let [write, get] = read.calls.as_slice() else { panic!("{read:?}") };
-    assert_eq!((write.id, write.start, write.end, &write.act), (1, 0, Some(10), &Act::Write(some("3"))));
-    assert_eq!((get.id, get.start, get.end, &get.act), (3, 2, Some(20), &Act::Read(some("3"))));
+    assert_eq!(
+        (write.id, write.start, write.end, &write.action),
+        (1, 0, Some(10), &CallAction::Write(some("3")))
+    );
+    assert_eq!((get.id, get.start, get.end, &get.action), (3, 2, Some(20), &CallAction::Read(some("3"))));
     assert!(read.is_timed && !read.repeats_values());
 }
 
 #[test]
-fn events_come_in_the_order_of_their_lines_whatever_their_times() {
+fn events_are_ordered_by_line_not_timestamp() {
     let event = |process, kind, time| {
         format!("{{:process {process} :type :{kind} :f :write :value 1 :time {time}}}\n")
     };
-    let log = log(
-        &[event(0, "invoke", 11), event(1, "invoke", 10), event(0, "ok", 5), event(1, "ok", 40)].concat()
+    let log = import_operations(
+        &[event(0, "invoke", 11), event(1, "invoke", 10), event(0, "ok", 5), event(1, "ok", 40)].concat(),
     );
     let times: Vec<_> = log.calls.iter().map(|call| (call.start, call.end)).collect();
     assert_eq!(times, [(0, Some(2)), (1, Some(29))]);
@@ -55,28 +58,28 @@ fn events_come_in_the_order_of_their_lines_whatever_their_times() {
 
 #[test]
 fn a_history_without_times_has_an_order() {
-    let log = log("{:process 0 :type :invoke :f :read}\n{:process 0 :type :ok :f :read}");
+    let log = import_operations("{:process 0 :type :invoke :f :read}\n{:process 0 :type :ok :f :read}");
     assert_eq!((log.is_timed, log.calls[0].start, log.calls[0].end), (false, 0, Some(1)));
 }
 
 #[test]
-fn times_may_count_from_any_moment_but_not_leap() {
+fn any_time_origin_is_accepted_but_huge_gap_is_rejected() {
     let event = |kind: &str, time: u64| format!("{{:process 0 :type :{kind} :f :read :time {time}}}\n");
-    for zero in [0, 1_700_000_000_000_000_000, u64::MAX - 5] {
-        let read = log(&[event("invoke", zero), event("ok", zero + 5)].concat());
-        assert_eq!((read.calls[0].start, read.calls[0].end), (0, Some(5)), "{zero}");
+    for origin_ns in [0, 1_700_000_000_000_000_000, u64::MAX - 5] {
+        let read = import_operations(&[event("invoke", origin_ns), event("ok", origin_ns + 5)].concat());
+        assert_eq!((read.calls[0].start, read.calls[0].end), (0, Some(5)), "{origin_ns}");
     }
-    let leap = refused(&[event("invoke", 0), event("ok", u64::MAX)].concat());
-    assert!(leap.starts_with("line 2: its :time is more than 36 years after the first"), "{leap}");
+    let error = import_error(&[event("invoke", 0), event("ok", u64::MAX)].concat());
+    assert!(error.starts_with("line 2: its :time is more than 36 years after the first"), "{error}");
 }
 
 #[test]
-fn operations_that_share_lines_go_by_their_numbers() {
-    let ids = |text: &str| log(text).calls.iter().map(|call| call.id).collect::<Vec<_>>();
+fn operations_on_shared_lines_are_identified_by_index() {
+    let ids = |text: &str| import_operations(text).calls.iter().map(|call| call.id).collect::<Vec<_>>();
     let edn = |index: [&str; 4]| {
-        let of = |at: usize| {
-            let (process, kind) = (at / 2, ["invoke", "ok"][at % 2]);
-            format!("{{:process {process} :type :{kind} :f :read {}}}", index[at])
+        let of = |position: usize| {
+            let (process, kind) = (position / 2, ["invoke", "ok"][position % 2]);
+            format!("{{:process {process} :type :{kind} :f :read {}}}", index[position])
         };
         format!("[{}]", [0, 1, 2, 3].map(of).join(" "))
     };
@@ -88,54 +91,61 @@ fn operations_that_share_lines_go_by_their_numbers() {
     assert_eq!(ids(json), [2, 8]);
     assert_eq!(ids(&json.replace('\n', "")), [1, 3]);
     assert!(
-        refused("[{\"type\": \"invoke\", \"process\": 0, \"f\": \"read\"}")
+        import_error("[{\"type\": \"invoke\", \"process\": 0, \"f\": \"read\"}")
             .contains("nothing closes the array")
     );
 }
 
 #[test]
-fn a_put_is_no_link_of_a_chain_of_appends() {
-    let read = log(
+fn put_cannot_continue_append_chain() {
+    let read = import_operations(
         "{:process 0 :type :invoke :f :append :value \"x\"}\n{:process 0 :type :ok :f :append :value \"x\"}\n\
         {:process 0 :type :invoke :f :put :value \"y\"}\n{:process 0 :type :ok :f :put :value \"y\"}\n\
         {:process 0 :type :invoke :f :get}\n{:process 0 :type :ok :f :get :value \"xy\"}",
     );
-    assert!(read.is_told);
-    assert_eq!(read.calls[2].act, Act::Read(some("\"xy\"")), "no write makes this state");
+    assert!(read.has_known_writers);
+    assert_eq!(read.calls[2].action, CallAction::Read(some("\"xy\"")), "no write makes this state");
 }
 
 #[test]
-fn keys_stand_apart_or_with_their_values() {
-    let apart = log("{:process 0, :type :invoke, :f :put, :key \"7\", :value \"x 0 0 y\"}\n\
-        {:process 0, :type :ok, :f :put, :key \"7\", :value \"x 0 0 y\"}");
-    assert_eq!(acts(&apart), [("\"7\"", &Act::Write(some("\"x 0 0 y\"")))]);
-    let with = log("#jepsen.history.Op{:process 0 :type :invoke :f :cas :value [k [1 2]]}\n\
+fn keys_are_read_from_key_field_or_value_pair() {
+    let apart = import_operations(
+        "{:process 0, :type :invoke, :f :put, :key \"7\", :value \"x 0 0 y\"}\n\
+        {:process 0, :type :ok, :f :put, :key \"7\", :value \"x 0 0 y\"}",
+    );
+    assert_eq!(actions(&apart), [("\"7\"", &CallAction::Write(some("\"x 0 0 y\"")))]);
+    let with = import_operations(
+        "#jepsen.history.Op{:process 0 :type :invoke :f :cas :value [k [1 2]]}\n\
         {:process 0 :type :ok :f :cas :value [k [1 2]]} ; done\n\
-        {:process 0 :type :invoke :f :write :value [k [3 4]]}");
-    let (cas, pair) = (Act::CompareAndSet(some("1"), some("2")), Act::Write(some("[3 4]")));
-    assert_eq!(acts(&with), [("k", &cas), ("k", &pair)]);
-    assert_eq!(acts(&log("{:process 0 :type :invoke :f :cas :value [1 2]}")), [("", &cas)]);
+        {:process 0 :type :invoke :f :write :value [k [3 4]]}",
+    );
+    let (cas, pair) = (CallAction::CompareAndSet(some("1"), some("2")), CallAction::Write(some("[3 4]")));
+    assert_eq!(actions(&with), [("k", &cas), ("k", &pair)]);
+    assert_eq!(actions(&import_operations("{:process 0 :type :invoke :f :cas :value [1 2]}")), [("", &cas)]);
 }
 
 #[test]
 fn a_written_pair_is_a_value_where_reads_have_no_key() {
-    let log = log(
+    let log = import_operations(
         "{:process 0 :type :invoke :f :write :value [1 2]}\n{:process 0 :type :ok :f :write :value [1 2]}\n\
         {:process 0 :type :invoke :f :read :value nil}\n{:process 0 :type :ok :f :read :value (1 2)}",
     );
-    assert_eq!(acts(&log), [("", &Act::Write(some("[1 2]"))), ("", &Act::Read(some("[1 2]")))]);
+    assert_eq!(
+        actions(&log),
+        [("", &CallAction::Write(some("[1 2]"))), ("", &CallAction::Read(some("[1 2]")))]
+    );
 }
 
 #[test]
-fn nothing_and_an_empty_text_are_two_values_but_in_stores_of_texts() {
+fn empty_string_equals_nil_only_in_string_workloads() {
     let of = |write: &str, read: &str, value: &str| {
-        log(&format!(
+        import_operations(&format!(
             "{{:process 0 :type :invoke :f :{write} :value {value}}}\n{{:process 0 :type :ok :f :{write} :value {value}}}\n\
              {{:process 0 :type :invoke :f :{read}}}\n{{:process 0 :type :ok :f :{read} :value {value}}}"
         ))
     };
-    let values = |log: &Imported| match acts(log).as_slice() {
-        [(_, Act::Write(written)), (_, Act::Read(read))] => [written.clone(), read.clone()],
+    let values = |log: &ImportedHistory| match actions(log).as_slice() {
+        [(_, CallAction::Write(written)), (_, CallAction::Read(read))] => [written.clone(), read.clone()],
         other => panic!("{other:?}"),
     };
     assert_eq!(values(&of("write", "read", "\"\"")), [some("\"\""), some("\"\"")]);
@@ -144,31 +154,35 @@ fn nothing_and_an_empty_text_are_two_values_but_in_stores_of_texts() {
 }
 
 #[test]
-fn columns_may_be_padded_and_stand_in_any_log() {
-    let padded = log("INFO  jepsen.util - 1   :invoke :write  3\n\
+fn columns_parse_with_any_padding_and_log_prefix() {
+    let padded = import_operations(
+        "INFO  jepsen.util - 1   :invoke :write  3\n\
         INFO  jepsen.core - something else\n\
         INFO  jepsen.util - 1   :info   :write  :timed-out\n\
         INFO  jepsen.util - 2   :invoke :cas    [3 4]\n\
         INFO  jepsen.util - 2   :fail   :cas    #object[a.b 0x1 \"x\"]\n\
-        INFO  jepsen.util - 2   :invoke :read   nil\n");
-    let endings: Vec<_> = padded.calls.iter().map(|call| (call.id, call.ending)).collect();
-    assert_eq!(endings, [(1, Ending::Unknown), (4, Ending::Failed), (6, Ending::Unknown)]);
+        INFO  jepsen.util - 2   :invoke :read   nil\n",
+    );
+    let outcomes: Vec<_> = padded.calls.iter().map(|call| (call.id, call.outcome)).collect();
+    assert_eq!(outcomes, [(1, CallOutcome::Unknown), (4, CallOutcome::Failed), (6, CallOutcome::Unknown)]);
     for before in [
         "",
         "INFO  jepsen.util - ",
         "INFO [2018-06-07 13:14:12,057] jepsen worker 0 - jepsen.util ",
         "2026-02-26 23:39:01,300{GMT}\tINFO\t[jepsen worker 1] jepsen.util: ",
     ] {
-        let read = log(&format!("{before}0\t:invoke\t:write\t\"a  b\"\n{before}0\t:ok\t:write\t\"a  b\"\n"));
-        assert_eq!(acts(&read), [("", &Act::Write(some("\"a  b\"")))], "{before}");
+        let read = import_operations(&format!(
+            "{before}0\t:invoke\t:write\t\"a  b\"\n{before}0\t:ok\t:write\t\"a  b\"\n"
+        ));
+        assert_eq!(actions(&read), [("", &CallAction::Write(some("\"a  b\"")))], "{before}");
     }
 }
 
 #[test]
-fn a_read_of_appended_texts_names_the_write_it_saw_last() {
-    let call = |process: u8, f: &str, asked: &str, answer: &str| {
+fn read_of_appended_strings_resolves_to_last_append() {
+    let call = |process: u8, f: &str, input: &str, output: &str| {
         format!(
-            "{{:process {process} :type :invoke :f :{f} :value {asked}}}\n{{:process {process} :type :ok :f :{f} :value {answer}}}\n"
+            "{{:process {process} :type :invoke :f :{f} :value {input}}}\n{{:process {process} :type :ok :f :{f} :value {output}}}\n"
         )
     };
     let text = [
@@ -179,67 +193,66 @@ fn a_read_of_appended_texts_names_the_write_it_saw_last() {
         call(0, "get", "nil", "\"b.a.\""),
     ]
     .concat();
-    let read = log(&text);
-    let set = |old: Option<&str>, new: &str| Act::CompareAndSet(old.map(str::to_owned), some(new));
+    let read = import_operations(&text);
+    let set = |old: Option<&str>, new: &str| CallAction::CompareAndSet(old.map(str::to_owned), some(new));
     let expected = [
         set(None, "\"a.\""),
         set(Some("\"a.\""), "\"b.\""),
-        Act::Read(some("\"b.\"")),
-        Act::Write(some("\"c.\"")),
+        CallAction::Read(some("\"b.\"")),
+        CallAction::Write(some("\"c.\"")),
         // These cannot have come in both orders.
-        Act::Read(some("\"b.a.\"")),
+        CallAction::Read(some("\"b.a.\"")),
     ];
-    assert!(read.is_told && read.calls.iter().map(|call| &call.act).eq(&expected), "{read:?}");
+    assert!(read.has_known_writers && read.calls.iter().map(|call| &call.action).eq(&expected), "{read:?}");
     // Where one text begins another, a state can be taken apart in two ways.
-    let unclear = log(&[call(0, "append", "\"a\"", "\"a\""), call(0, "append", "\"ab\"", "\"ab\"")].concat());
-    assert!(!unclear.is_told);
+    let ambiguous = import_operations(
+        &[call(0, "append", "\"a\"", "\"a\""), call(0, "append", "\"ab\"", "\"ab\"")].concat(),
+    );
+    assert!(!ambiguous.has_known_writers);
 }
 
 #[test]
-fn what_keys_hold_is_seen_from_the_operations() {
-    let model = |f: &str, asked: &str, returned: &str| {
-        log(&format!(
-            "{{:process 0 :type :invoke :f :{f} :value {asked}}}\n{{:process 1 :type :invoke :f :read}}\n\
+fn data_model_is_inferred_from_operations() {
+    let model = |f: &str, input: &str, returned: &str| {
+        import_operations(&format!(
+            "{{:process 0 :type :invoke :f :{f} :value {input}}}\n{{:process 1 :type :invoke :f :read}}\n\
              {{:process 1 :type :ok :f :read :value {returned}}}"
         ))
         .model
     };
-    assert_eq!(model("add", "1", "#{1}"), Model::Set);
-    assert_eq!(model("broadcast", "1", "[1]"), Model::Set);
-    assert_eq!(model("append", "1", "[1]"), Model::List);
-    assert_eq!(model("append", "\"1\"", "\"1\""), Model::Register);
-    assert_eq!(model("write", "[1]", "[1]"), Model::Register);
+    assert_eq!(model("add", "1", "#{1}"), DataModel::Set);
+    assert_eq!(model("broadcast", "1", "[1]"), DataModel::Set);
+    assert_eq!(model("append", "1", "[1]"), DataModel::List);
+    assert_eq!(model("append", "\"1\"", "\"1\""), DataModel::Register);
+    assert_eq!(model("write", "[1]", "[1]"), DataModel::Register);
     // Nobody wrote the 2, so this is no read of all that was written.
-    assert_eq!(model("write", "1", "[2]"), Model::Register);
+    assert_eq!(model("write", "1", "[2]"), DataModel::Register);
     // To a set or list that nobody added to there are only reads.
     for empty in ["#{}", "[]"] {
-        assert_eq!(model("read", "nil", empty), Model::Set);
+        assert_eq!(model("read", "nil", empty), DataModel::Set);
     }
 }
 
 #[test]
-fn what_is_not_judged_is_named() {
-    let f = |f: &str| refused(&format!("{{:process 1 :type :invoke :f :{f} :value 1}}"));
+fn unsupported_workload_is_named_in_error() {
+    let f = |f: &str| import_error(&format!("{{:process 1 :type :invoke :f :{f} :value 1}}"));
     assert!(
         f("enqueue").starts_with("line 1: a queue (`:enqueue`) is not judged: what can be are registers")
     );
     assert!(f("frobnicate").starts_with("line 1: `:frobnicate` is not judged"));
     let counter = "{:process 0 :type :invoke :f :add :value 1}\n{:process 0 :type :ok :f :add :value 1}\n\
         {:process 0 :type :invoke :f :read}\n{:process 0 :type :ok :f :read :value 1}";
-    assert!(refused(counter).starts_with("line 3: a counter"), "{}", refused(counter));
+    assert!(import_error(counter).starts_with("line 3: a counter"), "{}", import_error(counter));
     for found in ["#{1}", "#{}"] {
         let comments =
             counter.replace(":add", ":write").replace(":read :value 1", &format!(":read :value {found}"));
-        let refused = refused(&comments);
-        assert!(
-            refused.starts_with("line 3: a read of all that was written (Jepsen's comments)"),
-            "{refused}"
-        );
+        let error = import_error(&comments);
+        assert!(error.starts_with("line 3: a read of all that was written (Jepsen's comments)"), "{error}");
     }
 }
 
 #[test]
-fn refusals_name_their_line() {
+fn errors_name_their_line() {
     let line = |text: &str| match read(text.as_bytes()).unwrap_err() {
         ImportError::Malformed { line, .. } => line,
         other => panic!("{other}"),
@@ -257,27 +270,33 @@ fn refusals_name_their_line() {
         2
     );
     assert_eq!(line("{\"type\":\"invoke\",\"process\":0,\"f\":\"read\"}\n\n{\"type\":"), 3);
-    assert!(refused("{:valid? true}").contains("history.edn"));
-    assert!(refused("what is this\n").starts_with("no operation found"));
+    assert!(import_error("{:valid? true}").contains("history.edn"));
+    assert!(import_error("what is this\n").starts_with("no operation found"));
 }
 
 /// A history in which one process runs operations in turn. Each is its `:f`, and its `:value` in the invocation and the response.
 fn sequence(operations: &[(&str, &str, &str)]) -> String {
     let event = |kind, f, value| format!("{{:process 0 :type :{kind} :f :{f} :value {value}}}\n");
-    operations.iter().map(|(f, asked, answer)| event("invoke", f, asked) + &event("ok", f, answer)).collect()
+    operations.iter().map(|(f, input, output)| event("invoke", f, input) + &event("ok", f, output)).collect()
 }
 
-fn checked(text: &str, initial: Option<&str>) -> Report {
-    let Log::Operations(log) = read_with_initial(text.as_bytes(), initial).unwrap() else { panic!("{text}") };
-    check_imported(&log, &Ledger::of(&log.history()), &log.settings(&Settings::new(log.model)))
+fn import_and_check(text: &str, initial: Option<&str>) -> CheckReport {
+    let ImportedFile::Operations(log) = read_with_initial(text.as_bytes(), initial).unwrap() else {
+        panic!("{text}")
+    };
+    check_imported(
+        &log,
+        &CompactHistory::from_history(&log.history()),
+        &log.settings(&CheckSettings::new(log.model)),
+    )
 }
 
 #[test]
-fn an_operation_without_the_key_that_the_others_have_is_named() {
+fn operation_with_inconsistent_key_layout_is_rejected() {
     let keyed =
         sequence(&[("write", "[x 1]", "[x 1]"), ("write", "[y 2]", "[y 2]"), ("read", "[x nil]", "[x 1]")]);
     assert_eq!(
-        log(&keyed).interpretation.read_as[..2],
+        import_operations(&keyed).interpretation.read_as[..2],
         ["Jepsen events in EDN", "values are [key value] pairs"]
     );
     for (odd, expected) in [
@@ -288,65 +307,66 @@ fn an_operation_without_the_key_that_the_others_have_is_named() {
             "line 8: this response to the invocation on line 7 has no [key value] pair",
         ),
     ] {
-        let error = refused(&(keyed.clone() + &sequence(&[odd])));
+        let error = import_error(&(keyed.clone() + &sequence(&[odd])));
         assert!(error.starts_with(expected), "{error}");
     }
     let fields = sequence(&[("put", "1 :key x", "1"), ("get", "nil", "1"), ("get", "nil :key x", "1")]);
     assert!(
-        refused(&fields).starts_with("line 3: this operation has no key, but 2 others have a :key field")
+        import_error(&fields)
+            .starts_with("line 3: this operation has no key, but 2 others have a :key field")
     );
 }
 
 #[test]
-fn pairs_that_are_compared_in_one_register_are_values() {
+fn cas_from_nil_to_pair_is_not_keyed() {
     let text = sequence(&[("cas", "[nil [1 2]]", "[nil [1 2]]"), ("read", "nil", "[1 2]")]);
-    assert_eq!(checked(&text, None).verdict, Verdict::NoAnomaly);
+    assert_eq!(import_and_check(&text, None).verdict, CheckVerdict::NoAnomaly);
 }
 
 #[test]
 fn an_initial_value_explains_early_reads_and_no_others() {
     let early =
         [("read", "[x nil]", "[x 0]"), ("cas", "[y [0 1]]", "[y [0 1]]"), ("write", "[x 0]", "[x 0]")];
-    let without = checked(&sequence(&early), None);
-    assert_eq!(without.verdict, Verdict::Anomalies);
+    let without = import_and_check(&sequence(&early), None);
+    assert_eq!(without.verdict, CheckVerdict::Anomalies);
     assert!(without.interpretation.unwrap().hint().unwrap().ends_with("--initial 0"));
-    let with = checked(&sequence(&early), Some("0"));
-    assert_eq!((with.verdict, with.operations, with.sessions), (Verdict::NoAnomaly, 3, 1));
+    let with = import_and_check(&sequence(&early), Some("0"));
+    assert_eq!((with.verdict, with.operations, with.sessions), (CheckVerdict::NoAnomaly, 3, 1));
     for late in ["[y 0]", "[y nil]", "[y 7]"] {
         let text = sequence(&early) + &sequence(&[("read", "[y nil]", late)]);
-        assert_eq!(checked(&text, Some("0")).verdict, Verdict::Anomalies, "{late}");
+        assert_eq!(import_and_check(&text, Some("0")).verdict, CheckVerdict::Anomalies, "{late}");
     }
     for invalid in ["", "0 1", "[0"] {
         assert!(read_with_initial(sequence(&early).as_bytes(), Some(invalid)).is_err(), "{invalid}");
     }
     let differing = sequence(&[("read", "nil", "0"), ("read", "nil", "1")]);
-    assert_eq!(log(&differing).interpretation.hint(), None);
+    assert_eq!(import_operations(&differing).interpretation.hint(), None);
     assert!(read_with_initial(sequence(&[("add", "1", "1")]).as_bytes(), Some("0")).is_err());
 }
 
 #[test]
-fn transactions_take_an_initial_value_too() {
+fn initial_value_applies_to_transactions() {
     let text = sequence(&[
         ("txn", "[[:r x nil] [:w x 1]]", "[[:r x 0] [:w x 1]]"),
         ("txn", "[[:r x nil]]", "[[:r x 1]]"),
     ]);
     let check = |initial| match read_with_initial(text.as_bytes(), initial).unwrap() {
-        Log::Transactions(log) => check_transactions(&log),
-        Log::Operations(log) => panic!("{log:?}"),
+        ImportedFile::Transactions(log) => check_transactions(&log),
+        ImportedFile::Operations(log) => panic!("{log:?}"),
     };
     assert_eq!(check(None).interpretation.suspected_initial, some("0"));
-    assert_eq!(check(Some("0")).verdict, Verdict::NoAnomaly);
+    assert_eq!(check(Some("0")).verdict, CheckVerdict::NoAnomaly);
 }
 
 #[test]
-fn what_is_left_out_is_reported_and_the_rest_is_judged() {
+fn skipped_events_are_reported_and_rest_is_checked() {
     let text = sequence(&[
         ("write", "[x 1]", "[x 1]"),
         ("delete", "[y nil]", "[y nil]"),
         ("read", "[x nil]", "[x 1]"),
     ]) + "{:process \"1\" :type :invoke :f :read}";
-    let report = checked(&text, None);
-    assert_eq!((report.verdict, report.keys), (Verdict::Undecided, 1));
+    let report = import_and_check(&text, None);
+    assert_eq!((report.verdict, report.keys), (CheckVerdict::Undecided, 1));
     assert_eq!(
         report.interpretation.unwrap().not_judged,
         [
@@ -355,14 +375,14 @@ fn what_is_left_out_is_reported_and_the_rest_is_judged() {
         ]
     );
     assert_eq!(
-        checked(&text.replace(":read :value [x 1]", ":read :value [x 2]"), None).verdict,
-        Verdict::Anomalies
+        import_and_check(&text.replace(":read :value [x 1]", ":read :value [x 2]"), None).verdict,
+        CheckVerdict::Anomalies
     );
 }
 
 proptest! {
     #[test]
-    fn no_text_panics_a_reader(text in "[\\[\\](){}:;#_\"a0 \\\\\n]{0,60}", value in "[\\[\\]{}:#\"a0 \\\\]{0,20}") {
+    fn importers_never_panic(text in "[\\[\\](){}:;#_\"a0 \\\\\n]{0,60}", value in "[\\[\\]{}:#\"a0 \\\\]{0,20}") {
         drop(read(text.as_bytes()));
         drop(read(format!("INFO jepsen.util - {text}").as_bytes()));
         drop(read(format!("0 :invoke :cas {value}\n0 :ok :cas {value}").as_bytes()));

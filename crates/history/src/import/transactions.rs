@@ -4,33 +4,33 @@
 use std::collections::BTreeSet;
 
 use super::edn::Edn;
-use super::events::Pair;
-use super::{Ending, ImportError, Interpretation, initial};
+use super::events::EventPair;
+use super::{CallOutcome, FileInterpretation, ImportError, initial};
 use adya::History;
 use adya::history::{Id, Interner, Mop, Op, OpType, ReadValue, Scalar};
 
 /// A history of transactions. Each goes by the line of its answer, or where events share lines by that event's number.
 #[derive(Debug, Clone)]
-pub struct Transactions {
+pub struct ImportedTransactions {
     pub(crate) history: History,
     /// Whether keys are lists that are appended to; otherwise they are registers.
     pub(crate) are_lists: bool,
     /// How many there are.
     pub(crate) count: u64,
     /// Keys whose parts are left out, as it is not known which write a read of them returned.
-    pub(crate) unclear: u64,
+    pub(crate) ambiguous_keys: u64,
     /// Whether an answered one read any other key.
     pub(crate) has_reads: bool,
     /// How the file was understood.
-    pub(crate) interpretation: Interpretation,
+    pub(crate) interpretation: FileInterpretation,
 }
 
 /// Tells the transactions as events again, in their order.
-pub(super) fn transactions(
-    mut pairs: Vec<Pair>,
+pub(super) fn import_transactions(
+    mut pairs: Vec<EventPair>,
     initial: Option<&Edn>,
-    mut interpretation: Interpretation,
-) -> Result<Transactions, ImportError> {
+    mut interpretation: FileInterpretation,
+) -> Result<ImportedTransactions, ImportError> {
     let unwritten = unwritten_reads(&mut pairs);
     match initial {
         // The checker's registers start with nil.
@@ -43,28 +43,29 @@ pub(super) fn transactions(
     let mut events = Vec::with_capacity(2 * pairs.len());
     for pair in &pairs {
         let mut op = |kind, index: u64, form: &Edn| -> Result<Op, ImportError> {
-            let parts = form.items().unwrap_or_default();
+            let micro_ops = form.items().unwrap_or_default();
             let value: Result<_, _> =
-                parts.iter().map(|part| self::part(part, &mut interner, pair.line)).collect();
+                micro_ops.iter().map(|micro_op| self::micro_op(micro_op, &mut interner, pair.line)).collect();
             Ok(Op { index, kind, process: Some(pair.process.into()), value: value?, time: None })
         };
-        events.push((pair.start, op(OpType::Invoke, pair.id, &pair.asked)?));
+        events.push((pair.start, op(OpType::Invoke, pair.id, &pair.input)?));
         // What was never answered may have happened, like what ended with `:info`.
-        let (id, time) = pair.told.map_or((pair.id, u64::MAX), |told| (told.id, told.time));
-        let answered = match pair.ending {
-            Ending::Answered => op(OpType::Ok, id, &pair.answer),
-            Ending::Failed => op(OpType::Fail, id, &pair.asked),
-            Ending::Unknown => op(OpType::Info, id, &pair.asked),
+        let (id, time) =
+            pair.completion.map_or((pair.id, u64::MAX), |completion| (completion.id, completion.time));
+        let completed = match pair.outcome {
+            CallOutcome::Answered => op(OpType::Ok, id, &pair.output),
+            CallOutcome::Failed => op(OpType::Fail, id, &pair.input),
+            CallOutcome::Unknown => op(OpType::Info, id, &pair.input),
         };
-        events.push((time, answered?));
+        events.push((time, completed?));
     }
     events.sort_by_cached_key(|(time, _)| *time);
     let mut ops: Vec<Op> = events.into_iter().map(|(_, op)| op).collect();
-    let parts = || ops.iter().flat_map(|op| &op.value);
-    let are_lists = parts().any(|part| matches!(part, Mop::Append { .. }));
-    if are_lists && parts().any(|part| matches!(part, Mop::Write { .. })) {
+    let micro_ops = || ops.iter().flat_map(|op| &op.value);
+    let are_lists = micro_ops().any(|micro_op| matches!(micro_op, Mop::Append { .. }));
+    if are_lists && micro_ops().any(|micro_op| matches!(micro_op, Mop::Write { .. })) {
         let line = pairs.first().map_or(1, |pair| pair.line);
-        return Err(ImportError::NotJudged {
+        return Err(ImportError::Unsupported {
             line,
             what: "a history whose transactions both write and append".to_owned(),
         });
@@ -74,34 +75,35 @@ pub(super) fn transactions(
     } else if initial.is_some() {
         return Err(initial::without_registers());
     }
-    let unclear = unclear(&ops, are_lists, initial.map(|value| interner.intern(scalar(value))));
+    let ambiguous = find_ambiguous_keys(&ops, are_lists, initial.map(|value| interner.intern(scalar(value))));
     for op in &mut ops {
-        op.value.retain(|part| !unclear.contains(&part.key()));
+        op.value.retain(|micro_op| !ambiguous.contains(&micro_op.key()));
     }
-    let is_read = |part: &Mop| matches!(part, Mop::Read { .. });
-    Ok(Transactions {
+    let is_read = |micro_op: &Mop| matches!(micro_op, Mop::Read { .. });
+    Ok(ImportedTransactions {
         has_reads: ops.iter().any(|op| op.kind == OpType::Ok && op.value.iter().any(is_read)),
         history: History::from_ops(ops, interner),
         are_lists,
         count: pairs.len() as u64,
-        unclear: unclear.len() as u64,
+        ambiguous_keys: ambiguous.len() as u64,
         interpretation,
     })
 }
 
 /// The values that reads of registers returned, and that no transaction writes to their key.
-fn unwritten_reads(pairs: &mut [Pair]) -> impl Iterator<Item = &mut Edn> {
-    let written = pairs.iter().flat_map(|pair| pair.asked.items().unwrap_or_default()).filter_map(|part| {
-        let [name, key, value] = part.items()? else { return None };
-        (name.keyword() == Some("w")).then(|| (key.clone(), value.clone()))
-    });
+fn unwritten_reads(pairs: &mut [EventPair]) -> impl Iterator<Item = &mut Edn> {
+    let written =
+        pairs.iter().flat_map(|pair| pair.input.items().unwrap_or_default()).filter_map(|micro_op| {
+            let [name, key, value] = micro_op.items()? else { return None };
+            (name.keyword() == Some("w")).then(|| (key.clone(), value.clone()))
+        });
     let written: BTreeSet<(Edn, Edn)> = written.collect();
-    let parts = pairs.iter_mut().flat_map(|pair| match &mut pair.answer {
-        Edn::Sequence(parts) => &mut parts[..],
+    let micro_ops = pairs.iter_mut().flat_map(|pair| match &mut pair.output {
+        Edn::Sequence(micro_ops) => &mut micro_ops[..],
         _ => &mut [],
     });
-    parts.filter_map(move |part| {
-        let Edn::Sequence(words) = part else { return None };
+    micro_ops.filter_map(move |micro_op| {
+        let Edn::Sequence(words) = micro_op else { return None };
         let [name, key, value] = &mut words[..] else { return None };
         let is_scalar_read = name.keyword() == Some("r") && !matches!(value, Edn::Nil | Edn::Sequence(_));
         (is_scalar_read && !written.contains(&(key.clone(), value.clone()))).then_some(value)
@@ -111,25 +113,28 @@ fn unwritten_reads(pairs: &mut [Pair]) -> impl Iterator<Item = &mut Edn> {
 /// The keys to which a value was written more than once, or of which a read returned a list where others hold none, or the other
 /// way round. For a single one of them the crate would say of all keys that nothing is wrong. The `initial` value
 /// counts as written.
-fn unclear(ops: &[Op], are_lists: bool, initial: Option<Id>) -> BTreeSet<Id> {
+fn find_ambiguous_keys(ops: &[Op], are_lists: bool, initial: Option<Id>) -> BTreeSet<Id> {
     let mut written = BTreeSet::new();
-    let mut is_clear = |op: &Op, part: &Mop| match part {
+    let mut is_unambiguous = |op: &Op, micro_op: &Mop| match micro_op {
         Mop::Append { key, value } | Mop::Write { key, value } => {
             op.kind != OpType::Invoke || Some(*value) != initial && written.insert((*key, *value))
         }
         Mop::Read { value: ReadValue::Nil, .. } => true,
         Mop::Read { value, .. } => are_lists == matches!(value, ReadValue::List(_)),
     };
-    let parts = ops.iter().flat_map(|op| op.value.iter().map(move |part| (op, part)));
-    parts.filter(|(op, part)| !is_clear(op, part)).map(|(_, part)| part.key()).collect()
+    let micro_ops = ops.iter().flat_map(|op| op.value.iter().map(move |micro_op| (op, micro_op)));
+    micro_ops
+        .filter(|(op, micro_op)| !is_unambiguous(op, micro_op))
+        .map(|(_, micro_op)| micro_op.key())
+        .collect()
 }
 
 /// One part: `[:r key values]`, `[:w key value]` or `[:append key value]`.
-fn part(part: &Edn, interner: &mut Interner, line: usize) -> Result<Mop, ImportError> {
-    let Some([name, key, value]) = part.items() else {
+fn micro_op(micro_op: &Edn, interner: &mut Interner, line: usize) -> Result<Mop, ImportError> {
+    let Some([name, key, value]) = micro_op.items() else {
         return Err(ImportError::new(
             line,
-            format!("`{part}` is no part of a transaction: one is [:r key nil]"),
+            format!("`{micro_op}` is no part of a transaction: one is [:r key nil]"),
         ));
     };
     let key = interner.intern(scalar(key));

@@ -3,27 +3,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{FinalState, Invariant, Violation};
-use crate::history::{Dot, Kind, Operation, Version};
-use crate::metrics::{Order, Slot};
+use super::{FinalState, Invariant, InvariantViolation};
+use crate::history::{Operation, OperationKind, RecordedDot, RecordedVersion};
+use crate::metrics::{WriteIndex, WriteOrder};
 
 /// Reads that returned two versions though the writer of one knew the other: it was given it, or a version whose writer
 /// knew it, and so on back. The known one had been overwritten and should not have been returned.
 ///
 /// A value met under two dots was written twice by some retry, and whoever knew one of them did not overwrite the other:
 /// it is left out.
-pub(crate) fn false_concurrency_on(key: &str, order: &Order<'_>) -> Vec<Violation> {
-    let once = named_once(order.operations());
+pub(crate) fn false_concurrency_on(key: &str, order: &WriteOrder<'_>) -> Vec<InvariantViolation> {
+    let unique_values = values_with_one_dot(order.operations());
     let reads = order.operations().iter().filter(|read| read.is_answered_read());
-    reads.flat_map(|read| ordered_siblings(order, read, &once, key)).collect()
+    reads.flat_map(|read| ordered_siblings(order, read, &unique_values, key)).collect()
 }
 
 /// The values that are known under one dot only.
-fn named_once<'a>(operations: &[&'a Operation]) -> BTreeSet<&'a str> {
-    let mut dots: BTreeMap<&str, BTreeSet<Dot>> = BTreeMap::new();
+fn values_with_one_dot<'a>(operations: &[&'a Operation]) -> BTreeSet<&'a str> {
+    let mut dots: BTreeMap<&str, BTreeSet<RecordedDot>> = BTreeMap::new();
     for operation in operations {
         let written = operation.value.as_deref().zip(operation.dot);
-        let read = operation.returned.iter().filter_map(|it| Some((it.value.as_deref()?, it.dot)));
+        let read =
+            operation.returned.iter().filter_map(|version| Some((version.value.as_deref()?, version.dot)));
         for (value, dot) in written.into_iter().chain(read) {
             dots.entry(value).or_default().insert(dot);
         }
@@ -31,19 +32,26 @@ fn named_once<'a>(operations: &[&'a Operation]) -> BTreeSet<&'a str> {
     dots.into_iter().filter(|(_, dots)| dots.len() == 1).map(|(value, _)| value).collect()
 }
 
-fn ordered_siblings(order: &Order<'_>, read: &Operation, once: &BTreeSet<&str>, key: &str) -> Vec<Violation> {
-    let is_clear = |version: &&Version| version.value.as_deref().is_none_or(|value| once.contains(value));
-    let returned = read.returned.iter().filter(is_clear);
-    let slots: BTreeSet<Slot> = returned.filter_map(|version| order.slot_of(version)).collect();
+fn ordered_siblings(
+    order: &WriteOrder<'_>,
+    read: &Operation,
+    unique_values: &BTreeSet<&str>,
+    key: &str,
+) -> Vec<InvariantViolation> {
+    let is_unambiguous = |version: &&RecordedVersion| {
+        version.value.as_deref().is_none_or(|value| unique_values.contains(value))
+    };
+    let returned = read.returned.iter().filter(is_unambiguous);
+    let slots: BTreeSet<WriteIndex> = returned.filter_map(|version| order.writer_of(version)).collect();
     let pairs = slots.iter().flat_map(|&old| slots.iter().map(move |&new| (old, new)));
-    let ordered = pairs.filter(|&(old, new)| old != new && order.known_by(new).contains(old));
+    let ordered = pairs.filter(|&(old, new)| old != new && order.visible_to_write(new).contains(old));
     ordered
         .map(|(old, new)| {
             let (old, new) = (order.write(old), order.write(new));
             let what = format!(
                 "a get returned {} beside {}, whose writer knew it",
-                named(old.value.as_deref()),
-                named(new.value.as_deref())
+                format_value(old.value.as_deref()),
+                format_value(new.value.as_deref())
             );
             violation(Invariant::FalseConcurrency, key, [read.id, old.id, new.id], what)
         })
@@ -55,29 +63,33 @@ fn ordered_siblings(order: &Order<'_>, read: &Operation, once: &BTreeSet<&str>, 
 /// `state` is what owners hold. Who holds a key and does not own it is compared with them too, but nobody waits for that.
 /// Retried values are left out as in [`false_concurrency_on`], and so are writers that no more than `disks_lost` members
 /// acknowledged: what they wrote may have gone with exactly those disks.
-pub(super) fn overwritten_yet_held_on(
+pub(super) fn resurrected_on(
     key: &str,
-    order: &Order<'_>,
+    order: &WriteOrder<'_>,
     state: &FinalState,
     disks_lost: usize,
-) -> Vec<Violation> {
-    let once = named_once(order.operations());
-    let is_clear = |version: &&&Version| version.value.as_deref().is_some_and(|value| once.contains(value));
-    let held = state.held(key);
-    let held: BTreeSet<Slot> =
-        held.iter().filter(is_clear).filter_map(|version| order.slot_of(version)).collect();
-    let outlives = |write: &Operation| write.replicas.len().max(1) > disks_lost;
-    let due = order.writes().filter(|(_, write)| write.is_acknowledged_write() && outlives(write));
-    let back = due
-        .flat_map(|(new, _)| held.iter().copied().filter(move |&old| old != new).map(move |old| (old, new)));
-    let back = back.filter(|&(old, new)| order.known_by(new).contains(old));
-    let told = |(old, new): (Slot, Slot)| {
+) -> Vec<InvariantViolation> {
+    let unique_values = values_with_one_dot(order.operations());
+    let is_unambiguous = |version: &&&RecordedVersion| {
+        version.value.as_deref().is_some_and(|value| unique_values.contains(value))
+    };
+    let stored = state.stored_versions(key);
+    let stored: BTreeSet<WriteIndex> =
+        stored.iter().filter(is_unambiguous).filter_map(|version| order.writer_of(version)).collect();
+    let survives_disk_loss = |write: &Operation| write.replicas.len().max(1) > disks_lost;
+    let durable =
+        order.writes().filter(|(_, write)| write.is_acknowledged_write() && survives_disk_loss(write));
+    let resurrected = durable.flat_map(|(new, _)| {
+        stored.iter().copied().filter(move |&old| old != new).map(move |old| (old, new))
+    });
+    let resurrected = resurrected.filter(|&(old, new)| order.visible_to_write(new).contains(old));
+    let to_violation = |(old, new): (WriteIndex, WriteIndex)| {
         let (old, new) = (order.write(old), order.write(new));
-        let (value, by) = (named(old.value.as_deref()), named(new.value.as_deref()));
+        let (value, by) = (format_value(old.value.as_deref()), format_value(new.value.as_deref()));
         let what = format!("{value} is held, although the writer of {by}, which was acknowledged, knew it");
         violation(Invariant::OverwrittenStaysGone, key, [old.id, new.id], what)
     };
-    back.map(told).collect()
+    resurrected.map(to_violation).collect()
 }
 
 /// Acknowledged puts that a read's context covers though the read neither returned them nor any version whose writer, by
@@ -85,42 +97,43 @@ pub(super) fn overwritten_yet_held_on(
 ///
 /// A delete that knew the put explains its absence, whatever the delete's outcome and whether or not its tombstone was
 /// returned.
-pub(crate) fn false_dominance_on(key: &str, order: &Order<'_>) -> Vec<Violation> {
-    let places = (0..order.operations().len()).filter(|&at| order.operations()[at].is_answered_read());
-    places.flat_map(|at| silently_dropped(order, at, key)).collect()
+pub(crate) fn false_dominance_on(key: &str, order: &WriteOrder<'_>) -> Vec<InvariantViolation> {
+    let reads = (0..order.operations().len()).filter(|&index| order.operations()[index].is_answered_read());
+    reads.flat_map(|index| silently_dropped(order, index, key)).collect()
 }
 
-fn silently_dropped(order: &Order<'_>, at: usize, key: &str) -> Vec<Violation> {
-    let read = order.operations()[at];
+fn silently_dropped(order: &WriteOrder<'_>, index: usize, key: &str) -> Vec<InvariantViolation> {
+    let read = order.operations()[index];
     // What the writer of a value nobody wrote knew, nobody can say.
-    let is_strange = |version: &Version| version.value.is_some() && order.slot_of(version).is_none();
-    let Some(seen) = read.seen.as_ref().filter(|_| !read.returned.iter().any(is_strange)) else {
+    let has_unknown_writer =
+        |version: &RecordedVersion| version.value.is_some() && order.writer_of(version).is_none();
+    let Some(seen) = read.seen.as_ref().filter(|_| !read.returned.iter().any(has_unknown_writer)) else {
         return Vec::new();
     };
     let covered = order.covered_by(seen);
-    let unexplained = covered.minus(order.known(at)).filter(|&slot| {
-        let write = order.write(slot);
+    let unexplained = covered.difference(order.visible_to(index)).filter(|&write_index| {
+        let write = order.write(write_index);
         // A dot that only reads told may be one of several.
-        write.kind == Kind::Put && write.is_acknowledged_write() && write.dot.is_some()
+        write.kind == OperationKind::Put && write.is_acknowledged_write() && write.dot.is_some()
     });
-    let deleted = |slot: Slot| {
-        let mut deletes = order.writes().filter(|(_, write)| write.kind == Kind::Delete);
-        deletes.any(|(delete, _)| order.known_by(delete).contains(slot))
+    let deleted = |write_index: WriteIndex| {
+        let mut deletes = order.writes().filter(|(_, write)| write.kind == OperationKind::Delete);
+        deletes.any(|(delete, _)| order.visible_to_write(delete).contains(write_index))
     };
     unexplained
-        .filter(|&slot| !deleted(slot))
-        .map(|slot| {
-            let write = order.write(slot);
+        .filter(|&write_index| !deleted(write_index))
+        .map(|write_index| {
+            let write = order.write(write_index);
             let what = format!(
                 "a get's context covers {}, which it did not return and no writer of what it returned knew",
-                named(write.value.as_deref())
+                format_value(write.value.as_deref())
             );
             violation(Invariant::FalseDominance, key, [read.id, write.id], what)
         })
         .collect()
 }
 
-fn named(value: Option<&str>) -> &str {
+fn format_value(value: Option<&str>) -> &str {
     value.unwrap_or("a tombstone")
 }
 
@@ -129,8 +142,8 @@ fn violation<const N: usize>(
     key: &str,
     operations: [u64; N],
     what: String,
-) -> Violation {
-    Violation { invariant, key: key.to_owned(), operations: operations.to_vec(), what }
+) -> InvariantViolation {
+    InvariantViolation { invariant, key: key.to_owned(), operations: operations.to_vec(), what }
 }
 
 #[cfg(test)]

@@ -3,77 +3,80 @@
 use std::collections::BTreeMap;
 
 use super::{
-    FinalState, Invariant, Violation, dots_naming_two_values, lost_acknowledged_writes, not_converged,
-    values_nobody_wrote,
+    FinalState, Invariant, InvariantViolation, lost_acknowledged_writes, not_converged, reused_dots,
+    unwritten_values,
 };
-use crate::history::{Dot, Header, History, Kind, Level, Model, Operation, Outcome, Version};
-use crate::ledger::Ledger;
+use crate::compact::CompactHistory;
+use crate::history::{
+    ConsistencyLevel, DataModel, History, HistoryHeader, Operation, OperationKind, OperationOutcome,
+    RecordedDot, RecordedVersion,
+};
 
-fn operation(kind: Kind, id: u64) -> Operation {
-    let mut operation = Operation::new(id, 0, "a", kind, Level::Quorum, "k");
-    (operation.sent, operation.done, operation.outcome) = (id * 10, Some(id * 10 + 5), Outcome::Ok);
+fn operation(kind: OperationKind, id: u64) -> Operation {
+    let mut operation = Operation::new(id, 0, "a", kind, ConsistencyLevel::Quorum, "k");
+    (operation.sent, operation.done, operation.outcome) = (id * 10, Some(id * 10 + 5), OperationOutcome::Ok);
     operation
 }
 
 /// An acknowledged put of `v<id>`, sent at 10 times its id.
 pub(super) fn put(id: u64, basis: Option<u64>) -> Operation {
-    let mut put = operation(Kind::Put, id);
+    let mut put = operation(OperationKind::Put, id);
     (put.value, put.dot, put.basis) = (Some(format!("v{id}")), Some(dot(id)), basis);
     put
 }
 
 pub(super) fn delete(id: u64, basis: u64) -> Operation {
-    let mut delete = operation(Kind::Delete, id);
+    let mut delete = operation(OperationKind::Delete, id);
     (delete.dot, delete.basis) = (Some(dot(id)), Some(basis));
     delete
 }
 
 pub(super) fn get(id: u64, returned: &[u64]) -> Operation {
-    let mut get = operation(Kind::Get, id);
+    let mut get = operation(OperationKind::Get, id);
     get.returned = returned.iter().map(|&put| value(put)).collect();
     get
 }
 
 pub(super) fn unknown(mut operation: Operation) -> Operation {
-    operation.outcome = Outcome::Unknown { reason: "timeout".to_owned() };
-    if operation.kind == Kind::Delete {
+    operation.outcome = OperationOutcome::Unknown { reason: "timeout".to_owned() };
+    if operation.kind == OperationKind::Delete {
         operation.dot = None;
     }
     operation
 }
 
-pub(super) fn dot(id: u64) -> Dot {
-    Dot { actor: 1, seq: id }
+pub(super) fn dot(id: u64) -> RecordedDot {
+    RecordedDot { actor: 1, seq: id }
 }
 
-pub(super) fn value(put: u64) -> Version {
-    Version { value: Some(format!("v{put}")), dot: dot(put) }
+pub(super) fn value(put: u64) -> RecordedVersion {
+    RecordedVersion { value: Some(format!("v{put}")), dot: dot(put) }
 }
 
-pub(super) fn tombstone(delete: u64) -> Version {
-    Version { value: None, dot: dot(delete) }
+pub(super) fn tombstone(delete: u64) -> RecordedVersion {
+    RecordedVersion { value: None, dot: dot(delete) }
 }
 
-pub(super) fn history(operations: &[Operation]) -> Ledger {
-    Ledger::of(&History { operations: operations.to_vec(), ..History::default() })
+pub(super) fn history(operations: &[Operation]) -> CompactHistory {
+    CompactHistory::from_history(&History { operations: operations.to_vec(), ..History::default() })
 }
 
 /// What replicas a, b, ... hold of key `k`.
-fn state(replicas: &[&[Version]]) -> FinalState {
-    let held = ["a", "b", "c"].into_iter().zip(replicas).map(|(replica, versions)| {
+fn state(replicas: &[&[RecordedVersion]]) -> FinalState {
+    let stored = ["a", "b", "c"].into_iter().zip(replicas).map(|(replica, versions)| {
         (replica.to_owned(), BTreeMap::from([("k".to_owned(), versions.iter().cloned().collect())]))
     });
-    FinalState { replicas: held.collect() }
+    FinalState { replicas: stored.collect() }
 }
 
-fn lost(operations: &[Operation], held: &[Version]) -> Vec<u64> {
-    let violations = lost_acknowledged_writes(&history(operations), &state(&[held]), 0);
+fn lost(operations: &[Operation], stored: &[RecordedVersion]) -> Vec<u64> {
+    let violations = lost_acknowledged_writes(&history(operations), &state(&[stored]), 0);
     assert!(violations.iter().all(|violation| violation.invariant == Invariant::AcknowledgedWriteKept));
     violations.into_iter().flat_map(|violation| violation.operations).collect()
 }
 
 #[test]
-fn a_write_that_is_held_is_kept_and_one_that_is_not_is_lost() {
+fn write_is_lost_unless_some_replica_stores_it() {
     assert_eq!(lost(&[put(1, None), put(2, None)], &[value(1), value(2)]), Vec::<u64>::new());
     assert_eq!(lost(&[put(1, None), put(2, None)], &[value(2)]), [1], "a sibling was dropped");
     assert_eq!(lost(&[put(1, None)], &[]), [1]);
@@ -83,18 +86,18 @@ fn a_write_that_is_held_is_kept_and_one_that_is_not_is_lost() {
 }
 
 #[test]
-fn of_a_registers_writes_the_last_is_to_be_held() {
-    let lost = |held: &[Version]| {
-        let header = Header { model: Model::Register, ..Header::default() };
+fn register_must_store_its_last_write() {
+    let lost = |stored: &[RecordedVersion]| {
+        let header = HistoryHeader { model: DataModel::Register, ..HistoryHeader::default() };
         let operations = vec![put(1, None), put(2, None)];
-        let ledger = Ledger::of(&History { header, operations, ..History::default() });
-        lost_acknowledged_writes(&ledger, &state(&[held]), 0).len()
+        let compact = CompactHistory::from_history(&History { header, operations, ..History::default() });
+        lost_acknowledged_writes(&compact, &state(&[stored]), 0).len()
     };
     assert_eq!([lost(&[value(2)]), lost(&[value(1)]), lost(&[])], [0, 1, 2]);
 }
 
 #[test]
-fn a_write_overwritten_step_by_step_is_kept() {
+fn transitively_superseded_write_is_not_lost() {
     let chain = [put(1, None), get(2, &[1]), put(3, Some(2)), put(4, Some(3)), get(5, &[4]), put(6, Some(5))];
     assert!(lost(&chain, &[value(6)]).is_empty());
     assert_eq!(lost(&chain, &[value(1)]), [3, 4, 6]);
@@ -103,14 +106,14 @@ fn a_write_overwritten_step_by_step_is_kept() {
 }
 
 #[test]
-fn a_blind_write_overwrites_nothing_whatever_a_context_claims() {
+fn context_coverage_alone_does_not_supersede_a_write() {
     let mut covering = get(2, &[]);
-    covering.seen = Some(crate::history::Clock { vv: vec![(1, 1)], dots: Vec::new() });
+    covering.seen = Some(crate::history::RecordedContext { vv: vec![(1, 1)], dots: Vec::new() });
     assert_eq!(lost(&[put(1, None), covering, put(3, Some(2))], &[value(3)]), [1]);
 }
 
 #[test]
-fn an_unknown_write_overwrites_only_if_it_is_found() {
+fn unknown_write_supersedes_only_if_it_took_effect() {
     let operations = [put(1, None), get(2, &[1]), unknown(put(3, Some(2)))];
     assert!(lost(&operations, &[value(3)]).is_empty());
     assert_eq!(lost(&operations, &[]), [1]);
@@ -120,7 +123,7 @@ fn an_unknown_write_overwrites_only_if_it_is_found() {
 }
 
 #[test]
-fn a_delete_is_kept_while_what_it_deleted_is_gone() {
+fn delete_is_lost_only_if_deleted_value_reappears() {
     let operations = [put(1, None), get(2, &[1]), delete(3, 2)];
     assert!(lost(&operations, &[tombstone(3)]).is_empty());
     assert!(lost(&operations, &[]).is_empty(), "the tombstone was purged");
@@ -140,14 +143,14 @@ fn a_delete_of_unknown_outcome_explains_absence_and_nothing_else() {
 }
 
 #[test]
-fn refused_and_unknown_writes_cannot_be_lost() {
-    let mut refused = put(1, None);
-    refused.outcome = Outcome::Refused { reason: "no".to_owned() };
-    assert!(lost(&[refused, unknown(put(2, None))], &[]).is_empty());
+fn rejected_and_unknown_writes_cannot_be_lost() {
+    let mut rejected = put(1, None);
+    rejected.outcome = OperationOutcome::Refused { reason: "no".to_owned() };
+    assert!(lost(&[rejected, unknown(put(2, None))], &[]).is_empty());
 }
 
 #[test]
-fn a_write_outlives_one_lost_disk_less_than_it_had_copies() {
+fn write_must_survive_fewer_lost_disks_than_copies() {
     let on = |id, replicas: &[&str]| {
         let mut put = put(id, None);
         put.replicas = replicas.iter().map(|&name| name.to_owned()).collect();
@@ -164,16 +167,16 @@ fn a_write_outlives_one_lost_disk_less_than_it_had_copies() {
     assert!(lost(3).is_empty());
 }
 
-fn strays(operations: &[Operation], held: &[Version]) -> Vec<Violation> {
-    values_nobody_wrote(&history(operations), &state(&[held]))
+fn unwritten(operations: &[Operation], stored: &[RecordedVersion]) -> Vec<InvariantViolation> {
+    unwritten_values(&history(operations), &state(&[stored]))
 }
 
 #[test]
 fn values_come_from_puts() {
-    assert!(strays(&[put(1, None), unknown(put(2, None)), get(3, &[1, 2])], &[value(2)]).is_empty());
-    assert!(strays(&[], &[tombstone(1)]).is_empty());
+    assert!(unwritten(&[put(1, None), unknown(put(2, None)), get(3, &[1, 2])], &[value(2)]).is_empty());
+    assert!(unwritten(&[], &[tombstone(1)]).is_empty());
 
-    let invented = strays(&[get(3, &[9])], &[value(8)]);
+    let invented = unwritten(&[get(3, &[9])], &[value(8)]);
     assert_eq!(invented[0].operations, [3]);
     assert_eq!(invented[0].what, "a get returned v9, which no put wrote there");
     assert_eq!(
@@ -181,20 +184,20 @@ fn values_come_from_puts() {
         ("k", "a holds v8, which no put wrote there")
     );
 
-    let mut refused = put(1, None);
-    refused.outcome = Outcome::Refused { reason: "no".to_owned() };
-    assert_eq!(strays(&[refused, get(3, &[1])], &[])[0].operations, [3, 1]);
+    let mut rejected = put(1, None);
+    rejected.outcome = OperationOutcome::Refused { reason: "no".to_owned() };
+    assert_eq!(unwritten(&[rejected, get(3, &[1])], &[])[0].operations, [3, 1]);
 
     let mut elsewhere = put(1, None);
     elsewhere.key = "other".to_owned();
-    assert_eq!(strays(&[elsewhere, get(3, &[1])], &[]).len(), 1);
+    assert_eq!(unwritten(&[elsewhere, get(3, &[1])], &[]).len(), 1);
 
-    let early = strays(&[get(1, &[2]), put(2, None)], &[]);
+    let early = unwritten(&[get(1, &[2]), put(2, None)], &[]);
     assert_eq!(early[0].what, "a get returned v2, which was put only later");
 }
 
 #[test]
-fn owners_must_hold_the_same() {
+fn primaries_must_store_same_versions() {
     let owners = |names: &[&str]| {
         BTreeMap::from([("k".to_owned(), names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>())])
     };
@@ -212,25 +215,25 @@ fn owners_must_hold_the_same() {
 }
 
 #[test]
-fn a_dot_names_one_value() {
-    let twice = |operations: &[Operation], held: &[Version]| {
-        dots_naming_two_values(&history(operations), &state(&[held]), |_| 0)
+fn dot_identifies_one_value() {
+    let find_reused = |operations: &[Operation], stored: &[RecordedVersion]| {
+        reused_dots(&history(operations), &state(&[stored]), |_| 0)
     };
-    assert!(twice(&[put(1, None), get(2, &[1])], &[value(1)]).is_empty());
+    assert!(find_reused(&[put(1, None), get(2, &[1])], &[value(1)]).is_empty());
 
-    let reused = Version { value: Some("v7".to_owned()), dot: dot(1) };
-    let found = twice(&[put(1, None), get(2, &[1])], std::slice::from_ref(&reused));
+    let reused = RecordedVersion { value: Some("v7".to_owned()), dot: dot(1) };
+    let found = find_reused(&[put(1, None), get(2, &[1])], std::slice::from_ref(&reused));
     assert_eq!(found[0].operations, [1, 2]);
     assert_eq!(found[0].what, "dot (1, 1) names v1 of k and v7 of k");
     let mut read = get(2, &[]);
     read.returned = vec![tombstone(1)];
-    assert_eq!(twice(&[put(1, None), read], &[]).len(), 1);
+    assert_eq!(find_reused(&[put(1, None), read], &[]).len(), 1);
 
     // Two keys share a dot: wrong within one partition, and right in two.
     let mut other = put(1, None);
     (other.key, other.id) = ("other".to_owned(), 9);
     let both = history(&[put(1, None), other]);
     let nothing = FinalState::default();
-    assert_eq!(dots_naming_two_values(&both, &nothing, |_| 0)[0].operations, [1, 9]);
-    assert!(dots_naming_two_values(&both, &nothing, str::len).is_empty());
+    assert_eq!(reused_dots(&both, &nothing, |_| 0)[0].operations, [1, 9]);
+    assert!(reused_dots(&both, &nothing, str::len).is_empty());
 }

@@ -2,27 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use super::order::Order;
-use super::slots::Slot;
+use super::order::WriteOrder;
+use super::write_set::WriteIndex;
 
 /// Its length. Costs O(m log² m) for m writes that know each other in few runs.
-pub(super) fn longest_chain(order: &Order<'_>, writes: &[Slot]) -> u64 {
+pub(super) fn longest_chain(order: &WriteOrder<'_>, writes: &[WriteIndex]) -> u64 {
     match writes {
         [] | [_] => writes.len() as u64,
-        _ if order.is_by_time() => longest_in_time(order, writes),
-        _ => longest_by_knowledge(order, writes),
+        _ if order.is_real_time() => longest_in_real_time(order, writes),
+        _ => longest_causal(order, writes),
     }
 }
 
 /// The most writes of which each began after the one before was over: always the next to be over.
-fn longest_in_time(order: &Order<'_>, writes: &[Slot]) -> u64 {
+fn longest_in_real_time(order: &WriteOrder<'_>, writes: &[WriteIndex]) -> u64 {
     let mut by_end = writes.to_vec();
-    by_end.sort_by_cached_key(|&slot| order.settled(slot));
-    let mut over = None;
+    by_end.sort_by_cached_key(|&write_index| order.completed_by_ns(write_index));
+    let mut last_end_ns = None;
     let mut length = 0;
-    for slot in by_end {
-        if over.is_none_or(|over| over < order.write(slot).sent) {
-            over = Some(order.settled(slot));
+    for write_index in by_end {
+        if last_end_ns.is_none_or(|last_end_ns| last_end_ns < order.write(write_index).sent) {
+            last_end_ns = Some(order.completed_by_ns(write_index));
             length += 1;
         }
     }
@@ -31,20 +31,24 @@ fn longest_in_time(order: &Order<'_>, writes: &[Slot]) -> u64 {
 
 /// Layer by layer: a write is in the layer after the highest that has one it knew. Whoever knew one in a layer knew one in
 /// each below it, so the highest is found by halving.
-fn longest_by_knowledge(order: &Order<'_>, writes: &[Slot]) -> u64 {
-    let size = |slot: Slot| order.known_by(slot).ranges().iter().map(|(from, to)| to - from).sum::<Slot>();
-    let mut by_size: Vec<(Slot, Slot)> = writes.iter().map(|&slot| (size(slot), slot)).collect();
+fn longest_causal(order: &WriteOrder<'_>, writes: &[WriteIndex]) -> u64 {
+    let size = |write_index: WriteIndex| {
+        order.visible_to_write(write_index).ranges().iter().map(|(from, to)| to - from).sum::<WriteIndex>()
+    };
+    let mut by_size: Vec<(WriteIndex, WriteIndex)> =
+        writes.iter().map(|&write_index| (size(write_index), write_index)).collect();
     by_size.sort_unstable();
-    let mut layers: Vec<BTreeSet<Slot>> = Vec::new();
-    for (_, slot) in by_size {
-        let known = order.known_by(slot).ranges();
-        let knew_one =
-            |layer: &BTreeSet<Slot>| known.iter().any(|&(from, to)| layer.range(from..to).next().is_some());
-        let above = layers.partition_point(knew_one);
+    let mut layers: Vec<BTreeSet<WriteIndex>> = Vec::new();
+    for (_, write_index) in by_size {
+        let visible = order.visible_to_write(write_index).ranges();
+        let has_visible_write = |layer: &BTreeSet<WriteIndex>| {
+            visible.iter().any(|&(from, to)| layer.range(from..to).next().is_some())
+        };
+        let above = layers.partition_point(has_visible_write);
         if above == layers.len() {
             layers.push(BTreeSet::new());
         }
-        layers[above].insert(slot);
+        layers[above].insert(write_index);
     }
     layers.len() as u64
 }

@@ -29,21 +29,21 @@ impl Rate {
         if n == 0 {
             return Self { rate: None, count, n, low: 0.0, high: 1.0 };
         }
-        let share = count as f64 / n as f64;
-        let (low, high) = wilson(share, n);
-        Self { rate: Some(share), count, n, low, high }
+        let proportion = count as f64 / n as f64;
+        let (low, high) = wilson(proportion, n);
+        Self { rate: Some(proportion), count, n, low, high }
     }
 }
 
 /// The 95 % Wilson interval of a share of `n` trials, which are at least one.
-pub fn wilson(share: f64, n: u64) -> (f64, f64) {
+pub fn wilson(proportion: f64, n: u64) -> (f64, f64) {
     let trials = n as f64;
     let square = Z_95 * Z_95 / trials;
-    let centre = share + square / 2.0;
-    let spread = Z_95 * libm::sqrt(share * (1.0 - share) / trials + square / (4.0 * trials));
+    let centre = proportion + square / 2.0;
+    let spread = Z_95 * libm::sqrt(proportion * (1.0 - proportion) / trials + square / (4.0 * trials));
     // At the ends the formula is exact and its rounding is not.
-    let low = if share <= 0.0 { 0.0 } else { (centre - spread) / (1.0 + square) };
-    let high = if share >= 1.0 { 1.0 } else { (centre + spread) / (1.0 + square) };
+    let low = if proportion <= 0.0 { 0.0 } else { (centre - spread) / (1.0 + square) };
+    let high = if proportion >= 1.0 { 1.0 } else { (centre + spread) / (1.0 + square) };
     (low, high)
 }
 
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_of_none_or_all_is_one_sided() {
+    fn interval_of_rate_zero_or_one_is_one_sided() {
         let none = Rate::new(0, 2995);
         assert_eq!((none.rate, none.low), (Some(0.0), 0.0));
         near(none.high, 3.84 / 2998.84, 0.000_005);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_monotone_fit_pools_what_falls() {
+    fn isotonic_fit_pools_decreasing_points() {
         assert_eq!(isotonic(&[]), Vec::<f64>::new());
         assert_eq!(isotonic(&[(0.1, 1.0), (0.4, 9.0), (0.4, 1.0)]), [0.1, 0.4, 0.4]);
         assert_eq!(isotonic(&[(1.0, 1.0), (0.0, 1.0), (1.0, 1.0)]), [0.5, 0.5, 1.0]);
@@ -126,7 +126,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_monotone_fit_rises_keeps_the_mean_and_leaves_what_rises(
+        fn isotonic_fit_is_monotone_mean_preserving_and_idempotent(
             points in prop::collection::vec((0.0..1.0f64, 0.5..9.0f64), 1..30)
         ) {
             let fit = isotonic(&points);

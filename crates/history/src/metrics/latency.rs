@@ -3,33 +3,33 @@
 
 use super::interval::rank_spread;
 use super::millis;
-use crate::ledger::{Entry, Ledger, NEVER};
+use crate::compact::{CompactHistory, CompactOperation, NEVER};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 /// Latencies above this many nanoseconds (one hour) count as this.
-const LATENCY_MAX: u64 = 3_600_000_000_000;
+const LATENCY_MAX_NS: u64 = 3_600_000_000_000;
 
 /// The quantiles of a spectrum leave out these shares, then a tenth of each, and so on.
-const LEFT_OUT: [f64; 10] = [1.0, 0.8, 0.7, 0.6, 0.5, 0.4, 0.3, 0.25, 0.2, 0.15];
+const TAIL_FRACTIONS: [f64; 10] = [1.0, 0.8, 0.7, 0.6, 0.5, 0.4, 0.3, 0.25, 0.2, 0.15];
 
 /// A spectrum ends at this many nines: more operations than anybody measures.
 const NINES_MAX: i32 = 9;
 
 /// Latencies of one level, or of all.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Latency {
+pub struct OperationLatencies {
     /// Of gets, puts and deletes together.
-    pub all: Quantiles,
+    pub all: LatencyDistribution,
     /// Of gets.
-    pub reads: Quantiles,
+    pub reads: LatencyDistribution,
     /// Of puts and deletes.
-    pub writes: Quantiles,
+    pub writes: LatencyDistribution,
 }
 
 /// Latency quantiles in milliseconds, exact to 0.1 %; absent without operations.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Quantiles {
+pub struct LatencyDistribution {
     /// Operations counted: all but the refused.
     pub n: u64,
     /// Of these, the ones of unknown outcome: they took at least what they count as.
@@ -50,12 +50,12 @@ pub struct Quantiles {
     pub deviation_ms: Option<f64>,
     /// Ten quantiles for each nine, ascending from 0, as long as one operation in `n` took longer.
     #[serde(default)]
-    pub spectrum: Vec<Quantile>,
+    pub spectrum: Vec<LatencyQuantile>,
 }
 
 /// One quantile of latency, with the 95 % interval of independent operations.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Quantile {
+pub struct LatencyQuantile {
     /// The share of operations that took at most `ms`.
     pub quantile: f64,
     /// Milliseconds.
@@ -68,29 +68,37 @@ pub struct Quantile {
     pub count: u64,
 }
 
-impl Latency {
+impl OperationLatencies {
     /// Of operations by their places.
-    pub(super) fn of(ledger: &Ledger, places: &[u32], time_limit: u64) -> Self {
-        let of = |wanted: fn(&Entry) -> bool| {
-            let places = places.iter().copied();
-            Quantiles::of(ledger, places.filter(|&at| wanted(&ledger.entries()[at as usize])), time_limit)
+    pub(super) fn compute(history: &CompactHistory, entry_indexes: &[u32], timeout_ns: u64) -> Self {
+        let distribution_of = |wanted: fn(&CompactOperation) -> bool| {
+            let entry_indexes = entry_indexes.iter().copied();
+            LatencyDistribution::compute(
+                history,
+                entry_indexes.filter(|&entry_index| wanted(&history.entries()[entry_index as usize])),
+                timeout_ns,
+            )
         };
-        Self { all: of(|_| true), reads: of(|entry| !entry.is_write()), writes: of(Entry::is_write) }
+        Self {
+            all: distribution_of(|_| true),
+            reads: distribution_of(|entry| !entry.is_write()),
+            writes: distribution_of(CompactOperation::is_write),
+        }
     }
 }
 
-impl Quantiles {
-    fn of(ledger: &Ledger, places: impl Iterator<Item = u32>, time_limit: u64) -> Self {
-        let mut histogram: Histogram<u64> = Histogram::new_with_max(LATENCY_MAX, 3)
+impl LatencyDistribution {
+    fn compute(history: &CompactHistory, entry_indexes: impl Iterator<Item = u32>, timeout_ns: u64) -> Self {
+        let mut histogram: Histogram<u64> = Histogram::new_with_max(LATENCY_MAX_NS, 3)
             .expect("an hour at 3 digits is within the histogram's range");
         let mut at_least = 0;
-        for place in places {
-            let Some(latency) = latency_of(ledger, place, time_limit) else { continue };
+        for entry_index in entry_indexes {
+            let Some(latency) = latency_of(history, entry_index, timeout_ns) else { continue };
             histogram.saturating_record(latency);
-            at_least += u64::from(!ledger.entries()[place as usize].is_answered());
+            at_least += u64::from(!history.entries()[entry_index as usize].is_answered());
         }
         let some = |value: f64| (!histogram.is_empty()).then_some(value / 1e6);
-        let ranks = Ranks::of(&histogram);
+        let ranks = CumulativeCounts::from_histogram(&histogram);
         let quantile = |q| ranks.at(q).map(|(_, latency)| millis(latency));
         Self {
             n: histogram.len(),
@@ -107,20 +115,20 @@ impl Quantiles {
 
     /// One of the quantiles of the spectrum; none if there are too few operations for it.
     #[must_use]
-    pub fn at(&self, quantile: f64) -> Option<&Quantile> {
-        self.spectrum.iter().find(|it| (it.quantile - quantile).abs() < 1e-9)
+    pub fn at(&self, quantile: f64) -> Option<&LatencyQuantile> {
+        self.spectrum.iter().find(|point| (point.quantile - quantile).abs() < 1e-9)
     }
 }
 
 /// The latencies that occurred, in nanoseconds, each with how many operations took at most that long; both ascend.
-struct Ranks(Vec<(u64, u64)>);
+struct CumulativeCounts(Vec<(u64, u64)>);
 
-impl Ranks {
-    fn of(histogram: &Histogram<u64>) -> Self {
+impl CumulativeCounts {
+    fn from_histogram(histogram: &Histogram<u64>) -> Self {
         let mut count = 0;
-        let recorded = histogram.iter_recorded().map(|it| {
-            count += it.count_since_last_iteration();
-            (count, it.value_iterated_to())
+        let recorded = histogram.iter_recorded().map(|step| {
+            count += step.count_since_last_iteration();
+            (count, step.value_iterated_to())
         });
         Self(recorded.collect())
     }
@@ -136,43 +144,43 @@ impl Ranks {
         self.0.get(self.0.partition_point(|&(count, _)| (count as f64) < rank)).copied()
     }
 
-    fn spectrum(&self) -> Vec<Quantile> {
+    fn spectrum(&self) -> Vec<LatencyQuantile> {
         let n = self.n();
         let nines = (0..NINES_MAX).map(|nines| libm::pow(0.1, f64::from(nines)));
-        let left_out = nines.flat_map(|part| LEFT_OUT.map(|share| share * part));
-        let points =
-            left_out.take_while(|left_out| left_out * n as f64 >= 0.999_999).filter_map(|left_out| {
-                // As it would be written: 0.99, and not what is next to it.
-                let quantile = libm::round((1.0 - left_out) * 1e12) / 1e12;
-                let spread = rank_spread(quantile, n);
-                let (count, latency) = self.at(quantile)?;
-                let (_, low) = self.at((quantile - spread).max(0.0))?;
-                let high = Some(quantile + spread).filter(|high| *high <= 1.0).and_then(|high| self.at(high));
-                let high_ms = high.map(|(_, latency)| millis(latency));
-                Some(Quantile { quantile, ms: millis(latency), low_ms: millis(low), high_ms, count })
-            });
+        let tail = nines.flat_map(|part| TAIL_FRACTIONS.map(|share| share * part));
+        let points = tail.take_while(|tail| tail * n as f64 >= 0.999_999).filter_map(|tail| {
+            // As it would be written: 0.99, and not what is next to it.
+            let quantile = libm::round((1.0 - tail) * 1e12) / 1e12;
+            let spread = rank_spread(quantile, n);
+            let (count, latency) = self.at(quantile)?;
+            let (_, low) = self.at((quantile - spread).max(0.0))?;
+            let high = Some(quantile + spread).filter(|high| *high <= 1.0).and_then(|high| self.at(high));
+            let high_ms = high.map(|(_, latency)| millis(latency));
+            Some(LatencyQuantile { quantile, ms: millis(latency), low_ms: millis(low), high_ms, count })
+        });
         points.collect()
     }
 }
 
 /// What the reads took and what the writes did that were sent from this time on, in milliseconds. One that was given up
 /// counts as the limit at least, and none that was refused.
-pub fn latencies(ledger: &Ledger, from: u64, time_limit: u64) -> [Vec<f64>; 2] {
+pub fn latencies(history: &CompactHistory, from_ns: u64, timeout_ns: u64) -> [Vec<f64>; 2] {
     let mut times = [Vec::new(), Vec::new()];
-    for (place, entry) in (0..).zip(ledger.entries()).filter(|(_, entry)| entry.sent >= from) {
-        times[usize::from(entry.is_write())].extend(latency_of(ledger, place, time_limit).map(millis));
+    for (entry_index, entry) in (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns) {
+        times[usize::from(entry.is_write())].extend(latency_of(history, entry_index, timeout_ns).map(millis));
     }
     times
 }
 
 /// What an operation counts as, in nanoseconds; nothing if it was refused, which is an answer but not the store's service.
-pub(super) fn latency_of(ledger: &Ledger, place: u32, time_limit: u64) -> Option<u64> {
-    let entry = &ledger.entries()[place as usize];
-    let took = (entry.done != NEVER).then(|| entry.done.saturating_sub(ledger.intended(place)));
+pub(super) fn latency_of(history: &CompactHistory, entry_index: u32, timeout_ns: u64) -> Option<u64> {
+    let entry = &history.entries()[entry_index as usize];
+    let elapsed_ns =
+        (entry.done_ns != NEVER).then(|| entry.done_ns.saturating_sub(history.intended_ns(entry_index)));
     match () {
-        () if entry.is_refused() => None,
-        () if entry.is_unknown() => Some(took.unwrap_or(0).max(time_limit)),
-        () => took,
+        () if entry.is_rejected() => None,
+        () if entry.is_unknown() => Some(elapsed_ns.unwrap_or(0).max(timeout_ns)),
+        () => elapsed_ns,
     }
 }
 

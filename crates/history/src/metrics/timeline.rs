@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::latency::{latency_of, nearest_rank};
 use super::{Rate, count, millis};
-use crate::ledger::Ledger;
+use crate::compact::CompactHistory;
 use serde::{Deserialize, Serialize};
 
 /// The most slices [`bucket_width`] cuts a run into.
@@ -14,11 +14,11 @@ const BUCKETS_MAX: u64 = 120;
 const STEPS: [u64; 3] = [1, 2, 5];
 
 /// The narrowest slice chosen: 10 ms in nanoseconds.
-const WIDTH_MIN: u64 = 10_000_000;
+const WIDTH_MIN_NS: u64 = 10_000_000;
 
 /// What was sent within one slice of time, at one level.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Bucket {
+pub struct TimelineBucket {
     /// The slice's start, in milliseconds since the run's.
     pub at_ms: f64,
     /// Operations sent.
@@ -36,40 +36,40 @@ pub struct Bucket {
 }
 
 /// A round width, in nanoseconds, that cuts a run of this length into at most 120 slices.
-pub(super) fn bucket_width(end: u64) -> u64 {
+pub(super) fn bucket_width(end_ns: u64) -> u64 {
     let widths = (0..)
-        .flat_map(|power| STEPS.map(|step| WIDTH_MIN.saturating_mul(step * 10u64.saturating_pow(power))));
-    let mut fitting = widths.filter(|width| end / width < BUCKETS_MAX);
+        .flat_map(|power| STEPS.map(|step| WIDTH_MIN_NS.saturating_mul(step * 10u64.saturating_pow(power))));
+    let mut fitting = widths.filter(|width_ns| end_ns / width_ns < BUCKETS_MAX);
     fitting.next().unwrap_or(u64::MAX)
 }
 
 /// The slices of operations given by their places, ascending by time sent; `reads` has, by slice, how many answered reads
 /// there were and how many of them were stale.
 pub(super) fn timeline(
-    ledger: &Ledger,
-    mut places: &[u32],
+    history: &CompactHistory,
+    mut entry_indexes: &[u32],
     reads: &BTreeMap<u64, (u64, u64)>,
-    width: u64,
-    time_limit: u64,
-) -> Vec<Bucket> {
-    let entry = |place: &u32| &ledger.entries()[*place as usize];
-    let mut slice = |index: u64| {
-        let until = (index + 1).saturating_mul(width);
-        let len = places.partition_point(|place| entry(place).sent < until);
-        let sent = places.split_off(..len).unwrap_or_default();
+    width_ns: u64,
+    timeout_ns: u64,
+) -> Vec<TimelineBucket> {
+    let entry = |entry_index: &u32| &history.entries()[*entry_index as usize];
+    let mut build_bucket = |index: u64| {
+        let until = (index + 1).saturating_mul(width_ns);
+        let len = entry_indexes.partition_point(|entry_index| entry(entry_index).sent_ns < until);
+        let sent = entry_indexes.split_off(..len).unwrap_or_default();
         let (read, stale) = reads.get(&index).copied().unwrap_or_default();
         let mut latencies: Vec<u64> =
-            sent.iter().filter_map(|&place| latency_of(ledger, place, time_limit)).collect();
+            sent.iter().filter_map(|&entry_index| latency_of(history, entry_index, timeout_ns)).collect();
         latencies.sort_unstable();
-        Bucket {
-            at_ms: millis(index * width),
+        TimelineBucket {
+            at_ms: millis(index * width_ns),
             operations: sent.len() as u64,
-            unknown: count(sent.iter().map(|place| entry(place).is_unknown())),
-            errors: count(sent.iter().map(|place| entry(place).is_refused())),
+            unknown: count(sent.iter().map(|entry_index| entry(entry_index).is_unknown())),
+            errors: count(sent.iter().map(|entry_index| entry(entry_index).is_rejected())),
             stale: Rate::new(stale, read),
             p50_ms: nearest_rank(&latencies, 500).copied().map(millis),
             p99_ms: nearest_rank(&latencies, 990).copied().map(millis),
         }
     };
-    (0..=ledger.end() / width).map(&mut slice).collect()
+    (0..=history.end_ns() / width_ns).map(&mut build_bucket).collect()
 }

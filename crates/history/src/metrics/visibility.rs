@@ -1,7 +1,7 @@
 //! t-visibility: the chance that a read sent `t` after the key's latest acknowledged write is fresh. Reads with a write of
 //! their key in flight are a stratum of their own, because an overwrite cuts the wait short.
 
-use super::{Rate, Verdict, isotonic, millis};
+use super::{Rate, ReadVerdict, isotonic, millis};
 use serde::{Deserialize, Serialize};
 
 /// The chances of freshness whose times are reported.
@@ -15,25 +15,25 @@ const DECADES: std::ops::Range<i32> = -5..3;
 
 /// The curves of one level.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Visibility {
+pub struct TVisibility {
     /// Reads with no write of their key in flight.
-    pub settled: Curve,
+    pub settled: VisibilityCurve,
     /// Reads with one.
-    pub contended: Curve,
+    pub contended: VisibilityCurve,
 }
 
 /// The chance of freshness as a function of `t`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Curve {
+pub struct VisibilityCurve {
     /// Bins with at least one read, ascending.
-    pub bins: Vec<CurveBin>,
+    pub bins: Vec<VisibilityBin>,
     /// For 50, 90, 99 and 99.9 %, the time from which the fitted chance is at least that; absent if it never is.
-    pub reached: Vec<Reached>,
+    pub reached: Vec<VisibilityThreshold>,
 }
 
 /// The reads whose `t` lies in one range.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct CurveBin {
+pub struct VisibilityBin {
     /// The range's lower end, in milliseconds.
     pub from_ms: f64,
     /// The longest `t` of a read in it, in milliseconds.
@@ -46,7 +46,7 @@ pub struct CurveBin {
 
 /// When freshness reached a chance.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Reached {
+pub struct VisibilityThreshold {
     /// The chance aimed at.
     pub chance: f64,
     /// The longest `t` of the first bin whose fit is at least that, in milliseconds; absent if no bin's is.
@@ -55,11 +55,11 @@ pub struct Reached {
     pub from_there: Rate,
 }
 
-impl Visibility {
-    pub(crate) fn of(verdicts: &[Verdict]) -> Self {
-        let mut bins = [Bins::default(), Bins::default()];
+impl TVisibility {
+    pub(crate) fn from_verdicts(verdicts: &[ReadVerdict]) -> Self {
+        let mut bins = [VisibilityHistogram::default(), VisibilityHistogram::default()];
         for read in verdicts {
-            if let Some(t) = read.since_write {
+            if let Some(t) = read.since_write_ns {
                 bins[usize::from(read.contended)].add(t, read.acknowledged.missing == 0);
             }
         }
@@ -69,20 +69,20 @@ impl Visibility {
 
 /// Reads by `t`, as they come in.
 #[derive(Debug, Clone)]
-pub(crate) struct Bins {
+pub(crate) struct VisibilityHistogram {
     edges: Vec<u64>,
     /// Per bin: reads, fresh reads, longest `t`.
     filled: Vec<(u64, u64, u64)>,
 }
 
-impl Default for Bins {
+impl Default for VisibilityHistogram {
     fn default() -> Self {
         let edges = bin_edges();
         Self { filled: vec![(0, 0, 0); edges.len()], edges }
     }
 }
 
-impl Bins {
+impl VisibilityHistogram {
     /// Adds a read by its `t` in nanoseconds and whether it was fresh.
     pub(crate) fn add(&mut self, t: u64, fresh: bool) {
         let at = self.edges.partition_point(|&edge| edge <= t) - 1;
@@ -93,11 +93,11 @@ impl Bins {
     }
 
     /// The curve through them.
-    pub(crate) fn curve(&self) -> Curve {
+    pub(crate) fn curve(&self) -> VisibilityCurve {
         let filled =
             self.edges.iter().copied().zip(self.filled.iter().copied()).filter(|(_, (n, ..))| *n > 0);
-        let mut bins: Vec<CurveBin> = filled
-            .map(|(from, (n, fresh, longest))| CurveBin {
+        let mut bins: Vec<VisibilityBin> = filled
+            .map(|(from, (n, fresh, longest))| VisibilityBin {
                 from_ms: millis(from),
                 longest_ms: millis(longest),
                 fresh: Rate::new(fresh, n),
@@ -111,14 +111,17 @@ impl Bins {
         for (bin, fit) in bins.iter_mut().zip(isotonic(&points)) {
             bin.fit = fit;
         }
-        Curve { reached: TARGETS.iter().map(|&chance| Reached::find(&bins, chance)).collect(), bins }
+        VisibilityCurve {
+            reached: TARGETS.iter().map(|&chance| VisibilityThreshold::find(&bins, chance)).collect(),
+            bins,
+        }
     }
 }
 
-impl Reached {
-    fn find(bins: &[CurveBin], chance: f64) -> Self {
+impl VisibilityThreshold {
+    fn find(bins: &[VisibilityBin], chance: f64) -> Self {
         let from = bins.partition_point(|bin| bin.fit < chance);
-        let sum = |of: fn(&CurveBin) -> u64| bins[from..].iter().map(of).sum();
+        let sum = |of: fn(&VisibilityBin) -> u64| bins[from..].iter().map(of).sum();
         Self {
             chance,
             t_ms: bins.get(from).map(|bin| bin.longest_ms),

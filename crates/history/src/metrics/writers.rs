@@ -2,35 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use super::slots::Slot;
+use super::write_set::WriteIndex;
 
 /// The writes of one key by what they wrote.
 #[derive(Debug, Default)]
-pub(crate) struct Writers<'a> {
-    once: BTreeMap<&'a str, Slot>,
+pub(crate) struct WritesByValue<'a> {
+    unique: BTreeMap<&'a str, WriteIndex>,
     /// All writes of each value that was written more than once.
-    repeated: BTreeMap<&'a str, Vec<Slot>>,
+    repeated: BTreeMap<&'a str, Vec<WriteIndex>>,
 }
 
-impl<'a> Writers<'a> {
-    pub(crate) fn of(values: impl Iterator<Item = (&'a str, Slot)>) -> Self {
+impl<'a> WritesByValue<'a> {
+    pub(crate) fn new(values: impl Iterator<Item = (&'a str, WriteIndex)>) -> Self {
         let mut writers = Self::default();
-        for (value, slot) in values {
-            if let Some(first) = writers.once.insert(value, slot) {
-                writers.repeated.entry(value).or_insert_with(|| vec![first]).push(slot);
+        for (value, write_index) in values {
+            if let Some(first) = writers.unique.insert(value, write_index) {
+                writers.repeated.entry(value).or_insert_with(|| vec![first]).push(write_index);
             }
         }
-        writers.once.retain(|value, _| !writers.repeated.contains_key(value));
+        writers.unique.retain(|value, _| !writers.repeated.contains_key(value));
         writers
     }
 
     /// The write of a value that was written once.
-    pub(crate) fn only(&self, value: &str) -> Option<Slot> {
-        self.once.get(value).copied()
+    pub(crate) fn unique_writer(&self, value: &str) -> Option<WriteIndex> {
+        self.unique.get(value).copied()
     }
 
     /// The writes of a value that was written more than once.
-    pub(crate) fn several(&self, value: &str) -> &[Slot] {
+    pub(crate) fn repeated_writers(&self, value: &str) -> &[WriteIndex] {
         self.repeated.get(value).map_or(&[], Vec::as_slice)
     }
 }

@@ -2,52 +2,52 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::definitions::{Definitions, Proof};
-use crate::check::{Metric, Report, Settings, check};
-use crate::history::{History, Model, Operation};
-use crate::ledger::Ledger;
-use crate::metrics::{KStaleness, Rate, Verdict, Visibility, millis};
+use super::definitions::{OracleEvidence, ReferenceChecker};
+use crate::check::{CheckMetric, CheckReport, CheckSettings, check};
+use crate::compact::CompactHistory;
+use crate::history::{DataModel, History, Operation};
+use crate::metrics::{KStaleness, Rate, ReadVerdict, TVisibility, millis};
 
 /// The metrics judged here, and whether they agree on a history.
-pub(super) fn compare(history: &History, model: Model) -> BTreeMap<Metric, bool> {
-    let report = check(&Ledger::of(history), &Settings::new(model));
-    let proof = match model {
-        Model::Siblings | Model::Set | Model::List => Proof::Evidence,
-        Model::Register => Proof::RealTime,
+pub(super) fn compare(history: &History, model: DataModel) -> BTreeMap<CheckMetric, bool> {
+    let report = check(&CompactHistory::from_history(history), &CheckSettings::new(model));
+    let evidence = match model {
+        DataModel::Siblings | DataModel::Set | DataModel::List => OracleEvidence::ReturnedOrCovered,
+        DataModel::Register => OracleEvidence::RealTime,
     };
-    let defined = Definitions::new(&history.operations, proof);
-    let reads: Vec<&Operation> = defined.reads().collect();
-    let verdicts: Vec<Verdict> = reads.iter().map(|read| defined.verdict(read)).collect();
+    let reference = ReferenceChecker::new(&history.operations, evidence);
+    let reads: Vec<&Operation> = reference.reads().collect();
+    let verdicts: Vec<ReadVerdict> = reads.iter().map(|read| reference.verdict(read)).collect();
     let mut agree = BTreeMap::from([
-        (Metric::Stale, stale(&report, &verdicts)),
-        (Metric::KStaleness, k_staleness(&report, &verdicts)),
-        (Metric::Age, ages(&report, &verdicts)),
-        (Metric::TVisibility, visibility(&report, &verdicts)),
-        (Metric::KtStaleness, kt(&report, &defined, &reads)),
-        (Metric::Seed, {
-            let stale = reads.iter().filter(|read| defined.is_stale_to_the_seed(read)).count();
-            of_level(&report, |level| level.seed.as_ref().map(|it| it.rate), stale, reads.len())
+        (CheckMetric::Stale, stale_agrees(&report, &verdicts)),
+        (CheckMetric::KStaleness, k_staleness_agrees(&report, &verdicts)),
+        (CheckMetric::Age, ages_agree(&report, &verdicts)),
+        (CheckMetric::TVisibility, visibility_agrees(&report, &verdicts)),
+        (CheckMetric::KtStaleness, kt_agrees(&report, &reference, &reads)),
+        (CheckMetric::Seed, {
+            let stale = reads.iter().filter(|read| reference.is_stale_by_baseline(read)).count();
+            level_rate_equals(&report, |level| level.seed.as_ref().map(|it| it.rate), stale, reads.len())
         }),
-        (Metric::Window, windows(&report, &defined, &history.operations)),
-        (Metric::LostUpdate, lost(&report, &defined, history)),
-        (Metric::UnwrittenValue, unwritten(&report, &defined, &reads)),
-        (Metric::Siblings, siblings(&report, &reads)),
+        (CheckMetric::Window, windows_agree(&report, &reference, &history.operations)),
+        (CheckMetric::LostUpdate, lost_updates_agree(&report, &reference, history)),
+        (CheckMetric::UnwrittenValue, unwritten_values_agree(&report, &reference, &reads)),
+        (CheckMetric::Siblings, siblings_agree(&report, &reads)),
     ]);
-    agree.extend(guarantees(&report, &defined, &reads));
-    if model == Model::Siblings {
-        let returned = Definitions::new(&history.operations, Proof::Returned);
+    agree.extend(guarantees_agree(&report, &reference, &reads));
+    if model == DataModel::Siblings {
+        let returned = ReferenceChecker::new(&history.operations, OracleEvidence::Returned);
         let count = |metric| report.anomalies.counts.get(&metric).copied().unwrap_or(0);
         let concurrent: u64 = reads.iter().map(|read| returned.false_siblings(read) as u64).sum();
         let dominated: u64 = reads.iter().map(|read| returned.silently_covered(read) as u64).sum();
-        agree.insert(Metric::FalseConcurrency, count(Metric::FalseConcurrency) == concurrent);
-        agree.insert(Metric::FalseDominance, count(Metric::FalseDominance) == dominated);
+        agree.insert(CheckMetric::FalseConcurrency, count(CheckMetric::FalseConcurrency) == concurrent);
+        agree.insert(CheckMetric::FalseDominance, count(CheckMetric::FalseDominance) == dominated);
     }
     agree
 }
 
 /// Whether a rate of the only level is `count` of `n`.
-fn of_level(
-    report: &Report,
+fn level_rate_equals(
+    report: &CheckReport,
     rate: impl Fn(&crate::check::LevelReport) -> Option<Rate>,
     count: usize,
     n: usize,
@@ -58,13 +58,13 @@ fn of_level(
     }
 }
 
-fn stale(report: &Report, verdicts: &[Verdict]) -> bool {
-    let count = |of: fn(&Verdict) -> bool| verdicts.iter().filter(|verdict| of(verdict)).count();
+fn stale_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
+    let count = |of: fn(&ReadVerdict) -> bool| verdicts.iter().filter(|verdict| of(verdict)).count();
     let counts = [
         count(|it| it.acknowledged.missing > 0),
         count(|it| it.observed.missing > 0),
-        count(|it| it.acknowledged.nothing_new),
-        count(|it| it.observed.nothing_new),
+        count(|it| it.acknowledged.missed_all_newest),
+        count(|it| it.observed.missed_all_newest),
     ];
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
     let sides = [&level.stale, &level.stale_lenient].into_iter().flatten();
@@ -72,13 +72,13 @@ fn stale(report: &Report, verdicts: &[Verdict]) -> bool {
     found.eq(counts.map(|count| count as u64))
 }
 
-fn k_staleness(report: &Report, verdicts: &[Verdict]) -> bool {
-    let of = |number: fn(&Verdict) -> u64| {
+fn k_staleness_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
+    let of = |number: fn(&ReadVerdict) -> u64| {
         let mut counts: BTreeMap<u64, u64> = BTreeMap::new();
         for verdict in verdicts {
             *counts.entry(number(verdict)).or_default() += 1;
         }
-        KStaleness::of(&counts)
+        KStaleness::from_histogram(&counts)
     };
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
     let expected = [
@@ -91,41 +91,44 @@ fn k_staleness(report: &Report, verdicts: &[Verdict]) -> bool {
     sides.flat_map(|sides| [&sides.acknowledged, &sides.observed]).eq(&expected)
 }
 
-fn ages(report: &Report, verdicts: &[Verdict]) -> bool {
-    let of = |age: fn(&Verdict) -> Option<u64>| {
+fn ages_agree(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
+    let of = |age: fn(&ReadVerdict) -> Option<u64>| {
         let ages: Vec<u64> = verdicts.iter().filter_map(age).collect();
         (ages.len() as u64, ages.iter().max().map(|&age| millis(age)))
     };
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
     level.age.as_ref().is_some_and(|sides| {
         [&sides.acknowledged, &sides.observed].map(|ages| (ages.n, ages.max_ms))
-            == [of(|it| it.acknowledged.age), of(|it| it.observed.age)]
+            == [of(|it| it.acknowledged.age_ns), of(|it| it.observed.age_ns)]
     })
 }
 
-fn visibility(report: &Report, verdicts: &[Verdict]) -> bool {
+fn visibility_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
-    level.visibility.as_ref().is_some_and(|sides| sides.acknowledged == Visibility::of(verdicts))
+    level.visibility.as_ref().is_some_and(|sides| sides.acknowledged == TVisibility::from_verdicts(verdicts))
 }
 
-fn kt(report: &Report, defined: &Definitions<'_>, reads: &[&Operation]) -> bool {
+fn kt_agrees(report: &CheckReport, reference: &ReferenceChecker<'_>, reads: &[&Operation]) -> bool {
     let Some(level) = report.levels.first() else { return reads.is_empty() };
     let cells = level.kt.iter().flat_map(|sides| &sides.acknowledged);
     // These histories last microseconds: every time but 0 is out of reach.
     let at_once: BTreeMap<usize, Rate> =
         cells.filter(|cell| cell.t_ms == 0.0).map(|cell| (cell.k, cell.missed.rate)).collect();
     (1..=5).all(|k| {
-        let of_k: Vec<bool> =
-            reads.iter().filter_map(|read| defined.misses_last(read, k)).map(|(_, missed)| missed).collect();
+        let of_k: Vec<bool> = reads
+            .iter()
+            .filter_map(|read| reference.misses_last(read, k))
+            .map(|(_, missed)| missed)
+            .collect();
         let missed = of_k.iter().filter(|missed| **missed).count() as u64;
         let found = at_once.get(&k).map_or((0, 0), |rate| (rate.count, rate.n));
         found == (missed, of_k.len() as u64)
     })
 }
 
-fn windows(report: &Report, defined: &Definitions<'_>, operations: &[Operation]) -> bool {
-    let writes = operations.iter().filter(|op| defined.is_acknowledged(op));
-    let mut windows: Vec<(u64, bool)> = writes.map(|write| defined.window(write)).collect();
+fn windows_agree(report: &CheckReport, reference: &ReferenceChecker<'_>, operations: &[Operation]) -> bool {
+    let writes = operations.iter().filter(|op| reference.is_acknowledged(op));
+    let mut windows: Vec<(u64, bool)> = writes.map(|write| reference.window(write)).collect();
     windows.sort_unstable();
     let Some(found) = &report.windows else { return false };
     let censored = windows.iter().filter(|(_, censored)| *censored).count() as u64;
@@ -137,7 +140,7 @@ fn windows(report: &Report, defined: &Definitions<'_>, operations: &[Operation])
             let lengths: BTreeSet<u64> = ends.map(|(length, _)| *length).collect();
             let factor = |length: &u64| {
                 let at_risk = windows.iter().filter(|(other, _)| other >= length).count() as f64;
-                let ended = windows.iter().filter(|it| **it == (*length, false)).count() as f64;
+                let ended = windows.iter().filter(|window| **window == (*length, false)).count() as f64;
                 1.0 - ended / at_risk
             };
             lengths.iter().map(factor).product()
@@ -150,27 +153,33 @@ fn windows(report: &Report, defined: &Definitions<'_>, operations: &[Operation])
         && found.closed.iter().all(|closed| closed.after_ms == closed_by(closed.share))
 }
 
-fn lost(report: &Report, defined: &Definitions<'_>, history: &History) -> bool {
+fn lost_updates_agree(report: &CheckReport, reference: &ReferenceChecker<'_>, history: &History) -> bool {
     let keys: BTreeSet<&str> = history.operations.iter().map(|op| op.key.as_str()).collect();
-    let settled: Vec<(usize, BTreeSet<u64>)> = keys.into_iter().filter_map(|key| defined.lost(key)).collect();
-    let due: usize = settled.iter().map(|(due, _)| due).sum();
-    let lost: BTreeSet<u64> = settled.into_iter().flat_map(|(_, lost)| lost).collect();
+    let quiescent: Vec<(usize, BTreeSet<u64>)> =
+        keys.into_iter().filter_map(|key| reference.lost(key)).collect();
+    let acknowledged: usize = quiescent.iter().map(|(acknowledged, _)| acknowledged).sum();
+    let lost: BTreeSet<u64> = quiescent.into_iter().flat_map(|(_, lost)| lost).collect();
     let rate = report.lost.map(|rate| (rate.count, rate.n));
-    rate == Some((lost.len() as u64, due as u64)) && named(report, Metric::LostUpdate) == lost
+    rate == Some((lost.len() as u64, acknowledged as u64))
+        && offending_operations(report, CheckMetric::LostUpdate) == lost
 }
 
-fn unwritten(report: &Report, defined: &Definitions<'_>, reads: &[&Operation]) -> bool {
-    let returned = reads.iter().filter(|read| defined.returns_unwritten(read));
-    named(report, Metric::UnwrittenValue) == returned.map(|read| read.id).collect()
+fn unwritten_values_agree(
+    report: &CheckReport,
+    reference: &ReferenceChecker<'_>,
+    reads: &[&Operation],
+) -> bool {
+    let returned = reads.iter().filter(|read| reference.returns_unwritten(read));
+    offending_operations(report, CheckMetric::UnwrittenValue) == returned.map(|read| read.id).collect()
 }
 
 /// The operations that anomalies of a name are about.
-pub(super) fn named(report: &Report, name: Metric) -> BTreeSet<u64> {
+pub(super) fn offending_operations(report: &CheckReport, name: CheckMetric) -> BTreeSet<u64> {
     let of_name = report.anomalies.listed.iter().filter(|anomaly| anomaly.name == name);
     of_name.filter_map(|anomaly| anomaly.operations.first().copied()).collect()
 }
 
-fn siblings(report: &Report, reads: &[&Operation]) -> bool {
+fn siblings_agree(report: &CheckReport, reads: &[&Operation]) -> bool {
     let mut expected: Vec<u64> = Vec::new();
     for read in reads {
         let values = read.returned.iter().filter(|version| version.value.is_some()).count().min(16);
@@ -181,27 +190,34 @@ fn siblings(report: &Report, reads: &[&Operation]) -> bool {
     level.siblings.as_ref().is_some_and(|siblings| siblings.reads_by_count == expected)
 }
 
-fn guarantees(report: &Report, defined: &Definitions<'_>, reads: &[&Operation]) -> Vec<(Metric, bool)> {
-    let judged: [(Metric, Vec<bool>); 5] = [
+fn guarantees_agree(
+    report: &CheckReport,
+    reference: &ReferenceChecker<'_>,
+    reads: &[&Operation],
+) -> Vec<(CheckMetric, bool)> {
+    let violations: [(CheckMetric, Vec<bool>); 5] = [
         (
-            Metric::MonotonicReads,
-            reads.iter().filter_map(|read| defined.breaks_monotonic_reads(read)).collect(),
+            CheckMetric::MonotonicReads,
+            reads.iter().filter_map(|read| reference.violates_monotonic_reads(read)).collect(),
         ),
         (
-            Metric::ReadYourWrites,
-            reads.iter().filter_map(|read| defined.breaks_read_your_writes(read)).collect(),
+            CheckMetric::ReadYourWrites,
+            reads.iter().filter_map(|read| reference.violates_read_your_writes(read)).collect(),
         ),
-        (Metric::MonotonicWrites, reads.iter().map(|read| defined.breaks_monotonic_writes(read)).collect()),
         (
-            Metric::WritesFollowReads,
-            reads.iter().map(|read| defined.breaks_writes_follow_reads(read)).collect(),
+            CheckMetric::MonotonicWrites,
+            reads.iter().map(|read| reference.violates_monotonic_writes(read)).collect(),
         ),
-        (Metric::Causal, reads.iter().map(|read| defined.breaks_causality(read)).collect()),
+        (
+            CheckMetric::WritesFollowReads,
+            reads.iter().map(|read| reference.violates_writes_follow_reads(read)).collect(),
+        ),
+        (CheckMetric::Causal, reads.iter().map(|read| reference.violates_causality(read)).collect()),
     ];
-    let agrees = |(metric, broken): (Metric, Vec<bool>)| {
-        let count = broken.iter().filter(|it| **it).count();
+    let agrees = |(metric, violated): (CheckMetric, Vec<bool>)| {
+        let count = violated.iter().filter(|is_violated| **is_violated).count();
         let rate = |level: &crate::check::LevelReport| level.guarantees.get(&metric).map(|it| it.rate);
-        (metric, of_level(report, rate, count, broken.len()))
+        (metric, level_rate_equals(report, rate, count, violated.len()))
     };
-    judged.into_iter().map(agrees).collect()
+    violations.into_iter().map(agrees).collect()
 }

@@ -6,9 +6,11 @@
 //! of, `W_i` counted from when the client knew the write done and `R_i` from when it sent the read. Where a replica
 //! coordinates, its own delays are next to nothing, as they were. A request that never arrived takes for ever.
 
-use super::score::{deviation, normalized, quantile, root_mean_square};
-use super::witnessed::{LeftOut, MISSED_MAX, Measured, Passed, Place, Pool, Witnessed};
-use crate::history::Level;
+use super::measured_delays::{
+    ExcludedReads, MISSED_MAX, MeasuredDelays, MeasuredRead, OperationTiming, PoolPosition, SamplePool,
+};
+use super::score::{normalized_rmse, quantile, root_mean_square, standard_error};
+use crate::history::ConsistencyLevel;
 use crate::metrics::{Rate, bin_edges, millis};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -22,24 +24,24 @@ const ALWAYS: i64 = i64::MIN;
 
 /// How to compare.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct ComparisonSettings {
     /// Which reads are counted together.
-    pub bins: Bins,
+    pub bins: TimeBinning,
     /// About how many pairs of a write and a read are drawn for a curve, and operations for latencies.
     pub draws: usize,
     /// The seed of what is drawn.
     pub seed: u64,
 }
 
-impl Default for Settings {
+impl Default for ComparisonSettings {
     fn default() -> Self {
-        Self { bins: Bins::Decades, draws: 50_000, seed: 1 }
+        Self { bins: TimeBinning::Decades, draws: 50_000, seed: 1 }
     }
 }
 
 /// By what time since the last write reads are counted together.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Bins {
+pub enum TimeBinning {
     /// Five ranges per factor of ten, those of the measured t-visibility.
     Decades,
     /// Each of these milliseconds; other reads are in no bin.
@@ -48,39 +50,39 @@ pub enum Bins {
 
 /// Predicted beside measured.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Comparison {
+pub struct PbsComparison {
     /// Reads by whether a fault was in force during them or their last write, and by level.
-    pub reads: Vec<Reads>,
+    pub reads: Vec<FreshnessComparison>,
     /// Latencies by whether a fault was in force, kind and level.
-    pub latencies: Vec<Latencies>,
+    pub latencies: Vec<LatencyComparison>,
     /// The reads that are compared with nothing.
-    pub left_out: LeftOut,
+    pub left_out: ExcludedReads,
 }
 
 /// The reads of one level, without faults or with.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Reads {
+pub struct FreshnessComparison {
     /// Whether a fault was in force. The model knows none, so the others are what it is to be judged by.
     pub faults: bool,
     /// Their level.
-    pub level: Level,
+    pub level: ConsistencyLevel,
     /// The fresh ones among them.
     pub fresh: Rate,
     /// The chance of that, predicted.
     pub predicted: f64,
     /// The chance of freshness by the time since the last write was done.
-    pub curve: Vec<Point>,
+    pub curve: Vec<FreshnessPoint>,
     /// The root mean square of predicted less measured, over the points of the curve.
     pub rmse: Option<f64>,
     /// What that would be if the prediction were the truth, because the reads of a point are few.
     pub noise_floor: Option<f64>,
     /// How many missed the last k writes, for k from 1 on.
-    pub missed: Vec<Missed>,
+    pub missed: Vec<KStalenessComparison>,
 }
 
 /// The reads of one range of times since the last write.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Point {
+pub struct FreshnessPoint {
     /// The range's lower end, in milliseconds.
     pub from_ms: f64,
     /// The longest time of a read in it, in milliseconds.
@@ -93,7 +95,7 @@ pub struct Point {
 
 /// Reads that missed all of the last k writes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Missed {
+pub struct KStalenessComparison {
     /// How many.
     pub k: usize,
     /// The share of reads that missed so many or more.
@@ -105,13 +107,13 @@ pub struct Missed {
 /// The latencies of one kind and level, from sent to done. Each replica's delays are drawn on their own: drawn as whole
 /// operations they would be what was measured.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Latencies {
+pub struct LatencyComparison {
     /// Whether a fault was in force.
     pub faults: bool,
     /// Whether they are writes.
     pub writes: bool,
     /// Their level.
-    pub level: Level,
+    pub level: ConsistencyLevel,
     /// How many.
     pub operations: u64,
     /// Measured, in milliseconds: the median, the 99th and the 99.9th percentile.
@@ -125,49 +127,49 @@ pub struct Latencies {
     pub noise_floor: Option<f64>,
 }
 
-impl Witnessed {
+impl MeasuredDelays {
     /// Predicts what the reads measured.
     #[must_use]
-    pub fn compare(&self, settings: &Settings) -> Comparison {
-        let mut by_level: BTreeMap<(bool, Level), Vec<&Measured>> = BTreeMap::new();
+    pub fn compare(&self, settings: &ComparisonSettings) -> PbsComparison {
+        let mut by_level: BTreeMap<(bool, ConsistencyLevel), Vec<&MeasuredRead>> = BTreeMap::new();
         for read in &self.measured {
             by_level.entry((read.faults, read.level)).or_default().push(read);
         }
         let mut rng = StdRng::seed_from_u64(settings.seed);
         let reads = by_level.into_iter().map(|((faults, level), measured)| {
             let curve = self.curve(&measured, settings.draws, &mut rng);
-            reads(faults, level, &measured, &curve, &settings.bins)
+            compare_freshness(faults, level, &measured, &curve, &settings.bins)
         });
         let reads = reads.collect();
-        Comparison { reads, latencies: self.latencies(settings.draws, &mut rng), left_out: self.left_out }
+        PbsComparison { reads, latencies: self.latencies(settings.draws, &mut rng), left_out: self.excluded }
     }
 
     /// From when on reads like these are fresh.
-    fn curve(&self, measured: &[&Measured], draws: usize, rng: &mut StdRng) -> Curve {
+    fn curve(&self, measured: &[&MeasuredRead], draws: usize, rng: &mut StdRng) -> FreshnessCdf {
         let each = draws.div_ceil(measured.len().max(1));
         let mut fresh_from = Vec::with_capacity(each * measured.len());
         for read in measured {
             for _ in 0..each {
-                let (write, read) = (self.another(read.write, rng), self.another(read.read, rng));
-                fresh_from.push(fresh_from_on(write, read));
+                let (write, read) = (self.resample(read.write, rng), self.resample(read.read, rng));
+                fresh_from.push(fresh_from_ns(write, read));
             }
         }
         fresh_from.sort_unstable();
-        Curve(fresh_from)
+        FreshnessCdf(fresh_from)
     }
 
     /// An operation like this one and, unless it is the only one, another: what happened is not to predict itself.
-    fn another(&self, place: Place, rng: &mut StdRng) -> &Passed {
-        let others = self.pools[place.pool].operations.len() - 1;
+    fn resample(&self, position: PoolPosition, rng: &mut StdRng) -> &OperationTiming {
+        let others = self.pools[position.pool].operations.len() - 1;
         if others == 0 {
-            return self.passed(place);
+            return self.timing(position);
         }
         let drawn = rng.random_range(0..others);
-        self.passed(Place { at: drawn + usize::from(drawn >= place.at), ..place })
+        self.timing(PoolPosition { index: drawn + usize::from(drawn >= position.index), ..position })
     }
 
-    fn latencies(&self, draws: usize, rng: &mut StdRng) -> Vec<Latencies> {
-        let mut pools: BTreeMap<(bool, bool, Level), Vec<&Pool>> = BTreeMap::new();
+    fn latencies(&self, draws: usize, rng: &mut StdRng) -> Vec<LatencyComparison> {
+        let mut pools: BTreeMap<(bool, bool, ConsistencyLevel), Vec<&SamplePool>> = BTreeMap::new();
         for pool in &self.pools {
             let group = &pool.group;
             pools.entry((group.faults, group.is_write, group.level)).or_default().push(pool);
@@ -183,26 +185,27 @@ impl Witnessed {
             let mut predicted = Vec::with_capacity(operations * each);
             for pool in pools {
                 for operation in pool.operations.iter().filter(|it| it.is_measured) {
-                    measured.push(operation.took as f64 / 1e6);
-                    predicted.extend((0..each).map(|_| drawn_latency(pool, operation, rng)));
+                    measured.push(operation.latency_ns as f64 / 1e6);
+                    predicted.extend((0..each).map(|_| sample_latency_ms(pool, operation, rng)));
                 }
             }
             measured.sort_unstable_by(f64::total_cmp);
             predicted.sort_unstable_by(f64::total_cmp);
-            let three = |samples: &[f64]| {
+            let percentiles = |samples: &[f64]| {
                 let [p50, p99, p99_9] = [0.5, 0.99, 0.999].map(|share| quantile(samples, share));
                 Some([p50?, p99?, p99_9?])
             };
-            let score = normalized(&measured, &predicted);
-            Some(Latencies {
+            let score = normalized_rmse(&measured, &predicted);
+            Some(LatencyComparison {
                 faults,
                 writes,
                 level,
                 operations: operations as u64,
-                measured_ms: three(&measured)?,
-                predicted_ms: three(&predicted)?.map(|it| Some(it).filter(|it| it.is_finite())),
-                n_rmse: score.map(|(apart, _)| apart).filter(|it| it.is_finite()),
-                noise_floor: score.map(|(_, by_chance)| by_chance).filter(|it| it.is_finite()),
+                measured_ms: percentiles(&measured)?,
+                predicted_ms: percentiles(&predicted)?
+                    .map(|latency| Some(latency).filter(|latency| latency.is_finite())),
+                n_rmse: score.map(|(error, _)| error).filter(|score| score.is_finite()),
+                noise_floor: score.map(|(_, noise_floor)| noise_floor).filter(|score| score.is_finite()),
             })
         });
         latencies.collect()
@@ -211,78 +214,85 @@ impl Witnessed {
 
 /// The chance of freshness by time: the distribution of the moments from which on drawn reads were fresh, ascending.
 #[derive(Debug)]
-struct Curve(Vec<i64>);
+struct FreshnessCdf(Vec<i64>);
 
-impl Curve {
+impl FreshnessCdf {
     /// The chance that a read sent so long after the write is fresh. Of a write and a read that reach a replica in the same
     /// tick of the clock either may be first, so they count as half.
     fn at(&self, t: i64) -> f64 {
-        let (before, with) = (self.0.partition_point(|it| *it < t), self.0.partition_point(|it| *it <= t));
+        let (before, with) =
+            (self.0.partition_point(|sample| *sample < t), self.0.partition_point(|sample| *sample <= t));
         (before + with) as f64 / (2 * self.0.len()) as f64
     }
 }
 
 /// When a read must be sent, since the write was done, to return it.
-fn fresh_from_on(write: &Passed, read: &Passed) -> i64 {
-    let answers = read.replicas.iter().take(read.needed);
-    let from = answers.map(|answer| match (write.served_by(answer.replica), answer.served) {
+fn fresh_from_ns(write: &OperationTiming, read: &OperationTiming) -> i64 {
+    let responses = read.replicas.iter().take(read.required_responses);
+    let from = responses.map(|response| match (write.served_by(response.replica), response.served_ns) {
         // It was there when the client knew it done: before any read that is sent then.
-        (Some(there), _) if there <= 0 => ALWAYS,
-        (Some(there), Some(asked)) => there - asked,
+        (Some(write_arrival), _) if write_arrival <= 0 => ALWAYS,
+        (Some(write_arrival), Some(read_arrival)) => write_arrival - read_arrival,
         (None, _) | (_, None) => NEVER,
     });
     from.min().unwrap_or(NEVER)
 }
 
 /// The latency of an operation whose replicas each take what they took in some operation like it.
-fn drawn_latency(pool: &Pool, operation: &Passed, rng: &mut StdRng) -> f64 {
-    let rounds = operation.replicas.iter().map(|reached| {
+fn sample_latency_ms(pool: &SamplePool, operation: &OperationTiming, rng: &mut StdRng) -> f64 {
+    let round_trips = operation.replicas.iter().map(|replica_timing| {
         let other = &pool.operations[rng.random_range(0..pool.operations.len())];
-        let same = other.replicas.iter().find(|it| it.replica == reached.replica);
-        same.and_then(|it| it.round).unwrap_or(NEVER)
+        let same = other.replicas.iter().find(|timing| timing.replica == replica_timing.replica);
+        same.and_then(|it| it.round_trip_ns).unwrap_or(NEVER)
     });
-    let mut rounds: Vec<i64> = rounds.collect();
-    rounds.sort_unstable();
-    match rounds.get(operation.needed - 1) {
+    let mut round_trips: Vec<i64> = round_trips.collect();
+    round_trips.sort_unstable();
+    match round_trips.get(operation.required_responses - 1) {
         None | Some(&NEVER) => f64::INFINITY,
-        Some(last_needed) => (operation.around + last_needed) as f64 / 1e6,
+        Some(last_needed) => (operation.overhead_ns + last_needed) as f64 / 1e6,
     }
 }
 
-fn reads(faults: bool, level: Level, measured: &[&Measured], curve: &Curve, bins: &Bins) -> Reads {
+fn compare_freshness(
+    faults: bool,
+    level: ConsistencyLevel,
+    measured: &[&MeasuredRead],
+    curve: &FreshnessCdf,
+    bins: &TimeBinning,
+) -> FreshnessComparison {
     let edges = bins.edges();
-    let mut filled = vec![Bin::default(); edges.len()];
-    let mut all = Bin::default();
+    let mut filled = vec![FreshnessBin::default(); edges.len()];
+    let mut all = FreshnessBin::default();
     let mut missed = [(0u64, 0.0); MISSED_MAX];
     for read in measured {
-        let Some(since) = read.since[0] else { continue };
+        let Some(since) = read.since_writes_ns[0] else { continue };
         let (fresh, predicted) = (read.missing == 0, curve.at(since));
         all.add(since, fresh, predicted);
-        if let Some(at) = bins.of(&edges, since) {
+        if let Some(at) = bins.bin_of(&edges, since) {
             filled[at].add(since, fresh, predicted);
         }
         let mut chance = 1.0;
-        for ((k, missed), since) in (1..).zip(&mut missed).zip(read.since) {
+        for ((k, missed), since) in (1..).zip(&mut missed).zip(read.since_writes_ns) {
             chance *= since.map_or(0.0, |since| 1.0 - curve.at(since));
             missed.0 += u64::from(read.missing >= k);
             missed.1 += chance;
         }
     }
     let points = edges.iter().zip(filled).filter(|(_, bin)| bin.reads > 0);
-    let points: Vec<Point> = points.map(|(&from, bin)| bin.point(from)).collect();
-    let apart = points.iter().map(|point| point.predicted - point.fresh.rate.unwrap_or(0.0));
-    let noise = points.iter().map(|point| deviation(point.predicted, point.fresh.n));
-    let missed = (1..).zip(missed).map(|(k, (count, chances))| Missed {
+    let points: Vec<FreshnessPoint> = points.map(|(&from, bin)| bin.point(from)).collect();
+    let error = points.iter().map(|point| point.predicted - point.fresh.rate.unwrap_or(0.0));
+    let noise = points.iter().map(|point| standard_error(point.predicted, point.fresh.n));
+    let missed = (1..).zip(missed).map(|(k, (count, chances))| KStalenessComparison {
         k,
         measured: Rate::new(count, all.reads),
         predicted: chances / all.reads as f64,
     });
-    Reads {
+    FreshnessComparison {
         faults,
         level,
         fresh: Rate::new(all.fresh, all.reads),
         predicted: all.predicted / all.reads as f64,
-        rmse: root_mean_square(apart),
+        rmse: root_mean_square(error),
         noise_floor: root_mean_square(noise),
         missed: missed.collect(),
         curve: points,
@@ -291,14 +301,14 @@ fn reads(faults: bool, level: Level, measured: &[&Measured], curve: &Curve, bins
 
 /// Reads of one range, as they come in.
 #[derive(Debug, Clone, Copy, Default)]
-struct Bin {
+struct FreshnessBin {
     reads: u64,
     fresh: u64,
     predicted: f64,
     longest: i64,
 }
 
-impl Bin {
+impl FreshnessBin {
     fn add(&mut self, since: i64, fresh: bool, predicted: f64) {
         self.reads += 1;
         self.fresh += u64::from(fresh);
@@ -306,8 +316,8 @@ impl Bin {
         self.longest = self.longest.max(since);
     }
 
-    fn point(self, from: u64) -> Point {
-        Point {
+    fn point(self, from: u64) -> FreshnessPoint {
+        FreshnessPoint {
             from_ms: millis(from),
             longest_ms: self.longest as f64 / 1e6,
             fresh: Rate::new(self.fresh, self.reads),
@@ -316,7 +326,7 @@ impl Bin {
     }
 }
 
-impl Bins {
+impl TimeBinning {
     /// The lower ends, ascending, in nanoseconds.
     fn edges(&self) -> Vec<u64> {
         match self {
@@ -326,7 +336,7 @@ impl Bins {
     }
 
     /// Which bin a time since the last write falls into.
-    fn of(&self, edges: &[u64], since: i64) -> Option<usize> {
+    fn bin_of(&self, edges: &[u64], since: i64) -> Option<usize> {
         let since = u64::try_from(since).ok()?;
         let at = edges.partition_point(|&edge| edge <= since).checked_sub(1)?;
         match self {

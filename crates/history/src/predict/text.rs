@@ -1,15 +1,16 @@
 //! A comparison in plain text: what was predicted beside what was measured. It computes nothing.
 
-use super::{Comparison, Latencies, Point, Reads};
+use super::{FreshnessComparison, FreshnessPoint, LatencyComparison, PbsComparison};
 use crate::metrics::Rate;
 use crate::text::{aligned, interval, milliseconds, percent};
 use std::fmt;
 
-impl Comparison {
+impl PbsComparison {
     /// What is to be known of it in one line per level: for a summary of a run.
     #[must_use]
-    pub fn in_short(&self) -> String {
-        let lines: Vec<(String, Vec<String>)> = self.reads.iter().map(|it| (it.name(), it.cells())).collect();
+    pub fn summary_table(&self) -> String {
+        let lines: Vec<(String, Vec<String>)> =
+            self.reads.iter().map(|group| (group.name(), group.cells())).collect();
         if lines.is_empty() {
             return String::new();
         }
@@ -20,9 +21,9 @@ impl Comparison {
     }
 }
 
-impl Reads {
+impl FreshnessComparison {
     fn name(&self) -> String {
-        named(&format!("reads at {}", self.level), self.faults)
+        row_label(&format!("reads at {}", self.level), self.faults)
     }
 
     fn cells(&self) -> Vec<String> {
@@ -36,35 +37,35 @@ impl Reads {
     }
 }
 
-fn named(what: &str, faults: bool) -> String {
+fn row_label(what: &str, faults: bool) -> String {
     format!("  {what}{}", if faults { ", faults" } else { "" })
 }
 
 /// All of it: the scores, each curve, the writes missed, the latencies, and what is compared with nothing.
-impl fmt::Display for Comparison {
+impl fmt::Display for PbsComparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.reads.is_empty() {
             f.write_str("no read can be compared with a prediction\n")?;
         }
-        f.write_str(&self.in_short())?;
+        f.write_str(&self.summary_table())?;
         for reads in &self.reads {
             f.write_str("\n")?;
-            f.write_str(&curve(reads))?;
+            f.write_str(&format_curve(reads))?;
         }
         if !self.latencies.is_empty() {
             f.write_str("\n")?;
             f.write_str(&latencies(&self.latencies))?;
         }
-        let left = &self.left_out;
+        let excluded = &self.left_out;
         writeln!(
             f,
             "\nnot compared: {} reads before any write of their key, {} with a write in flight, {} that were not followed",
-            left.before_any_write, left.contended, left.not_followed
+            excluded.before_any_write, excluded.contended, excluded.not_followed
         )
     }
 }
 
-fn curve(reads: &Reads) -> String {
+fn format_curve(reads: &FreshnessComparison) -> String {
     let heads = ["reads", "fresh", "95 % interval", "predicted"].map(str::to_owned);
     let mut lines = vec![(format!("{}, fresh after", reads.name().trim()), heads.to_vec())];
     let row = |name: String, measured: &Rate, share: Option<f64>, predicted: f64| {
@@ -72,35 +73,38 @@ fn curve(reads: &Reads) -> String {
             vec![measured.n.to_string(), percent(share), interval(measured), percent(Some(predicted))];
         (name, cells)
     };
-    let point = |it: &Point| {
-        let span = format!("  {} to {}", milliseconds(Some(it.from_ms)), milliseconds(Some(it.longest_ms)));
-        row(span, &it.fresh, it.fresh.rate, it.predicted)
+    let point = |bin: &FreshnessPoint| {
+        let span = format!("  {} to {}", milliseconds(Some(bin.from_ms)), milliseconds(Some(bin.longest_ms)));
+        row(span, &bin.fresh, bin.fresh.rate, bin.predicted)
     };
     lines.extend(reads.curve.iter().map(point));
-    let missed = reads.missed.iter().take_while(|it| it.measured.count > 0 || it.predicted > 0.0);
-    lines.extend(missed.map(|it| {
-        let name =
-            if it.k == 1 { "  missed the last".to_owned() } else { format!("  missed the last {}", it.k) };
-        row(name, &it.measured, it.measured.rate, it.predicted)
+    let missed = reads.missed.iter().take_while(|entry| entry.measured.count > 0 || entry.predicted > 0.0);
+    lines.extend(missed.map(|entry| {
+        let name = if entry.k == 1 {
+            "  missed the last".to_owned()
+        } else {
+            format!("  missed the last {}", entry.k)
+        };
+        row(name, &entry.measured, entry.measured.rate, entry.predicted)
     }));
     aligned(&lines)
 }
 
-fn latencies(latencies: &[Latencies]) -> String {
+fn latencies(latencies: &[LatencyComparison]) -> String {
     let heads = ["operations", "p50", "predicted", "p99.9", "predicted", "N-RMSE", "noise floor"];
     let mut lines = vec![("latency".to_owned(), heads.map(str::to_owned).to_vec())];
-    lines.extend(latencies.iter().map(|it| {
-        let kind = if it.writes { "writes" } else { "reads" };
+    lines.extend(latencies.iter().map(|group| {
+        let kind = if group.writes { "writes" } else { "reads" };
         let cells = vec![
-            it.operations.to_string(),
-            milliseconds(Some(it.measured_ms[0])),
-            milliseconds(it.predicted_ms[0]),
-            milliseconds(Some(it.measured_ms[2])),
-            milliseconds(it.predicted_ms[2]),
-            percent(it.n_rmse),
-            percent(it.noise_floor),
+            group.operations.to_string(),
+            milliseconds(Some(group.measured_ms[0])),
+            milliseconds(group.predicted_ms[0]),
+            milliseconds(Some(group.measured_ms[2])),
+            milliseconds(group.predicted_ms[2]),
+            percent(group.n_rmse),
+            percent(group.noise_floor),
         ];
-        (named(&format!("{kind} at {}", it.level), it.faults), cells)
+        (row_label(&format!("{kind} at {}", group.level), group.faults), cells)
     }));
     aligned(&lines)
 }

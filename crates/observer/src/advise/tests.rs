@@ -8,7 +8,7 @@ use chinwag_fuzz_net::{Latency, LinkFaults, Scenario};
 
 use super::{Probed, Question};
 use crate::metrics::Rate;
-use crate::predict::{Fit, Seen};
+use crate::predict::{DelaySamples, LatencyFit};
 
 /// Every packet takes 20 ms.
 fn question(fresh: f64) -> Question {
@@ -28,7 +28,7 @@ fn question(fresh: f64) -> Question {
 #[test]
 fn fewer_copies_are_cheaper_then_fewer_answers_then_the_shorter_latency() {
     // Writes are slow in this fit: waiting for one more of them costs more than for one more read.
-    let disks = Seen::of_fit(&Fit::published()[1], 1);
+    let disks = DelaySamples::from_fit(&LatencyFit::published()[1], 1);
     let candidates = question(0.9).candidates(&disks).unwrap();
     let choices: Vec<[u8; 3]> = candidates.iter().map(|it| [it.n, it.r, it.w]).collect();
     assert_eq!(choices[..4], [[3, 1, 1], [3, 2, 1], [3, 1, 2], [3, 3, 1]]);

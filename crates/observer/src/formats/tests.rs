@@ -3,22 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{csv, hgrm, prometheus};
-use crate::history::{History, Kind, Level, Operation, Outcome};
-use crate::ledger::Ledger;
-use crate::metrics::{Settings, measure};
+use crate::compact::CompactHistory;
+use crate::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
+use crate::metrics::{MetricsSettings, measure};
 use crate::summary::tests::small;
 use crate::summary::{About, Summary};
 
 /// A thousand gets at each of two levels that took 1 to 1,000 ms, and half as much.
 fn thousand() -> Summary {
     let get = |id: u64| {
-        let (level, part) = if id.is_multiple_of(2) { (Level::One, 1) } else { (Level::All, 2) };
-        let mut get = Operation::new(id, 0, "a", Kind::Get, level, "k");
-        (get.done, get.outcome) = (Some((id / 2 + 1) * 1_000_000 / part), Outcome::NotFound);
+        let (level, part) =
+            if id.is_multiple_of(2) { (ConsistencyLevel::One, 1) } else { (ConsistencyLevel::All, 2) };
+        let mut get = Operation::new(id, 0, "a", OperationKind::Get, level, "k");
+        (get.done, get.outcome) = (Some((id / 2 + 1) * 1_000_000 / part), OperationOutcome::NotFound);
         get
     };
     let history = History { operations: (0..2000).map(get).collect(), ..History::default() };
-    let metrics = measure(&Ledger::of(&history), &Settings::default());
+    let metrics = measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
     Summary::new(&history, metrics, About::default())
 }
 

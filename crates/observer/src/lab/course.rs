@@ -16,8 +16,8 @@ use super::events::Timeline;
 use super::experiment::{ExperimentError, Home, owners};
 use super::recorder::Recorder;
 use super::target::{Seat, Target};
-use crate::history::Event;
-use crate::pacing::Pacing;
+use crate::history::ScenarioEvent;
+use crate::pacing::PacingStats;
 use crate::summary::Convergence;
 use crate::workload::Plan;
 
@@ -52,7 +52,7 @@ pub(super) struct Observed {
     /// Until when members may go on to come to agree.
     pub(super) deadline: Instant,
     pub(super) disks_lost: usize,
-    pub(super) pacing: Pacing,
+    pub(super) pacing: PacingStats,
     /// From the last heal to when the replicas agreed for good.
     pub(super) agreed: Option<Duration>,
     pub(super) convergence: Convergence,
@@ -81,7 +81,7 @@ impl<T: Target> Course<'_, T> {
         let timeline = RefCell::new(Timeline::new(scenario));
         let playing = play(scenario, table, host, |step| {
             let event = timeline.borrow_mut().take(step);
-            recorder.event(Event { at: event.at.saturating_add(nanos(start - zero)), ..event });
+            recorder.event(ScenarioEvent { at: event.at.saturating_add(nanos(start - zero)), ..event });
         });
         let deadline = start + duration + CONVERGENCE_TIMEOUT;
         let watching = async {

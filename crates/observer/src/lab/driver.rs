@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep_until};
 use super::recorder::Recorder;
 use super::session::{Known, Session};
 use super::target::{Guaranteed, Seat, Target};
-use crate::history::Kind;
-use crate::pacing::Pacing;
+use crate::history::OperationKind;
+use crate::pacing::PacingStats;
 use crate::workload::{Arrivals, Basis, Plan, PlannedKey, PlannedOperation, Records, SessionsAt, ThenRead};
 
 /// So many sessions put the records at once before the load begins.
@@ -118,7 +118,7 @@ pub async fn preload<T: Target>(plan: &mut Plan, seats: &[Seat<T>], drive: &Driv
 }
 
 /// Sends the plan. `seats` must not be empty.
-pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, drive: Drive) -> Pacing {
+pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, drive: Drive) -> PacingStats {
     let Loaded { records: first, known } = loaded;
     let roams = plan.workload().sessions_at == SessionsAt::Roaming;
     let seats: Arc<[Seat<T>]> = seats.into();
@@ -128,7 +128,7 @@ pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, 
     let driver = |place| {
         let mut session = session(place);
         session.guaranteed.clone_from(&guaranteed);
-        Driver { session, drive: drive.clone(), records: records.clone(), pacing: Pacing::default() }
+        Driver { session, drive: drive.clone(), records: records.clone(), pacing: PacingStats::default() }
     };
     let sessions = plan.workload().sessions;
     let mut running = JoinSet::new();
@@ -151,7 +151,7 @@ pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, 
         }
         hand_out(plan, first, &drive, queues).await;
     }
-    let mut pacing = Pacing::default();
+    let mut pacing = PacingStats::default();
     for session in running.join_all().await {
         pacing += session;
     }
@@ -162,7 +162,7 @@ pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, 
 /// a long plan would fill the memory. What a slow session has not sent yet waits in its queue.
 async fn hand_out(plan: Plan, first: u64, drive: &Drive, queues: BTreeMap<u32, Queue>) {
     let planned = plan.take_while(|it| it.intended < drive.duration);
-    let sent = planned.filter(|it| it.kind == Kind::Get || it.intended < drive.writes_until);
+    let sent = planned.filter(|it| it.kind == OperationKind::Get || it.intended < drive.writes_until);
     let mut until = drive.start;
     for (id, operation) in (first..).zip(sent) {
         while drive.start + operation.intended > until + AHEAD {
@@ -190,7 +190,7 @@ struct Driver<T: Target> {
     drive: Drive,
     /// Shared by all sessions.
     records: Arc<Records>,
-    pacing: Pacing,
+    pacing: PacingStats,
 }
 
 impl<T: Target> Driver<T> {
@@ -199,7 +199,7 @@ impl<T: Target> Driver<T> {
         mut self,
         mut queue: UnboundedReceiver<(u64, PlannedOperation<PlannedKey>)>,
         mut reader: Session<T>,
-    ) -> Pacing {
+    ) -> PacingStats {
         while let Some((id, planned)) = queue.recv().await {
             let due = self.drive.start + planned.intended;
             let is_free = Instant::now() < due;
@@ -208,7 +208,7 @@ impl<T: Target> Driver<T> {
                 self.pacing.unsent += 1;
                 continue;
             }
-            self.pacing.note(is_free, due.elapsed());
+            self.pacing.record(is_free, due.elapsed());
             match planned.then_read {
                 Some(then_read) => self.probe(&mut reader, id, planned, then_read).await,
                 None => self.carry_out(id, planned, due).await,
@@ -225,13 +225,13 @@ impl<T: Target> Driver<T> {
         ids: impl Iterator<Item = u64>,
         begin: Duration,
         think: Duration,
-    ) -> Pacing {
+    ) -> PacingStats {
         let writes_only = plan.workload().read_share == 0.0;
         let mut due = self.drive.start + begin;
         for (id, planned) in ids.zip(plan) {
             sleep_until(due).await;
             if !self.may_send(planned.kind) {
-                if planned.kind == Kind::Get || writes_only {
+                if planned.kind == OperationKind::Get || writes_only {
                     break;
                 }
                 // Nothing is written any more; the next read may come at once.
@@ -246,9 +246,9 @@ impl<T: Target> Driver<T> {
 
     async fn carry_out(&mut self, id: u64, planned: PlannedOperation<PlannedKey>, mut due: Instant) {
         let (planned, new) = planned.choose_key(&self.records);
-        if planned.kind != Kind::Get && planned.basis == Basis::Read {
+        if planned.kind != OperationKind::Get && planned.basis == Basis::Read {
             // A read-modify-write reads first: its context is as fresh as the level it reads at gives it.
-            let read = PlannedOperation { kind: Kind::Get, value: None, ..planned.clone() };
+            let read = PlannedOperation { kind: OperationKind::Get, value: None, ..planned.clone() };
             let read = self.session.perform(2 * id, read, due).await;
             self.drive.recorder.operation(read);
             due = Instant::now();
@@ -275,14 +275,14 @@ impl<T: Target> Driver<T> {
     ) {
         let (planned, _) = planned.choose_key(&self.records);
         let session = if self.session.guaranteed.is_some() { planned.session } else { session };
-        let read = PlannedOperation { session, kind: Kind::Get, value: None, ..planned.clone() };
+        let read = PlannedOperation { session, kind: OperationKind::Get, value: None, ..planned.clone() };
         let put = self.session.perform(2 * id, planned, Instant::now()).await;
         let acknowledged = put.done.filter(|_| put.is_acknowledged_write());
         self.drive.recorder.operation(put);
         let Some(acknowledged) = acknowledged else { return };
         let due = self.drive.zero + Duration::from_nanos(acknowledged) + after;
         sleep_until(due).await;
-        if self.may_send(Kind::Get) {
+        if self.may_send(OperationKind::Get) {
             reader.guaranteed = self.session.guaranteed.take();
             let get = reader.perform(2 * id + 1, read, due).await;
             self.session.guaranteed = reader.guaranteed.take();
@@ -292,8 +292,8 @@ impl<T: Target> Driver<T> {
         }
     }
 
-    fn may_send(&self, kind: Kind) -> bool {
-        let until = if kind == Kind::Get { self.drive.duration } else { self.drive.writes_until };
+    fn may_send(&self, kind: OperationKind) -> bool {
+        let until = if kind == OperationKind::Get { self.drive.duration } else { self.drive.writes_until };
         self.drive.start.elapsed() <= until
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chinwag_fuzz_net::{ClockOffset, DiskDurability, DiskFault, Scenario, ScenarioAction, ScenarioStep};
 
 use super::course::nanos;
-use crate::history::Event;
+use crate::history::ScenarioEvent;
 
 /// What is in force after the steps so far.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl<'a> Timeline<'a> {
     }
 
     /// The event that `step` is.
-    pub(super) fn take(&mut self, step: &ScenarioStep) -> Event {
+    pub(super) fn take(&mut self, step: &ScenarioStep) -> ScenarioEvent {
         if let Some(phase) = step.phase() {
             phase.clone_into(&mut self.phase);
         }
@@ -82,7 +82,7 @@ impl<'a> Timeline<'a> {
                 self.set_clock(node, offset + *by);
             }
         }
-        Event {
+        ScenarioEvent {
             at: nanos(step.at()),
             phase: self.phase.clone(),
             what: describe(step.action()),

@@ -31,13 +31,13 @@ use super::stores::{Store, StoreError};
 use super::target::Seat;
 use super::watches::Watchers;
 use crate::beliefs::Beliefs;
-use crate::history::{Header, History, Model};
+use crate::compact::CompactHistory;
+use crate::history::{DataModel, History, HistoryHeader};
 use crate::invariants::{
-    FinalState, Invariant, Violation, dots_naming_two_values, missed_by_quorums, not_converged, of_siblings,
-    undone_by_older, values_nobody_wrote,
+    FinalState, Invariant, InvariantViolation, check_sibling_invariants, lost_to_older_writes,
+    missed_by_quorums, not_converged, reused_dots, unwritten_values,
 };
-use crate::ledger::Ledger;
-use crate::pacing::Load;
+use crate::pacing::LoadSummary;
 use crate::registers::Linearizability;
 use crate::sessions::Sessions;
 use crate::summary::{Convergence, Divergence, Exchange, Queue};
@@ -178,17 +178,17 @@ pub struct Findings {
     /// Every step and every operation; of a long run that was kept in a file, the operations on some of its keys.
     pub history: History,
     /// Its operations, as measuring takes them.
-    pub ledger: Ledger,
+    pub ledger: CompactHistory,
     /// The member that decided the order of writes when the load began, on a store that has one.
     pub leader: Option<String>,
     /// From the last heal to when all replicas agreed; `None` if they did not.
     pub converged_after: Option<Duration>,
     /// What broke.
-    pub violations: Vec<Violation>,
+    pub violations: Vec<InvariantViolation>,
     /// Operations that were not sent because their session was still waiting when the run ended.
     pub unsent: u64,
     /// How well the load kept to its plan.
-    pub load: Load,
+    pub load: LoadSummary,
     /// What the members did, by name.
     pub activity: BTreeMap<String, NodeActivity>,
     /// Deleted keys that members still had a record of at the end, by name.
@@ -316,7 +316,7 @@ impl Experiment {
         violations.extend(violations_of_operation(&mut cluster));
         let whole_until =
             quorums_whole_until(&scenario, quorum).map_or(u64::MAX, |it| nanos(start - zero + it));
-        if primaries && ledger.model() == Model::Siblings {
+        if primaries && ledger.model() == DataModel::Siblings {
             violations.extend(missed_by_quorums(&ledger, whole_until));
         }
         if let Some(watchers) = watchers {
@@ -377,9 +377,10 @@ pub(super) fn header(
     seed: u64,
     configuration: serde_json::Value,
     cluster: &ClusterPlan,
-) -> Header {
-    let model = if cluster.kind == ConflictPolicy::Siblings { Model::Siblings } else { Model::Register };
-    Header {
+) -> HistoryHeader {
+    let model =
+        if cluster.kind == ConflictPolicy::Siblings { DataModel::Siblings } else { DataModel::Register };
+    HistoryHeader {
         seed: Some(seed),
         scenario: Some(scenario.name.clone()),
         configuration,
@@ -454,31 +455,33 @@ pub(super) struct Home {
 /// Everything that must hold at the end and does not.
 pub(super) fn violations(
     history: &History,
-    ledger: &Ledger,
+    ledger: &CompactHistory,
     state: &FinalState,
     homes: &BTreeMap<String, Home>,
     disks_lost: usize,
-) -> Vec<Violation> {
+) -> Vec<InvariantViolation> {
     // Registers are judged by their answers alone.
     if history.header.compare_and_set {
         return Vec::new();
     }
     let owners = owners(homes);
     let mut violations = match ledger.model() {
-        Model::Siblings => of_siblings(ledger, state, &state.of_owners(&owners), disks_lost),
-        Model::Register => undone_by_older(&history.operations, state, disks_lost),
+        DataModel::Siblings => {
+            check_sibling_invariants(ledger, state, &state.restricted_to(&owners), disks_lost)
+        }
+        DataModel::Register => lost_to_older_writes(&history.operations, state, disks_lost),
         // No store that is run here keeps them.
-        Model::Set | Model::List => Vec::new(),
+        DataModel::Set | DataModel::List => Vec::new(),
     };
-    violations.extend(values_nobody_wrote(ledger, state));
+    violations.extend(unwritten_values(ledger, state));
     violations.extend(not_converged(state, &owners));
     let partition = |key: &str| homes.get(key).map(|it| it.partition);
-    violations.extend(dots_naming_two_values(ledger, state, partition));
+    violations.extend(reused_dots(ledger, state, partition));
     violations
 }
 
 /// What members should know or have done by the end and do not or have not.
-fn violations_of_members(cluster: &Cluster) -> impl Iterator<Item = Violation> {
+fn violations_of_members(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
     let doubts = cluster.doubts().into_iter().map(|(who, whom)| {
         violation(Invariant::ViewComplete, format!("{who} does not believe {whom} alive at the end"))
     });
@@ -495,13 +498,13 @@ fn violations_of_members(cluster: &Cluster) -> impl Iterator<Item = Violation> {
 }
 
 /// The failures that an operator would have had to deal with.
-fn violations_of_operation(cluster: &mut Cluster) -> impl Iterator<Item = Violation> + use<> {
+fn violations_of_operation(cluster: &mut Cluster) -> impl Iterator<Item = InvariantViolation> + use<> {
     let failures = cluster.failures().into_iter().map(|what| violation(Invariant::NodesSurvive, what));
     let rejections = cluster.unjustified_rejections().into_iter();
     failures.chain(rejections.map(|what| violation(Invariant::RemovalAccepted, what)))
 }
 
-fn violations_of_ring(cluster: &Cluster) -> impl Iterator<Item = Violation> {
+fn violations_of_ring(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
     let fork = |epoch| {
         violation(Invariant::OneRingPerEpoch, format!("members went by two configurations of epoch {epoch}"))
     };
@@ -533,7 +536,7 @@ fn quorums_whole_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
     too_many.map(|step| step.at())
 }
 
-fn violations_of_queues(queues: &[Queue]) -> impl Iterator<Item = Violation> {
+fn violations_of_queues(queues: &[Queue]) -> impl Iterator<Item = InvariantViolation> {
     let full = queues.iter().filter(|queue| queue.high_water >= queue.bound);
     full.map(|Queue { name, high_water, bound, member }| {
         let what = format!("{name}: a queue of {member} filled up ({high_water} of {bound})");
@@ -541,7 +544,10 @@ fn violations_of_queues(queues: &[Queue]) -> impl Iterator<Item = Violation> {
     })
 }
 
-fn violations_of_tasks(left: BTreeMap<String, usize>, when: &str) -> impl Iterator<Item = Violation> {
+fn violations_of_tasks(
+    left: BTreeMap<String, usize>,
+    when: &str,
+) -> impl Iterator<Item = InvariantViolation> {
     left.into_iter().map(move |(who, tasks)| {
         let whose = if who.is_empty() { "nobody" } else { &who };
         violation(Invariant::TasksEnded, format!("{tasks} tasks of {whose} ran on {when}"))
@@ -549,8 +555,8 @@ fn violations_of_tasks(left: BTreeMap<String, usize>, when: &str) -> impl Iterat
 }
 
 /// A breach that is about no key.
-fn violation(invariant: Invariant, what: String) -> Violation {
-    Violation { invariant, key: String::new(), operations: Vec::new(), what }
+fn violation(invariant: Invariant, what: String) -> InvariantViolation {
+    InvariantViolation { invariant, key: String::new(), operations: Vec::new(), what }
 }
 
 /// The owners of each key.

@@ -13,10 +13,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::course::nanos;
-use crate::history::{self, Condition, GIVEN_UP, Leg, LinkChange, Operation, Packets, Repair, RepairedBy};
+use crate::history::{
+    self, LOST_THRESHOLD_NS, LinkChange, Operation, RecordedLinkState, RepairEvent, RepairMechanism,
+    ReplicaSpan, SpanPacketStats,
+};
 
 /// Of messages that take no longer, and of packets that do not, nothing is told: their times say enough.
-const LATE: Duration = Duration::from_nanos(history::LATE);
+const LATE: Duration = Duration::from_nanos(history::LATE_THRESHOLD_NS);
 
 /// Everything seen so far.
 #[derive(Debug, Default)]
@@ -56,7 +59,7 @@ struct Taken {
     replica: NodeId,
     key: Vec<u8>,
     versions: Vec<(u64, u64)>,
-    by: RepairedBy,
+    by: RepairMechanism,
 }
 
 impl Followed {
@@ -64,12 +67,12 @@ impl Followed {
     pub(super) fn tell(&self, operation: &mut Operation) {
         let legs = self.legs.0.lock().by_operation.remove(&operation.id).unwrap_or_default();
         let leg = |it: Seen| {
-            Some(Leg {
+            Some(ReplicaSpan {
                 replica: self.names.get(&it.replica)?.to_string(),
                 asked: self.nanos(it.asked?),
                 served: it.served.map(|at| self.nanos(at)),
                 heard: it.heard.map(|at| self.nanos(at)),
-                ..Leg::default()
+                ..ReplicaSpan::default()
             })
         };
         operation.legs = legs.into_iter().filter_map(leg).collect();
@@ -84,10 +87,10 @@ impl Followed {
     pub(super) fn link_changes(&self) -> Vec<LinkChange> {
         let change = |net::LinkFaultChange { at, from, to, condition }| {
             let now = match condition {
-                net::LinkFaultCondition::Open(faults) if faults.is_clean() => Condition::Perfect,
-                net::LinkFaultCondition::Open(faults) => Condition::Faulty(faults.to_string()),
-                net::LinkFaultCondition::Blocked => Condition::Cut,
-                net::LinkFaultCondition::Unplugged(member) => Condition::Down(member),
+                net::LinkFaultCondition::Open(faults) if faults.is_clean() => RecordedLinkState::Perfect,
+                net::LinkFaultCondition::Open(faults) => RecordedLinkState::Faulty(faults.to_string()),
+                net::LinkFaultCondition::Blocked => RecordedLinkState::Cut,
+                net::LinkFaultCondition::Unplugged(member) => RecordedLinkState::Down(member),
             };
             LinkChange { at: self.nanos(at), from, to, now }
         };
@@ -95,11 +98,11 @@ impl Followed {
     }
 
     /// What replicas were given since the last call, beside the operations' own messages.
-    pub(super) fn repairs(&self) -> Vec<Repair> {
+    pub(super) fn repairs(&self) -> Vec<RepairEvent> {
         let taken = std::mem::take(&mut self.legs.0.lock().taken);
         let repair = |Taken { at, replica, key, versions, by }| {
             let versions = versions.into_iter().map(Into::into).collect();
-            Some(Repair {
+            Some(RepairEvent {
                 at: self.nanos(at),
                 replica: self.names.get(&replica)?.to_string(),
                 key: self.key_space.display(&key),
@@ -111,17 +114,17 @@ impl Followed {
     }
 
     /// What befell the packets of a link while a message was under way, if that is worth a word.
-    fn packets(&self, from: &str, to: &str, sent: u64, arrived: Option<u64>) -> Option<Packets> {
+    fn packets(&self, from: &str, to: &str, sent: u64, arrived: Option<u64>) -> Option<SpanPacketStats> {
         let at = |nanos| self.zero + Duration::from_nanos(nanos);
-        let during = at(sent)..arrived.map_or_else(|| at(sent) + Duration::from_nanos(GIVEN_UP), at);
+        let during = at(sent)..arrived.map_or_else(|| at(sent) + Duration::from_nanos(LOST_THRESHOLD_NS), at);
         if during.end - during.start <= LATE {
             return None;
         }
         let LinkWindowStats { lost, blocked: cut, max_delay: slowest } =
             self.table.window_stats(from, to, during)?;
         let slowest = if slowest <= LATE { 0 } else { nanos(slowest) };
-        let packets = Packets { lost: lost.into(), cut: cut.into(), slowest };
-        (packets != Packets::default()).then_some(packets)
+        let packets = SpanPacketStats { lost: lost.into(), cut: cut.into(), slowest };
+        (packets != SpanPacketStats::default()).then_some(packets)
     }
 
     fn nanos(&self, at: Instant) -> u64 {
@@ -163,10 +166,10 @@ impl RequestTracer for Legs {
                 if leg.is_some_and(|leg| leg.served.is_none()) {
                     return;
                 }
-                RepairedBy::Operation(trace)
+                RepairMechanism::Operation(trace)
             }
-            MergeSource::Hint => RepairedBy::Hint,
-            MergeSource::Exchange => RepairedBy::Exchange,
+            MergeSource::Hint => RepairMechanism::Hint,
+            MergeSource::Exchange => RepairMechanism::Exchange,
         };
         noted.taken.push(Taken { at, replica, key: key.to_vec(), versions, by });
     }
@@ -177,7 +180,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::history::{Kind, Level};
+    use crate::history::{ConsistencyLevel, OperationKind};
 
     #[tokio::test(start_paused = true)]
     async fn legs_are_told_in_the_order_heard_and_what_was_lost_is_absent() {
@@ -199,18 +202,19 @@ mod tests {
             legs.on_message(7, replica, moment);
             tokio::time::advance(Duration::from_nanos(10)).await;
         }
-        let mut operations = [6, 7].map(|id| Operation::new(id, 0, "a", Kind::Get, Level::One, "k"));
+        let mut operations =
+            [6, 7].map(|id| Operation::new(id, 0, "a", OperationKind::Get, ConsistencyLevel::One, "k"));
         let names = names.into_iter().map(|name| (name.id(), name)).collect();
         let table = FaultTable::new(1);
         let followed =
             Followed { legs: Arc::new(legs), zero: start, names, key_space: KeySpace::Bytes, table };
         operations.iter_mut().for_each(|it| followed.tell(it));
-        let leg = |replica: &str, asked, served, heard| Leg {
+        let leg = |replica: &str, asked, served, heard| ReplicaSpan {
             replica: replica.into(),
             asked,
             served,
             heard,
-            ..Leg::default()
+            ..ReplicaSpan::default()
         };
         let expected = [
             leg("d", 30, Some(50), Some(70)),

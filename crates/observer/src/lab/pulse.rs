@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::history::{Dot, Level, Operation, Outcome};
+use crate::history::{ConsistencyLevel, Operation, OperationOutcome, RecordedDot};
 use crate::metrics::{Rate, millis, nearest_rank};
 
 /// Nanoseconds; the rate of less than one second says nothing.
@@ -22,7 +22,7 @@ const KEYS_MAX: usize = 100_000;
 #[derive(Debug, Clone, PartialEq)]
 pub struct LevelPulse {
     /// The level.
-    pub level: Level,
+    pub level: ConsistencyLevel,
     /// Stale reads so far.
     pub stale: Rate,
     /// Stale reads of the last five seconds.
@@ -39,10 +39,10 @@ pub struct LevelPulse {
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     /// Reads answered and stale ones.
-    reads: BTreeMap<Level, (u64, u64)>,
+    reads: BTreeMap<ConsistencyLevel, (u64, u64)>,
     recent: VecDeque<Ended>,
     /// The last acknowledged writes of each key, and when they were.
-    writes: BTreeMap<String, VecDeque<(u64, Dot)>>,
+    writes: BTreeMap<String, VecDeque<(u64, RecordedDot)>>,
     /// When the first operation was seen.
     since: Option<u64>,
 }
@@ -50,7 +50,7 @@ pub(super) struct Pulse {
 #[derive(Debug)]
 struct Ended {
     done: u64,
-    level: Level,
+    level: ConsistencyLevel,
     took: u64,
     /// Of an answered read, whether it was stale.
     is_stale: Option<bool>,
@@ -69,7 +69,7 @@ impl Pulse {
         if let Some(dot) = operation.dot.filter(|_| operation.is_acknowledged_write()) {
             self.note(&operation.key, done, dot);
         }
-        let is_served = !matches!(operation.outcome, Outcome::Refused { .. });
+        let is_served = !matches!(operation.outcome, OperationOutcome::Refused { .. });
         if is_served {
             let took = done.saturating_sub(operation.intended);
             self.recent.push_back(Ended { done, level: operation.level, took, is_stale });
@@ -81,7 +81,7 @@ impl Pulse {
         }
     }
 
-    fn note(&mut self, key: &str, done: u64, dot: Dot) {
+    fn note(&mut self, key: &str, done: u64, dot: RecordedDot) {
         if !self.writes.contains_key(key) {
             if self.writes.len() == KEYS_MAX {
                 self.writes.pop_first();
@@ -97,7 +97,7 @@ impl Pulse {
 
     /// Whether a read neither returned nor covers a write that was acknowledged before it was sent.
     fn misses(&self, read: &Operation) -> bool {
-        let knows = |dot: Dot| {
+        let knows = |dot: RecordedDot| {
             read.returned.iter().any(|version| version.dot == dot)
                 || read.seen.as_ref().is_some_and(|seen| seen.covers(dot))
         };
@@ -107,7 +107,7 @@ impl Pulse {
 
     /// What there is to say of each level, `now` nanoseconds after the run's start.
     pub(super) fn levels(&self, now: u64) -> Vec<LevelPulse> {
-        let mut recent: BTreeMap<Level, Vec<&Ended>> = BTreeMap::new();
+        let mut recent: BTreeMap<ConsistencyLevel, Vec<&Ended>> = BTreeMap::new();
         for ended in self.recent.iter().filter(|it| it.done + LATELY >= now) {
             recent.entry(ended.level).or_default().push(ended);
         }
@@ -142,28 +142,28 @@ impl Pulse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Clock, Kind, Version};
+    use crate::history::{OperationKind, RecordedContext, RecordedVersion};
 
     const MS: u64 = 1_000_000;
 
-    fn operation(kind: Kind, sent: u64) -> Operation {
-        let mut operation = Operation::new(sent, 0, "a", kind, Level::One, "k");
+    fn operation(kind: OperationKind, sent: u64) -> Operation {
+        let mut operation = Operation::new(sent, 0, "a", kind, ConsistencyLevel::One, "k");
         (operation.intended, operation.sent) = (sent * MS, sent * MS);
-        (operation.done, operation.outcome) = (Some((sent + 2) * MS), Outcome::Ok);
+        (operation.done, operation.outcome) = (Some((sent + 2) * MS), OperationOutcome::Ok);
         operation
     }
 
     #[test]
     fn a_read_that_misses_an_acknowledged_write_is_stale() {
-        let dot = Dot { actor: 1, seq: 5 };
+        let dot = RecordedDot { actor: 1, seq: 5 };
         let mut pulse = Pulse::default();
-        pulse.take(&Operation { dot: Some(dot), ..operation(Kind::Put, 0) });
-        let during = operation(Kind::Get, 1);
-        let returned = vec![Version { value: None, dot }];
-        let fresh = Operation { returned, ..operation(Kind::Get, 10) };
-        let seen = Some(Clock { vv: vec![(1, 5)], dots: Vec::new() });
-        let overwritten = Operation { seen, ..operation(Kind::Get, 11) };
-        for read in [during, fresh, overwritten, operation(Kind::Get, 12)] {
+        pulse.take(&Operation { dot: Some(dot), ..operation(OperationKind::Put, 0) });
+        let during = operation(OperationKind::Get, 1);
+        let returned = vec![RecordedVersion { value: None, dot }];
+        let fresh = Operation { returned, ..operation(OperationKind::Get, 10) };
+        let seen = Some(RecordedContext { vv: vec![(1, 5)], dots: Vec::new() });
+        let overwritten = Operation { seen, ..operation(OperationKind::Get, 11) };
+        for read in [during, fresh, overwritten, operation(OperationKind::Get, 12)] {
             pulse.take(&read);
         }
         let levels = pulse.levels(1002 * MS);
@@ -180,8 +180,8 @@ mod tests {
     fn what_it_keeps_is_bounded() {
         let mut pulse = Pulse::default();
         for id in 0..RECENT_MAX as u64 + 50 {
-            let dot = Some(Dot { actor: 1, seq: id + 1 });
-            pulse.take(&Operation { dot, done: Some(id), ..operation(Kind::Put, 0) });
+            let dot = Some(RecordedDot { actor: 1, seq: id + 1 });
+            pulse.take(&Operation { dot, done: Some(id), ..operation(OperationKind::Put, 0) });
         }
         assert_eq!((pulse.recent.len(), pulse.writes["k"].len()), (RECENT_MAX, WRITES_MAX));
     }

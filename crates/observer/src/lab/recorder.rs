@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::legs::Followed;
 use super::pulse::{LevelPulse, Pulse};
-use crate::history::{Event, Header, History, HistoryWriter, Operation};
-use crate::ledger::Ledger;
+use crate::compact::CompactHistory;
+use crate::history::{History, HistoryHeader, HistoryWriter, Operation, ScenarioEvent};
 use crate::sessions::Told;
 
 /// Where an experiment's history is kept.
@@ -41,7 +41,7 @@ const SAMPLE_MAX: usize = 50_000;
 struct Recording {
     history: History,
     file: Option<HistoryFile>,
-    ledger: Ledger,
+    ledger: CompactHistory,
     followed: Option<Followed>,
     /// For who watches the run while it lasts, if anybody does.
     pulse: Option<Pulse>,
@@ -113,7 +113,7 @@ struct HistoryFile {
 }
 
 impl HistoryFile {
-    fn create(path: &Path, header: &Header) -> io::Result<Self> {
+    fn create(path: &Path, header: &HistoryHeader) -> io::Result<Self> {
         Ok(Self { writer: HistoryWriter::new(File::create_new(path)?, header)?, written: Ok(()) })
     }
 
@@ -129,12 +129,12 @@ impl Recorder {
     ///
     /// # Errors
     /// If its file cannot be created; one that is there stays as it is.
-    pub fn new(keep: &Keep, header: Header) -> io::Result<Self> {
+    pub fn new(keep: &Keep, header: HistoryHeader) -> io::Result<Self> {
         let file = match keep {
             Keep::Memory => None,
             Keep::File(path) => Some(HistoryFile::create(path, &header)?),
         };
-        let (ledger, waiting) = (Ledger::under(&header), VecDeque::new());
+        let (ledger, waiting) = (CompactHistory::with_header(&header), VecDeque::new());
         let history = History { header, ..History::default() };
         let recording = Recording {
             history,
@@ -157,8 +157,8 @@ impl Recorder {
     /// Says when measuring began, in nanoseconds since the run's start.
     pub fn measure_from(&self, time: u64) {
         let recording = &mut *self.0.lock();
-        recording.ledger.measure_from(time);
-        recording.history.measured_from = time;
+        recording.ledger.set_measured_from_ns(time);
+        recording.history.measured_from_ns = time;
         if let Some(file) = &mut recording.file {
             file.write(|writer| writer.measured_from(time));
         }
@@ -182,7 +182,7 @@ impl Recorder {
     }
 
     /// Takes a step of the scenario.
-    pub fn event(&self, event: Event) {
+    pub fn event(&self, event: ScenarioEvent) {
         let recording = &mut *self.0.lock();
         if let Some(file) = &mut recording.file {
             file.write(|writer| writer.event(&event));
@@ -199,7 +199,7 @@ impl Recorder {
     ///
     /// # Errors
     /// If the file could not be written whole.
-    pub fn finish(self) -> io::Result<(History, Ledger)> {
+    pub fn finish(self) -> io::Result<(History, CompactHistory)> {
         let recording = &mut *self.0.lock();
         recording.settle(|_| true);
         let (mut history, mut ledger) =
@@ -221,19 +221,19 @@ mod tests {
     use std::io::BufReader;
 
     use super::*;
-    use crate::history::{Kind, Level, Outcome};
+    use crate::history::{ConsistencyLevel, OperationKind, OperationOutcome};
 
     fn get(id: u64) -> Operation {
-        let mut get = Operation::new(id, 0, "a", Kind::Get, Level::One, "k");
-        (get.sent, get.done, get.outcome) = (id * 10, Some(id * 10 + 5), Outcome::NotFound);
+        let mut get = Operation::new(id, 0, "a", OperationKind::Get, ConsistencyLevel::One, "k");
+        (get.sent, get.done, get.outcome) = (id * 10, Some(id * 10 + 5), OperationOutcome::NotFound);
         get
     }
 
-    fn record(keep: &Keep) -> io::Result<(History, Ledger)> {
-        let recorder = Recorder::new(keep, Header { seed: Some(7), ..Header::default() })?;
+    fn record(keep: &Keep) -> io::Result<(History, CompactHistory)> {
+        let recorder = Recorder::new(keep, HistoryHeader { seed: Some(7), ..HistoryHeader::default() })?;
         recorder.operation(get(2));
         recorder.measure_from(11);
-        recorder.event(Event { at: 12, phase: "calm".into(), what: "nothing".into(), fault: false });
+        recorder.event(ScenarioEvent { at: 12, phase: "calm".into(), what: "nothing".into(), fault: false });
         recorder.clone().operation(get(1));
         recorder.finish()
     }
@@ -246,7 +246,7 @@ mod tests {
         let (rest, same) = record(&file).unwrap();
         assert_eq!(rest, kept);
         for ledger in [&packed, &same] {
-            assert_eq!((ledger.len(), ledger.measured_from(), ledger.end()), (2, 11, 25));
+            assert_eq!((ledger.len(), ledger.measured_from_ns(), ledger.end_ns()), (2, 11, 25));
         }
         let mut read = History::read(BufReader::new(File::open(&directory).unwrap())).unwrap();
         read.operations.sort_by_cached_key(|it| it.id);
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn of_a_long_history_in_a_file_whole_keys_stay_in_memory() {
         let path = std::env::temp_dir().join(format!("chinwag-sample-{}", std::process::id()));
-        let recorder = Recorder::new(&Keep::File(path.clone()), Header::default()).unwrap();
+        let recorder = Recorder::new(&Keep::File(path.clone()), HistoryHeader::default()).unwrap();
         let ids = 0..SAMPLE_MAX as u64 * 5 / 2;
         for id in ids.clone() {
             recorder.operation(Operation { key: format!("key{}", id % 1000), ..get(id) });
@@ -277,9 +277,11 @@ mod tests {
 
     #[test]
     fn a_disk_that_fills_up_is_an_error_at_the_end() {
-        let full = Recorder::new(&Keep::Memory, Header::default()).unwrap();
-        let writer =
-            HistoryWriter::new(File::options().write(true).open("/dev/full").unwrap(), &Header::default());
+        let full = Recorder::new(&Keep::Memory, HistoryHeader::default()).unwrap();
+        let writer = HistoryWriter::new(
+            File::options().write(true).open("/dev/full").unwrap(),
+            &HistoryHeader::default(),
+        );
         full.0.lock().file = Some(HistoryFile { writer: writer.unwrap(), written: Ok(()) });
         (0..100).for_each(|id| full.operation(get(id)));
         assert_eq!(full.finish().unwrap_err().kind(), io::ErrorKind::StorageFull);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chinwag_client::{Client, Expectation, RegisterError, VersionedValue};
 
 use super::target::{Guaranteed, Holdings, Target, outcome};
-use crate::history::{Dot, Kind, Operation, Outcome, Version};
+use crate::history::{Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
 use crate::workload::name_of;
 
 /// A client of a bucket of kind `register`. In a history a version is a dot of actor 0.
@@ -20,7 +20,7 @@ impl Target for Registers {
         operation: &mut Operation,
         timeout: Duration,
         _: Option<&mut Guaranteed>,
-    ) -> Result<Expectation, Outcome> {
+    ) -> Result<Expectation, OperationOutcome> {
         let found =
             self.0.clone().with_timeout(timeout).read(operation.key.clone()).await.map_err(outcome)?;
         Ok(note_found(operation, found))
@@ -33,7 +33,7 @@ impl Target for Registers {
         basis: Option<(u64, Expectation)>,
         timeout: Duration,
         _: Option<&mut Guaranteed>,
-    ) -> Result<Expectation, Outcome> {
+    ) -> Result<Expectation, OperationOutcome> {
         let (client, key, deletes) =
             (self.0.clone().with_timeout(timeout), operation.key.clone(), value.is_none());
         let mut change = match value {
@@ -45,16 +45,19 @@ impl Target for Registers {
         }
         match change.await {
             Ok(version) => {
-                (operation.outcome, operation.dot) = (Outcome::Ok, Some(Dot::from((0, version))));
+                (operation.outcome, operation.dot) =
+                    (OperationOutcome::Ok, Some(RecordedDot::from((0, version))));
                 Ok(if deletes { Expectation::Absent } else { Expectation::Version(version) })
             }
             // It was a read, then. Should its value ever be seen, nobody wrote it.
             Err(RegisterError::Mismatch { current }) => {
-                (operation.kind, operation.value, operation.basis) = (Kind::Get, None, None);
+                (operation.kind, operation.value, operation.basis) = (OperationKind::Get, None, None);
                 Ok(note_found(operation, current))
             }
-            Err(RegisterError::NotApplied(error)) => Err(Outcome::Refused { reason: error.to_string() }),
-            Err(RegisterError::Unknown { reason, .. }) => Err(Outcome::Unknown { reason }),
+            Err(RegisterError::NotApplied(error)) => {
+                Err(OperationOutcome::Refused { reason: error.to_string() })
+            }
+            Err(RegisterError::Unknown { reason, .. }) => Err(OperationOutcome::Unknown { reason }),
         }
     }
 
@@ -71,10 +74,11 @@ impl Target for Registers {
 /// Returns what a write is to expect that builds on it: by turns the version and the value.
 fn note_found(operation: &mut Operation, found: Option<VersionedValue>) -> Expectation {
     let Some(VersionedValue { value, version }) = found else {
-        operation.outcome = Outcome::NotFound;
+        operation.outcome = OperationOutcome::NotFound;
         return Expectation::Absent;
     };
-    operation.outcome = Outcome::Ok;
-    operation.returned = vec![Version { value: Some(name_of(&value)), dot: Dot::from((0, version)) }];
+    operation.outcome = OperationOutcome::Ok;
+    operation.returned =
+        vec![RecordedVersion { value: Some(name_of(&value)), dot: RecordedDot::from((0, version)) }];
     if version % 2 == 0 { Expectation::Version(version) } else { Expectation::Value(value) }
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::course::nanos;
 use super::target::{Guaranteed, Seat, Target};
-use crate::history::{Kind, Operation};
+use crate::history::{Operation, OperationKind};
 use crate::workload::{Basis, PlannedOperation, value_of};
 
 /// A context and the operation that returned it, by key.
@@ -53,20 +53,24 @@ impl<T: Target> Session<T> {
     /// Sends what is planned, now, and waits for what comes of it. It was `due` earlier, or now.
     pub(super) async fn perform(&mut self, id: u64, planned: PlannedOperation, due: Instant) -> Operation {
         let known = || self.last.get(&planned.key).or_else(|| self.loaded.get(&planned.key));
-        let has_basis = planned.kind != Kind::Get && planned.basis != Basis::Blind;
+        let has_basis = planned.kind != OperationKind::Get && planned.basis != Basis::Blind;
         let basis = has_basis.then(known).flatten().cloned();
         // Without a context there is nothing that a delete could name.
-        let kind = if planned.kind == Kind::Delete && basis.is_none() { Kind::Get } else { planned.kind };
-        let level = if kind == Kind::Get { planned.level } else { planned.write_level };
+        let kind = if planned.kind == OperationKind::Delete && basis.is_none() {
+            OperationKind::Get
+        } else {
+            planned.kind
+        };
+        let level = if kind == OperationKind::Get { planned.level } else { planned.write_level };
         let Seat { node, client } = &self.seats[self.place % self.seats.len()];
         self.place += usize::from(self.roams);
         let mut operation = Operation::new(id, planned.session, node, kind, level, &planned.key);
         operation.intended = self.since_zero(due);
         operation.sent = self.since_zero(Instant::now());
         let result = match kind {
-            Kind::Get => client.get(&mut operation, self.timeout, self.guaranteed.as_mut()).await,
-            Kind::Put | Kind::Delete => {
-                operation.value = planned.value.filter(|_| kind == Kind::Put);
+            OperationKind::Get => client.get(&mut operation, self.timeout, self.guaranteed.as_mut()).await,
+            OperationKind::Put | OperationKind::Delete => {
+                operation.value = planned.value.filter(|_| kind == OperationKind::Put);
                 let value = operation.value.as_ref().map(|name| value_of(name, planned.value_bytes));
                 client.write(&mut operation, value, basis, self.timeout, self.guaranteed.as_mut()).await
             }

@@ -18,11 +18,11 @@ use super::driver::seats;
 use super::experiment::{Experiment, ExperimentError, Findings, Home, Progress, owners, violations};
 use super::recorder::{Keep, Recorder};
 use super::target::Target;
-use crate::history::{Header, Kind, Level, Model, Operation};
+use crate::compact::CompactHistory;
+use crate::history::{ConsistencyLevel, DataModel, HistoryHeader, Operation, OperationKind};
 use crate::invariants::{
-    FinalState, Invariant, Violation, lost_acknowledged_writes, not_converged, values_nobody_wrote,
+    FinalState, Invariant, InvariantViolation, lost_acknowledged_writes, not_converged, unwritten_values,
 };
-use crate::ledger::Ledger;
 use crate::workload::Workload;
 
 mod chinwag;
@@ -94,9 +94,9 @@ pub enum StoreError {
         /// The store.
         store: &'static str,
         /// What was to be asked.
-        kind: Kind,
+        kind: OperationKind,
         /// The level.
-        level: Level,
+        level: ConsistencyLevel,
         /// What there is.
         instead: &'static str,
     },
@@ -152,8 +152,8 @@ trait Member: Target {
     const IS_CHINWAG: bool = false;
 
     /// How the store's values come about.
-    async fn model(_members: &BTreeMap<String, Self>) -> Result<Model, StoreError> {
-        Ok(Model::Register)
+    async fn model(_members: &BTreeMap<String, Self>) -> Result<DataModel, StoreError> {
+        Ok(DataModel::Register)
     }
 
     /// Whether it decides the order of writes now, for all members.
@@ -185,7 +185,7 @@ trait Member: Target {
     ) -> Result<(), StoreError> {
         let (name, client) = members.iter().next().expect("a store has members");
         for key in homes.keys() {
-            let mut delete = Operation::new(0, 0, name, Kind::Delete, Level::One, key);
+            let mut delete = Operation::new(0, 0, name, OperationKind::Delete, ConsistencyLevel::One, key);
             let deleted = client.write(&mut delete, None, None, CLEAR_TIMEOUT, None).await;
             deleted.map_err(|outcome| {
                 member_fails(name, format!("does not let a key be deleted: {}", outcome.reason()))
@@ -246,8 +246,8 @@ impl Store {
             StoreKind::Etcd => etcd::check(kind, level),
         };
         for &(level, _) in &workload.levels {
-            check(Kind::Get, level)?;
-            check(Kind::Put, workload.write_level.unwrap_or(level))?;
+            check(OperationKind::Get, level)?;
+            check(OperationKind::Put, workload.write_level.unwrap_or(level))?;
         }
         Ok(())
     }
@@ -361,7 +361,7 @@ impl Experiment {
         let plan = workload.plan()?;
         let scenario_name = Some(scenario.name.clone());
         let model = T::model(&members).await?;
-        let header = Header {
+        let header = HistoryHeader {
             seed: Some(seed),
             scenario: scenario_name,
             configuration,
@@ -416,13 +416,13 @@ impl Experiment {
 
 /// Everything that must hold at the end of a store that overwrites whatever is there, and does not.
 fn violations_of_register(
-    ledger: &Ledger,
+    ledger: &CompactHistory,
     state: &FinalState,
     homes: &BTreeMap<String, Home>,
     disks_lost: usize,
-) -> Vec<Violation> {
+) -> Vec<InvariantViolation> {
     let mut violations = lost_acknowledged_writes(ledger, state, disks_lost);
-    violations.extend(values_nobody_wrote(ledger, state));
+    violations.extend(unwritten_values(ledger, state));
     violations.extend(not_converged(state, &owners(homes)));
     violations
 }

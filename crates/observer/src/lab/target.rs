@@ -8,12 +8,14 @@ use std::time::Duration;
 use chinwag_client::{Client, Consistency, Context, Guarantees, RequestError, Session, SessionToken};
 
 use super::recorder::Recorder;
-use crate::history::{Clock, Dot, Level, Operation, Outcome, Version};
+use crate::history::{
+    ConsistencyLevel, Operation, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
+};
 use crate::workload::name_of;
 
 /// One member of a store, as clients ask it. Clones share their connections.
 ///
-/// An answer that did not come is told as an [`Outcome`]: refused if nothing happened and nothing will, unknown otherwise.
+/// An answer that did not come is told as an [`OperationOutcome`]: refused if nothing happened and nothing will, unknown otherwise.
 /// Only chinwag's own members are asked in a `session`.
 pub trait Target: Clone + Debug + Send + Sync + 'static {
     /// What an answer has for a write that replaces what the answer told of; `()` where a write replaces whatever is there.
@@ -25,7 +27,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         operation: &mut Operation,
         timeout: Duration,
         session: Option<&mut Guaranteed>,
-    ) -> impl Future<Output = Result<Self::Context, Outcome>> + Send;
+    ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
 
     /// Puts `value` on the operation's key at its level, or deletes without one; `basis` is an earlier operation with what
     /// its answer had. Notes in the operation what was supplied, what came of it and how it ended.
@@ -36,7 +38,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         basis: Option<(u64, Self::Context)>,
         timeout: Duration,
         session: Option<&mut Guaranteed>,
-    ) -> impl Future<Output = Result<Self::Context, Outcome>> + Send;
+    ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
 
     /// Whether this member answers; it asks no other for it.
     fn answers(&self) -> impl Future<Output = bool> + Send;
@@ -64,7 +66,7 @@ impl Guaranteed {
 }
 
 /// Versions by key.
-pub type Holdings = BTreeMap<String, BTreeSet<Version>>;
+pub type Holdings = BTreeMap<String, BTreeSet<RecordedVersion>>;
 
 /// A member and the way to it.
 #[derive(Debug, Clone)]
@@ -83,7 +85,7 @@ impl Target for Client {
         operation: &mut Operation,
         timeout: Duration,
         session: Option<&mut Guaranteed>,
-    ) -> Result<Context, Outcome> {
+    ) -> Result<Context, OperationOutcome> {
         let (key, mut resumed) = (operation.key.clone(), session.as_ref().map(|it| it.at(self)));
         let request = match &mut resumed {
             Some(resumed) => resumed.get(key),
@@ -101,15 +103,19 @@ impl Target for Client {
             });
         }
         let value = answer.map_err(outcome)?;
-        operation.outcome = if value.siblings.is_empty() { Outcome::NotFound } else { Outcome::Ok };
+        operation.outcome =
+            if value.siblings.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
         let siblings = value.siblings.iter();
-        operation.returned =
-            siblings.map(|it| Version { value: Some(name_of(&it.value)), dot: Dot::from(it.dot) }).collect();
+        operation.returned = siblings
+            .map(|it| RecordedVersion { value: Some(name_of(&it.value)), dot: RecordedDot::from(it.dot) })
+            .collect();
         if let Some(evidence) = value.metadata {
             let deleted = evidence.tombstones.into_iter();
-            operation.returned.extend(deleted.map(|dot| Version { value: None, dot: Dot::from(dot) }));
-            let dots = evidence.dots.into_iter().map(Dot::from).collect();
-            operation.seen = Some(Clock { vv: evidence.vv, dots });
+            operation
+                .returned
+                .extend(deleted.map(|dot| RecordedVersion { value: None, dot: RecordedDot::from(dot) }));
+            let dots = evidence.dots.into_iter().map(RecordedDot::from).collect();
+            operation.seen = Some(RecordedContext { vv: evidence.vv, dots });
             operation.replicas = evidence.replicas;
         }
         Ok(value.context)
@@ -122,7 +128,7 @@ impl Target for Client {
         basis: Option<(u64, Context)>,
         timeout: Duration,
         session: Option<&mut Guaranteed>,
-    ) -> Result<Context, Outcome> {
+    ) -> Result<Context, OperationOutcome> {
         operation.basis = basis.as_ref().map(|(id, _)| *id);
         let key = operation.key.clone();
         // Where the last writer wins there is none to give.
@@ -142,8 +148,8 @@ impl Target for Client {
         if let Some(session) = session {
             session.token = resumed.map(|it| it.token());
         }
-        operation.outcome = Outcome::Ok;
-        operation.dot = Some(Dot::from(receipt.dot));
+        operation.outcome = OperationOutcome::Ok;
+        operation.dot = Some(RecordedDot::from(receipt.dot));
         operation.replicas = receipt.replicas;
         Ok(receipt.context)
     }
@@ -160,9 +166,8 @@ impl Target for Client {
             let page = self.dump(after).await.ok()?;
             for entry in page.entries.into_iter().filter(|it| it.hint_for.is_none()) {
                 let key = String::from_utf8_lossy(&entry.key).into_owned();
-                keys.entry(key).or_default().extend(entry.versions.into_iter().map(|(dot, value)| Version {
-                    value: value.map(|it| name_of(&it)),
-                    dot: Dot::from(dot),
+                keys.entry(key).or_default().extend(entry.versions.into_iter().map(|(dot, value)| {
+                    RecordedVersion { value: value.map(|it| name_of(&it)), dot: RecordedDot::from(dot) }
                 }));
             }
             match page.next {
@@ -173,19 +178,19 @@ impl Target for Client {
     }
 }
 
-fn consistency(level: Level) -> Consistency {
+fn consistency(level: ConsistencyLevel) -> Consistency {
     match level {
-        Level::One => Consistency::One,
-        Level::Quorum => Consistency::Quorum,
-        Level::All => Consistency::All,
-        Level::Count(count) => Consistency::Count(count),
+        ConsistencyLevel::One => Consistency::One,
+        ConsistencyLevel::Quorum => Consistency::Quorum,
+        ConsistencyLevel::All => Consistency::All,
+        ConsistencyLevel::Count(count) => Consistency::Count(count),
     }
 }
 
-pub(super) fn outcome(error: RequestError) -> Outcome {
+pub(super) fn outcome(error: RequestError) -> OperationOutcome {
     match error {
-        error if error.nothing_changed() => Outcome::Refused { reason: error.to_string() },
-        RequestError::Unknown(reason) => Outcome::Unknown { reason },
-        error => Outcome::Unknown { reason: error.to_string() },
+        error if error.nothing_changed() => OperationOutcome::Refused { reason: error.to_string() },
+        RequestError::Unknown(reason) => OperationOutcome::Unknown { reason },
+        error => OperationOutcome::Unknown { reason: error.to_string() },
     }
 }

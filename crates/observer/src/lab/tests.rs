@@ -18,13 +18,13 @@ use chinwag_node::membership::Preset;
 
 use super::cluster::{ClusterPlan, Shape};
 use super::experiment::{Experiment, Findings};
-use crate::check::{Settings, check};
-use crate::history::{History, Kind, Level, Model, Operation, Version};
+use crate::check::{CheckSettings, check};
+use crate::compact::CompactHistory;
+use crate::history::{ConsistencyLevel, DataModel, History, Operation, OperationKind, RecordedVersion};
 use crate::invariants::{
-    FinalState, Invariant, Violation, dots_naming_two_values, missed_by_quorums, of_siblings,
-    values_nobody_wrote,
+    FinalState, Invariant, InvariantViolation, check_sibling_invariants, missed_by_quorums, reused_dots,
+    unwritten_values,
 };
-use crate::ledger::Ledger;
 use crate::workload::{Arrivals, Keys, SessionsAt, Spread, ValueBytes, Workload, Ycsb};
 
 const CUT_IN_TWO: &str = r#"
@@ -63,7 +63,9 @@ fn a_move_that_never_ends_and_quorums_that_do_not_meet_are_found_out() {
     "#;
     let play = |scenario: &str, primaries| {
         let plan = ClusterPlan { read_repair: false, ..ClusterPlan::new(Shape::Members(5)) };
-        run_under(plan, scenario, |it| (it.levels, it.primaries) = (vec![(Level::Quorum, 1.0)], primaries))
+        run_under(plan, scenario, |it| {
+            (it.levels, it.primaries) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries)
+        })
     };
     assert_eq!(play(replaced, true).violations, []);
     let stuck = play(&replaced.replace("restart = \"node4\"", "heal = true"), true);
@@ -103,7 +105,7 @@ fn run_under(cluster: ClusterPlan, scenario: &str, change: impl FnOnce(&mut Work
         read_share: 0.5,
         delete_share: 0.1,
         context_share: 0.6,
-        levels: vec![(Level::One, 1.0)],
+        levels: vec![(ConsistencyLevel::One, 1.0)],
         ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 7)
     };
     change(&mut workload);
@@ -143,10 +145,10 @@ fn a_sound_run_breaks_nothing_and_what_is_forged_in_its_history_is_found() {
 fn quorums_meet_across_a_cut_if_owners_alone_count() {
     let stale = |primaries| {
         let findings = run_under(ClusterPlan::new(Shape::Members(4)), CUT_IN_TWO, |workload| {
-            (workload.levels, workload.primaries) = (vec![(Level::Quorum, 1.0)], primaries);
+            (workload.levels, workload.primaries) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries);
         });
         assert_eq!(findings.violations, []);
-        let report = check(&findings.ledger, &Settings::new(Model::Siblings));
+        let report = check(&findings.ledger, &CheckSettings::new(DataModel::Siblings));
         report.levels[0].stale.as_ref().unwrap().acknowledged.rate
     };
     assert!(stale(false).count > 0, "{:?}", stale(false));
@@ -158,7 +160,7 @@ fn quorums_meet_across_a_cut_if_owners_alone_count() {
 fn a_healed_cluster_keeps_no_tombstone() {
     let longer = CUT_IN_TWO.replace("duration = \"16s\"", "duration = \"90s\"");
     let findings = run(&longer, true);
-    let deletes = findings.history.operations.iter().filter(|op| op.kind == Kind::Delete);
+    let deletes = findings.history.operations.iter().filter(|op| op.kind == OperationKind::Delete);
     assert!(deletes.filter(|op| op.is_acknowledged_write()).count() > 10);
     assert_eq!(findings.violations, []);
     assert!(findings.tombstones.values().all(|&left| left == 0), "{:?}", findings.tombstones);
@@ -255,7 +257,7 @@ fn probes_read_elsewhere_at_their_times() {
     let workload = Workload {
         sessions: 12,
         rate: 50.0,
-        levels: vec![(Level::One, 1.0)],
+        levels: vec![(ConsistencyLevel::One, 1.0)],
         probe: Some(Duration::ZERO..=Duration::from_millis(100)),
         ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 7)
     };
@@ -277,7 +279,10 @@ fn probes_read_elsewhere_at_their_times() {
     let mut seats = BTreeSet::new();
     for (probe, after) in (0..).zip(planned) {
         let [put, get] = [2 * probe, 2 * probe + 1].map(|id| by_id[&id]);
-        assert_eq!((put.kind, get.kind, put.session + 1), (Kind::Put, Kind::Get, get.session));
+        assert_eq!(
+            (put.kind, get.kind, put.session + 1),
+            (OperationKind::Put, OperationKind::Get, get.session)
+        );
         assert_eq!(put.key, get.key);
         // The clock of a simulation has ticks of a millisecond.
         let waited = Duration::from_nanos(get.sent - put.done.unwrap());
@@ -311,7 +316,12 @@ fn calm(workload: Workload) -> Findings {
 
 fn sixteen_keys() -> Workload {
     let keys = Keys::records("key", 16, Spread::Latest).unwrap();
-    Workload { sessions: 6, rate: 100.0, levels: vec![(Level::One, 1.0)], ..Workload::new(keys, 7) }
+    Workload {
+        sessions: 6,
+        rate: 100.0,
+        levels: vec![(ConsistencyLevel::One, 1.0)],
+        ..Workload::new(keys, 7)
+    }
 }
 
 #[test]
@@ -324,13 +334,16 @@ fn records_are_there_before_the_load_and_measuring_begins_later() {
     assert!(records.iter().all(|op| op.is_acknowledged_write() && op.replicas.len() == 3));
     let loaded = records.iter().filter_map(|op| op.done).max().unwrap();
     assert!(load.iter().all(|op| op.sent >= loaded));
-    assert_eq!(history.measured_from, loaded + 2_000_000_000);
+    assert_eq!(history.measured_from_ns, loaded + 2_000_000_000);
     let found = load.iter().filter(|op| op.is_answered_read() && !op.returned.is_empty());
     assert!(found.count() > 300, "nearly all that is read was put before");
-    assert!(load.iter().any(|op| op.kind == Kind::Put && op.key == "key16"), "keys are inserted");
+    assert!(load.iter().any(|op| op.kind == OperationKind::Put && op.key == "key16"), "keys are inserted");
 
-    let measured = crate::metrics::measure(&Ledger::of(&history), &crate::metrics::Settings::default());
-    let later = load.iter().filter(|op| op.sent >= history.measured_from).count();
+    let measured = crate::metrics::measure(
+        &CompactHistory::from_history(&history),
+        &crate::metrics::MetricsSettings::default(),
+    );
+    let later = load.iter().filter(|op| op.sent >= history.measured_from_ns).count();
     assert_eq!(measured.operations, later as u64);
     assert!(later < 330, "{later} of {}", load.len());
 }
@@ -338,9 +351,9 @@ fn records_are_there_before_the_load_and_measuring_begins_later() {
 #[test]
 fn inserted_keys_are_read_once_their_inserts_have_ended() {
     let history = calm(Ycsb::D.of(sixteen_keys())).history;
-    let puts = history.operations.iter().filter(|op| op.kind == Kind::Put);
+    let puts = history.operations.iter().filter(|op| op.kind == OperationKind::Put);
     let there_since: BTreeMap<&str, u64> = puts.map(|op| (op.key.as_str(), op.done.unwrap())).collect();
-    let reads = || history.operations.iter().filter(|op| op.kind == Kind::Get);
+    let reads = || history.operations.iter().filter(|op| op.kind == OperationKind::Get);
     assert!(reads().all(|read| there_since[read.key.as_str()] <= read.sent));
     let number = |op: &Operation| op.key.trim_start_matches("key").parse::<u32>().unwrap();
     assert!(reads().filter(|read| number(read) >= 16).count() > 50, "inserted keys are read");
@@ -374,8 +387,12 @@ fn back_after(time: Duration) -> History {
     );
     let keys: Vec<String> = (0..=255).map(|key| key.to_string()).collect();
     let workload = Workload::new(Keys::uniform(keys.clone()).unwrap(), 7);
-    let workload =
-        Workload { rate: 200.0, sessions: 64, levels: vec![(Level::One, 1.0)], ..Ycsb::C.of(workload) };
+    let workload = Workload {
+        rate: 200.0,
+        sessions: 64,
+        levels: vec![(ConsistencyLevel::One, 1.0)],
+        ..Ycsb::C.of(workload)
+    };
     let shape = Shape::Preset(Preset::FourNode);
     let cluster = ClusterPlan {
         shape,
@@ -398,7 +415,7 @@ fn updates_replace_the_records_they_know() {
     let workload = Workload { sessions: 1, rate: 50.0, ..Ycsb::A.of(sixteen_keys()) };
     let workload = Workload { keys: Keys::uniform(keys).unwrap(), ..workload };
     let history = calm(workload).history;
-    let puts = || history.operations[16..].iter().filter(|op| op.kind == Kind::Put);
+    let puts = || history.operations[16..].iter().filter(|op| op.kind == OperationKind::Put);
     assert!(puts().count() > 80 && puts().all(|op| op.basis.is_some()), "each knows what was there");
     assert!(history.operations.iter().all(|op| op.returned.len() <= 1), "one session makes no siblings");
 }
@@ -445,7 +462,7 @@ fn roaming_sessions_ask_the_members_in_turn() {
 fn bring_a_deleted_value_back(history: &History) {
     let by_id: BTreeMap<u64, &Operation> = history.operations.iter().map(|op| (op.id, op)).collect();
     let deletes =
-        history.operations.iter().filter(|op| op.kind == Kind::Delete && op.is_acknowledged_write());
+        history.operations.iter().filter(|op| op.kind == OperationKind::Delete && op.is_acknowledged_write());
     let (key, back) = deletes
         .filter_map(|delete| Some((delete.key.clone(), by_id.get(&delete.basis?)?.returned.first()?.clone())))
         .find(|(_, back)| back.value.is_some())
@@ -458,15 +475,15 @@ fn bring_a_deleted_value_back(history: &History) {
 }
 
 /// Those of one invariant, if owners hold `state` at the end.
-fn breaches(history: &History, state: &FinalState, invariant: Invariant) -> Vec<Violation> {
-    let all = of_siblings(&Ledger::of(history), state, state, 0);
+fn breaches(history: &History, state: &FinalState, invariant: Invariant) -> Vec<InvariantViolation> {
+    let all = check_sibling_invariants(&CompactHistory::from_history(history), state, state, 0);
     all.into_iter().filter(|it| it.invariant == invariant).collect()
 }
 
 /// A coordinator that counts from the start again.
 fn reuse_a_dot(mut history: History) {
     let broken = |history: &History| {
-        dots_naming_two_values(&Ledger::of(history), &FinalState::default(), str::to_owned)
+        reused_dots(&CompactHistory::from_history(history), &FinalState::default(), str::to_owned)
     };
     let mut first = BTreeMap::new();
     let mut puts =
@@ -484,21 +501,21 @@ fn invent_a_value(mut history: History) {
     let read = history.operations.iter_mut().find(|op| !op.returned.is_empty()).expect("some get found one");
     read.returned[0].value = Some("nobody's".to_owned());
     let id = read.id;
-    let found = values_nobody_wrote(&Ledger::of(&history), &FinalState::default());
+    let found = unwritten_values(&CompactHistory::from_history(&history), &FinalState::default());
     assert_eq!(found.iter().map(|it| &it.operations[..]).collect::<Vec<_>>(), [[id]]);
 }
 
 /// A replica that keeps what a write overwrote.
 fn return_what_was_overwritten(mut history: History) {
     let by_id: BTreeMap<u64, Operation> = history.operations.iter().map(|op| (op.id, op.clone())).collect();
-    let overwritten: BTreeMap<&str, &Version> = by_id
+    let overwritten: BTreeMap<&str, &RecordedVersion> = by_id
         .values()
         .filter_map(|put| {
             let basis = by_id.get(&put.basis?)?;
             Some((put.value.as_deref()?, basis.returned.first()?))
         })
         .collect();
-    let older = |version: &Version| overwritten.get(version.value.as_deref()?).copied();
+    let older = |version: &RecordedVersion| overwritten.get(version.value.as_deref()?).copied();
     let mut reads = history.operations.iter_mut().filter(|op| op.is_answered_read());
     let (read, old) = reads
         .find_map(|read| read.returned.iter().find_map(older).map(|old| (read, old)))

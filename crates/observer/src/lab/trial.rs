@@ -12,7 +12,7 @@ use super::events::Timeline;
 use super::experiment::{Experiment, ExperimentError, begin, header, virtual_time};
 use super::ground::Ground;
 use super::recorder::{Keep, Recorder};
-use crate::history::{Event, History};
+use crate::history::{History, ScenarioEvent};
 
 impl Experiment {
     /// Simulates scenario and load, and gives the history. Unlike in [`simulate`](Self::simulate) writes go on to the end:
@@ -41,7 +41,7 @@ impl Experiment {
         let timeline = RefCell::new(Timeline::new(&scenario));
         let playing = play(&scenario, &table, &mut cluster, |step| {
             let event = timeline.borrow_mut().take(step);
-            recorder.event(Event { at: event.at.saturating_add(began), ..event });
+            recorder.event(ScenarioEvent { at: event.at.saturating_add(began), ..event });
         });
         let (played, _pacing) = tokio::join!(playing, drive(plan, &seats, loaded, how));
         played.map_err(|error| ExperimentError::Play(Box::new(error)))?;

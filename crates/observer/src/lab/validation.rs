@@ -24,7 +24,7 @@ use super::experiment::{ExperimentError, virtual_time};
 use super::ground::Ground;
 use super::session::Session;
 use super::target::Seat;
-use crate::history::{Header, History, Kind, Level, Operation};
+use crate::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
 use crate::workload::{Basis, PlannedOperation};
 
 /// Members that own the key, and those that read it.
@@ -51,9 +51,9 @@ pub struct Validation {
     /// The mean of each of the three other ways.
     pub other_mean: Duration,
     /// The level of reads.
-    pub r: Level,
+    pub r: ConsistencyLevel,
     /// The level of writes.
-    pub w: Level,
+    pub w: ConsistencyLevel,
     /// How many writes.
     pub writes: u64,
     /// When each reader reads what was written; a third is left out.
@@ -103,7 +103,7 @@ impl Validation {
         let followed = cluster.followed(start);
         operations.iter_mut().for_each(|operation| followed.tell(operation));
         cluster.shutdown().await;
-        let header = Header { seed: Some(self.seed), ..Header::default() };
+        let header = HistoryHeader { seed: Some(self.seed), ..HistoryHeader::default() };
         Ok(History { header, operations, ..History::default() })
     }
 
@@ -142,7 +142,11 @@ impl Validation {
         let mut next_id = || ids.next().unwrap_or(u64::MAX);
         for _ in 0..self.writes {
             let put = writer
-                .perform(next_id(), self.planned(Kind::Put, &roles.key, operations.len()), Instant::now())
+                .perform(
+                    next_id(),
+                    self.planned(OperationKind::Put, &roles.key, operations.len()),
+                    Instant::now(),
+                )
                 .await;
             let done = Instant::now();
             operations.push(put);
@@ -151,7 +155,7 @@ impl Validation {
             let mut reading = JoinSet::new();
             for reader in readers.drain(..) {
                 let after = Duration::from_millis(phases[reader.number] + reader.offset);
-                let read = self.planned(Kind::Get, &roles.key, 0);
+                let read = self.planned(OperationKind::Get, &roles.key, 0);
                 reading.spawn(reader.read(next_id(), read, done + after));
             }
             for (reader, read) in reading.join_all().await {
@@ -165,7 +169,7 @@ impl Validation {
         operations
     }
 
-    fn planned(&self, kind: Kind, key: &str, number: usize) -> PlannedOperation {
+    fn planned(&self, kind: OperationKind, key: &str, number: usize) -> PlannedOperation {
         PlannedOperation {
             intended: Duration::ZERO,
             session: 0,
@@ -174,7 +178,7 @@ impl Validation {
             level: self.r,
             write_level: self.w,
             basis: Basis::Known,
-            value: (kind == Kind::Put).then(|| format!("v{number}")),
+            value: (kind == OperationKind::Put).then(|| format!("v{number}")),
             value_bytes: 0,
             then_read: None,
         }

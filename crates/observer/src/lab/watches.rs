@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::course::nanos;
-use crate::history::{Kind, Level, Operation, Outcome};
-use crate::invariants::{Invariant, Violation};
-use crate::ledger::Ledger;
+use crate::compact::CompactHistory;
+use crate::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
+use crate::invariants::{Invariant, InvariantViolation};
 
 /// The pause between two listings, and after a failed request.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -67,9 +67,9 @@ impl Watchers {
     pub(super) async fn judge(
         mut self,
         keys: &[String],
-        ledger: &Ledger,
+        ledger: &CompactHistory,
         strict_until: u64,
-    ) -> Vec<Violation> {
+    ) -> Vec<InvariantViolation> {
         let deadline = Instant::now() + CATCH_UP;
         let mut violations = self.compare_final_state(keys).await;
         while !violations.is_empty() && Instant::now() < deadline {
@@ -88,7 +88,7 @@ impl Watchers {
     }
 
     /// Compares the watch and a listing with the values that reads return.
-    async fn compare_final_state(&self, keys: &[String]) -> Vec<Violation> {
+    async fn compare_final_state(&self, keys: &[String]) -> Vec<InvariantViolation> {
         let mut failure = String::new();
         for client in &self.clients {
             let (contents, listed) = match (self.read_all(client, keys).await, list(client).await) {
@@ -156,37 +156,42 @@ impl Listing {
         operations: &[Operation],
         kind: BucketKind,
         strict_until: u64,
-    ) -> Option<Violation> {
+    ) -> Option<InvariantViolation> {
         let may_have_applied = |kind| {
-            let is_applied =
-                move |op: &&Operation| op.kind == kind && !matches!(op.outcome, Outcome::Refused { .. });
+            let is_applied = move |op: &&Operation| {
+                op.kind == kind && !matches!(op.outcome, OperationOutcome::Refused { .. })
+            };
             operations.iter().filter(is_applied).filter(|op| op.sent < self.done)
         };
         if self.keys.contains(key.as_bytes()) {
             let what = "a listing has a key that nobody had written".to_owned();
-            return may_have_applied(Kind::Put)
+            return may_have_applied(OperationKind::Put)
                 .next()
                 .is_none()
                 .then(|| violation(Invariant::ListingComplete, key, what));
         }
         let is_visible = |put: &&Operation| {
-            let is_at_quorum =
-                kind == BucketKind::Register || matches!(put.level, Level::Quorum | Level::All);
+            let is_at_quorum = kind == BucketKind::Register
+                || matches!(put.level, ConsistencyLevel::Quorum | ConsistencyLevel::All);
             // With last-writer-wins, a delete from a clock that is ahead can win over a later put.
             let is_earlier = |delete: &Operation| {
                 kind != BucketKind::Lww && delete.is_acknowledged_write() && delete.done < Some(put.sent)
             };
             let is_done = put.is_acknowledged_write() && put.done < Some(self.sent);
-            is_done && is_at_quorum && may_have_applied(Kind::Delete).all(is_earlier)
+            is_done && is_at_quorum && may_have_applied(OperationKind::Delete).all(is_earlier)
         };
-        let put = may_have_applied(Kind::Put).find(is_visible).filter(|_| self.done <= strict_until)?;
+        let put =
+            may_have_applied(OperationKind::Put).find(is_visible).filter(|_| self.done <= strict_until)?;
         let what = "a complete listing omits a key that a quorum had acknowledged before".to_owned();
-        Some(Violation { operations: vec![put.id], ..violation(Invariant::ListingComplete, key, what) })
+        Some(InvariantViolation {
+            operations: vec![put.id],
+            ..violation(Invariant::ListingComplete, key, what)
+        })
     }
 }
 
-fn violation(invariant: Invariant, key: &str, what: String) -> Violation {
-    Violation { invariant, key: key.to_owned(), operations: Vec::new(), what }
+fn violation(invariant: Invariant, key: &str, what: String) -> InvariantViolation {
+    InvariantViolation { invariant, key: key.to_owned(), operations: Vec::new(), what }
 }
 
 async fn watch(clients: Vec<Client>, observed: Arc<Mutex<Observed>>) {
@@ -239,12 +244,12 @@ async fn list(client: &Client) -> Result<BTreeSet<Bytes>, String> {
 mod tests {
     use super::*;
 
-    fn write(id: u64, kind: Kind, sent: u64) -> Operation {
+    fn write(id: u64, kind: OperationKind, sent: u64) -> Operation {
         Operation {
             sent,
             done: Some(sent + 5),
-            outcome: Outcome::Ok,
-            ..Operation::new(id, 0, "a", kind, Level::Quorum, "key")
+            outcome: OperationOutcome::Ok,
+            ..Operation::new(id, 0, "a", kind, ConsistencyLevel::Quorum, "key")
         }
     }
 
@@ -259,15 +264,24 @@ mod tests {
 
     #[test]
     fn a_listing_must_have_an_acknowledged_key_unless_it_may_be_deleted() {
-        assert!(is_contradicted(false, &[write(1, Kind::Put, 10)]));
-        assert!(is_contradicted(false, &[write(1, Kind::Delete, 10), write(2, Kind::Put, 20)]));
-        assert!(!is_contradicted(false, &[write(1, Kind::Put, 10), write(2, Kind::Delete, 108)]));
-        assert!(!is_contradicted(false, &[write(1, Kind::Put, 98)]), "the put was not acknowledged yet");
+        assert!(is_contradicted(false, &[write(1, OperationKind::Put, 10)]));
+        assert!(is_contradicted(
+            false,
+            &[write(1, OperationKind::Delete, 10), write(2, OperationKind::Put, 20)]
+        ));
+        assert!(!is_contradicted(
+            false,
+            &[write(1, OperationKind::Put, 10), write(2, OperationKind::Delete, 108)]
+        ));
+        assert!(
+            !is_contradicted(false, &[write(1, OperationKind::Put, 98)]),
+            "the put was not acknowledged yet"
+        );
     }
 
     #[test]
     fn a_listing_must_not_have_a_key_before_it_is_written() {
-        assert!(is_contradicted(true, &[write(1, Kind::Put, 120)]));
-        assert!(!is_contradicted(true, &[write(1, Kind::Put, 108)]));
+        assert!(is_contradicted(true, &[write(1, OperationKind::Put, 120)]));
+        assert!(!is_contradicted(true, &[write(1, OperationKind::Put, 108)]));
     }
 }

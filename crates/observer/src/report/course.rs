@@ -2,8 +2,8 @@
 
 use super::page::cards;
 use super::{LISTED_MAX, and_more, escape, figure, figures, grouped, legend, table, timeline, typeset};
-use crate::history::Event;
-use crate::metrics::{Bucket, MemberMetrics, Rate};
+use crate::history::ScenarioEvent;
+use crate::metrics::{CoordinatorMetrics, Rate, TimelineBucket};
 use crate::summary::Summary;
 use crate::text::{interval, milliseconds, percent};
 
@@ -70,7 +70,7 @@ fn steps(summary: &Summary) -> String {
     }
 }
 
-fn step(event: &Event) -> String {
+fn step(event: &ScenarioEvent) -> String {
     format!(
         "<li><span class=\"at\">{}</span> <span class=\"phase\">{}</span> {}</li>\n",
         milliseconds(Some(event.at as f64 / 1e6)),
@@ -107,15 +107,15 @@ pub(super) fn members(summary: &Summary) -> String {
     if summary.members.is_empty() {
         return String::new();
     }
-    let map = |described, shade: &dyn Fn(&Bucket) -> Option<usize>| {
+    let map = |described, shade: &dyn Fn(&TimelineBucket) -> Option<usize>| {
         let height = timeline::height_of_members(summary);
         timeline::wide_and_narrow(height, described, |size| timeline::members(summary, size, shade))
     };
     let shade = |value: f64, from: &[f64]| from.partition_point(|from| *from <= value);
-    let stale = |slice: &Bucket| slice.stale.rate.map(|rate| shade(rate, &STALE_FROM));
-    let slow = |slice: &Bucket| slice.p99_ms.map(|latency| shade(latency, &SLOW_FROM));
+    let stale = |slice: &TimelineBucket| slice.stale.rate.map(|rate| shade(rate, &STALE_FROM));
+    let slow = |slice: &TimelineBucket| slice.p99_ms.map(|latency| shade(latency, &SLOW_FROM));
     let heads = ["operations", "refused", "unknown", "reads answered", "stale", "95 % interval"];
-    let row = |member: &MemberMetrics| {
+    let row = |member: &CoordinatorMetrics| {
         let counts = [member.operations, member.errors, member.unknown, member.stale.n].map(grouped);
         let rate = [percent(member.stale.rate), interval(&member.stale)].map(|cell| typeset(&cell));
         (escape(&member.member), counts.into_iter().chain(rate).collect())

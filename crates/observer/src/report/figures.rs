@@ -1,8 +1,8 @@
 //! The figures of the report that are not over time: which numbers of the summary go where in a plot.
 
 use super::plot::{Axis, LETTER_WIDTH, Plot, Size, round_step};
-use crate::metrics::{Curve, LevelMetrics, Quantiles, Rate, wilson};
-use crate::predict::Point;
+use crate::metrics::{LatencyDistribution, LevelMetrics, Rate, VisibilityCurve, wilson};
+use crate::predict::FreshnessPoint;
 use crate::summary::Summary;
 use crate::text::percent_digits;
 
@@ -41,7 +41,7 @@ pub(super) fn convergence(summary: &Summary) -> String {
 }
 
 /// How soon writes were visible: measured, with the monotone fit.
-pub(super) fn visibility(summary: &Summary, curve: impl Fn(&LevelMetrics) -> &Curve) -> String {
+pub(super) fn visibility(summary: &Summary, curve: impl Fn(&LevelMetrics) -> &VisibilityCurve) -> String {
     let bins = || summary.levels.iter().flat_map(|level| &curve(level).bins);
     let shares = bins().filter_map(|bin| bin.fresh.rate);
     let Some(mut plot) = freshness(bins().map(|bin| bin.longest_ms), shares) else {
@@ -66,7 +66,7 @@ pub(super) fn predicted(summary: &Summary, faults: bool) -> String {
     };
     for reads in curves() {
         let class = colour(summary.levels.iter().position(|it| it.level == reads.level).unwrap_or(0));
-        let at = |of: fn(&Point) -> f64| reads.curve.iter().map(move |it| (it.longest_ms, of(it)));
+        let at = |of: fn(&FreshnessPoint) -> f64| reads.curve.iter().map(move |it| (it.longest_ms, of(it)));
         measured(&mut plot, reads.curve.iter().map(|it| (it.longest_ms, &it.fresh)), class);
         plot.line(&at(|it| it.predicted).collect::<Vec<_>>(), &format!("curve dashed {class}"));
     }
@@ -95,7 +95,7 @@ fn measured<'a>(plot: &mut Plot, rates: impl Iterator<Item = (f64, &'a Rate)> + 
 }
 
 /// Latency by quantile, each nine taking as much space as the one before.
-pub(super) fn spectrum(summary: &Summary, of: impl Fn(&LevelMetrics) -> &Quantiles) -> String {
+pub(super) fn spectrum(summary: &Summary, of: impl Fn(&LevelMetrics) -> &LatencyDistribution) -> String {
     // Reads and writes are drawn apart and on the same scales.
     let both = || summary.levels.iter().flat_map(|level| [&level.latency.reads, &level.latency.writes]);
     let points = || both().flat_map(|quantiles| &quantiles.spectrum);

@@ -2,8 +2,8 @@
 //! much reads missed and returned.
 
 use super::{figure, figures, grouped, legend, table, typeset};
-use crate::metrics::{Curve, LevelMetrics, Quantiles};
-use crate::predict::Reads;
+use crate::metrics::{LatencyDistribution, LevelMetrics, VisibilityCurve};
+use crate::predict::FreshnessComparison;
 use crate::summary::Summary;
 use crate::table::{INTERVAL, ROWS, Row, at_least, quantile_within};
 use crate::text::{interval, milliseconds, percent};
@@ -57,7 +57,7 @@ pub(super) fn sessions(summary: &Summary) -> String {
 
 pub(super) fn visibility(summary: &Summary) -> String {
     let kinds = [("line points", "measured"), ("swatch band", "95 % interval"), ("line", "monotone fit")];
-    let plot = |caption: &str, of: fn(&LevelMetrics) -> &Curve| {
+    let plot = |caption: &str, of: fn(&LevelMetrics) -> &VisibilityCurve| {
         let reads = |at: usize| of(&summary.levels[at]).bins.iter().map(|bin| bin.fresh.n).sum();
         figure(caption, &legend(summary, reads, &kinds), &figures::visibility(summary, of))
     };
@@ -89,7 +89,7 @@ fn predictions(summary: &Summary) -> String {
         figure(caption, &legend(summary, reads, &kinds), &figures::predicted(summary, faults))
     };
     let heads = ["reads", "fresh", "95 % interval", "predicted", "RMSE", "noise floor"];
-    let row = |reads: &Reads| {
+    let row = |reads: &FreshnessComparison| {
         let faults = if reads.faults { ", during faults" } else { "" };
         let cells = [
             percent(reads.fresh.rate),
@@ -120,7 +120,7 @@ fn predictions(summary: &Summary) -> String {
 /// Latency by quantile, reads and writes apart.
 pub(super) fn latency(summary: &Summary) -> String {
     let kinds = [("swatch band", "95 % interval")];
-    let plot = |caption: &str, of: fn(&LevelMetrics) -> &Quantiles| {
+    let plot = |caption: &str, of: fn(&LevelMetrics) -> &LatencyDistribution| {
         let operations = |at: usize| of(&summary.levels[at]).n;
         figure(caption, &legend(summary, operations, &kinds), &figures::spectrum(summary, of))
     };
@@ -144,7 +144,7 @@ pub(super) fn latency(summary: &Summary) -> String {
 }
 
 /// A quantile above its interval.
-fn quantile_cell(latency: &Quantiles, quantile: f64) -> String {
+fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> String {
     let Some(found) = latency.at(quantile) else { return typeset("-") };
     let value = typeset(&at_least(latency, Some(found.ms), 1.0 - quantile));
     format!("{value}<small>{}</small>", typeset(&quantile_within(latency, quantile)))

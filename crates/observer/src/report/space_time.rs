@@ -4,8 +4,8 @@
 use super::figures::number_label;
 use super::page::{escape, figure};
 use super::plot::{Axis, LETTER_WIDTH};
-use crate::explain::{Explanation, Replica};
-use crate::history::Leg;
+use crate::explain::{ReplicaTimeline, StaleReadExplanation};
+use crate::history::ReplicaSpan;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -19,11 +19,11 @@ const AXIS: f64 = 44.0;
 const PAUSE: f64 = 1.5;
 
 /// The section about the worst stale reads; nothing if none was stale.
-pub(super) fn worst_reads(reads: &[Explanation]) -> String {
+pub(super) fn worst_reads(reads: &[StaleReadExplanation]) -> String {
     if reads.is_empty() {
         return String::new();
     }
-    let drawn = |read: &Explanation| {
+    let drawn = |read: &StaleReadExplanation| {
         // Without legs there is nothing to draw.
         if read.replicas.iter().all(|it| it.write.is_none() && it.read.is_none()) {
             return figure(&caption(read), "", "");
@@ -34,7 +34,7 @@ pub(super) fn worst_reads(reads: &[Explanation]) -> String {
     format!("<section>\n<h2>The worst stale reads, and why</h2>\n{figures}</section>\n")
 }
 
-fn caption(read: &Explanation) -> String {
+fn caption(read: &StaleReadExplanation) -> String {
     let more = match read.missed - 1 {
         0 => String::new(),
         more => format!(" and {more} later"),
@@ -50,7 +50,7 @@ fn caption(read: &Explanation) -> String {
     )
 }
 
-fn legend(read: &Explanation) -> String {
+fn legend(read: &StaleReadExplanation) -> String {
     let (write, get) = (format!("{} {}", read.write.kind, read.write.id), read.read.id);
     format!(
         "<ul class=\"legend\"><li><i class=\"line c0\"></i>{write} and its answers</li>\
@@ -62,7 +62,7 @@ fn legend(read: &Explanation) -> String {
 
 /// Where moments and members are, in pixels.
 struct Diagram<'a> {
-    read: &'a Explanation,
+    read: &'a StaleReadExplanation,
     /// Replicas and coordinators, a lane each.
     members: Vec<&'a str>,
     left: f64,
@@ -72,7 +72,7 @@ struct Diagram<'a> {
     svg: String,
 }
 
-fn draw(read: &Explanation, width: f64, class: &str) -> String {
+fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> String {
     let coordinators = [&*read.write.coordinator, &*read.read.coordinator];
     let members: BTreeSet<&str> = read.replicas.iter().map(|it| &*it.name).chain(coordinators).collect();
     let members: Vec<&str> = members.into_iter().collect();
@@ -100,7 +100,7 @@ fn draw(read: &Explanation, width: f64, class: &str) -> String {
 }
 
 /// From when the write was sent to when the read was answered, and a little longer if the write arrives then.
-fn scale(read: &Explanation) -> Vec<(f64, f64)> {
+fn scale(read: &StaleReadExplanation) -> Vec<(f64, f64)> {
     let (begin, asked, done) = (read.write.sent as f64, read.read.sent as f64, read.read.done as f64);
     let legs = read.replicas.iter().filter_map(|it| it.write.as_ref());
     let arrivals: Vec<f64> = legs.filter_map(|leg| leg.heard.or(leg.served)).map(|at| at as f64).collect();
@@ -196,7 +196,7 @@ impl Diagram<'_> {
     }
 
     /// What passed between a replica and the two coordinators.
-    fn messages(&mut self, replica: &Replica) {
+    fn messages(&mut self, replica: &ReplicaTimeline) {
         let read = self.read;
         for (leg, coordinator, class) in [
             (&replica.write, &read.write.coordinator, "curve c0"),
@@ -204,7 +204,7 @@ impl Diagram<'_> {
         ] {
             let Some(leg) = leg.as_ref().filter(|_| replica.name != *coordinator) else { continue };
             let (here, there) = (self.y(coordinator), self.y(&replica.name));
-            let Leg { asked, served, heard, .. } = *leg;
+            let ReplicaSpan { asked, served, heard, .. } = *leg;
             self.message((asked, here), served.map(|at| (at, there)), there, class);
             if let Some(served) = served {
                 self.message((served, there), heard.map(|at| (at, here)), here, class);
@@ -244,7 +244,9 @@ impl Diagram<'_> {
     fn clients(&mut self) {
         let read = self.read;
         let bottom = self.lane(self.members.len() + 1);
-        let legs = |of: fn(&Replica) -> Option<&Leg>| read.replicas.iter().filter_map(of).collect::<Vec<_>>();
+        let legs = |of: fn(&ReplicaTimeline) -> Option<&ReplicaSpan>| {
+            read.replicas.iter().filter_map(of).collect::<Vec<_>>()
+        };
         let requests = [
             (&read.write, legs(|it| it.write.as_ref()), self.lane(0), "curve c0"),
             (&read.read, legs(|it| it.read.as_ref()), bottom, "curve dashed c1"),

@@ -1,11 +1,13 @@
 //! The page stands alone, is well formed, and lets nothing of the run's text through as markup.
 
 use super::{grouped, report};
-use crate::explain::worst;
-use crate::history::{Event, History, Kind, Leg, Level, Operation, Outcome};
-use crate::invariants::{Invariant, Violation};
-use crate::ledger::Ledger;
-use crate::metrics::{Settings, measure};
+use crate::compact::CompactHistory;
+use crate::explain::worst_stale_reads;
+use crate::history::{
+    ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, ReplicaSpan, ScenarioEvent,
+};
+use crate::invariants::{Invariant, InvariantViolation};
+use crate::metrics::{MetricsSettings, measure};
 use crate::summary::tests::small;
 use crate::summary::{About, Convergence, Divergence, Summary};
 
@@ -77,7 +79,7 @@ fn it_needs_nothing_from_anywhere() {
 #[test]
 fn text_of_the_run_is_no_markup() {
     let mut summary = small();
-    summary.violations = vec![Violation {
+    summary.violations = vec![InvariantViolation {
         invariant: Invariant::Converged,
         key: "<img onerror=\"x\">".to_owned(),
         operations: vec![1, 2],
@@ -99,7 +101,8 @@ fn faults_are_shaded_from_step_to_step() {
     assert!(page.contains("<span class=\"phase\">split</span> split &lt;now&gt; &amp; &quot;here&quot;"));
 
     let mut long = small();
-    let step = |at| Event { at, phase: "storm".to_owned(), what: "drop".to_owned(), fault: at % 2 == 0 };
+    let step =
+        |at| ScenarioEvent { at, phase: "storm".to_owned(), what: "drop".to_owned(), fault: at % 2 == 0 };
     long.events = (0..300).map(step).collect();
     let page = report(&long);
     assert!(page.contains("And 100 more, in <code>summary.json</code>."));
@@ -139,7 +142,7 @@ fn keys_that_never_agreed_are_counted() {
 #[test]
 fn a_run_without_operations_has_a_page() {
     let history = History::default();
-    let metrics = measure(&Ledger::of(&history), &Settings::default());
+    let metrics = measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
     let page = report(&Summary::new(&history, metrics, About::default()));
     tags(&without_style(&page));
     assert!(page.contains("No read was answered") && page.contains("No faults were injected."));
@@ -167,29 +170,35 @@ fn with_a_lost_write() -> History {
     const MS: u64 = 1_000_000;
     let leg = |replica: &str, asked: u64, served: Option<u64>, heard: Option<u64>| {
         let [served, heard] = [served, heard].map(|at| at.map(|at| at * MS));
-        Leg { replica: replica.to_owned(), asked: asked * MS, served, heard, ..Leg::default() }
+        ReplicaSpan {
+            replica: replica.to_owned(),
+            asked: asked * MS,
+            served,
+            heard,
+            ..ReplicaSpan::default()
+        }
     };
     let operation = |id, at: u64, through, kind, legs| Operation {
         sent: at * MS,
         done: Some((at + 2) * MS),
         legs,
-        ..Operation::new(id, 0, through, kind, Level::One, "k")
+        ..Operation::new(id, 0, through, kind, ConsistencyLevel::One, "k")
     };
     let there = leg("b", 100, Some(102), Some(104));
     let legs = vec![leg("a", 100, Some(100), Some(100)), there, leg("c", 100, None, None)];
-    let mut put = operation(1, 100, "a", Kind::Put, legs);
-    (put.value, put.dot, put.outcome) = (Some("v1".to_owned()), Some((1, 1).into()), Outcome::Ok);
+    let mut put = operation(1, 100, "a", OperationKind::Put, legs);
+    (put.value, put.dot, put.outcome) = (Some("v1".to_owned()), Some((1, 1).into()), OperationOutcome::Ok);
     let answer = leg("c", 110, Some(110), Some(110));
     let legs = vec![answer, leg("b", 110, Some(112), Some(115)), leg("a", 110, None, None)];
-    let mut get = operation(2, 110, "c", Kind::Get, legs);
-    (get.replicas, get.outcome) = (vec!["c".to_owned()], Outcome::NotFound);
+    let mut get = operation(2, 110, "c", OperationKind::Get, legs);
+    (get.replicas, get.outcome) = (vec!["c".to_owned()], OperationOutcome::NotFound);
     History { operations: vec![put, get], ..History::default() }
 }
 
 #[test]
 fn the_worst_reads_are_drawn_with_what_was_lost() {
     let mut summary = small();
-    summary.worst_reads = worst(&with_a_lost_write(), 1);
+    summary.worst_reads = worst_stale_reads(&with_a_lost_write(), 1);
     let page = report(&summary);
     tags(&without_style(&page));
     assert!(

@@ -3,7 +3,7 @@
 use super::escape;
 use super::figures::{colour, duration_label, number_label, round_ends, shares};
 use super::plot::{Axis, LETTER_WIDTH, Plot, Size};
-use crate::metrics::{Bucket, Rate};
+use crate::metrics::{Rate, TimelineBucket};
 use crate::summary::Summary;
 
 /// More steps than this are shaded but not numbered: the numbers would cover each other.
@@ -29,12 +29,12 @@ pub(super) fn rates(
     summary: &Summary,
     size: Size,
     title: &'static str,
-    of: impl Fn(&Bucket) -> Rate + Copy,
+    of: impl Fn(&TimelineBucket) -> Rate + Copy,
 ) -> Plot {
     let slices = summary.levels.iter().flat_map(|level| &level.timeline);
     let highest = slices.filter_map(|slice| of(slice).rate).fold(0.0, f64::max);
     let mut plot = over_time(summary, size, shares(title, highest));
-    let runs = |slices| runs(slices, move |slice: &Bucket| of(slice).n > 0);
+    let runs = |slices| runs(slices, move |slice: &TimelineBucket| of(slice).n > 0);
     for (at, level) in summary.levels.iter().enumerate() {
         for run in runs(&level.timeline) {
             let ends = [|rate: Rate| rate.low, |rate: Rate| rate.high]
@@ -100,7 +100,11 @@ pub(super) fn height_of_members(summary: &Summary) -> f64 {
 }
 
 /// A row for each member, its slices shaded by `shade`: from 0 up, or none where there is nothing to say.
-pub(super) fn members(summary: &Summary, size: Size, shade: impl Fn(&Bucket) -> Option<usize>) -> Plot {
+pub(super) fn members(
+    summary: &Summary,
+    size: Size,
+    shade: impl Fn(&TimelineBucket) -> Option<usize>,
+) -> Plot {
     let rows = summary.members.len();
     let y = Axis { from: 0.0, to: rows as f64, logarithmic: false, title: "", label: |_| String::new() };
     let mut plot = Plot::new(size, time(summary), y);
@@ -195,14 +199,21 @@ fn number_steps(plot: &mut Plot, summary: &Summary) {
 }
 
 /// The longest runs of slices that have something to show.
-fn runs(slices: &[Bucket], has: impl Fn(&Bucket) -> bool + Copy) -> impl Iterator<Item = &[Bucket]> {
+fn runs(
+    slices: &[TimelineBucket],
+    has: impl Fn(&TimelineBucket) -> bool + Copy,
+) -> impl Iterator<Item = &[TimelineBucket]> {
     let parts = slices.chunk_by(move |left, right| has(left) && has(right));
     // A slice with nothing to show is a part of its own.
     parts.filter(move |part| part.iter().all(has))
 }
 
 /// A value per slice as a line of steps, each as wide as its slice.
-fn steps(run: &[Bucket], summary: &Summary, value: impl Fn(&Bucket) -> f64) -> Vec<(f64, f64)> {
+fn steps(
+    run: &[TimelineBucket],
+    summary: &Summary,
+    value: impl Fn(&TimelineBucket) -> f64,
+) -> Vec<(f64, f64)> {
     let corners = run.iter().flat_map(|slice| {
         let (from, to) = (slice.at_ms / 1000.0, (slice.at_ms + summary.bucket_ms) / 1000.0);
         [(from, value(slice)), (to, value(slice))]

@@ -4,10 +4,12 @@ use super::{
     About, Convergence, Divergence, DivergenceSample, Exchange, Queue, Repairs, SCHEMA_VERSION, Summary,
 };
 use crate::beliefs::Beliefs;
-use crate::history::{Event, Header, History, Kind, Level, Operation, Outcome};
-use crate::ledger::Ledger;
-use crate::metrics::{Settings, measure};
-use crate::pacing::Load;
+use crate::compact::CompactHistory;
+use crate::history::{
+    ConsistencyLevel, History, HistoryHeader, Operation, OperationKind, OperationOutcome, ScenarioEvent,
+};
+use crate::metrics::{MetricsSettings, measure};
+use crate::pacing::LoadSummary;
 use std::time::Duration;
 
 /// A small run: one fresh read, one stale read, one put of unknown outcome.
@@ -16,31 +18,31 @@ pub(crate) fn small() -> Summary {
     let operation = |kind, id: u64, level| {
         let mut operation = Operation::new(id, 0, "replica0", kind, level, "k<&>\"'");
         (operation.sent, operation.done) = (id * ms, Some(id * ms + ms));
-        operation.outcome = Outcome::Ok;
+        operation.outcome = OperationOutcome::Ok;
         operation
     };
-    let mut put = operation(Kind::Put, 1, Level::One);
+    let mut put = operation(OperationKind::Put, 1, ConsistencyLevel::One);
     put.value = Some("s0-1".to_owned());
-    let mut fresh = operation(Kind::Get, 10, Level::Quorum);
+    let mut fresh = operation(OperationKind::Get, 10, ConsistencyLevel::Quorum);
     let dot = (1, 1).into();
-    fresh.returned = vec![crate::history::Version { value: Some("s0-1".to_owned()), dot }];
-    let stale = operation(Kind::Get, 20, Level::One);
-    let mut unknown = operation(Kind::Put, 30, Level::One);
+    fresh.returned = vec![crate::history::RecordedVersion { value: Some("s0-1".to_owned()), dot }];
+    let stale = operation(OperationKind::Get, 20, ConsistencyLevel::One);
+    let mut unknown = operation(OperationKind::Put, 30, ConsistencyLevel::One);
     unknown.value = Some("s0-2".to_owned());
-    unknown.outcome = Outcome::Unknown { reason: "timeout".to_owned() };
+    unknown.outcome = OperationOutcome::Unknown { reason: "timeout".to_owned() };
 
-    let step = |at, phase: &str, fault| Event {
+    let step = |at, phase: &str, fault| ScenarioEvent {
         at: at * ms,
         phase: phase.to_owned(),
         what: format!("{phase} <now> & \"here\""),
         fault,
     };
     let history = History {
-        header: Header {
+        header: HistoryHeader {
             seed: Some(7),
             scenario: Some("<quick>start".to_owned()),
             configuration: serde_json::json!({"n": 3, "note": "</code><script>"}),
-            ..Header::default()
+            ..HistoryHeader::default()
         },
         operations: vec![put, fresh, stale, unknown],
         events: vec![step(12, "split", true), step(25, "healed", false)],
@@ -51,7 +53,13 @@ pub(crate) fn small() -> Summary {
         sessions: None,
         leader: None,
         unsent: 7,
-        load: Load { late: 40, behind: 30, free: 1000, lateness_p99_ms: Some(5.0), ..Load::default() },
+        load: LoadSummary {
+            late: 40,
+            behind: 30,
+            free: 1000,
+            lateness_p99_ms: Some(5.0),
+            ..LoadSummary::default()
+        },
         command: "chinwag demo --seed 7 && echo <done>".to_owned(),
         program: "chinwag 0.0.0".to_owned(),
         converged_after_ms: Some(812.5),
@@ -79,7 +87,11 @@ pub(crate) fn small() -> Summary {
         }],
         beliefs: Beliefs { one_view_after_ms: Some(640.0), ..Beliefs::default() },
     };
-    Summary::new(&history, measure(&Ledger::of(&history), &Settings::default()), about)
+    Summary::new(
+        &history,
+        measure(&CompactHistory::from_history(&history), &MetricsSettings::default()),
+        about,
+    )
 }
 
 #[test]

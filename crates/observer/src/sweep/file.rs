@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use toml::{Spanned, Value};
 
 use super::{Configuration, KEYS, Sweep};
-use crate::history::Level;
+use crate::history::ConsistencyLevel;
 
 /// Beyond so many members a simulation takes longer than anyone waits for thousands.
 const NODES_MAX: u16 = 50;
@@ -174,8 +174,9 @@ impl<'a> File<'a> {
         let mut configurations = self.configurations;
         configurations.retain(|it| u16::from(it.n) <= it.nodes);
         let with_members = configurations.len();
-        configurations
-            .retain(|it| [it.r, it.w].iter().all(|level| level.answers(it.n.into()) <= usize::from(it.n)));
+        configurations.retain(|it| {
+            [it.r, it.w].iter().all(|level| level.required_responses(it.n.into()) <= usize::from(it.n))
+        });
         if configurations.is_empty() {
             return Err(SweepError { line: 1, problem: Problem::NothingPossible });
         }
@@ -202,9 +203,9 @@ fn any<T: DeserializeOwned>(value: Value) -> Result<T, String> {
 }
 
 /// A name, or a number with or without quotes.
-fn level(value: Value) -> Result<Level, String> {
+fn level(value: Value) -> Result<ConsistencyLevel, String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    text.parse().map_err(|error: crate::history::LevelError| error.to_string())
+    text.parse().map_err(|error: crate::history::ParseLevelError| error.to_string())
 }
 
 fn whole<T>(range: RangeInclusive<T>) -> impl Fn(Value) -> Result<T, String>

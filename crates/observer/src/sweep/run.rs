@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::sums::average;
 use super::{Configuration, Pattern, Sweep};
+use crate::compact::CompactHistory;
 use crate::lab::{ClusterPlan, Experiment, ExperimentError, Shape};
-use crate::ledger::Ledger;
-use crate::metrics::{Evidence, Judge, Order, latencies, nearest_rank};
+use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, latencies, nearest_rank};
 use crate::workload::{Basis, Keys, Workload};
 
 /// How many keys the clients share.
@@ -76,7 +76,7 @@ impl Sweep {
             // What does not divide evenly falls to the first seeds.
             let gets = configuration.gets / self.seeds + u32::from(seed <= configuration.gets % self.seeds);
             let history = configuration.experiment(&keys, gets, seed.into())?.trial()?;
-            let seen = Seen::of(&Ledger::of(&history));
+            let seen = Seen::of(&CompactHistory::from_history(&history));
             runs.push(Run {
                 seed,
                 reads: seen.reads,
@@ -167,12 +167,12 @@ struct Seen {
 }
 
 impl Seen {
-    fn of(ledger: &Ledger) -> Self {
-        let (mut seen, from) = (Self::default(), ledger.measured_from());
-        for key in 0..ledger.keys() {
+    fn of(ledger: &CompactHistory) -> Self {
+        let (mut seen, from) = (Self::default(), ledger.measured_from_ns());
+        for key in 0..ledger.key_count() {
             let operations = ledger.operations(key);
-            let order = Order::new(operations.iter().collect(), Evidence::ReturnedOrCovered);
-            for verdict in Judge::new(&order).verdicts().iter().filter(|it| it.sent >= from) {
+            let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
+            for verdict in StalenessChecker::new(&order).verdicts().iter().filter(|it| it.sent_ns >= from) {
                 seen.reads += 1;
                 seen.stale += u64::from(verdict.acknowledged.missing > 0);
             }

@@ -101,7 +101,7 @@ fn grouped<'a>(outcomes: &[&'a Outcome], by: impl Fn(&Outcome) -> String) -> Vec
 fn choices(swept: &[&str], outcomes: &[&Outcome]) -> Vec<Choice> {
     let name = |outcome: &Outcome| {
         let it = &outcome.configuration;
-        let [r, w] = [it.r, it.w].map(|level| level.answers(it.n.into()));
+        let [r, w] = [it.r, it.w].map(|level| level.required_responses(it.n.into()));
         let members =
             if swept.contains(&"nodes") { format!(", {} members", it.nodes) } else { String::new() };
         format!("N={} R={r} W={w}{members}", it.n)

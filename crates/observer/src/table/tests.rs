@@ -1,11 +1,11 @@
 //! The table lines up and says what the summary says.
 
 use super::{interval, milliseconds, percent, table};
-use crate::history::Model;
-use crate::invariants::{Invariant, Violation};
-use crate::metrics::{AfterWrite, Rate};
-use crate::pacing::Load;
-use crate::steady::{Steadiness, Verdict};
+use crate::history::DataModel;
+use crate::invariants::{Invariant, InvariantViolation};
+use crate::metrics::{NodePairStaleness, Rate};
+use crate::pacing::LoadSummary;
+use crate::steady_state::{SteadyStateTest, SteadyStateVerdict};
 use crate::summary::tests::small;
 
 #[test]
@@ -48,9 +48,12 @@ fn it_is_said_what_became_of_the_load() {
     );
     assert!(!text.contains("measured") && crate::report::report(&summary).contains("the load generator"));
 
-    let steadiness =
-        Steadiness { verdict: Verdict::NotSteady, latency_z: Some(3.21), throughput_z: Some(-0.5) };
-    summary.load = Load { measured_from_ms: 1500.0, steadiness, ..Load::default() };
+    let steadiness = SteadyStateTest {
+        verdict: SteadyStateVerdict::NotSteady,
+        latency_z: Some(3.21),
+        throughput_z: Some(-0.5),
+    };
+    summary.load = LoadSummary { measured_from_ms: 1500.0, steadiness, ..LoadSummary::default() };
     let text = table(&summary);
     assert!(
         text.contains(
@@ -63,7 +66,7 @@ fn it_is_said_what_became_of_the_load() {
 
 #[test]
 fn what_broke_is_said() {
-    let violation = Violation {
+    let violation = InvariantViolation {
         invariant: Invariant::Converged,
         key: "k".to_owned(),
         operations: Vec::new(),
@@ -92,8 +95,8 @@ fn numbers_have_the_digits_they_need() {
 fn where_one_server_orders_writes_staleness_is_shown_by_the_servers_asked() {
     let mut summary = small();
     assert!(!table(&summary).contains("by the member asked"), "chinwag's members are peers");
-    (summary.model, summary.leader) = (Model::Register, Some("replica1".to_owned()));
-    let after = |member: &str, writer: &str, stale| AfterWrite {
+    (summary.model, summary.leader) = (DataModel::Register, Some("replica1".to_owned()));
+    let after = |member: &str, writer: &str, stale| NodePairStaleness {
         member: member.to_owned(),
         writer: writer.to_owned(),
         stale: Rate::new(stale, 4),

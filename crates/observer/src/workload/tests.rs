@@ -3,7 +3,7 @@
 use super::{
     Arrivals, Basis, KeyError, Keys, Plan, PlannedKey, Spread, ValueBytes, Workload, WorkloadError, Ycsb,
 };
-use crate::history::{Kind, Level};
+use crate::history::{ConsistencyLevel, OperationKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn workload() -> Workload {
         read_share: 0.6,
         delete_share: 0.1,
         context_share: 0.5,
-        levels: vec![(Level::One, 3.0), (Level::Quorum, 1.0)],
+        levels: vec![(ConsistencyLevel::One, 3.0), (ConsistencyLevel::Quorum, 1.0)],
         ..Workload::new(Keys::uniform(numbered(256)).unwrap(), 42)
     }
 }
@@ -67,7 +67,7 @@ fn the_same_seed_plans_the_same() {
 
 #[test]
 fn plans_that_differ_in_one_setting_agree_in_the_others() {
-    let other = Workload { read_share: 0.1, levels: vec![(Level::All, 1.0)], ..workload() };
+    let other = Workload { read_share: 0.1, levels: vec![(ConsistencyLevel::All, 1.0)], ..workload() };
     let other = Workload { arrivals: Arrivals::Fixed, context_share: 0.0, ..other };
     for (left, right) in planned(workload()).iter().zip(planned(other)) {
         assert_eq!((left.session, &left.key), (right.session, &right.key));
@@ -79,15 +79,15 @@ fn rates_and_shares_are_kept() {
     let plan = planned(workload());
     let seconds = plan.last().unwrap().intended.as_secs_f64();
     near(PLANNED as f64 / seconds, 1000.0, 50.0);
-    near(share(&plan, |op| op.kind == Kind::Get), 0.6, 0.02);
-    near(share(&plan, |op| op.kind == Kind::Delete), 0.04, 0.01);
-    near(share(&plan, |op| op.kind == Kind::Put && op.basis == Basis::Read), 0.18, 0.02);
-    near(share(&plan, |op| op.level == Level::One), 0.75, 0.02);
+    near(share(&plan, |op| op.kind == OperationKind::Get), 0.6, 0.02);
+    near(share(&plan, |op| op.kind == OperationKind::Delete), 0.04, 0.01);
+    near(share(&plan, |op| op.kind == OperationKind::Put && op.basis == Basis::Read), 0.18, 0.02);
+    near(share(&plan, |op| op.level == ConsistencyLevel::One), 0.75, 0.02);
     for session in 0..8 {
         near(share(&plan, |op| op.session == session), 0.125, 0.02);
     }
-    assert!(plan.iter().all(|op| op.basis == Basis::Read || op.kind != Kind::Delete));
-    assert!(plan.iter().all(|op| op.basis == Basis::Blind || op.kind != Kind::Get));
+    assert!(plan.iter().all(|op| op.basis == Basis::Read || op.kind != OperationKind::Delete));
+    assert!(plan.iter().all(|op| op.basis == Basis::Blind || op.kind != OperationKind::Get));
 }
 
 #[test]
@@ -108,11 +108,11 @@ fn poisson_gaps_vary_as_much_as_they_last_and_fixed_ones_not_at_all() {
 #[test]
 fn written_values_are_unique_and_name_their_session() {
     let plan = planned(workload());
-    let puts: Vec<_> = plan.iter().filter(|op| op.kind == Kind::Put).collect();
+    let puts: Vec<_> = plan.iter().filter(|op| op.kind == OperationKind::Put).collect();
     let values: BTreeSet<&String> = puts.iter().filter_map(|op| op.value.as_ref()).collect();
     assert_eq!(values.len(), puts.len());
     assert!(puts.iter().all(|op| op.value.as_ref().unwrap().starts_with(&format!("s{}-", op.session))));
-    assert!(plan.iter().all(|op| op.value.is_some() == (op.kind == Kind::Put)));
+    assert!(plan.iter().all(|op| op.value.is_some() == (op.kind == OperationKind::Put)));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn clustered_keys_stay_on_the_chosen_preference_lists() {
 fn probes() -> Vec<PlannedOperation> {
     let probe = Some(Duration::ZERO..=Duration::from_millis(200));
     let keys = Keys::uniform(numbered(10)).unwrap();
-    let workload = Workload { probe, keys, write_level: Some(Level::All), ..workload() };
+    let workload = Workload { probe, keys, write_level: Some(ConsistencyLevel::All), ..workload() };
     workload.plan().unwrap().take(2000).collect()
 }
 
@@ -185,7 +185,10 @@ fn a_probes_key_has_one_writer_and_one_reader() {
     let mut by_key: BTreeMap<&str, BTreeSet<(u32, u32)>> = BTreeMap::new();
     for probe in &plan {
         by_key.entry(name(probe)).or_default().insert(sessions(probe));
-        assert_eq!((probe.kind, probe.basis, probe.write_level), (Kind::Put, Basis::Known, Level::All));
+        assert_eq!(
+            (probe.kind, probe.basis, probe.write_level),
+            (OperationKind::Put, Basis::Known, ConsistencyLevel::All)
+        );
     }
     // Four pairs have two keys each; two keys are left over.
     assert_eq!(by_key.len(), 8);
@@ -198,10 +201,11 @@ fn a_probes_key_has_one_writer_and_one_reader() {
 fn shares_of(ycsb: Ycsb) -> [f64; 4] {
     let keys = Keys::records("key", 100, Spread::Latest).unwrap();
     let plan = planned(ycsb.of(Workload::new(keys, 3)));
-    let update =
-        |op: &PlannedOperation, basis| op.kind == Kind::Put && op.key != PlannedKey::New && op.basis == basis;
+    let update = |op: &PlannedOperation, basis| {
+        op.kind == OperationKind::Put && op.key != PlannedKey::New && op.basis == basis
+    };
     [
-        share(&plan, |op| op.kind == Kind::Get),
+        share(&plan, |op| op.kind == OperationKind::Get),
         share(&plan, |op| update(op, Basis::Known)),
         share(&plan, |op| op.key == PlannedKey::New),
         share(&plan, |op| update(op, Basis::Read)),
@@ -230,7 +234,7 @@ fn inserted_keys_are_known_before_the_run() {
     let inserted = workload.clone().plan().unwrap().inserted(until);
     let records = workload.clone().plan().unwrap().records(until);
     let plan = workload.plan().unwrap().take_while(|op| op.intended < until);
-    let puts = plan.filter(|op| op.kind == Kind::Put).map(|put| put.choose_key(&records).0.key);
+    let puts = plan.filter(|op| op.kind == OperationKind::Put).map(|put| put.choose_key(&records).0.key);
     assert_eq!(inserted, puts.collect::<Vec<_>>());
     assert_eq!(inserted.first().map(String::as_str), Some("key100"));
 }
@@ -261,7 +265,7 @@ fn sessions_of_a_closed_loop_have_plans_of_their_own() {
     let of = |session| plan.of_session(session).take(PLANNED).collect::<Vec<_>>();
     assert_eq!(of(3), of(3));
     assert!(of(3).iter().all(|op| op.session == 3 && op.intended == Duration::ZERO));
-    near(share(&of(3), |op| op.kind == Kind::Get), 0.6, 0.02);
+    near(share(&of(3), |op| op.kind == OperationKind::Get), 0.6, 0.02);
     let same = of(3).iter().zip(of(4)).filter(|(left, right)| left.key == right.key).count();
     near(same as f64 / PLANNED as f64, 1.0 / 256.0, 0.003);
 }
@@ -269,7 +273,7 @@ fn sessions_of_a_closed_loop_have_plans_of_their_own() {
 #[test]
 fn sizes_change_nothing_else() {
     let sized = planned(Workload { value_bytes: ValueBytes::Uniform(10, 20), ..workload() });
-    let puts = |op: &&PlannedOperation| op.kind == Kind::Put;
+    let puts = |op: &&PlannedOperation| op.kind == OperationKind::Put;
     assert!(sized.iter().filter(puts).all(|op| (10..=20).contains(&op.value_bytes)));
     let plain = sized.into_iter().map(|op| PlannedOperation { value_bytes: 0, ..op });
     assert_eq!(plain.collect::<Vec<_>>(), planned(workload()));

@@ -1,7 +1,10 @@
 //! What a reader of Parquet gets is what was in the history.
 
 use super::export;
-use crate::history::{Clock, Dot, Event, History, Kind, Leg, Level, Operation, Outcome, ReadError, Version};
+use crate::history::{
+    ConsistencyLevel, History, HistoryReadError, Operation, OperationKind, OperationOutcome, RecordedContext,
+    RecordedDot, RecordedVersion, ReplicaSpan, ScenarioEvent,
+};
 use bytes::Bytes;
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
 use parquet::record::{Field, Row};
@@ -9,26 +12,27 @@ use parquet::record::{Field, Row};
 const BIG: u64 = u64::MAX - 1;
 
 fn history() -> History {
-    let dot = Dot { actor: BIG, seq: 3 };
-    let mut put = Operation::new(1, 7, "replica0", Kind::Put, Level::Quorum, "a");
+    let dot = RecordedDot { actor: BIG, seq: 3 };
+    let mut put = Operation::new(1, 7, "replica0", OperationKind::Put, ConsistencyLevel::Quorum, "a");
     (put.intended, put.sent, put.done) = (4, 5, Some(9));
-    (put.value, put.dot, put.outcome) = (Some("x".to_owned()), Some(dot), Outcome::Ok);
+    (put.value, put.dot, put.outcome) = (Some("x".to_owned()), Some(dot), OperationOutcome::Ok);
     put.replicas = vec!["replica0".to_owned(), "replica2".to_owned()];
-    let leg = |replica: &str, asked, served, heard| Leg {
+    let span = |replica: &str, asked, served, heard| ReplicaSpan {
         replica: replica.to_owned(),
         asked,
         served,
         heard,
-        ..Leg::default()
+        ..ReplicaSpan::default()
     };
-    put.legs = vec![leg("replica2", 5, Some(7), Some(BIG)), leg("replica1", 6, None, None)];
-    let mut get = Operation::new(2, 8, "replica1", Kind::Get, Level::One, "a");
-    (get.sent, get.done, get.outcome) = (10, Some(14), Outcome::Ok);
-    get.returned = vec![Version { value: Some("y".to_owned()), dot }, Version { value: None, dot }];
-    get.seen = Some(Clock { vv: vec![(9, 300), (10, 4)], dots: vec![dot] });
-    let mut delete = Operation::new(3, 7, "replica0", Kind::Delete, Level::All, "b");
-    (delete.basis, delete.outcome) = (Some(2), Outcome::Unknown { reason: "late".to_owned() });
-    let event = Event { at: 6, phase: String::new(), what: "cut".to_owned(), fault: true };
+    put.legs = vec![span("replica2", 5, Some(7), Some(BIG)), span("replica1", 6, None, None)];
+    let mut get = Operation::new(2, 8, "replica1", OperationKind::Get, ConsistencyLevel::One, "a");
+    (get.sent, get.done, get.outcome) = (10, Some(14), OperationOutcome::Ok);
+    get.returned =
+        vec![RecordedVersion { value: Some("y".to_owned()), dot }, RecordedVersion { value: None, dot }];
+    get.seen = Some(RecordedContext { vv: vec![(9, 300), (10, 4)], dots: vec![dot] });
+    let mut delete = Operation::new(3, 7, "replica0", OperationKind::Delete, ConsistencyLevel::All, "b");
+    (delete.basis, delete.outcome) = (Some(2), OperationOutcome::Unknown { reason: "late".to_owned() });
+    let event = ScenarioEvent { at: 6, phase: String::new(), what: "cut".to_owned(), fault: true };
     History { operations: vec![put, get, delete], events: vec![event], ..History::default() }
 }
 
@@ -47,11 +51,11 @@ fn field<'a>(row: &'a Row, name: &str) -> &'a Field {
 }
 
 #[test]
-fn every_field_comes_out_as_it_went_in() {
+fn every_field_round_trips() {
     let (rows, metadata) = read(&history());
     assert_eq!(rows.len(), 3);
-    let shown = |row: usize, name: &str| field(&rows[row], name).to_string();
-    let column = |name: &str| [shown(0, name), shown(1, name), shown(2, name)];
+    let cell = |row: usize, name: &str| field(&rows[row], name).to_string();
+    let column = |name: &str| [cell(0, name), cell(1, name), cell(2, name)];
     assert_eq!(column("id"), ["1", "2", "3"]);
     assert_eq!(column("session"), ["7", "8", "7"]);
     assert_eq!(column("node"), [r#""replica0""#, r#""replica1""#, r#""replica0""#]);
@@ -88,9 +92,9 @@ fn every_field_comes_out_as_it_went_in() {
 }
 
 #[test]
-fn groups_of_rows_follow_each_other() {
+fn rows_stay_in_order_across_row_groups() {
     let operations = (0..super::ROWS_PER_GROUP as u64 + 2).map(|id| {
-        let mut get = Operation::new(id, 0, "", Kind::Get, Level::One, "k");
+        let mut get = Operation::new(id, 0, "", OperationKind::Get, ConsistencyLevel::One, "k");
         get.done = Some(1);
         get
     });
@@ -101,10 +105,13 @@ fn groups_of_rows_follow_each_other() {
 }
 
 #[test]
-fn a_mistake_is_named_by_its_line() {
+fn export_error_names_line() {
     let history = History { operations: history().operations[..1].to_vec(), ..History::default() };
     let mut lines = history.write(Vec::new()).unwrap();
     lines.extend(b"{\"op\":");
     let error = export(lines.as_slice(), Vec::new()).unwrap_err();
-    assert!(matches!(error, super::ExportError::Read(ReadError::Malformed { line: 3, .. })), "{error}");
+    assert!(
+        matches!(error, super::ParquetExportError::Read(HistoryReadError::Malformed { line: 3, .. })),
+        "{error}"
+    );
 }

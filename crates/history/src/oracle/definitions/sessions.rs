@@ -2,31 +2,35 @@
 
 use std::collections::BTreeSet;
 
-use super::{Definitions, Op, may_have_happened};
+use super::{Op, ReferenceChecker, may_have_happened};
 
-impl<'a> Definitions<'a> {
+impl<'a> ReferenceChecker<'a> {
     /// Whether one operation came before another in their session.
-    fn before(&self, one: Op<'a>, other: Op<'a>) -> bool {
+    fn precedes_in_session(&self, one: Op<'a>, other: Op<'a>) -> bool {
         one.session == other.session && (one.sent, one.id) < (other.sent, other.id)
     }
 
-    pub(crate) fn breaks_monotonic_reads(&self, read: Op<'a>) -> Option<bool> {
-        let earlier = self.reads().filter(|other| other.key == read.key && self.before(other, read));
+    pub(crate) fn violates_monotonic_reads(&self, read: Op<'a>) -> Option<bool> {
+        let earlier =
+            self.reads().filter(|other| other.key == read.key && self.precedes_in_session(other, read));
         let last = earlier.max_by_key(|other| (other.sent, other.id))?;
-        Some(self.writers(last).any(|write| !self.knows(read, write)))
+        Some(self.writers(last).any(|write| !self.sees(read, write)))
     }
 
-    pub(crate) fn breaks_read_your_writes(&self, read: Op<'a>) -> Option<bool> {
-        let own = self.of_key(&read.key).filter(|op| self.is_acknowledged(op) && self.before(op, read));
+    pub(crate) fn violates_read_your_writes(&self, read: Op<'a>) -> Option<bool> {
+        let own = self
+            .of_key(&read.key)
+            .filter(|op| self.is_acknowledged(op) && self.precedes_in_session(op, read));
         let own: Vec<Op<'a>> = own.collect();
-        (!own.is_empty()).then(|| own.iter().any(|write| !self.knows(read, write)))
+        (!own.is_empty()).then(|| own.iter().any(|write| !self.sees(read, write)))
     }
 
     /// Whether the session of a read had, by its end, observed a write that its own session made after `earlier`.
     fn observed_later(&self, read: Op<'a>, earlier: Op<'a>) -> bool {
-        let by_then = |other: Op<'a>| other.id == read.id || self.before(other, read);
+        let by_then = |other: Op<'a>| other.id == read.id || self.precedes_in_session(other, read);
         self.reads().filter(|&other| by_then(other)).any(|observer| {
-            let mut later = self.all.iter().filter(|later| later.is_write() && self.before(earlier, later));
+            let mut later =
+                self.all.iter().filter(|later| later.is_write() && self.precedes_in_session(earlier, later));
             later.any(|later| self.reads_from(observer, later))
         })
     }
@@ -38,34 +42,35 @@ impl<'a> Definitions<'a> {
 
     fn missed(&self, read: Op<'a>) -> impl Iterator<Item = Op<'a>> {
         let writes = self.of_key(&read.key).filter(|op| op.is_write() && may_have_happened(op));
-        writes.filter(move |write| !self.knows(read, write))
+        writes.filter(move |write| !self.sees(read, write))
     }
 
-    pub(crate) fn breaks_monotonic_writes(&self, read: Op<'a>) -> bool {
+    pub(crate) fn violates_monotonic_writes(&self, read: Op<'a>) -> bool {
         self.missed(read).any(|write| self.is_acknowledged(write) && self.observed_later(read, write))
     }
 
-    pub(crate) fn breaks_writes_follow_reads(&self, read: Op<'a>) -> bool {
+    pub(crate) fn violates_writes_follow_reads(&self, read: Op<'a>) -> bool {
         self.missed(read).any(|write| {
             self.reads().any(|other| self.reads_from(other, write) && self.observed_later(read, other))
         })
     }
 
     /// The ids of all operations in the causal past of one.
-    fn past(&self, of: Op<'a>) -> BTreeSet<u64> {
+    fn causal_past(&self, of: Op<'a>) -> BTreeSet<u64> {
         let mut past = BTreeSet::new();
         let mut next = vec![of];
         while let Some(operation) = next.pop() {
             let direct = self.all.iter().filter(|&other| {
-                self.before(other, operation) || (other.is_write() && self.reads_from(operation, other))
+                self.precedes_in_session(other, operation)
+                    || (other.is_write() && self.reads_from(operation, other))
             });
             next.extend(direct.filter(|other| past.insert(other.id)));
         }
         past
     }
 
-    pub(crate) fn breaks_causality(&self, read: Op<'a>) -> bool {
-        let past = self.past(read);
+    pub(crate) fn violates_causality(&self, read: Op<'a>) -> bool {
+        let past = self.causal_past(read);
         self.missed(read).any(|write| {
             let by_others =
                 self.reads().any(|other| past.contains(&other.id) && self.reads_from(other, write));

@@ -1,16 +1,19 @@
 //! Predictions from histories: a small one computed by hand, and long ones drawn from the model, where what is predicted from
 //! the history must be what the model gives and what the history measures.
 
-use super::{Bins, Settings};
-use crate::history::{Event, History, Kind, Leg, Level, Operation, Outcome, Version};
-use crate::predict::{Comparison, Fit, Witnessed, predict};
+use super::{ComparisonSettings, TimeBinning};
+use crate::history::{
+    ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, RecordedVersion, ReplicaSpan,
+    ScenarioEvent,
+};
+use crate::predict::{LatencyFit, MeasuredDelays, PbsComparison, predict};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 const MS: u64 = 1_000_000;
 
 /// What passed with one replica, in milliseconds since the operation was sent.
-type Way = (&'static str, f64, f64);
+type ReplicaDelays = (&'static str, f64, f64);
 
 fn nanos(ms: f64) -> u64 {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a time of a test")]
@@ -18,45 +21,60 @@ fn nanos(ms: f64) -> u64 {
     nanos
 }
 
-fn operation(id: u64, kind: Kind, sent: u64, done: u64, ways: &[Way]) -> Operation {
-    let mut legs: Vec<Leg> = ways
+fn operation(
+    id: u64,
+    kind: OperationKind,
+    sent: u64,
+    done: u64,
+    replica_delays: &[ReplicaDelays],
+) -> Operation {
+    let mut spans: Vec<ReplicaSpan> = replica_delays
         .iter()
-        .map(|&(replica, there, back)| Leg {
+        .map(|&(replica, there, back)| ReplicaSpan {
             replica: replica.to_owned(),
             asked: sent,
             served: Some(sent + nanos(there)),
             heard: Some(sent + nanos(there) + nanos(back)),
-            ..Leg::default()
+            ..ReplicaSpan::default()
         })
         .collect();
-    legs.sort_by_key(|leg| leg.heard);
-    let outcome = Outcome::Ok;
-    Operation { sent, done: Some(done), legs, outcome, ..Operation::new(id, 0, "c", kind, Level::One, "k") }
+    spans.sort_by_key(|span| span.heard);
+    let outcome = OperationOutcome::Ok;
+    Operation {
+        sent,
+        done: Some(done),
+        legs: spans,
+        outcome,
+        ..Operation::new(id, 0, "c", kind, ConsistencyLevel::One, "k")
+    }
 }
 
-fn put(id: u64, sent: u64, done: u64, ways: &[Way]) -> Operation {
-    Operation { value: Some(format!("v{id}")), ..operation(id, Kind::Put, sent, done, ways) }
+fn put(id: u64, sent: u64, done: u64, replica_delays: &[ReplicaDelays]) -> Operation {
+    Operation {
+        value: Some(format!("v{id}")),
+        ..operation(id, OperationKind::Put, sent, done, replica_delays)
+    }
 }
 
 /// A get that returns what the put with this id wrote, and all before it.
-fn get(id: u64, sent: u64, done: u64, of: u64, ways: &[Way]) -> Operation {
-    let mut get = operation(id, Kind::Get, sent, done, ways);
-    get.returned = vec![Version { value: Some(format!("v{of}")), dot: (1, of + 1).into() }];
-    get.seen = Some(crate::history::Clock { vv: vec![(1, of + 1)], dots: Vec::new() });
-    get.replicas = get.legs.first().map(|leg| leg.replica.clone()).into_iter().collect();
+fn get(id: u64, sent: u64, done: u64, of: u64, replica_delays: &[ReplicaDelays]) -> Operation {
+    let mut get = operation(id, OperationKind::Get, sent, done, replica_delays);
+    get.returned = vec![RecordedVersion { value: Some(format!("v{of}")), dot: (1, of + 1).into() }];
+    get.seen = Some(crate::history::RecordedContext { vv: vec![(1, of + 1)], dots: Vec::new() });
+    get.replicas = get.legs.first().map(|span| span.replica.clone()).into_iter().collect();
     get
 }
 
-fn compare(history: &History, settings: &Settings) -> Comparison {
-    let mut witnessed = Witnessed::default();
-    witnessed.take(history);
-    witnessed.compare(settings)
+fn compare(history: &History, settings: &ComparisonSettings) -> PbsComparison {
+    let mut measured = MeasuredDelays::default();
+    measured.add_history(history);
+    measured.compare(settings)
 }
 
 /// Two writes and two reads, each 8 ms after its write. The first write is at `a` 2 ms after it was done and at `b` 20 ms
 /// after; the second is at both by then. The first read is answered by `a` first, asked after 1 ms; the second by `b`, asked
 /// after 4 ms.
-fn by_hand() -> History {
+fn small_history() -> History {
     let mut operations = vec![
         put(1, 0, 10 * MS, &[("a", 12.0, 1.0), ("b", 30.0, 1.0), ("c", 0.0, 10.0)]),
         get(2, 18 * MS, 20 * MS, 1, &[("a", 1.0, 1.0), ("b", 3.0, 1.0), ("c", 2.0, 2.0)]),
@@ -71,8 +89,9 @@ fn by_hand() -> History {
 }
 
 #[test]
-fn a_small_history_is_predicted_as_by_hand() {
-    let found = compare(&by_hand(), &Settings { draws: 400, ..Settings::default() });
+fn small_history_matches_hand_calculation() {
+    let found =
+        compare(&small_history(), &ComparisonSettings { draws: 400, ..ComparisonSettings::default() });
     let [reads] = found.reads.as_slice() else { panic!("{found:?}") };
     // Each read is drawn with the other's write and read: the first with the second's, whose write is everywhere at once;
     // the second with the first's read of `a`, of the first write, which is there 2 − 1 = 1 ms after it was done. Both
@@ -82,9 +101,9 @@ fn a_small_history_is_predicted_as_by_hand() {
     assert_eq!(found.latencies.len(), 2);
 
     // The same with the first read's replicas exchanged: `b` has the first write 20 ms after, and was asked after 1.
-    let mut history = by_hand();
-    for leg in &mut history.operations[1].legs {
-        leg.replica = match leg.replica.as_str() {
+    let mut history = small_history();
+    for span in &mut history.operations[1].legs {
+        span.replica = match span.replica.as_str() {
             "a" => "b".to_owned(),
             "b" => "a".to_owned(),
             other => other.to_owned(),
@@ -93,7 +112,7 @@ fn a_small_history_is_predicted_as_by_hand() {
     history.operations[1].replicas = vec!["b".to_owned()];
     history.operations[1].returned.clear();
     history.operations[1].seen = None;
-    let found = compare(&history, &Settings { draws: 400, ..Settings::default() });
+    let found = compare(&history, &ComparisonSettings { draws: 400, ..ComparisonSettings::default() });
     let reads = &found.reads[0];
     assert_eq!(reads.fresh.count, 1);
     // Half of the draws are fresh 19 ms after the write, half at once; the reads came after 8 ms.
@@ -106,37 +125,37 @@ fn a_small_history_is_predicted_as_by_hand() {
 }
 
 #[test]
-fn reads_the_model_does_not_speak_of_are_counted_and_faults_scored_apart() {
-    let mut history = by_hand();
-    let fault = |at, fault| Event { at, phase: String::new(), what: String::new(), fault };
+fn excluded_reads_are_counted_and_faults_are_scored_separately() {
+    let mut history = small_history();
+    let fault = |at, fault| ScenarioEvent { at, phase: String::new(), what: String::new(), fault };
     history.events = vec![fault(0, false), fault(119 * MS, true), fault(120 * MS, false)];
-    let found = compare(&history, &Settings::default());
-    let faults: Vec<(bool, u64)> = found.reads.iter().map(|it| (it.faults, it.fresh.n)).collect();
+    let found = compare(&history, &ComparisonSettings::default());
+    let faults: Vec<(bool, u64)> = found.reads.iter().map(|group| (group.faults, group.fresh.n)).collect();
     assert_eq!(faults, [(false, 1), (true, 1)]);
 
     history.operations[0].legs.clear();
     let mut early = get(9, 0, MS, 0, &[("a", 1.0, 0.0)]);
     (early.returned, early.seen) = (Vec::new(), None);
     history.operations.push(early);
-    let found = compare(&history, &Settings::default());
+    let found = compare(&history, &ComparisonSettings::default());
     let left_out = found.left_out;
     assert_eq!((left_out.before_any_write, left_out.contended, left_out.not_followed), (1, 0, 1));
 }
 
 /// Writes and reads whose ways are drawn from the model, each read some whole milliseconds after its write.
-fn drawn(fit: &Fit, pairs: u64, seed: u64) -> History {
-    const MEMBERS: [&str; 3] = ["x", "y", "z"];
+fn sampled_history(fit: &LatencyFit, pairs: u64, seed: u64) -> History {
+    const NODES: [&str; 3] = ["x", "y", "z"];
     let mut rng = StdRng::seed_from_u64(seed);
     let mut operations = Vec::new();
     for pair in 0..pairs {
         let sent = pair * 2_000 * MS;
-        let write = MEMBERS.map(|member| (member, fit.write.draw(&mut rng), fit.other.draw(&mut rng)));
-        let took = write.iter().map(|it| it.1 + it.2).fold(f64::INFINITY, f64::min);
+        let write = NODES.map(|node| (node, fit.write.draw(&mut rng), fit.other.draw(&mut rng)));
+        let took = write.iter().map(|delays| delays.1 + delays.2).fold(f64::INFINITY, f64::min);
         let after = f64::from(rng.random_range(0u32..40)) + 1e-5;
-        let read = MEMBERS.map(|member| (member, fit.other.draw(&mut rng), fit.other.draw(&mut rng)));
+        let read = NODES.map(|node| (node, fit.other.draw(&mut rng), fit.other.draw(&mut rng)));
         let mut first = read;
         first.sort_by(|one, other| (one.1 + one.2).total_cmp(&(other.1 + other.2)));
-        let there = write.iter().find(|it| it.0 == first[0].0).unwrap().1;
+        let there = write.iter().find(|delays| delays.0 == first[0].0).unwrap().1;
         let is_fresh = took + after + first[0].1 >= there;
         let (id, done) = (2 * pair, sent + nanos(took));
         let mut put = put(id, sent, done, &write);
@@ -158,12 +177,13 @@ fn drawn(fit: &Fit, pairs: u64, seed: u64) -> History {
 }
 
 #[test]
-fn what_a_history_predicts_is_what_its_model_gives_and_what_it_measures() {
+fn prediction_from_history_matches_model_and_measurement() {
     for (write, other, seed) in [(10.0, 1.0, 1), (5.0, 5.0, 2), (20.0, 2.0, 3)] {
-        let fit = Fit::exponential(write, other);
+        let fit = LatencyFit::exponential(write, other);
         let model = &predict(&fit, 3, &[(1, 1)], 400_000, 9).unwrap()[0];
-        let settings = Settings { bins: Bins::Milliseconds(0..=39), ..Settings::default() };
-        let found = compare(&drawn(&fit, 20_000, seed), &settings);
+        let settings =
+            ComparisonSettings { bins: TimeBinning::Milliseconds(0..=39), ..ComparisonSettings::default() };
+        let found = compare(&sampled_history(&fit, 20_000, seed), &settings);
         let reads = &found.reads[0];
         for point in &reads.curve {
             let given = model.fresh_at(point.from_ms);

@@ -10,7 +10,7 @@ use proptest::prelude::{any, proptest};
 
 use super::super::{ClusterPlan, Experiment, Findings, Shape};
 use super::shrink;
-use crate::history::Level;
+use crate::history::ConsistencyLevel;
 use crate::workload::{Keys, Workload};
 
 fn left_over(steps: &[usize], left_out: &BTreeSet<usize>) -> Vec<usize> {
@@ -135,7 +135,7 @@ fn busy() -> Experiment {
             read_share: 0.5,
             delete_share: 0.0,
             context_share: 1.0,
-            levels: vec![(Level::One, 1.0)],
+            levels: vec![(ConsistencyLevel::One, 1.0)],
             ..Workload::new(Keys::zipfian(keys.clone()).unwrap(), 5)
         },
         keys,

@@ -8,7 +8,7 @@ use chinwag_client::{Client, Consistency, Context, RequestError};
 use futures_util::future::join_all;
 
 use super::{Member, StoreError, member_fails};
-use crate::history::{Dot, Model, Operation, Outcome, Version};
+use crate::history::{DataModel, Operation, OperationOutcome, RecordedDot, RecordedVersion};
 use crate::lab::experiment::{Home, homes};
 use crate::lab::target::{Guaranteed, Holdings, Target};
 use crate::workload::name_of;
@@ -34,11 +34,16 @@ impl Running {
         format!("{}{key}", self.before_keys)
     }
 
-    async fn held(&self, key: &str) -> Option<BTreeSet<Version>> {
+    async fn held(&self, key: &str) -> Option<BTreeSet<RecordedVersion>> {
         let value = self.client.get(self.key(key)).local(true).include_metadata(true).await.ok()?;
         let values = value.siblings.iter().map(|it| (it.dot, Some(name_of(&it.value))));
         let deleted = value.metadata.into_iter().flat_map(|it| it.tombstones).map(|dot| (dot, None));
-        Some(values.chain(deleted).map(|(dot, value)| Version { value, dot: Dot::from(dot) }).collect())
+        Some(
+            values
+                .chain(deleted)
+                .map(|(dot, value)| RecordedVersion { value, dot: RecordedDot::from(dot) })
+                .collect(),
+        )
     }
 }
 
@@ -46,11 +51,11 @@ impl Member for Running {
     const IS_CHINWAG: bool = true;
 
     /// Where the last writer wins a read gives no context, not even one of a key that nobody wrote.
-    async fn model(members: &BTreeMap<String, Self>) -> Result<Model, StoreError> {
+    async fn model(members: &BTreeMap<String, Self>) -> Result<DataModel, StoreError> {
         let (name, member) = members.iter().next().expect("a store has members");
         let read = member.client.get(member.key("")).consistency(Consistency::One).await;
         let read = read.map_err(|error| member_fails(name, format!("answers no read: {error}")))?;
-        Ok(if read.context.is_empty() { Model::Register } else { Model::Siblings })
+        Ok(if read.context.is_empty() { DataModel::Register } else { DataModel::Siblings })
     }
 
     async fn homes(
@@ -104,7 +109,7 @@ impl Target for Running {
         operation: &mut Operation,
         timeout: Duration,
         session: Option<&mut Guaranteed>,
-    ) -> Result<Context, Outcome> {
+    ) -> Result<Context, OperationOutcome> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
         let got = Target::get(&self.client, operation, timeout, session).await;
@@ -119,7 +124,7 @@ impl Target for Running {
         basis: Option<(u64, Context)>,
         timeout: Duration,
         session: Option<&mut Guaranteed>,
-    ) -> Result<Context, Outcome> {
+    ) -> Result<Context, OperationOutcome> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
         let written = Target::write(&self.client, operation, value, basis, timeout, session).await;

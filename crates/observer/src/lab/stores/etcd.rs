@@ -18,7 +18,9 @@ use tokio::time::{Instant, sleep};
 
 use super::servers::{POLL, Port, START_TIMEOUT, Servers, program};
 use super::{ASIDE_TIMEOUT, Member, PREFIX, Ready, StoreError, member_fails};
-use crate::history::{Dot, Kind, Level, Operation, Outcome, Version};
+use crate::history::{
+    ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
+};
 use crate::lab::target::{Guaranteed, Holdings, Target};
 use crate::workload::name_of;
 
@@ -34,14 +36,18 @@ pub(super) struct Etcd {
 }
 
 /// Refuses what etcd cannot be asked.
-pub(super) fn check(kind: Kind, level: Level) -> Result<(), StoreError> {
+pub(super) fn check(kind: OperationKind, level: ConsistencyLevel) -> Result<(), StoreError> {
     let instead = match kind {
-        Kind::Get => "a read is serializable (`one`) or linearizable (`quorum`)",
-        Kind::Put | Kind::Delete => "a write is always a majority's (`quorum`, and the same for `one`)",
+        OperationKind::Get => "a read is serializable (`one`) or linearizable (`quorum`)",
+        OperationKind::Put | OperationKind::Delete => {
+            "a write is always a majority's (`quorum`, and the same for `one`)"
+        }
     };
     match level {
-        Level::One | Level::Quorum => Ok(()),
-        Level::All | Level::Count(_) => Err(StoreError::Level { store: "etcd", kind, level, instead }),
+        ConsistencyLevel::One | ConsistencyLevel::Quorum => Ok(()),
+        ConsistencyLevel::All | ConsistencyLevel::Count(_) => {
+            Err(StoreError::Level { store: "etcd", kind, level, instead })
+        }
     }
 }
 
@@ -141,12 +147,12 @@ impl Etcd {
         Self { address: address.to_owned(), client: client.clone() }
     }
 
-    async fn ask(&self, what: &str, request: Json, timeout: Duration) -> Result<Json, Outcome> {
+    async fn ask(&self, what: &str, request: Json, timeout: Duration) -> Result<Json, OperationOutcome> {
         let url = format!("http://{}/v3/{what}", self.address);
-        let unknown = |reason: String| Outcome::Unknown { reason };
+        let unknown = |reason: String| OperationOutcome::Unknown { reason };
         let answer = self.client.post(url).json(&request).timeout(timeout).send().await;
         let answer = answer.map_err(|error| match error.is_connect() {
-            true => Outcome::Refused { reason: error.to_string() },
+            true => OperationOutcome::Refused { reason: error.to_string() },
             false => unknown(error.to_string()),
         })?;
         let status = answer.status();
@@ -170,11 +176,13 @@ impl Target for Etcd {
         operation: &mut Operation,
         timeout: Duration,
         _: Option<&mut Guaranteed>,
-    ) -> Result<(), Outcome> {
-        let request = json!({ "key": key(&operation.key), "serializable": operation.level == Level::One });
+    ) -> Result<(), OperationOutcome> {
+        let request =
+            json!({ "key": key(&operation.key), "serializable": operation.level == ConsistencyLevel::One });
         let answer = self.ask("kv/range", request, timeout).await?;
         operation.returned = versions(&answer).map(|(_, version)| version).collect();
-        operation.outcome = if operation.returned.is_empty() { Outcome::NotFound } else { Outcome::Ok };
+        operation.outcome =
+            if operation.returned.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
         Ok(())
     }
 
@@ -185,7 +193,7 @@ impl Target for Etcd {
         _basis: Option<(u64, ())>,
         timeout: Duration,
         _: Option<&mut Guaranteed>,
-    ) -> Result<(), Outcome> {
+    ) -> Result<(), OperationOutcome> {
         let key = key(&operation.key);
         match value {
             Some(value) => {
@@ -195,7 +203,7 @@ impl Target for Etcd {
             }
             None => drop(self.ask("kv/deleterange", json!({ "key": key }), timeout).await?),
         }
-        operation.outcome = Outcome::Ok;
+        operation.outcome = OperationOutcome::Ok;
         Ok(())
     }
 
@@ -217,16 +225,16 @@ fn key(key: &str) -> String {
 }
 
 /// The keys and versions of an answer. Its revisions are in the order of writes.
-fn versions(answer: &Json) -> impl Iterator<Item = (String, Version)> {
+fn versions(answer: &Json) -> impl Iterator<Item = (String, RecordedVersion)> {
     let held = answer["kvs"].as_array().into_iter().flatten();
     held.filter_map(|held| {
         let bytes = |field: &str| BASE64_STANDARD.decode(held[field].as_str().unwrap_or_default()).ok();
         let key = String::from_utf8(bytes("key")?).ok()?.strip_prefix(PREFIX)?.to_owned();
         let dot = revision(&held["mod_revision"])?;
-        Some((key, Version { value: Some(name_of(&bytes("value")?)), dot }))
+        Some((key, RecordedVersion { value: Some(name_of(&bytes("value")?)), dot }))
     })
 }
 
-fn revision(number: &Json) -> Option<Dot> {
-    Some(Dot { actor: 0, seq: number.as_str()?.parse().ok()? })
+fn revision(number: &Json) -> Option<RecordedDot> {
+    Some(RecordedDot { actor: 0, seq: number.as_str()?.parse().ok()? })
 }

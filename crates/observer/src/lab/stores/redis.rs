@@ -16,7 +16,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::servers::{Port, Servers, program};
 use super::{ASIDE_TIMEOUT, Member, PREFIX, Ready, StoreError, member_fails};
-use crate::history::{Dot, Kind, Level, Operation, Outcome, Version};
+use crate::history::{
+    ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
+};
 use crate::lab::target::{Guaranteed, Holdings, Target};
 use crate::workload::name_of;
 
@@ -51,14 +53,14 @@ pub(super) struct Redis {
 }
 
 /// Refuses what Redis cannot be asked.
-pub(super) fn check(kind: Kind, level: Level, members: usize) -> Result<(), StoreError> {
+pub(super) fn check(kind: OperationKind, level: ConsistencyLevel, members: usize) -> Result<(), StoreError> {
     let refused = |instead| Err(StoreError::Level { store: "redis", kind, level, instead });
     match (kind, level) {
-        (_, Level::One | Level::Quorum) => Ok(()),
-        (Kind::Get, _) => refused(
+        (_, ConsistencyLevel::One | ConsistencyLevel::Quorum) => Ok(()),
+        (OperationKind::Get, _) => refused(
             "one member answers a read, that of its session (`one`) or the primary (`quorum`); --write-level is for writes",
         ),
-        _ if level.answers(members) > members => refused("there are fewer members"),
+        _ if level.required_responses(members) > members => refused("there are fewer members"),
         _ => Ok(()),
     }
 }
@@ -147,7 +149,11 @@ impl Door {
         Ok(Self { name: name.to_owned(), client, idle: Mutex::default() })
     }
 
-    async fn ask<V: FromRedisValue>(&self, request: &Pipeline, timeout: Duration) -> Result<V, Outcome> {
+    async fn ask<V: FromRedisValue>(
+        &self,
+        request: &Pipeline,
+        timeout: Duration,
+    ) -> Result<V, OperationOutcome> {
         let deadline = Instant::now() + timeout;
         let idle = self.idle().pop();
         let mut connection = match idle {
@@ -156,7 +162,7 @@ impl Door {
                 let config =
                     AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
                 let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
-                let refused = |reason: String| Outcome::Refused { reason };
+                let refused = |reason: String| OperationOutcome::Refused { reason };
                 let connected = timeout_at(deadline, connecting).await;
                 connected
                     .map_err(|_elapsed| refused("no connection in time".to_owned()))?
@@ -173,7 +179,7 @@ impl Door {
                 self.idle().clear();
                 Err(outcome(&error))
             }
-            Err(_elapsed) => Err(Outcome::Unknown { reason: "no answer in time".to_owned() }),
+            Err(_elapsed) => Err(OperationOutcome::Unknown { reason: "no answer in time".to_owned() }),
         }
     }
 
@@ -183,11 +189,11 @@ impl Door {
 }
 
 /// A write that Redis answers with an error was not done.
-fn outcome(error: &RedisError) -> Outcome {
+fn outcome(error: &RedisError) -> OperationOutcome {
     let reason = error.to_string();
     match error.kind() {
-        ErrorKind::Server(_) | ErrorKind::Extension => Outcome::Refused { reason },
-        _ => Outcome::Unknown { reason },
+        ErrorKind::Server(_) | ErrorKind::Extension => OperationOutcome::Refused { reason },
+        _ => OperationOutcome::Unknown { reason },
     }
 }
 
@@ -205,12 +211,12 @@ impl Target for Redis {
         operation: &mut Operation,
         timeout: Duration,
         _: Option<&mut Guaranteed>,
-    ) -> Result<(), Outcome> {
-        let door = if operation.level == Level::One { &self.here } else { &self.primary };
+    ) -> Result<(), OperationOutcome> {
+        let door = if operation.level == ConsistencyLevel::One { &self.here } else { &self.primary };
         door.name.clone_into(&mut operation.node);
         let (value,): (Option<Vec<u8>>,) =
             door.ask(pipe().cmd("GET").arg(key(&operation.key)), timeout).await?;
-        operation.outcome = if value.is_none() { Outcome::NotFound } else { Outcome::Ok };
+        operation.outcome = if value.is_none() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
         operation.returned = value.iter().map(|value| version(value)).collect();
         operation.replicas = vec![door.name.clone()];
         Ok(())
@@ -223,7 +229,7 @@ impl Target for Redis {
         _basis: Option<(u64, ())>,
         timeout: Duration,
         _: Option<&mut Guaranteed>,
-    ) -> Result<(), Outcome> {
+    ) -> Result<(), OperationOutcome> {
         self.primary.name.clone_into(&mut operation.node);
         let mut write = pipe();
         match value {
@@ -236,13 +242,13 @@ impl Target for Redis {
                 write.cmd("DEL").arg(&key).ignore().cmd("EXEC").ignore()
             }
         };
-        let replicas = operation.level.answers(self.members) - 1;
+        let replicas = operation.level.required_responses(self.members) - 1;
         if replicas > 0 {
             // For as long as the client does.
             write.cmd("WAIT").arg(replicas).arg(0).ignore();
         }
         let () = self.primary.ask(&write, timeout).await?;
-        operation.outcome = Outcome::Ok;
+        operation.outcome = OperationOutcome::Ok;
         Ok(())
     }
 
@@ -266,6 +272,6 @@ fn key(key: &str) -> String {
     format!("{PREFIX}{key}")
 }
 
-fn version(value: &[u8]) -> Version {
-    Version { value: Some(name_of(value)), dot: Dot::NONE }
+fn version(value: &[u8]) -> RecordedVersion {
+    RecordedVersion { value: Some(name_of(value)), dot: RecordedDot::NONE }
 }

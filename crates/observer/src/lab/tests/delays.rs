@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Shape, run_on};
-use crate::history::{Level, Operation};
+use crate::history::{ConsistencyLevel, Operation};
 use crate::lab::{ClusterPlan, LAST_READ_MS, Ladder, Validation};
-use crate::predict::{Bins, Settings, Witnessed};
+use crate::predict::{ComparisonSettings, MeasuredDelays, TimeBinning};
 use chinwag_node::ConflictPolicy as BucketKind;
 
 const MS: u64 = 1_000_000;
@@ -72,8 +72,8 @@ fn reads_of_a_cluster_with_known_delays_see_what_those_predict() {
     let validation = Validation {
         write_mean: Duration::from_millis(20),
         other_mean: Duration::from_millis(5),
-        r: Level::One,
-        w: Level::One,
+        r: ConsistencyLevel::One,
+        w: ConsistencyLevel::One,
         writes: 150,
         reads: vec![Ladder { apart_ms: 20, until_ms: 200 }, Ladder { apart_ms: 20, until_ms: 60 }],
         seed: 11,
@@ -81,15 +81,15 @@ fn reads_of_a_cluster_with_known_delays_see_what_those_predict() {
     let history = validation.run().unwrap();
     assert_eq!(history.operations.len(), 150 * 14);
     assert_eq!(validation.run().unwrap(), history, "the seed decides everything");
-    let mut witnessed = Witnessed::default();
-    witnessed.take(&history);
+    let mut witnessed = MeasuredDelays::default();
+    witnessed.add_history(&history);
     let delays = witnessed.mean_delays_ms().map(Option::unwrap);
     for (delay, mean) in delays.into_iter().zip([20.0, 5.0, 5.0, 5.0]) {
         // The clock ticks in milliseconds, and there are 300 of the rarer.
         assert!((mean * 0.8..mean * 1.2 + 1.0).contains(&delay), "{delays:?}");
     }
-    let bins = Bins::Milliseconds(1..=LAST_READ_MS);
-    let found = witnessed.compare(&Settings { bins, ..Settings::default() });
+    let bins = TimeBinning::Milliseconds(1..=LAST_READ_MS);
+    let found = witnessed.compare(&ComparisonSettings { bins, ..ComparisonSettings::default() });
     let [reads] = found.reads.as_slice() else { panic!("{found:?}") };
     assert_eq!((reads.faults, reads.fresh.n, found.left_out.before_any_write), (false, 150 * 13, 0));
     assert!(reads.fresh.rate.unwrap() < 0.95, "{reads:?}");

@@ -15,7 +15,7 @@ fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> Findings {
         rate: 30.0,
         delete_share: 0.2,
         primaries: true,
-        levels: vec![(Level::Quorum, 1.0)],
+        levels: vec![(ConsistencyLevel::Quorum, 1.0)],
         ..Workload::new(Keys::uniform(keys.clone()).unwrap(), seed)
     };
     let cluster = ClusterPlan { kind, ..ClusterPlan::new(shape) };

@@ -17,7 +17,7 @@ use super::super::cluster::{ClusterPlan, Shape};
 use super::super::experiment::{Experiment, Findings, virtual_time};
 use super::super::ground::{Ground, Tamper};
 use super::super::recorder::Keep;
-use crate::history::Level;
+use crate::history::ConsistencyLevel;
 use crate::invariants::Invariant;
 use crate::workload::{Keys, Workload};
 use engine::{
@@ -57,7 +57,7 @@ fn experiment(members: u16, scenario: &str) -> Experiment {
             read_share: 0.5,
             delete_share: 0.0,
             context_share: 0.6,
-            levels: vec![(Level::One, 1.0)],
+            levels: vec![(ConsistencyLevel::One, 1.0)],
             ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 7)
         },
         keys,

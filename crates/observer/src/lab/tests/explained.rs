@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::run_on;
-use crate::explain::{Explanation, Holders, Why, explain};
-use crate::history::{History, RepairedBy};
+use crate::compact::CompactHistory;
+use crate::explain::{CauseKind, StaleReadExplanation, WritePropagation, explain};
+use crate::history::{History, RepairMechanism};
 use crate::lab::{ClusterPlan, Shape};
-use crate::ledger::Ledger;
-use crate::metrics::{Evidence, Judge, Order};
+use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
 use chinwag_node::ConflictPolicy as BucketKind;
 
 fn simulate(step: &str) -> History {
@@ -27,15 +27,15 @@ fn simulate(step: &str) -> History {
 }
 
 /// The stale reads with something to blame.
-fn blamed(history: &History) -> Vec<Explanation> {
-    let ledger = Ledger::of(history);
-    let stale = (0..ledger.keys()).flat_map(|key| {
+fn blamed(history: &History) -> Vec<StaleReadExplanation> {
+    let ledger = CompactHistory::from_history(history);
+    let stale = (0..ledger.key_count()).flat_map(|key| {
         let operations = ledger.operations(key);
-        let order = Order::new(operations.iter().collect(), Evidence::ReturnedOrCovered);
-        let verdicts = Judge::new(&order).verdicts().into_iter();
+        let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
+        let verdicts = StalenessChecker::new(&order).verdicts().into_iter();
         verdicts.filter(|it| it.acknowledged.missing > 0).map(|it| it.operation).collect::<Vec<_>>()
     });
-    stale.map(|id| explain(history, id).unwrap()).filter(|it| it.cause.why != Why::OnItsWay).collect()
+    stale.map(|id| explain(history, id).unwrap()).filter(|it| it.cause.why != CauseKind::OnItsWay).collect()
 }
 
 fn link(from: &str, to: &str) -> Option<(String, String)> {
@@ -47,8 +47,8 @@ fn a_slow_link_is_named_with_the_message_it_delayed() {
     let history = simulate("links = { from = ['node0'], to = ['node2'], latency = '300ms' }");
     let blamed = blamed(&history);
     assert!(blamed.len() >= 5, "{}", blamed.len());
-    for Explanation { cause, write, replicas, .. } in &blamed {
-        assert_eq!((cause.why, &cause.link), (Why::Late, &link("node0", "node2")), "{cause:?}");
+    for StaleReadExplanation { cause, write, replicas, .. } in &blamed {
+        assert_eq!((cause.why, &cause.link), (CauseKind::Late, &link("node0", "node2")), "{cause:?}");
         assert_eq!((&*write.coordinator, &*cause.replica), ("node0", "node2"));
         let leg = replicas.iter().find(|it| it.name == "node2").and_then(|it| it.write.as_ref()).unwrap();
         assert!(leg.served.unwrap() - leg.asked >= 300_000_000, "{leg:?}");
@@ -63,8 +63,8 @@ fn a_link_that_is_cut_one_way_is_named() {
     let history = simulate(&format!("block = {{ from = ['node0'], to = ['node2'] }}{heal}"));
     let blamed = blamed(&history);
     assert!(blamed.len() >= 5, "{}", blamed.len());
-    for Explanation { cause, .. } in &blamed {
-        assert_eq!((cause.why, &cause.link), (Why::Cut, &link("node0", "node2")), "{cause:?}");
+    for StaleReadExplanation { cause, .. } in &blamed {
+        assert_eq!((cause.why, &cause.link), (CauseKind::Cut, &link("node0", "node2")), "{cause:?}");
     }
 }
 
@@ -74,20 +74,20 @@ fn who_had_what_is_what_replicas_answered() {
     let restart = "\n[[step]]\nat = '8s'\nrestart = 'node1'\n";
     let cut = "[[step]]\nat = '10s'\npartition = [['node0'], ['node1', 'node2']]\n[[step]]\nat = '14s'\nheal = true";
     let mut history = simulate(&format!("crash = 'node1'{restart}{cut}"));
-    assert!(history.repairs.iter().any(|it| it.by == RepairedBy::Hint));
-    assert!(history.repairs.iter().any(|it| matches!(it.by, RepairedBy::Operation(_))));
+    assert!(history.repairs.iter().any(|it| it.by == RepairMechanism::Hint));
+    assert!(history.repairs.iter().any(|it| matches!(it.by, RepairMechanism::Operation(_))));
     let reads = history.operations.iter_mut().filter(|it| it.is_answered_read());
     // What is to be found out is not told.
     let told: Vec<(u64, String)> =
         reads.filter_map(|it| Some((it.id, std::mem::take(&mut it.replicas).pop()?))).collect();
     let (mut with, mut without) = (0, 0);
     for key in (0..8).map(|key| format!("key{key}")) {
-        let order = Order::new(
+        let order = WriteOrder::new(
             history.operations.iter().filter(|it| it.key == key).collect(),
-            Evidence::ReturnedOrCovered,
+            VisibilityEvidence::ReturnedOrCovered,
         );
-        let holders = Holders::new(&history, &order, &key);
-        let all: Vec<_> = order.writes().map(|(slot, _)| holders.of(slot)).collect();
+        let holders = WritePropagation::new(&history, &order, &key);
+        let all: Vec<_> = order.writes().map(|(slot, _)| holders.deliveries_of(slot)).collect();
         for (at, read) in order.operations().iter().enumerate() {
             let Some((_, replica)) = told.iter().find(|(id, _)| *id == read.id) else { continue };
             let served =
@@ -98,7 +98,7 @@ fn who_had_what_is_what_replicas_answered() {
                 if had == Some(served) {
                     continue;
                 }
-                let knew = order.known(at).contains(slot);
+                let knew = order.visible_to(at).contains(slot);
                 assert_eq!(
                     had.is_some_and(|at| at < served),
                     knew,

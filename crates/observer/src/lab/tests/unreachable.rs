@@ -5,7 +5,7 @@ use chinwag_fuzz_net::Scenario;
 use super::super::cluster::{ClusterPlan, Shape};
 use super::super::experiment::Experiment;
 use super::run_under;
-use crate::history::{Level, Operation};
+use crate::history::{ConsistencyLevel, Operation};
 use crate::workload::{Keys, Workload};
 
 const SECOND: u64 = 1_000_000_000;
@@ -23,7 +23,7 @@ fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
         rate: 80.0,
         read_share: 0.5,
         delete_share: 0.0,
-        levels: vec![(Level::Quorum, 1.0)],
+        levels: vec![(ConsistencyLevel::Quorum, 1.0)],
         ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 7)
     };
     let scenario = Scenario::parse(&scenario).unwrap();
@@ -75,7 +75,7 @@ fn a_member_that_starts_while_it_is_dialled_is_reached_at_once() {
         let steps = [crash("node0"), crash("node1"), restart("node0", 2 * SECOND), restart("node1", back)];
         let scenario = format!("name = 'new'\nduration = '8s'\n[links]\nlatency = '2ms'\n{}", steps.concat());
         let findings = run_under(ClusterPlan::new(Shape::Members(2)), &scenario, |workload| {
-            workload.levels = vec![(Level::Quorum, 1.0)];
+            workload.levels = vec![(ConsistencyLevel::Quorum, 1.0)];
         });
         let mut operations = findings.history.operations;
         operations.retain(|it| (back + SECOND / 5..6 * SECOND).contains(&it.sent));

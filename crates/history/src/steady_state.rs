@@ -1,7 +1,7 @@
 //! Whether the measured part of a run was steady: no trend in how long operations took nor in how many were answered. It
 //! tells a trend from chance and refuses to say why there is one.
 
-use crate::ledger::Ledger;
+use crate::compact::CompactHistory;
 use serde::{Deserialize, Serialize};
 
 /// The measured part is cut into so many windows.
@@ -15,7 +15,7 @@ const Z_MAX: f64 = 2.807;
 /// What the test says.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verdict {
+pub enum SteadyStateVerdict {
     /// Too few operations to tell.
     #[default]
     TooShort,
@@ -28,29 +28,29 @@ pub enum Verdict {
 /// The test of Mann ("Nonparametric tests against trend", Econometrica 1945) and Kendall ("Rank Correlation Methods",
 /// 1975) on 20 windows. It sees what rises or falls over the whole part; what comes and goes, as a fault does, it need not.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Steadiness {
+pub struct SteadyStateTest {
     /// What the test says.
-    pub verdict: Verdict,
+    pub verdict: SteadyStateVerdict,
     /// The standard score of the windows' median latencies, positive if they rose; none if it is too short.
     pub latency_z: Option<f64>,
     /// The same of operations answered per window.
     pub throughput_z: Option<f64>,
 }
 
-impl Steadiness {
+impl SteadyStateTest {
     /// Of the operations sent since measuring began.
     #[must_use]
-    pub fn of(ledger: &Ledger) -> Self {
-        let from = ledger.measured_from();
-        let measured = || (0..).zip(ledger.entries()).filter(|(_, entry)| entry.sent >= from);
-        let Some(until) = measured().map(|(_, entry)| entry.sent).max() else { return Self::default() };
-        let width = (until - from) / WINDOWS as u64 + 1;
+    pub fn run(history: &CompactHistory) -> Self {
+        let from_ns = history.measured_from_ns();
+        let measured = || (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns);
+        let Some(until_ns) = measured().map(|(_, entry)| entry.sent_ns).max() else { return Self::default() };
+        let width_ns = (until_ns - from_ns) / WINDOWS as u64 + 1;
         let mut windows = vec![Vec::new(); WINDOWS];
         let mut answered = vec![0.0; WINDOWS];
-        for (place, entry) in measured() {
-            let window = |at: u64| usize::try_from((at - from) / width).unwrap_or(usize::MAX);
-            let done = entry.done;
-            windows[window(entry.sent)].push(done - ledger.intended(place).min(done));
+        for (entry_index, entry) in measured() {
+            let window = |time_ns: u64| usize::try_from((time_ns - from_ns) / width_ns).unwrap_or(usize::MAX);
+            let done = entry.done_ns;
+            windows[window(entry.sent_ns)].push(done - history.intended_ns(entry_index).min(done));
             if let Some(count) = answered.get_mut(window(done))
                 && entry.is_answered()
             {
@@ -63,7 +63,7 @@ impl Steadiness {
         let medians: Vec<f64> = windows.iter_mut().map(|window| median(window)).collect();
         let (latency, throughput) = (mann_kendall(&medians), mann_kendall(&answered));
         let is_steady = latency.abs() <= Z_MAX && throughput.abs() <= Z_MAX;
-        let verdict = if is_steady { Verdict::Steady } else { Verdict::NotSteady };
+        let verdict = if is_steady { SteadyStateVerdict::Steady } else { SteadyStateVerdict::NotSteady };
         Self { verdict, latency_z: Some(latency), throughput_z: Some(throughput) }
     }
 }

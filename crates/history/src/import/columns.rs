@@ -3,7 +3,7 @@
 
 use super::ImportError;
 use super::edn::{self, Edn};
-use super::events::Event;
+use super::events::JepsenEvent;
 
 /// What stands before an event in a log, up to the columns.
 const LOGGER: &str = "jepsen.util";
@@ -11,11 +11,11 @@ const LOGGER: &str = "jepsen.util";
 /// Reads the log, and hands each event over.
 pub(super) fn read(
     text: &str,
-    mut take: impl FnMut(Event) -> Result<(), ImportError>,
+    mut on_event: impl FnMut(JepsenEvent) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
     for (line, text) in (1..).zip(text.lines()) {
-        if let Some(event) = event(line, text)? {
-            take(event)?;
+        if let Some(event) = parse_event(line, text)? {
+            on_event(event)?;
         }
     }
     Ok(())
@@ -23,15 +23,17 @@ pub(super) fn read(
 
 /// The columns are the process, what became of the operation, its name, its value, and perhaps an error. There may be any
 /// blanks between them.
-fn event(line: usize, text: &str) -> Result<Option<Event>, ImportError> {
+fn parse_event(line: usize, text: &str) -> Result<Option<JepsenEvent>, ImportError> {
     let columns = text.split_once(LOGGER).map_or(text, |(_, event)| {
-        event.trim_start_matches(|it: char| it.is_whitespace() || it == ':' || it == '-')
+        event.trim_start_matches(|character: char| {
+            character.is_whitespace() || character == ':' || character == '-'
+        })
     });
     let mut rest = columns;
     let mut word = || {
         rest = rest.trim_start();
-        let (word, behind) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
-        rest = behind;
+        let (word, after) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
+        rest = after;
         word
     };
     let (process, kind) = (word(), word());
@@ -43,10 +45,10 @@ fn event(line: usize, text: &str) -> Result<Option<Event>, ImportError> {
         return Err(ImportError::new(line, "an event ends early: the name of its operation is missing"));
     }
     // What did not happen, or perhaps not, may tell an error in place of its value.
-    let value = if matches!(kind, ":invoke" | ":ok") { edn::first(rest, line)? } else { Edn::Nil };
-    let [process, kind, f] = [process, kind, f].map(|word| edn::first(word, line));
+    let value = if matches!(kind, ":invoke" | ":ok") { edn::parse_first(rest, line)? } else { Edn::Nil };
+    let [process, kind, f] = [process, kind, f].map(|word| edn::parse_first(word, line));
     let f = f?;
-    Ok(Some(Event {
+    Ok(Some(JepsenEvent {
         line,
         process: process?,
         kind: kind?,

@@ -7,26 +7,26 @@ use serde::{Deserialize, Serialize};
 /// per partition, so a dot names a version only together with its key's partition. As text: `[actor, seq]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
-pub struct Dot {
+pub struct RecordedDot {
     /// The actor.
     pub actor: u64,
     /// Its sequence number, from 1.
     pub seq: u64,
 }
 
-impl Dot {
+impl RecordedDot {
     /// What stands for the dot of a store that gives none.
     pub const NONE: Self = Self { actor: 0, seq: 0 };
 }
 
-impl From<(u64, u64)> for Dot {
+impl From<(u64, u64)> for RecordedDot {
     fn from((actor, seq): (u64, u64)) -> Self {
         Self { actor, seq }
     }
 }
 
-impl From<Dot> for (u64, u64) {
-    fn from(dot: Dot) -> Self {
+impl From<RecordedDot> for (u64, u64) {
+    fn from(dot: RecordedDot) -> Self {
         (dot.actor, dot.seq)
     }
 }
@@ -34,19 +34,19 @@ impl From<Dot> for (u64, u64) {
 /// A causal past: for each actor of `vv` all its dots up to a sequence number, and beyond them the exact `dots`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Clock {
+pub struct RecordedContext {
     /// Pairs of an actor and the highest sequence number below which nothing is missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vv: Vec<(u64, u64)>,
     /// Single dots beyond `vv`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub dots: Vec<Dot>,
+    pub dots: Vec<RecordedDot>,
 }
 
-impl Clock {
+impl RecordedContext {
     /// Whether the dot is in this past.
     #[must_use]
-    pub fn covers(&self, dot: Dot) -> bool {
+    pub fn covers(&self, dot: RecordedDot) -> bool {
         self.vv.iter().any(|&(actor, seq)| actor == dot.actor && dot.seq <= seq) || self.dots.contains(&dot)
     }
 }

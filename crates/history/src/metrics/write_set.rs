@@ -2,17 +2,17 @@
 //! turn make long runs, so a set of thousands is a handful of ranges.
 
 /// The place of a write in its key's list of writes.
-pub type Slot = u32;
+pub type WriteIndex = u32;
 
 /// A set of slots: half-open ranges, ascending, none touching the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Slots(Vec<(Slot, Slot)>);
+pub struct WriteSet(Vec<(WriteIndex, WriteIndex)>);
 
-impl Slots {
+impl WriteSet {
     /// The union of any ranges, empty ones included.
-    pub(crate) fn union(mut ranges: Vec<(Slot, Slot)>) -> Self {
+    pub(crate) fn union(mut ranges: Vec<(WriteIndex, WriteIndex)>) -> Self {
         ranges.sort_unstable();
-        let mut merged: Vec<(Slot, Slot)> = Vec::new();
+        let mut merged: Vec<(WriteIndex, WriteIndex)> = Vec::new();
         for (from, to) in ranges.into_iter().filter(|(from, to)| from < to) {
             match merged.last_mut() {
                 Some((_, end)) if from <= *end => *end = to.max(*end),
@@ -23,13 +23,13 @@ impl Slots {
     }
 
     /// Whether a slot is in it.
-    pub fn contains(&self, slot: Slot) -> bool {
-        let after = self.0.partition_point(|&(from, _)| from <= slot);
-        after > 0 && slot < self.0[after - 1].1
+    pub fn contains(&self, write_index: WriteIndex) -> bool {
+        let after = self.0.partition_point(|&(from, _)| from <= write_index);
+        after > 0 && write_index < self.0[after - 1].1
     }
 
     /// Those that are not in `other`, ascending. Costs a search for each range of both and a step for each slot it gives.
-    pub(crate) fn minus<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Slot> + 'a {
+    pub(crate) fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = WriteIndex> + 'a {
         self.0.iter().flat_map(|&(from, to)| {
             let first = other.0.partition_point(|&(_, end)| end <= from);
             let inside = other.0[first..].iter().take_while(move |(start, _)| *start < to);
@@ -39,7 +39,7 @@ impl Slots {
         })
     }
 
-    pub(crate) fn ranges(&self) -> &[(Slot, Slot)] {
+    pub(crate) fn ranges(&self) -> &[(WriteIndex, WriteIndex)] {
         &self.0
     }
 }
@@ -48,7 +48,7 @@ impl Slots {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::Slots;
+    use super::WriteSet;
     use proptest::prelude::{Strategy, prop, proptest};
 
     fn ranges() -> impl Strategy<Value = Vec<(u32, u32)>> {
@@ -57,20 +57,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_are_the_set_they_stand_for(
+        fn union_contains_exactly_the_given_ranges(
             ranges in ranges()
         ) {
             let set: BTreeSet<u32> = ranges.iter().flat_map(|&(from, to)| from..to).collect();
-            let slots = Slots::union(ranges);
-            assert!((0..70).all(|slot| slots.contains(slot) == set.contains(&slot)));
-            assert!(slots.ranges().windows(2).all(|pair| pair[0].1 < pair[1].0), "touching ranges are one");
+            let write_set = WriteSet::union(ranges);
+            assert!((0..70).all(|write_index| write_set.contains(write_index) == set.contains(&write_index)));
+            assert!(write_set.ranges().windows(2).all(|pair| pair[0].1 < pair[1].0), "touching ranges are one");
         }
 
         #[test]
-        fn a_difference_has_what_only_the_first_has(first in ranges(), second in ranges()) {
-            let (first, second) = (Slots::union(first), Slots::union(second));
-            let expected = (0..70).filter(|&slot| first.contains(slot) && !second.contains(slot));
-            assert_eq!(first.minus(&second).collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+        fn difference_matches_set_difference(first in ranges(), second in ranges()) {
+            let (first, second) = (WriteSet::union(first), WriteSet::union(second));
+            let expected = (0..70).filter(|&write_index| first.contains(write_index) && !second.contains(write_index));
+            assert_eq!(first.difference(&second).collect::<Vec<_>>(), expected.collect::<Vec<_>>());
         }
     }
 }

@@ -1,40 +1,40 @@
 //! Explanations as text for a terminal.
 
-use super::{Brought, Explanation, Had, Replica, Request};
+use super::{DeliveryMechanism, OperationSummary, ReplicaTimeline, StaleReadExplanation, WriteDelivery};
 use crate::metrics::millis;
 use crate::text::milliseconds;
 use std::fmt;
 
 /// A moment of the run.
-pub(super) fn moment(nanoseconds: u64) -> String {
+pub(super) fn format_time(nanoseconds: u64) -> String {
     format!("{:.4} s", nanoseconds as f64 / 1e9)
 }
 
 /// A length of time.
-pub(super) fn span(nanoseconds: u64) -> String {
+pub(super) fn format_duration(nanoseconds: u64) -> String {
     milliseconds(Some(millis(nanoseconds)))
 }
 
 /// A directed link.
-pub(super) fn way((from, to): &(String, String)) -> String {
+pub(super) fn format_link((from, to): &(String, String)) -> String {
     format!("{from} → {to}")
 }
 
-impl Had {
+impl WriteDelivery {
     /// What brought the write with this id.
-    pub(super) fn by(self, write: u64) -> String {
+    pub(super) fn describe(self, write: u64) -> String {
         match self.by {
-            Brought::Write(id) if id == write => "by its own message".to_owned(),
-            Brought::Write(id) => format!("with write {id}"),
-            Brought::ReadRepair(id) => format!("by read repair after get {id}"),
-            Brought::Hint => "by a hint".to_owned(),
-            Brought::Exchange => "by anti-entropy".to_owned(),
-            Brought::ShownBy(id) => format!("at the latest, as get {id} shows"),
+            DeliveryMechanism::Write(id) if id == write => "by its own message".to_owned(),
+            DeliveryMechanism::Write(id) => format!("with write {id}"),
+            DeliveryMechanism::ReadRepair(id) => format!("by read repair after get {id}"),
+            DeliveryMechanism::Hint => "by a hint".to_owned(),
+            DeliveryMechanism::Exchange => "by anti-entropy".to_owned(),
+            DeliveryMechanism::ShownBy(id) => format!("at the latest, as get {id} shows"),
         }
     }
 }
 
-impl fmt::Display for Explanation {
+impl fmt::Display for StaleReadExplanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { key, read, missed, write, later, cause, replicas, fresh_if } = self;
         let more = match missed - 1 {
@@ -50,7 +50,7 @@ impl fmt::Display for Explanation {
         for request in [write, read] {
             writeln!(f, "{request}")?;
         }
-        write!(f, "{}", table(replicas, write, read))?;
+        write!(f, "{}", replica_table(replicas, write, read))?;
         if !later.is_empty() {
             let ids: Vec<String> = later.iter().map(u64::to_string).collect();
             let rest = match missed - 1 - later.len() as u64 {
@@ -62,29 +62,31 @@ impl fmt::Display for Explanation {
         if !fresh_if.is_empty() {
             writeln!(f, "\nit would have been fresh if")?;
         }
-        fresh_if.iter().try_for_each(|it| writeln!(f, "  {it}"))
+        fresh_if.iter().try_for_each(|change| writeln!(f, "  {change}"))
     }
 }
 
 /// What each replica had and said.
-fn table(replicas: &[Replica], write: &Request, read: &Request) -> String {
+fn replica_table(replicas: &[ReplicaTimeline], write: &OperationSummary, read: &OperationSummary) -> String {
     if replicas.is_empty() {
         return String::new();
     }
-    let rows = replicas.iter().map(|it| [it.name.clone(), had(it, write), answered(it, read)]);
+    let rows = replicas.iter().map(|replica| {
+        [replica.name.clone(), describe_delivery(replica, write), describe_response(replica, read)]
+    });
     let head = ["", "had the write", "answered the read"].map(str::to_owned);
     let rows: Vec<[String; 3]> = std::iter::once(head).chain(rows).collect();
-    let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let (first, second) = (width(0), width(1));
     let line = |[name, had, answered]: &[String; 3]| format!("\n{name:first$}  {had:second$}  {answered}");
     format!("{}\n", rows.iter().map(line).collect::<String>())
 }
 
-impl fmt::Display for Request {
+impl fmt::Display for OperationSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id, kind, level, session, coordinator, sent, done } = self;
-        let done = span(done.saturating_sub(*sent));
-        let sent = moment(*sent);
+        let done = format_duration(done.saturating_sub(*sent));
+        let sent = format_time(*sent);
         write!(
             f,
             "{sent}  {kind} {id} at {level}, by session {session} through {coordinator}, answered after {done}"
@@ -93,31 +95,32 @@ impl fmt::Display for Request {
 }
 
 /// Since when a replica had the write.
-fn had(replica: &Replica, write: &Request) -> String {
+fn describe_delivery(replica: &ReplicaTimeline, write: &OperationSummary) -> String {
     match replica.had {
-        Some(had) if replica.name == write.coordinator => {
-            format!("from {} on, as its coordinator", moment(had.at))
+        Some(delivery) if replica.name == write.coordinator => {
+            format!("from {} on, as its coordinator", format_time(delivery.at))
         }
-        Some(had) => format!("from {} on, {}", moment(had.at), had.by(write.id)),
+        Some(delivery) => format!("from {} on, {}", format_time(delivery.at), delivery.describe(write.id)),
         None if replica.write.is_some() => "never: it was lost on the way".to_owned(),
         None => "never, as far as is known".to_owned(),
     }
 }
 
 /// What a replica said to the read, and whether that was heard.
-fn answered(replica: &Replica, read: &Request) -> String {
-    let Some(leg) = &replica.read else {
+fn describe_response(replica: &ReplicaTimeline, read: &OperationSummary) -> String {
+    let Some(replica_span) = &replica.read else {
         return if replica.cause.is_some() { "without it" } else { "was not asked" }.to_owned();
     };
-    let Some(served) = leg.served else { return "was asked and never had the question".to_owned() };
-    let at = moment(served);
+    let Some(served) = replica_span.served else { return "was asked and never had the question".to_owned() };
+    let at = format_time(served);
     if replica.cause.is_some() {
         return format!("at {at} without it: this counted");
     }
-    let with = if replica.had.is_some_and(|had| had.at <= served) { "with it" } else { "without it" };
-    match leg.heard {
+    let with =
+        if replica.had.is_some_and(|delivery| delivery.at <= served) { "with it" } else { "without it" };
+    match replica_span.heard {
         Some(heard) if heard > read.done => {
-            format!("at {at} {with}, heard {} too late", span(heard - read.done))
+            format!("at {at} {with}, heard {} too late", format_duration(heard - read.done))
         }
         Some(_) => format!("at {at} {with}, not waited for"),
         None => format!("at {at} {with}, never heard"),
@@ -126,14 +129,20 @@ fn answered(replica: &Replica, read: &Request) -> String {
 
 /// Stale reads, a line each: the id to ask for, how stale it was, and why.
 #[must_use]
-pub fn list(reads: &[Explanation]) -> String {
-    let row = |it: &Explanation| {
-        let age = span(it.read.sent.saturating_sub(it.write.done));
-        [it.read.id.to_string(), it.missed.to_string(), age, it.key.clone(), it.cause.text.clone()]
+pub fn format_stale_reads(reads: &[StaleReadExplanation]) -> String {
+    let row = |explanation: &StaleReadExplanation| {
+        let age = format_duration(explanation.read.sent.saturating_sub(explanation.write.done));
+        [
+            explanation.read.id.to_string(),
+            explanation.missed.to_string(),
+            age,
+            explanation.key.clone(),
+            explanation.cause.text.clone(),
+        ]
     };
     let head = ["get", "missed", "for", "key", "because"].map(str::to_owned);
     let rows: Vec<[String; 5]> = std::iter::once(head).chain(reads.iter().map(row)).collect();
-    let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let [id, missed, age, key] = [0, 1, 2, 3].map(width);
     let line = |[a, b, c, d, because]: &[String; 5]| {
         format!("{a:>id$}  {b:>missed$}  {c:>age$}  {d:key$}  {because}\n")

@@ -12,7 +12,7 @@ const HEAD_BYTES: usize = 4096;
 
 /// A form that is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum FileFormat {
     /// Maps in EDN.
     Edn,
     /// Events in columns, perhaps within a log.
@@ -24,7 +24,7 @@ pub(super) enum Form {
 }
 
 /// How files begin that are not read, and what they are.
-const NOT_READ: [(&[u8], &str); 7] = [
+const UNSUPPORTED_FORMATS: [(&[u8], &str); 7] = [
     (b"JEPSEN", "this is Jepsen's binary form (test.jepsen): history.edn is beside it"),
     (b"\x1f\x8b", "this is compressed (gzip): unpack it, as in `gunzip -c FILE | chinwag check -`"),
     (b"\x28\xb5\x2f\xfd", "this is compressed (zstd): unpack it, as in `zstd -dc FILE | chinwag check -`"),
@@ -37,7 +37,7 @@ const NOT_READ: [(&[u8], &str); 7] = [
     (b"id,", "this is a table (CSV): check the history that it was made of"),
 ];
 
-impl Form {
+impl FileFormat {
     /// The name of this file format in the report.
     pub(super) const fn description(self) -> &'static str {
         match self {
@@ -51,11 +51,11 @@ impl Form {
     /// Tells the form.
     ///
     /// # Errors
-    /// [`ImportError::Form`] for one that is known and not read.
-    pub(super) fn of(bytes: &[u8]) -> Result<Self, ImportError> {
+    /// [`ImportError::Format`] for one that is known and not read.
+    pub(super) fn detect(bytes: &[u8]) -> Result<Self, ImportError> {
         let text = bytes.trim_ascii_start();
-        if let Some((_, what)) = NOT_READ.iter().find(|(head, _)| text.starts_with(head)) {
-            return Err(ImportError::Form((*what).to_owned()));
+        if let Some((_, what)) = UNSUPPORTED_FORMATS.iter().find(|(head, _)| text.starts_with(head)) {
+            return Err(ImportError::Format((*what).to_owned()));
         }
         let head = &text[..text.len().min(HEAD_BYTES)];
         let mut marks = head.iter().filter(|byte| !byte.is_ascii_whitespace() && **byte != b'[');
@@ -72,27 +72,27 @@ impl Form {
 
 #[cfg(test)]
 mod tests {
-    use super::Form;
+    use super::FileFormat;
 
     #[test]
-    fn a_file_is_known_by_its_beginning() {
-        let form = |text: &str| Form::of(text.as_bytes()).unwrap();
+    fn format_is_detected_from_first_bytes() {
+        let detected = |text: &str| FileFormat::detect(text.as_bytes()).unwrap();
         for edn in
             ["{:process 0}", "[{:process 0}]", "; notes", "#jepsen.history.Op{}", "  [ #jepsen.history.Op{}"]
         {
-            assert_eq!(form(edn), Form::Edn, "{edn}");
+            assert_eq!(detected(edn), FileFormat::Edn, "{edn}");
         }
         for json in ["{\"index\":0}", "[{\"type\":\"ok\"}]", "[\n {\n \"type\":\"ok\"}]"] {
-            assert_eq!(form(json), Form::Json, "{json}");
+            assert_eq!(detected(json), FileFormat::Json, "{json}");
         }
-        assert_eq!(form("{\n  \"ClientId\": 3,"), Form::Etcd);
+        assert_eq!(detected("{\n  \"ClientId\": 3,"), FileFormat::Etcd);
         for columns in
             ["INFO  jepsen.util - 0", "0\t:invoke\t:read\tnil", "2021-02-26 11:42:48,806{GMT}\tINFO", ""]
         {
-            assert_eq!(form(columns), Form::Columns, "{columns}");
+            assert_eq!(detected(columns), FileFormat::Columns, "{columns}");
         }
-        let refused = |bytes: &[u8]| Form::of(bytes).unwrap_err().to_string();
-        assert!(refused(b"JEPSEN\0\0").contains("history.edn"));
-        assert!(refused(b"\x1f\x8b\x08").contains("gunzip"));
+        let error = |bytes: &[u8]| FileFormat::detect(bytes).unwrap_err().to_string();
+        assert!(error(b"JEPSEN\0\0").contains("history.edn"));
+        assert!(error(b"\x1f\x8b\x08").contains("gunzip"));
     }
 }

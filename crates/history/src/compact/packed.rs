@@ -1,7 +1,7 @@
 //! Versions, dots and clocks as byte strings, so that equal ones are kept once. Numbers are written seven bits to a byte,
 //! lowest first. It reads only what it wrote.
 
-use crate::history::{Clock, Dot};
+use crate::history::{RecordedContext, RecordedDot};
 
 /// Appends numbers.
 pub(super) fn push(out: &mut Vec<u8>, mut number: u64) {
@@ -18,9 +18,9 @@ fn low_byte(number: u64) -> u8 {
 
 /// Reads numbers back, in the order they were pushed.
 #[derive(Debug)]
-pub(super) struct Numbers<'a>(pub(super) &'a [u8]);
+pub(super) struct VarintReader<'a>(pub(super) &'a [u8]);
 
-impl Iterator for Numbers<'_> {
+impl Iterator for VarintReader<'_> {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
@@ -37,57 +37,57 @@ impl Iterator for Numbers<'_> {
     }
 }
 
-impl Numbers<'_> {
-    pub(super) fn dot(&mut self) -> Option<Dot> {
-        Some(Dot { actor: self.next()?, seq: self.next()? })
+impl VarintReader<'_> {
+    pub(super) fn dot(&mut self) -> Option<RecordedDot> {
+        Some(RecordedDot { actor: self.next()?, seq: self.next()? })
     }
 }
 
-pub(super) fn push_dot(out: &mut Vec<u8>, dot: Dot) {
+pub(super) fn push_dot(out: &mut Vec<u8>, dot: RecordedDot) {
     push(out, dot.actor);
     push(out, dot.seq);
 }
 
-pub(super) fn push_clock(out: &mut Vec<u8>, clock: &Clock) {
-    push(out, clock.vv.len() as u64);
-    for &(actor, seq) in &clock.vv {
-        push_dot(out, Dot { actor, seq });
+pub(super) fn push_context(out: &mut Vec<u8>, context: &RecordedContext) {
+    push(out, context.vv.len() as u64);
+    for &(actor, seq) in &context.vv {
+        push_dot(out, RecordedDot { actor, seq });
     }
-    for &dot in &clock.dots {
+    for &dot in &context.dots {
         push_dot(out, dot);
     }
 }
 
-pub(super) fn clock(bytes: &[u8]) -> Clock {
-    let mut numbers = Numbers(bytes);
+pub(super) fn decode_context(bytes: &[u8]) -> RecordedContext {
+    let mut numbers = VarintReader(bytes);
     let runs = numbers.next().unwrap_or(0);
     let vv = (0..runs).map_while(|_| numbers.dot()).map(|dot| (dot.actor, dot.seq)).collect();
-    Clock { vv, dots: std::iter::from_fn(|| numbers.dot()).collect() }
+    RecordedContext { vv, dots: std::iter::from_fn(|| numbers.dot()).collect() }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Clock, Numbers, clock, push, push_clock};
-    use crate::history::Dot;
+    use super::{RecordedContext, VarintReader, decode_context, push, push_context};
+    use crate::history::RecordedDot;
     use proptest::prelude::{any, prop, proptest};
 
     proptest! {
         #[test]
-        fn what_is_pushed_is_read_back(
+        fn context_round_trips(
             vv in prop::collection::vec(any::<(u64, u64)>(), 0..4),
             dots in prop::collection::vec(any::<(u64, u64)>(), 0..4),
         ) {
-            let told = Clock { vv, dots: dots.into_iter().map(Dot::from).collect() };
+            let original = RecordedContext { vv, dots: dots.into_iter().map(RecordedDot::from).collect() };
             let mut bytes = Vec::new();
-            push_clock(&mut bytes, &told);
-            assert_eq!(clock(&bytes), told);
+            push_context(&mut bytes, &original);
+            assert_eq!(decode_context(&bytes), original);
         }
 
         #[test]
-        fn numbers_keep_their_order(numbers in prop::collection::vec(any::<u64>(), 0..6)) {
+        fn varints_round_trip_in_order(numbers in prop::collection::vec(any::<u64>(), 0..6)) {
             let mut bytes = Vec::new();
             numbers.iter().for_each(|&number| push(&mut bytes, number));
-            assert_eq!(Numbers(&bytes).collect::<Vec<_>>(), numbers);
+            assert_eq!(VarintReader(&bytes).collect::<Vec<_>>(), numbers);
         }
     }
 }

@@ -1,0 +1,67 @@
+//! The sentences that anomalies are told in.
+
+use super::anomaly::Anomaly;
+use super::metric::CheckMetric;
+use crate::compact::CompactHistory;
+use crate::history::OperationKind;
+use crate::metrics::millis;
+
+/// A read that broke a rule, before it is known whether it broke a more telling one. Its order is that of telling.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReadViolation {
+    pub(super) read: u32,
+    pub(super) name: CheckMetric,
+    pub(super) write: u32,
+    pub(super) through: Option<u32>,
+}
+
+/// Says what a read missed, and by what rule it should not have.
+pub(super) fn describe(
+    history: &CompactHistory,
+    ReadViolation { read, name, write, through }: ReadViolation,
+    is_timed: bool,
+) -> Anomaly {
+    let entry = |entry_index: u32| &history.entries()[entry_index as usize];
+    let (read, write) = (entry(read), entry(write));
+    let through = through.map(|entry_index| (entry(entry_index).kind(), entry(entry_index).id));
+    let missed = format_operation(write.kind(), write.id);
+    let before = millis(read.sent_ns.saturating_sub(write.done_ns));
+    let before = if is_timed { format!(" {before} ms") } else { String::new() };
+    let because = match (name, through) {
+        (CheckMetric::ReadYourWrites, _) => format!("which its own session had completed{before} before"),
+        (CheckMetric::MonotonicReads, Some((_, earlier))) => {
+            format!("which get {earlier} of the same session had returned")
+        }
+        (CheckMetric::MonotonicWrites, Some((kind, later))) => {
+            format!(
+                "though its session knew {}, which the same writer wrote after it",
+                format_operation(kind, later)
+            )
+        }
+        (CheckMetric::WritesFollowReads, Some((kind, later))) => {
+            format!(
+                "though its session knew {}, whose writer had read it before",
+                format_operation(kind, later)
+            )
+        }
+        (CheckMetric::Causal, _) => "which is in its causal past".to_owned(),
+        _ => format!("acknowledged{before} before"),
+    };
+    Anomaly {
+        name,
+        key: history.key(read.key as usize).to_owned(),
+        operations: [read.id, write.id].into_iter().chain(through.map(|(_, id)| id)).collect(),
+        what: format!("get {} missed {missed}, {because}", read.id),
+    }
+}
+
+/// An operation by kind and id.
+pub(super) fn format_operation(kind: OperationKind, id: u64) -> String {
+    format!("{kind} {id}")
+}
+
+/// Several operations by id.
+pub(super) fn format_ids(operations: &[u64]) -> String {
+    let names: Vec<String> = operations.iter().map(u64::to_string).collect();
+    format!("operation{} {}", if names.len() == 1 { "" } else { "s" }, names.join(", "))
+}

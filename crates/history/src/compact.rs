@@ -1,0 +1,387 @@
+//! A history with numbers in place of names: less than 100 bytes an operation, so that ten million fit in a gibibyte. It keeps
+//! what measuring and checking need (not which members answered) and judges nothing.
+
+use crate::history::{
+    DataModel, History, HistoryHeader, HistoryReadError, HistoryReader, HistoryRecord, Operation,
+    OperationOutcome, RecordedDot, RecordedVersion,
+};
+use std::collections::BTreeMap;
+use std::io::BufRead;
+
+mod entry;
+mod intern;
+mod packed;
+
+pub(crate) use entry::{CompactOperation, NEVER};
+use entry::{DELAY_OVERFLOW, KindAndOutcome, NO_BASIS, OutcomeCode};
+use intern::{NONE, StringInterner};
+use packed::VarintReader;
+
+/// All operations of one history.
+#[derive(Debug, Default)]
+pub struct CompactHistory {
+    entries: Vec<CompactOperation>,
+    model: DataModel,
+    /// As [`HistoryHeader::compare_and_set`].
+    pub(crate) compare_and_set: bool,
+    measured_from_ns: u64,
+    keys: StringInterner,
+    values: StringInterner,
+    dots: StringInterner,
+    lists: StringInterner,
+    contexts: StringInterner,
+    nodes: StringInterner,
+    /// The number of the member that each operation was sent to, by place.
+    node_numbers: Vec<u32>,
+    /// The sessions, by number.
+    sessions: Vec<u32>,
+    /// The numbers of sessions.
+    session_numbers: BTreeMap<u32, u32>,
+    /// What is late by more than an entry can say, by place: nanoseconds from when it was due to when it was sent.
+    large_send_delays: BTreeMap<u32, u64>,
+    /// The line each value was written on, by value.
+    written_on: Vec<u32>,
+    /// Places in `entries`, key by key.
+    by_key: Vec<u32>,
+    /// Where each key's begin in `by_key`; one more than there are keys.
+    starts: Vec<u32>,
+}
+
+impl CompactHistory {
+    /// An empty one of a history whose keys' values come about so.
+    pub fn new(model: DataModel) -> Self {
+        Self { model, ..Self::default() }
+    }
+
+    /// An empty one of the history with this header.
+    pub fn with_header(header: &HistoryHeader) -> Self {
+        Self { compare_and_set: header.compare_and_set, ..Self::new(header.model) }
+    }
+
+    /// Reads a history from its file, line by line, and checks what every measurement rests on: ids and written values are
+    /// unique, and nothing ends before it was sent.
+    ///
+    /// # Errors
+    /// The first [`HistoryReadError`] met; where an id repeats, once the whole file is read.
+    pub fn read(mut source: impl BufRead) -> Result<Self, HistoryReadError> {
+        Self::read_from(&mut source)
+    }
+
+    /// Not generic, so that it is compiled once, here.
+    fn read_from(source: &mut dyn BufRead) -> Result<Self, HistoryReadError> {
+        let mut reader = HistoryReader::new(source)?;
+        let mut compact = Self::with_header(reader.header());
+        let mut lines: Vec<u32> = Vec::new();
+        while let Some(record) = reader.next().transpose()? {
+            let operation = match record {
+                HistoryRecord::Operation(operation) => operation,
+                HistoryRecord::MeasuredFrom(time_ns) => {
+                    compact.set_measured_from_ns(time_ns);
+                    continue;
+                }
+                HistoryRecord::Event(_) | HistoryRecord::Link(_) | HistoryRecord::Repair(_) => continue,
+            };
+            let line = reader.line();
+            operation.validate(line)?;
+            compact.push(&operation);
+            compact.record_written_value(&operation, line)?;
+            lines.push(to_u32(line));
+        }
+        compact.check_unique_ids(&lines)?;
+        compact.seal();
+        Ok(compact)
+    }
+
+    /// What a history in memory holds. Unlike in a file, a value may be written twice.
+    #[must_use]
+    pub fn from_history(history: &History) -> Self {
+        let mut compact =
+            Self { measured_from_ns: history.measured_from_ns, ..Self::with_header(&history.header) };
+        for operation in &history.operations {
+            compact.push(operation);
+        }
+        compact.seal();
+        compact
+    }
+
+    /// Moves every beginning earlier and every end later by `bound_ns` nanoseconds: what is certain when clients' clocks may be
+    /// that far apart from each other.
+    pub fn widen(&mut self, bound_ns: u64) {
+        for entry in &mut self.entries {
+            entry.sent_ns = entry.sent_ns.saturating_sub(bound_ns);
+            entry.done_ns =
+                if entry.done_ns == NEVER { NEVER } else { entry.done_ns.saturating_add(bound_ns) };
+        }
+    }
+
+    /// How its keys' values came about.
+    #[must_use]
+    pub fn model(&self) -> DataModel {
+        self.model
+    }
+
+    /// How many operations there are.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Says when measuring began, in nanoseconds since the run's start.
+    pub fn set_measured_from_ns(&mut self, time_ns: u64) {
+        self.measured_from_ns = time_ns;
+    }
+
+    /// When measuring began, in nanoseconds since the run's start: what was sent earlier prepared the run.
+    #[must_use]
+    pub fn measured_from_ns(&self) -> u64 {
+        self.measured_from_ns
+    }
+
+    /// The last moment in it, in nanoseconds since the run's start.
+    #[must_use]
+    pub fn end_ns(&self) -> u64 {
+        let last =
+            |entry: &CompactOperation| if entry.done_ns == NEVER { entry.sent_ns } else { entry.done_ns };
+        self.entries.iter().map(last).max().unwrap_or(0)
+    }
+
+    pub(crate) fn entries(&self) -> &[CompactOperation] {
+        &self.entries
+    }
+
+    /// How many keys there are.
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(crate) fn key(&self, number: usize) -> &str {
+        text(self.keys.get(to_u32(number)))
+    }
+
+    /// The places of one key's operations among all entries, in recorded order.
+    pub(crate) fn entry_indexes(&self, key: usize) -> &[u32] {
+        &self.by_key[self.starts[key] as usize..self.starts[key + 1] as usize]
+    }
+
+    /// Each key with its [`operations`](Self::operations).
+    pub fn by_key(&self) -> impl Iterator<Item = (&str, Vec<Operation>)> {
+        (0..self.key_count()).map(|key| (self.key(key), self.operations(key)))
+    }
+
+    /// The operations on one key, in recorded order.
+    pub fn operations(&self, key: usize) -> Vec<Operation> {
+        self.entry_indexes(key).iter().map(|&entry_index| self.operation(entry_index)).collect()
+    }
+
+    /// When an operation was due, in nanoseconds since the run's start.
+    pub(crate) fn intended_ns(&self, entry_index: u32) -> u64 {
+        let entry = &self.entries[entry_index as usize];
+        let delay_ns = if entry.send_delay_ns == DELAY_OVERFLOW {
+            self.large_send_delays[&entry_index]
+        } else {
+            u64::from(entry.send_delay_ns)
+        };
+        entry.sent_ns.saturating_sub(delay_ns)
+    }
+
+    /// One operation as the history tells it, without its key, the member asked, the names of replicas,
+    /// the legs and the reasons.
+    pub(crate) fn operation(&self, entry_index: u32) -> Operation {
+        let entry = &self.entries[entry_index as usize];
+        let mut operation = Operation {
+            id: entry.id,
+            session: self.sessions[entry.session as usize],
+            intended: self.intended_ns(entry_index),
+            sent: entry.sent_ns,
+            done: (entry.done_ns != NEVER).then_some(entry.done_ns),
+            basis: (entry.basis != NO_BASIS).then_some(entry.basis),
+            outcome: match entry.kind_and_outcome.outcome() {
+                OutcomeCode::Ok => OperationOutcome::Ok,
+                OutcomeCode::NotFound => OperationOutcome::NotFound,
+                OutcomeCode::Rejected => OperationOutcome::Refused { reason: String::new() },
+                OutcomeCode::Unknown => OperationOutcome::Unknown { reason: String::new() },
+            },
+            replicas: vec![String::new(); usize::from(entry.replicas)],
+            ..Operation::new(entry.id, 0, "", entry.kind(), entry.level, "")
+        };
+        let (first, second) = (entry.written_or_returned, entry.dot_or_context);
+        if entry.is_write() {
+            operation.value = (first != NONE).then(|| self.value(first));
+            operation.dot = (second != NONE).then(|| VarintReader(self.dots.get(second)).dot()).flatten();
+        } else {
+            operation.returned = self.returned(first);
+            operation.seen = (second != NONE).then(|| packed::decode_context(self.contexts.get(second)));
+        }
+        operation
+    }
+
+    /// The member that an operation was sent to, which coordinated it.
+    pub(crate) fn node(&self, entry_index: u32) -> &str {
+        text(self.nodes.get(self.node_numbers[entry_index as usize]))
+    }
+
+    /// How many sessions there are. They are numbered from 0.
+    pub(crate) fn session_count(&self) -> usize {
+        self.sessions.len()
+    }
+
+    fn value(&self, number: u32) -> String {
+        text(self.values.get(number)).to_owned()
+    }
+
+    fn returned(&self, list: u32) -> Vec<RecordedVersion> {
+        let mut numbers = VarintReader(if list == NONE { &[] } else { self.lists.get(list) });
+        let version = |value: u64, dot: RecordedDot| RecordedVersion {
+            // Shifted by one, so that 0 is a tombstone.
+            value: value.checked_sub(1).and_then(|value| Some(self.value(u32::try_from(value).ok()?))),
+            dot,
+        };
+        std::iter::from_fn(|| Some(version(numbers.next()?, numbers.dot()?))).collect()
+    }
+
+    /// Takes one more operation. The ledger must be sealed before anything is asked of it.
+    pub fn push(&mut self, operation: &Operation) {
+        let (written_or_returned, dot_or_seen) = if operation.is_write() {
+            let value = operation.value.as_ref();
+            let value = value.map_or(NONE, |value| self.values.intern(value.as_bytes()));
+            (value, self.dot(operation.dot))
+        } else {
+            self.intern_read_result(operation)
+        };
+        let next = to_u32(self.sessions.len());
+        let session = *self.session_numbers.entry(operation.session).or_insert(next);
+        if session == next {
+            self.sessions.push(operation.session);
+        }
+        let outcome = match operation.outcome {
+            OperationOutcome::Ok => OutcomeCode::Ok,
+            OperationOutcome::NotFound => OutcomeCode::NotFound,
+            OperationOutcome::Refused { .. } => OutcomeCode::Rejected,
+            OperationOutcome::Unknown { .. } => OutcomeCode::Unknown,
+        };
+        let entry = CompactOperation {
+            id: operation.id,
+            sent_ns: operation.sent,
+            done_ns: operation.done.unwrap_or(NEVER),
+            basis: operation.basis.unwrap_or(NO_BASIS),
+            key: self.keys.intern(operation.key.as_bytes()),
+            session,
+            written_or_returned,
+            dot_or_context: dot_or_seen,
+            send_delay_ns: self.encode_send_delay(operation),
+            level: operation.level,
+            kind_and_outcome: KindAndOutcome::new(operation.kind, outcome),
+            replicas: u8::try_from(operation.replicas.len()).unwrap_or(u8::MAX),
+        };
+        self.entries.push(entry);
+        self.node_numbers.push(self.nodes.intern(operation.node.as_bytes()));
+    }
+
+    fn encode_send_delay(&mut self, operation: &Operation) -> u32 {
+        let delay_ns = operation.sent.saturating_sub(operation.intended);
+        u32::try_from(delay_ns).ok().filter(|&delay_ns| delay_ns != DELAY_OVERFLOW).unwrap_or_else(|| {
+            self.large_send_delays.insert(to_u32(self.entries.len()), delay_ns);
+            DELAY_OVERFLOW
+        })
+    }
+
+    fn dot(&mut self, dot: Option<RecordedDot>) -> u32 {
+        let Some(dot) = dot else { return NONE };
+        let mut packed = Vec::new();
+        packed::push_dot(&mut packed, dot);
+        self.dots.intern(&packed)
+    }
+
+    fn intern_read_result(&mut self, operation: &Operation) -> (u32, u32) {
+        let mut packed = Vec::new();
+        for version in &operation.returned {
+            let value = version.value.as_ref().map(|value| self.values.intern(value.as_bytes()));
+            packed::push(&mut packed, value.map_or(0, |value| u64::from(value) + 1));
+            packed::push_dot(&mut packed, version.dot);
+        }
+        let returned = if packed.is_empty() { NONE } else { self.lists.intern(&packed) };
+        packed.clear();
+        let seen = operation.seen.as_ref().map_or(NONE, |context| {
+            packed::push_context(&mut packed, context);
+            self.contexts.intern(&packed)
+        });
+        (returned, seen)
+    }
+
+    /// Refuses a value that was written before.
+    fn record_written_value(&mut self, operation: &Operation, line: usize) -> Result<(), HistoryReadError> {
+        let Some(value) = &operation.value else { return Ok(()) };
+        let (at, id) = (self.values.intern(value.as_bytes()) as usize, operation.id);
+        if self.written_on.len() <= at {
+            self.written_on.resize(at + 1, NONE);
+        }
+        match self.written_on[at] {
+            first if first != NONE => {
+                Err(HistoryReadError::ValueRepeated { line, id, first: first as usize })
+            }
+            _ => {
+                self.written_on[at] = to_u32(line);
+                Ok(())
+            }
+        }
+    }
+
+    fn check_unique_ids(&self, lines: &[u32]) -> Result<(), HistoryReadError> {
+        // What is in order of ids needs no list of them.
+        if self.entries.is_sorted_by(|one, next| one.id < next.id) {
+            return Ok(());
+        }
+        let mut by_id: Vec<u32> = (0..to_u32(self.entries.len())).collect();
+        by_id.sort_unstable_by_key(|&entry_index| (self.entries[entry_index as usize].id, entry_index));
+        let id = |entry_index: u32| self.entries[entry_index as usize].id;
+        let duplicates = by_id.array_windows().filter(|[one, next]| id(*one) == id(*next));
+        let Some(&[first, entry_index]) = duplicates.min_by_key(|[_, entry_index]| *entry_index) else {
+            return Ok(());
+        };
+        let line = |entry_index: u32| lines[entry_index as usize] as usize;
+        Err(HistoryReadError::IdRepeated { line: line(entry_index), id: id(entry_index), first: line(first) })
+    }
+
+    /// Arranges operations by key, and drops what only taking them needed: none may follow.
+    pub fn seal(&mut self) {
+        let Self { keys, values, dots, lists, contexts, nodes, .. } = self;
+        for interned in [keys, values, dots, lists, contexts, nodes] {
+            interned.seal();
+        }
+        (self.written_on, self.session_numbers) = (Vec::new(), BTreeMap::new());
+        self.entries.shrink_to_fit();
+        self.node_numbers.shrink_to_fit();
+        let mut starts = vec![0u32; self.keys.len() + 1];
+        for entry in &self.entries {
+            starts[entry.key as usize + 1] += 1;
+        }
+        for key in 1..starts.len() {
+            starts[key] += starts[key - 1];
+        }
+        let mut next = starts.clone();
+        self.by_key = vec![0; self.entries.len()];
+        for (entry_index, entry) in (0..).zip(&self.entries) {
+            let at = &mut next[entry.key as usize];
+            self.by_key[*at as usize] = entry_index;
+            *at += 1;
+        }
+        self.starts = starts;
+    }
+}
+
+fn text(bytes: &[u8]) -> &str {
+    std::str::from_utf8(bytes).expect("only texts were interned here")
+}
+
+fn to_u32(number: usize) -> u32 {
+    u32::try_from(number).expect("a history has fewer than 2^32 operations")
+}
+
+#[cfg(test)]
+mod tests;

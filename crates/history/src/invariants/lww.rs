@@ -1,0 +1,145 @@
+//! Whether the last writer won: what is held of each key in the end, against when each write was given its version. Trusts
+//! no clock of a member: all times are the history's.
+
+use super::{FinalState, Invariant, InvariantViolation};
+use crate::history::{Operation, OperationKind, OperationOutcome};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Of two writes that are no further apart, in nanoseconds, either may be the last: members' clocks may differ by a second,
+/// and each may be off by that much in its own direction.
+const CLOCK_SKEW_MAX_NS: u64 = 2_000_000_000;
+
+/// Acknowledged writes, in a bucket that keeps the latest version, that are gone although what is held in their place had
+/// been given its version before they were sent, by more than clocks may differ.
+///
+/// Where nothing is held, a delete is: the last that may have been carried out. With `disks_lost`, a write that no more
+/// than so many members acknowledged may have gone with exactly those disks.
+#[must_use]
+pub fn lost_to_older_writes(
+    operations: &[Operation],
+    state: &FinalState,
+    disks_lost: usize,
+) -> Vec<InvariantViolation> {
+    let mut by_key: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
+    let applied = |op: &&Operation| op.is_write() && !matches!(op.outcome, OperationOutcome::Refused { .. });
+    for write in operations.iter().filter(applied) {
+        by_key.entry(&write.key).or_default().push(write);
+    }
+    by_key
+        .into_iter()
+        .flat_map(|(key, writes)| lost_to_older_on_key(key, &writes, state, disks_lost))
+        .collect()
+}
+
+fn lost_to_older_on_key(
+    key: &str,
+    writes: &[&Operation],
+    state: &FinalState,
+    disks_lost: usize,
+) -> Vec<InvariantViolation> {
+    let stored: BTreeSet<&str> =
+        state.stored_versions(key).into_iter().filter_map(|version| version.value.as_deref()).collect();
+    let is_stored = |write: &Operation| match &write.value {
+        Some(value) => stored.contains(value.as_str()),
+        None => stored.is_empty(),
+    };
+    let Some(winner) =
+        writes.iter().filter(|write| is_stored(write)).max_by_key(|write| versioned_by_ns(write))
+    else {
+        return if stored.is_empty() { lost(key, writes, disks_lost) } else { Vec::new() };
+    };
+    let threshold_ns = versioned_by_ns(winner).saturating_add(CLOCK_SKEW_MAX_NS);
+    let undone =
+        durable_writes(writes, disks_lost).filter(|write| !is_stored(write) && write.sent > threshold_ns);
+    let violation = |write: &Operation| InvariantViolation {
+        invariant: Invariant::LatestWriteKept,
+        key: key.to_owned(),
+        operations: vec![write.id, winner.id],
+        what: format!(
+            "{} was acknowledged at {}, and {} is in its place, {:.1} s older",
+            format_write(write),
+            write.level,
+            format_write(winner),
+            Duration::from_nanos(write.sent - versioned_by_ns(winner)).as_secs_f64()
+        ),
+    };
+    undone.map(violation).collect()
+}
+
+/// Nothing is held, and nobody deleted anything.
+fn lost(key: &str, writes: &[&Operation], disks_lost: usize) -> Vec<InvariantViolation> {
+    let violation = |write: &Operation| InvariantViolation {
+        invariant: Invariant::LatestWriteKept,
+        key: key.to_owned(),
+        operations: vec![write.id],
+        what: format!("{} was acknowledged at {}, and nothing is held", format_write(write), write.level),
+    };
+    durable_writes(writes, disks_lost).map(violation).collect()
+}
+
+/// The writes that must not be gone for nothing.
+fn durable_writes<'a>(writes: &[&'a Operation], disks_lost: usize) -> impl Iterator<Item = &'a Operation> {
+    let survives_disk_loss = move |write: &&Operation| write.replicas.len().max(1) > disks_lost;
+    writes.iter().copied().filter(|write| write.is_acknowledged_write()).filter(survives_disk_loss)
+}
+
+/// When a write had certainly been given its version: once any replica had it, or its client the answer.
+fn versioned_by_ns(write: &Operation) -> u64 {
+    let served = write.legs.iter().filter_map(|span| span.served).min();
+    let answered = write.done.filter(|_| write.is_answered());
+    served.into_iter().chain(answered).min().unwrap_or(u64::MAX)
+}
+
+fn format_write(write: &Operation) -> &str {
+    match write.kind {
+        OperationKind::Delete => "a delete",
+        OperationKind::Put | OperationKind::Get => write.value.as_deref().unwrap_or("a value"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{RecordedVersion, ReplicaSpan};
+    use crate::invariants::tests::{delete, put, unknown, value};
+
+    /// A write that begins at this second; its id is the second too.
+    fn at(second: u64, mut write: Operation) -> Operation {
+        (write.sent, write.done) = (second * 1_000_000_000, Some(second * 1_000_000_000 + 5_000_000));
+        write
+    }
+
+    fn undone(writes: &[Operation], stored: &[RecordedVersion]) -> Vec<Vec<u64>> {
+        let stored = BTreeMap::from([("k".to_owned(), stored.iter().cloned().collect())]);
+        let state = FinalState { replicas: BTreeMap::from([("a".to_owned(), stored)]) };
+        lost_to_older_writes(writes, &state, 0).into_iter().map(|it| it.operations).collect()
+    }
+
+    #[test]
+    fn acknowledged_write_must_not_lose_to_older_write() {
+        let writes = [at(1, put(1, None)), at(9, put(9, None))];
+        assert_eq!(undone(&writes, &[value(9)]), [[0; 0]; 0]);
+        assert_eq!(undone(&writes, &[value(1)]), [[9, 1]]);
+        assert_eq!(undone(&writes, &[]), [[1], [9]], "nobody deleted anything");
+        let close = [at(1, put(1, None)), at(3, put(3, None))];
+        assert_eq!(undone(&close, &[value(1)]), [[0; 0]; 0], "clocks may differ by as much");
+    }
+
+    #[test]
+    fn delete_is_ordered_like_a_put() {
+        let writes = [at(1, put(1, None)), at(5, delete(5, 1)), at(9, put(9, None))];
+        assert_eq!(undone(&writes, &[]), [[9, 5]]);
+        assert_eq!(undone(&writes[..2], &[]), [[0; 0]; 0]);
+        assert_eq!(undone(&writes[..2], &[value(1)]), [[5, 1]], "the value came back");
+    }
+
+    #[test]
+    fn unknown_write_may_win_late_unless_traced_as_stored() {
+        let mut early = unknown(at(1, put(1, None)));
+        let writes = |early: &Operation| [early.clone(), at(9, put(9, None))];
+        assert_eq!(undone(&writes(&early), &[value(1)]), [[0; 0]; 0]);
+        early.legs = vec![ReplicaSpan { served: Some(1_000_000_000), ..ReplicaSpan::default() }];
+        assert_eq!(undone(&writes(&early), &[value(1)]), [[9, 1]]);
+    }
+}

@@ -1,0 +1,213 @@
+//! What the check says of simulated operations, against what is true of them: false alarms and misses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::compare::offending_operations;
+use super::definitions::{OracleEvidence, ReferenceChecker};
+use super::store::{SimulatedRun, SimulatedRunConfig, run};
+use crate::atomicity::{KeyClusters, RegisterAction, RegisterCall, TimeNs};
+use crate::check::{CheckMetric, CheckSettings, check};
+use crate::compact::CompactHistory;
+use crate::history::{DataModel, Operation, OperationKind};
+use crate::metrics::Rate;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde::{Deserialize, Serialize};
+
+/// The metrics that are held against the store's own knowledge.
+const METRICS: [CheckMetric; 10] = [
+    CheckMetric::Stale,
+    CheckMetric::ReadYourWrites,
+    CheckMetric::MonotonicReads,
+    CheckMetric::MonotonicWrites,
+    CheckMetric::WritesFollowReads,
+    CheckMetric::Causal,
+    CheckMetric::LostUpdate,
+    CheckMetric::UnwrittenValue,
+    CheckMetric::FalseConcurrency,
+    CheckMetric::FalseDominance,
+];
+
+/// How often the check was right.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccuracyCounts {
+    /// Judged and in order.
+    pub fine: u64,
+    /// Of these, the ones the check called broken.
+    pub false_alarms: u64,
+    /// Judged and broken.
+    pub broken: u64,
+    /// Of these, the ones the check did not see.
+    pub missed: u64,
+}
+
+impl AccuracyCounts {
+    fn add(&mut self, truth: bool, found: bool) {
+        let (n, wrong) = if truth {
+            (&mut self.broken, &mut self.missed)
+        } else {
+            (&mut self.fine, &mut self.false_alarms)
+        };
+        *n += 1;
+        *wrong += u64::from(truth != found);
+    }
+
+    /// The share of what is in order that was called broken.
+    #[must_use]
+    pub fn false_positives(&self) -> Rate {
+        Rate::new(self.false_alarms, self.fine)
+    }
+
+    /// The share of what is broken that was not seen.
+    #[must_use]
+    pub fn false_negatives(&self) -> Rate {
+        Rate::new(self.missed, self.broken)
+    }
+}
+
+/// Simulates stores whose clients are told contexts, or are not, and counts: at least so many operations for each metric,
+/// with what it looks for planted where a store does not do it by itself.
+pub(super) fn measure_on_stores(
+    with_contexts: bool,
+    operations: usize,
+) -> (u64, BTreeMap<CheckMetric, AccuracyCounts>) {
+    let mut counts = BTreeMap::new();
+    let mut simulated = 0;
+    // A context that was never told cannot cover too much.
+    for metric in METRICS.into_iter().filter(|metric| with_contexts || *metric != CheckMetric::FalseDominance)
+    {
+        let mut of_metric = 0;
+        for seed in 0.. {
+            let config =
+                SimulatedRunConfig { seed, steps: 400, with_contexts, inject: Some(metric), converge: true };
+            let run = run(config);
+            of_metric += run.history.operations.len();
+            count_errors(&run, metric, counts.entry(metric).or_default());
+            if of_metric >= operations {
+                break;
+            }
+        }
+        simulated = simulated.max(of_metric);
+    }
+    (simulated as u64, counts)
+}
+
+fn count_errors(run: &SimulatedRun, metric: CheckMetric, counts: &mut AccuracyCounts) {
+    let settings = CheckSettings { only: Some([metric].into()), ..CheckSettings::new(DataModel::Siblings) };
+    let found = offending_operations(&check(&CompactHistory::from_history(&run.history), &settings), metric);
+    let violations = actual_violations(run, metric);
+    let is_checked: fn(&Operation) -> bool = match metric {
+        CheckMetric::LostUpdate => Operation::is_acknowledged_write,
+        _ => Operation::is_answered_read,
+    };
+    for operation in run.history.operations.iter().filter(|op| is_checked(op)) {
+        counts.add(violations.contains(&operation.id), found.contains(&operation.id));
+    }
+}
+
+/// The operations that broke a rule, as the store knows.
+fn actual_violations(run: &SimulatedRun, metric: CheckMetric) -> BTreeSet<u64> {
+    let operations = &run.history.operations;
+    let truth = ReferenceChecker::new(operations, OracleEvidence::GroundTruth(run));
+    let is_violation = |read| match metric {
+        CheckMetric::Stale => truth.verdict(read).acknowledged.missing > 0,
+        CheckMetric::ReadYourWrites => truth.violates_read_your_writes(read) == Some(true),
+        CheckMetric::MonotonicReads => truth.violates_monotonic_reads(read) == Some(true),
+        CheckMetric::MonotonicWrites => truth.violates_monotonic_writes(read),
+        CheckMetric::WritesFollowReads => truth.violates_writes_follow_reads(read),
+        CheckMetric::Causal => truth.violates_causality(read),
+        _ => false,
+    };
+    let was_superseded = |writers: &[OperationKind], write: u64| {
+        let others = operations.iter().filter(|op| writers.contains(&op.kind) && op.id != write);
+        let mut contexts = others.filter_map(|op| run.writers.get(&op.id));
+        contexts.any(|context| run.dots.get(&write).is_some_and(|dot| context.contains(dot)))
+    };
+    let injected = |explains: &dyn Fn(u64) -> bool| -> BTreeSet<u64> {
+        run.injected.iter().filter(|(_, write)| !explains(**write)).map(|(&broken, _)| broken).collect()
+    };
+    match metric {
+        // What a later writer knew was overwritten, not lost.
+        CheckMetric::LostUpdate => {
+            injected(&|write| was_superseded(&[OperationKind::Put, OperationKind::Delete], write))
+        }
+        // What a delete knew may well be covered and not be there.
+        CheckMetric::FalseDominance => injected(&|write| was_superseded(&[OperationKind::Delete], write)),
+        CheckMetric::UnwrittenValue | CheckMetric::FalseConcurrency => injected(&|_| false),
+        _ => {
+            operations.iter().filter(|op| op.is_answered_read() && is_violation(op)).map(|op| op.id).collect()
+        }
+    }
+}
+
+/// Simulates registers whose operations take effect at a known moment, half of which then have one read falsified, and
+/// counts what the zones say: by Γ (which is linearizability), Δ and 2-atomicity.
+pub(super) fn measure_on_registers(at_least: usize) -> (u64, BTreeMap<CheckMetric, AccuracyCounts>) {
+    let mut counts: BTreeMap<CheckMetric, AccuracyCounts> = BTreeMap::new();
+    let mut operations = 0;
+    for seed in 0.. {
+        if operations >= at_least {
+            break;
+        }
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut calls = atomic_calls(&mut rng, 20);
+        operations += calls.len();
+        let behind = if seed % 2 == 1 { corrupt_read(&mut rng, &mut calls) } else { 0 };
+        let Ok(clusters) = KeyClusters::from_calls(&calls) else { continue };
+        let mut add = |metric, truth, found| counts.entry(metric).or_default().add(truth, found);
+        add(CheckMetric::Linearizability, behind > 0, clusters.gamma().is_some());
+        add(CheckMetric::Gamma, behind > 0, clusters.gamma().is_some());
+        add(CheckMetric::Delta, behind > 0, clusters.delta().is_some());
+        // One write that certainly came between may not have been the only one.
+        if behind != 1 {
+            add(CheckMetric::TwoAtomicity, behind > 1, !clusters.is_two_atomic());
+        }
+    }
+    (operations as u64, counts)
+}
+
+/// Calls that take effect one after another, ten nanoseconds apart, each somewhere within its time.
+fn atomic_calls(rng: &mut StdRng, count: u64) -> Vec<RegisterCall> {
+    let mut value = 0;
+    let mut calls = Vec::new();
+    for id in 1..=count {
+        let at = TimeNs::try_from(id * 10).unwrap_or(0);
+        let (start, end) = (at - rng.random_range(0..25), at + rng.random_range(0..25));
+        let action = if rng.random_bool(0.4) {
+            value += 1;
+            RegisterAction::Write(value)
+        } else {
+            RegisterAction::Read(value)
+        };
+        calls.push(RegisterCall { id, start, end, action });
+    }
+    calls
+}
+
+/// Makes one read return a value that was overwritten for certain before it began, and gives how many times: by writes that
+/// each began after the one before had ended.
+fn corrupt_read(rng: &mut StdRng, calls: &mut [RegisterCall]) -> u64 {
+    let reads: Vec<usize> =
+        (0..calls.len()).filter(|&at| matches!(calls[at].action, RegisterAction::Read(_))).collect();
+    if reads.is_empty() {
+        return 0;
+    }
+    let read = reads[rng.random_range(0..reads.len())];
+    let writes: Vec<(u32, RegisterCall)> = calls
+        .iter()
+        .filter_map(
+            |call| if let RegisterAction::Write(value) = call.action { Some((value, *call)) } else { None },
+        )
+        .collect();
+    // From the initial value on: which writes certainly came one after another before the read.
+    let (mut last_end, mut chain) = (TimeNs::MIN, 0);
+    for (_, write) in &writes {
+        if write.start > last_end && write.end < calls[read].start {
+            (last_end, chain) = (write.end, chain + 1);
+        }
+    }
+    if chain > 0 {
+        calls[read].action = RegisterAction::Read(0);
+    }
+    chain
+}
