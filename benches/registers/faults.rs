@@ -14,8 +14,8 @@ use chinwag_observer::compact::CompactHistory;
 use chinwag_observer::history::{
     ConsistencyLevel, DataModel, History, HistoryHeader, Operation, OperationKind,
 };
-use chinwag_observer::lab::{Registers, Target};
-use chinwag_observer::registers::Linearizability;
+use chinwag_observer::lab::{RegisterClient, Target};
+use chinwag_observer::registers::LinearizabilityResult;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -66,7 +66,7 @@ pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
         contacts.rotate_left(session as usize % MEMBERS.len());
         let client = cluster.client(&contacts).bucket(if session % 2 == 0 { "3" } else { "5" });
         owners.insert(key.clone(), client.locate(key.clone()).await?.owners);
-        sessions.spawn(ask(Registers(client), session, key, zero, duration));
+        sessions.spawn(ask(RegisterClient(client), session, key, zero, duration));
     }
     let (rng, mut episodes) = (&mut StdRng::seed_from_u64(seed), Vec::new());
     while zero.elapsed() + Duration::from_secs(20) < duration {
@@ -80,7 +80,7 @@ pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
     let header =
         HistoryHeader { model: DataModel::Register, compare_and_set: true, ..HistoryHeader::default() };
     let mut violations = Vec::new();
-    let verdict = Linearizability::judge(
+    let verdict = LinearizabilityResult::evaluate(
         &CompactHistory::from_history(&History { header, operations, ..History::default() }),
         &mut violations,
     );
@@ -104,7 +104,7 @@ async fn start() -> TestCluster {
 }
 
 async fn ask(
-    client: Registers,
+    client: RegisterClient,
     session: u32,
     key: String,
     zero: Instant,

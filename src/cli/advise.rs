@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_client::Guarantees;
 use chinwag_fuzz_net::{Scenario, ScenarioError};
-use chinwag_observer::advise::{Candidate, Probed, Question};
+use chinwag_observer::advise::{AdviceQuery, ProbeResults, QuorumCandidate};
 use chinwag_observer::predict::{DelaySamples, LatencyFit};
 use serde::Serialize;
 use serde_json::json;
@@ -91,7 +91,7 @@ fn parse_choice(text: &str) -> Result<[u8; 3], String> {
 #[derive(Debug, Serialize)]
 struct Tried {
     #[serde(flatten)]
-    candidate: Candidate,
+    candidate: QuorumCandidate,
     /// The share of reads that were fresh.
     fresh: Option<f64>,
     /// The ends of its interval.
@@ -147,10 +147,10 @@ impl AdviseCommand {
         let progress = Progress::new(candidates.len() as u64);
         let mut tried: Vec<Tried> = Vec::new();
         for candidate in candidates {
-            let Candidate { n, r, w, .. } = candidate;
+            let QuorumCandidate { n, r, w, .. } = candidate;
             progress.show(tried.len() as u64, &format!("trying N={n} R={r} W={w} with {probes} reads"));
             let histories = on_all_cores(1..=runs, |seed| question.run([n, r, w], seed));
-            let mut probed = Probed::default();
+            let mut probed = ProbeResults::default();
             for history in histories {
                 probed.add(&history.map_err(LabError::from)?, self.sessions_guarantee.is_some());
             }
@@ -175,14 +175,14 @@ impl AdviseCommand {
         scenario: Option<Scenario>,
         members: u16,
         copies_min: u8,
-    ) -> Result<(Question, DelaySamples), Failure> {
-        let question = |scenario, named| Question {
-            fresh: self.fresh,
-            after: self.within,
+    ) -> Result<(AdviceQuery, DelaySamples), Failure> {
+        let question = |scenario, named| AdviceQuery {
+            target_freshness: self.fresh,
+            read_delay: self.within,
             guarantees: self.sessions_guarantee,
-            members,
-            named,
-            copies_min,
+            nodes: members,
+            name_prefix: named,
+            min_replication_factor: copies_min,
             scenario,
         };
         let (played, seen) = match (scenario, &self.from) {
@@ -201,7 +201,7 @@ impl AdviseCommand {
         if seen.is_empty() {
             return Err(AdviseError::NoDelays.into());
         }
-        let (scenario, named) = played.unwrap_or_else(|| (Question::network(&seen), "node"));
+        let (scenario, named) = played.unwrap_or_else(|| (AdviceQuery::fitted_scenario(&seen), "node"));
         Ok((question(scenario, named), seen))
     }
 
@@ -211,7 +211,7 @@ impl AdviseCommand {
     }
 
     /// The command that tries a choice again.
-    fn command(&self, members: u16, Candidate { n, r, w, .. }: &Candidate) -> String {
+    fn command(&self, members: u16, QuorumCandidate { n, r, w, .. }: &QuorumCandidate) -> String {
         let within = humantime::format_duration(self.within).to_string().replace(' ', "");
         let from = self.from.as_ref().map(|it| format!(" --from {}", it.display())).unwrap_or_default();
         let session =
@@ -233,7 +233,7 @@ impl AdviseCommand {
             humantime::format_duration(self.within)
         );
         match (tried.last(), command) {
-            (Some(Tried { candidate: Candidate { n, r, w, .. }, read_p99_ms, .. }), Some(command)) => {
+            (Some(Tried { candidate: QuorumCandidate { n, r, w, .. }, read_p99_ms, .. }), Some(command)) => {
                 let session = self.sessions_guarantee.zip(*read_p99_ms).map(|(it, took)| format!(" and {it} sessions, in which 99 % of reads took at most {took:.1} ms (the predictions are without)"));
                 let session = session.unwrap_or_default();
                 format!(
@@ -251,7 +251,7 @@ fn fits(scenario: &Scenario, members: u16, named: &str) -> Result<(), ScenarioEr
 }
 
 impl Tried {
-    fn new(candidate: Candidate, probed: &Probed, wanted: f64) -> Self {
+    fn new(candidate: QuorumCandidate, probed: &ProbeResults, wanted: f64) -> Self {
         let fresh = probed.fresh();
         Self {
             candidate,
@@ -267,7 +267,7 @@ impl Tried {
     }
 
     fn row(&self) -> Vec<String> {
-        let Candidate { n, r, w, predicted, latency_ms } = self.candidate;
+        let QuorumCandidate { n, r, w, predicted, latency_ms } = self.candidate;
         vec![
             n.to_string(),
             r.to_string(),

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_observer::invariants::Invariant;
-use chinwag_observer::lab::{Experiment, Findings};
+use chinwag_observer::lab::{Experiment, ExperimentResults};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::experiment::{LabError, Load};
@@ -33,7 +33,7 @@ pub(crate) fn describe_seed(seed: u64, breach: &str, command: &str) -> String {
 }
 
 /// The invariant that broke first and what happened, in one line; `None` if all held.
-pub(crate) fn describe_breach(findings: &Findings) -> Option<String> {
+pub(crate) fn describe_breach(findings: &ExperimentResults) -> Option<String> {
     let invariant = chief(findings)?;
     let violation = findings.violations.iter().find(|it| it.invariant == invariant);
     let what = violation.map_or("the replicas did not agree in time", |it| it.what.as_str());
@@ -51,8 +51,12 @@ fn name(invariant: Invariant) -> String {
 }
 
 /// The one to look at of all that broke: the first found, or convergence if nothing else did.
-fn chief(findings: &Findings) -> Option<Invariant> {
-    findings.violations.first().map(|it| it.invariant).or_else(|| findings.broken().first().copied())
+fn chief(findings: &ExperimentResults) -> Option<Invariant> {
+    findings
+        .violations
+        .first()
+        .map(|it| it.invariant)
+        .or_else(|| findings.violated_invariants().first().copied())
 }
 
 /// Simulates `experiment`, whose `findings` broke an invariant, with fewer and fewer faults and less and less `load`, and
@@ -61,7 +65,7 @@ fn chief(findings: &Findings) -> Option<Invariant> {
 pub(crate) fn shrink_into(
     directory: &Path,
     experiment: &Experiment,
-    findings: &Findings,
+    findings: &ExperimentResults,
     load: &Load,
     replay: impl Fn(&Path, &Load) -> String,
 ) -> Result<Option<String>, LabError> {
@@ -71,8 +75,8 @@ pub(crate) fn shrink_into(
     let shrunk = experiment.shrink(
         |smaller| {
             // Replicas that could not agree in time are less than replicas that were seen to differ.
-            let is_seen = |it: &Findings| it.violations.iter().any(|it| it.invariant == broken);
-            if is_seen(findings) { is_seen(smaller) } else { smaller.broken().contains(&broken) }
+            let is_seen = |it: &ExperimentResults| it.violations.iter().any(|it| it.invariant == broken);
+            if is_seen(findings) { is_seen(smaller) } else { smaller.violated_invariants().contains(&broken) }
         },
         SHRINK_RUNS_MAX,
         |runs, smallest| {
@@ -141,7 +145,7 @@ mod tests {
 
     use chinwag_node::membership::Preset;
     use chinwag_observer::invariants::InvariantViolation;
-    use chinwag_observer::lab::Shape;
+    use chinwag_observer::lab::ClusterShape;
     use clap::Parser;
 
     use super::*;
@@ -153,7 +157,7 @@ mod tests {
     }
 
     /// A second of light load with two faults, and what its run would find had it broken `invariant`.
-    fn broken(invariant: Option<Invariant>) -> (Load, Experiment, Findings) {
+    fn broken(invariant: Option<Invariant>) -> (Load, Experiment, ExperimentResults) {
         let load = Flags::parse_from(["chinwag", "--rate", "20", "--sessions", "2"]).load;
         let text = r#"
             name = "brief"
@@ -166,7 +170,7 @@ mod tests {
             pause = { node = "replica1", for = "100ms" }
         "#;
         let scenario = Scenario::parse(text).unwrap();
-        let experiment = load.experiment(Shape::Preset(Preset::FourNode), scenario, 7).unwrap();
+        let experiment = load.experiment(ClusterShape::Preset(Preset::FourNode), scenario, 7).unwrap();
         let mut findings = experiment.clone().simulate(&mut |_| {}).unwrap();
         assert_eq!(describe_breach(&findings), None);
         findings.violations.extend(invariant.map(|invariant| InvariantViolation {

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
-use chinwag_observer::lab::Progress;
+use chinwag_observer::lab::ExperimentProgress;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::live::{LiveView, phase};
@@ -67,7 +67,7 @@ impl Display {
         }
     }
 
-    pub(crate) fn show(&mut self, progress: &Progress) {
+    pub(crate) fn show(&mut self, progress: &ExperimentProgress) {
         let elapsed = progress.elapsed.min(progress.duration);
         let now = || format!("{:>4.1} s", elapsed.as_secs_f64());
         match self {

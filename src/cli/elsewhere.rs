@@ -8,7 +8,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chinwag_client::wire::MemberState;
 use chinwag_fuzz_net::Scenario;
-use chinwag_observer::lab::{NoStore, Store, StoreError, World, refuse_faults};
+use chinwag_observer::lab::{
+    ExternalStoreError, ParseStoreError, StoreSpec, SystemUnderTest, require_no_faults,
+};
 
 use super::connection::{client_at, resolve_all};
 use super::failure::Failure;
@@ -24,15 +26,15 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub(crate) enum Elsewhere {
     /// Another store.
-    Store(Store),
+    Store(StoreSpec),
     /// A cluster that runs, by the addresses of one or more of its members.
     Cluster(Vec<String>),
 }
 
 impl FromStr for Elsewhere {
-    type Err = NoStore;
+    type Err = ParseStoreError;
 
-    fn from_str(text: &str) -> Result<Self, NoStore> {
+    fn from_str(text: &str) -> Result<Self, ParseStoreError> {
         match text.strip_prefix(OWN) {
             Some(addresses) => Ok(Self::Cluster(addresses.split(',').map(str::to_owned).collect())),
             None => text.parse().map(Self::Store),
@@ -53,7 +55,7 @@ impl Elsewhere {
     /// Whether it runs already, and so is spared faults.
     pub(crate) fn runs(&self) -> bool {
         match self {
-            Self::Store(store) => store.members().is_some(),
+            Self::Store(store) => store.node_count().is_some(),
             Self::Cluster(_) => true,
         }
     }
@@ -61,24 +63,26 @@ impl Elsewhere {
     /// How many members it has, if that was said.
     pub(crate) fn members(&self) -> Option<u16> {
         match self {
-            Self::Store(store) => store.members(),
+            Self::Store(store) => store.node_count(),
             Self::Cluster(_) => None,
         }
     }
 
     /// Refuses faults that cannot be played on it.
-    pub(crate) fn check_faults(&self, scenario: &Scenario) -> Result<(), StoreError> {
+    pub(crate) fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
         match self {
             Self::Store(store) => store.check_faults(scenario),
-            Self::Cluster(_) => refuse_faults(scenario),
+            Self::Cluster(_) => require_no_faults(scenario),
         }
     }
 
     /// What the lab is handed: a cluster's members are asked with its secret, and members of other stores that are started
     /// have their data below `directory`.
-    pub(crate) async fn world(&self, secret: &Path, directory: PathBuf) -> Result<World, Failure> {
+    pub(crate) async fn world(&self, secret: &Path, directory: PathBuf) -> Result<SystemUnderTest, Failure> {
         let addresses = match self {
-            Self::Store(store) => return Ok(World::Elsewhere { store: store.clone(), directory }),
+            Self::Store(store) => {
+                return Ok(SystemUnderTest::ExternalStore { store: store.clone(), directory });
+            }
             Self::Cluster(addresses) => resolve_all(addresses)?,
         };
         let mut clients = BTreeMap::new();
@@ -90,6 +94,6 @@ impl Elsewhere {
             }
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Ok(World::Beside { clients, before_keys: format!("chinwag:{:x}:", now.as_millis()) })
+        Ok(SystemUnderTest::RunningCluster { clients, key_prefix: format!("chinwag:{:x}:", now.as_millis()) })
     }
 }

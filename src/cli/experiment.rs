@@ -7,12 +7,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use chinwag_fuzz_net::{Scenario, ScenarioError, ScenarioLoadError};
 use chinwag_node::{ConflictPolicy, WallClock};
-use chinwag_observer::beliefs::Beliefs;
+use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::history::History;
-use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape, Shrunk, StoreError, World};
+use chinwag_observer::lab::{
+    ClusterShape, Experiment, ExperimentError, ExperimentResults, ExternalStoreError, HistoryStorage,
+    ShrunkExperiment, SystemUnderTest,
+};
 use chinwag_observer::metrics::{MetricsSettings, measure};
 use chinwag_observer::report::report;
-use chinwag_observer::summary::{About, Repairs, Summary};
+use chinwag_observer::summary::{RepairTotals, RunDetails, RunSummary};
 use chinwag_observer::table::table;
 use serde_json::json;
 use tempfile::TempDir;
@@ -67,7 +70,7 @@ pub(crate) enum LabError {
     #[error("cannot make a directory for the members' data: {0}")]
     Data(#[source] io::Error),
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] ExternalStoreError),
     #[error("a store that runs has the members that are named: leave --members out")]
     StoreMembers,
     #[error("registers are observed on members that are started here: leave --store out")]
@@ -92,7 +95,7 @@ impl Load {
     /// The experiment that puts this load on a cluster of `shape` while `scenario` is played.
     pub(crate) fn experiment(
         &self,
-        shape: Shape,
+        shape: ClusterShape,
         scenario: Scenario,
         seed: u64,
     ) -> Result<Experiment, LabError> {
@@ -112,8 +115,8 @@ impl Load {
         let mut configuration = json!({
             "members": names.len(),
             "preset": match shape {
-                Shape::Preset(preset) => Some(preset.to_string()),
-                Shape::Members(_) | Shape::Copies { .. } => None,
+                ClusterShape::Preset(preset) => Some(preset.to_string()),
+                ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => None,
             },
             "n": 3,
             "durability": "buffered",
@@ -129,8 +132,8 @@ impl Load {
         Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })
     }
 
-    /// The same with as many sessions and operations a second as a [shrunk](Shrunk) experiment has.
-    pub(crate) fn as_shrunk(&self, shrunk: &Shrunk) -> Self {
+    /// The same with as many sessions and operations a second as a [shrunk](ShrunkExperiment) experiment has.
+    pub(crate) fn as_shrunk(&self, shrunk: &ShrunkExperiment) -> Self {
         Self { settings: self.settings.as_shrunk(shrunk), ..self.clone() }
     }
 
@@ -169,17 +172,17 @@ pub(crate) fn data_directory() -> Result<TempDir, LabError> {
 }
 
 /// The real sockets and disks of this machine, with the members' data below `directory`.
-pub(crate) fn this_machine(directory: &TempDir) -> World {
-    World::Live { directory: directory.path().to_owned(), clock: Arc::new(SystemClock) }
+pub(crate) fn this_machine(directory: &TempDir) -> SystemUnderTest {
+    SystemUnderTest::Live { directory: directory.path().to_owned(), clock: Arc::new(SystemClock) }
 }
 
 /// Runs an experiment in real time until it ends or Ctrl-C.
 pub(crate) async fn run_live(
     experiment: Experiment,
-    world: World,
-    keep: Keep,
+    world: SystemUnderTest,
+    keep: HistoryStorage,
     shown: Shown,
-) -> Result<Findings, LabError> {
+) -> Result<ExperimentResults, LabError> {
     let mut display = Display::live(shown, &experiment.scenario.name);
     let mut on_progress = |progress| display.show(&progress);
     let before = cpu_time().zip(Some(Instant::now()));
@@ -208,8 +211,8 @@ fn cpu_time() -> Option<Duration> {
 }
 
 /// What the findings amount to; `command` runs the same again.
-pub(crate) fn summarize(findings: &Findings, command: String) -> Summary {
-    let about = About {
+pub(crate) fn summarize(findings: &ExperimentResults, command: String) -> RunSummary {
+    let about = RunDetails {
         command,
         program: concat!("chinwag ", env!("CARGO_PKG_VERSION")).to_owned(),
         leader: findings.leader.clone(),
@@ -217,20 +220,20 @@ pub(crate) fn summarize(findings: &Findings, command: String) -> Summary {
         violations: findings.violations.clone(),
         unsent: findings.unsent,
         load: findings.load,
-        repairs: Repairs::of(findings.activity.values()),
+        repairs: RepairTotals::of(findings.activity.values()),
         exchanges: findings.exchanges.clone(),
         divergence: findings.divergence.clone(),
         convergence: findings.convergence.clone(),
         queues: findings.queues.clone(),
-        beliefs: findings.beliefs.clone(),
+        failure_detector: findings.failure_detector.clone(),
         sessions: findings.sessions.clone(),
         linearizability: findings.linearizability,
     };
-    Summary::new(&findings.history, measure(&findings.ledger, &MetricsSettings::default()), about)
+    RunSummary::new(&findings.history, measure(&findings.compact_history, &MetricsSettings::default()), about)
 }
 
 /// 0 if everything held that must hold, 1 otherwise. Where no operation was answered, nothing could break: that is said, and 4.
-pub(crate) fn verdict(summary: &Summary) -> Exit {
+pub(crate) fn verdict(summary: &RunSummary) -> Exit {
     let held = summary.violations.is_empty() && summary.converged_after_ms.is_some();
     let answered = summary.operations.saturating_sub(summary.unknown + summary.errors);
     match (held, answered) {
@@ -245,7 +248,7 @@ pub(crate) fn verdict(summary: &Summary) -> Exit {
 }
 
 /// The results for a person: the table, what repaired what, the trace of a simulation, the files.
-pub(crate) fn describe(findings: &Findings, summary: &Summary, files: &[PathBuf]) -> String {
+pub(crate) fn describe(findings: &ExperimentResults, summary: &RunSummary, files: &[PathBuf]) -> String {
     let mut text = table(summary);
     let unsent = format!("operations not sent in time: {}\n", findings.unsent);
     // Of another store's members nothing is known but their answers.
@@ -253,7 +256,7 @@ pub(crate) fn describe(findings: &Findings, summary: &Summary, files: &[PathBuf]
         text.push_str(&format!("\n{unsent}"));
     } else {
         text.push_str(&format!("\n{}; {unsent}", describe_repairs(summary.repairs)));
-        text.push_str(&describe_beliefs(&findings.beliefs));
+        text.push_str(&describe_beliefs(&findings.failure_detector));
     }
     if findings.verdicts().reads() > 0 {
         text.push_str(&format!("by the members' own count: {}\n", findings.verdicts()));
@@ -269,8 +272,8 @@ pub(crate) fn describe(findings: &Findings, summary: &Summary, files: &[PathBuf]
 }
 
 /// What repaired what, as the beginning of a line.
-pub(crate) fn describe_repairs(repairs: Repairs) -> String {
-    let Repairs { by_reads, hints_delivered, keys_by_anti_entropy, rounds } = repairs;
+pub(crate) fn describe_repairs(repairs: RepairTotals) -> String {
+    let RepairTotals { by_reads, hints_delivered, keys_by_anti_entropy, rounds } = repairs;
     format!(
         "repairs: {by_reads} by reads, {hints_delivered} hints delivered, {keys_by_anti_entropy} keys by anti-entropy \
          in {rounds} rounds"
@@ -278,7 +281,7 @@ pub(crate) fn describe_repairs(repairs: Repairs) -> String {
 }
 
 /// What the members believed of each other, in a line.
-pub(crate) fn describe_beliefs(beliefs: &Beliefs) -> String {
+pub(crate) fn describe_beliefs(beliefs: &FailureDetectorStats) -> String {
     let wrong = beliefs.wrongly_down.len();
     let mut text =
         format!("members: {wrong} times was a healthy one believed down by another that could reach it");
@@ -310,8 +313,8 @@ impl Results {
     }
 
     /// Where the history is written as it happens.
-    pub(crate) fn history(&self) -> Keep {
-        Keep::File(self.directory.join(RunFile::History.name()))
+    pub(crate) fn history(&self) -> HistoryStorage {
+        HistoryStorage::File(self.directory.join(RunFile::History.name()))
     }
 
     /// Writes a history that was kept in memory.
@@ -322,7 +325,7 @@ impl Results {
     }
 
     /// Writes the rest, and says which files there are.
-    pub(crate) fn write(&mut self, summary: &Summary) -> Result<Vec<PathBuf>, LabError> {
+    pub(crate) fn write(&mut self, summary: &RunSummary) -> Result<Vec<PathBuf>, LabError> {
         let files = [RunFile::History.name(), RunFile::Summary.name(), "report.html"];
         let files = files.map(|name| self.directory.join(name));
         let [_, json, html] = &files;

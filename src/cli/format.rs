@@ -1,7 +1,7 @@
 //! The forms in which an experiment's results are printed for other programs: one document alone on standard output.
 
 use chinwag_observer::formats::{csv, hgrm, prometheus};
-use chinwag_observer::summary::Summary;
+use chinwag_observer::summary::RunSummary;
 use clap::ValueEnum;
 
 use super::display::Shown;
@@ -20,7 +20,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    pub(crate) fn render(self, summary: &Summary) -> String {
+    pub(crate) fn render(self, summary: &RunSummary) -> String {
         match self {
             Self::Json => summary.to_json(),
             Self::Csv => csv(summary),

@@ -4,7 +4,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use chinwag_observer::lab::{LevelPulse, Progress};
+use chinwag_observer::lab::{ExperimentProgress, LevelStats};
 use console::{Term, measure_text_width, truncate_str};
 
 use super::output;
@@ -50,7 +50,7 @@ impl LiveView {
     }
 
     /// Takes note of how far the run is, and shows it if it is time to. A terminal that is gone is no reason to stop.
-    pub(crate) fn show(&mut self, progress: &Progress) {
+    pub(crate) fn show(&mut self, progress: &ExperimentProgress) {
         let seconds = progress.elapsed.as_secs();
         if !self.term.is_term() {
             if progress.elapsed >= self.next_line {
@@ -100,23 +100,23 @@ impl LiveView {
 }
 
 impl Course {
-    fn note(&mut self, progress: &Progress, levels: &[LevelPulse]) {
-        let sum = |of: fn(&LevelPulse) -> u64| levels.iter().map(of).sum::<u64>();
-        let (stale, reads) = (sum(|it| it.stale_lately.count), sum(|it| it.stale_lately.n));
+    fn note(&mut self, progress: &ExperimentProgress, levels: &[LevelStats]) {
+        let sum = |of: fn(&LevelStats) -> u64| levels.iter().map(of).sum::<u64>();
+        let (stale, reads) = (sum(|it| it.stale_recent.count), sum(|it| it.stale_recent.n));
         self.stale.push(stale as f64 / reads.max(1) as f64);
-        self.differing.push(progress.differing as f64 / progress.keys.max(1) as f64);
+        self.differing.push(progress.divergent_keys as f64 / progress.keys.max(1) as f64);
     }
 }
 
 /// The run in lines that fit the width.
 fn picture(
     name: &str,
-    progress: &Progress,
-    levels: &[LevelPulse],
+    progress: &ExperimentProgress,
+    levels: &[LevelStats],
     course: &Course,
     width: usize,
 ) -> Vec<String> {
-    let Progress { elapsed, duration, operations, differing, keys, .. } = progress;
+    let ExperimentProgress { elapsed, duration, operations, divergent_keys: differing, keys, .. } = progress;
     let (elapsed, duration) = (elapsed.min(duration).as_secs_f64(), duration.as_secs_f64());
     let time = format!("{name}  {elapsed:.1} of {duration:.0} s  ");
     let room = width.saturating_sub(measure_text_width(&time) + 2);
@@ -140,14 +140,14 @@ fn picture(
     lines
 }
 
-fn by_level(levels: &[LevelPulse]) -> String {
+fn by_level(levels: &[LevelStats]) -> String {
     let heads = ["", "stale so far", "last 5 s", "operations/s", "p50", "p99"];
     let heads = heads.map(|head| (head, if head.is_empty() { Align::Left } else { Align::Right }));
-    let row = |level: &LevelPulse| {
+    let row = |level: &LevelStats| {
         vec![
             format!("{:<8}", level.level),
             percent(level.stale.rate),
-            percent(level.stale_lately.rate),
+            percent(level.stale_recent.rate),
             format!("{:.0}", level.per_second),
             latency(level.p50_ms),
             latency(level.p99_ms),
@@ -157,13 +157,13 @@ fn by_level(levels: &[LevelPulse]) -> String {
 }
 
 /// The same in one line, for a file or a pipe.
-fn line(progress: &Progress, levels: &[LevelPulse]) -> String {
+fn line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
     let levels = levels.iter().map(|it| {
         format!(
             "; {}: {} stale, {} lately, {:.0} operations/s, p99 {}",
             it.level,
             percent(it.stale.rate),
-            percent(it.stale_lately.rate),
+            percent(it.stale_recent.rate),
             it.per_second,
             latency(it.p99_ms)
         )
@@ -174,29 +174,29 @@ fn line(progress: &Progress, levels: &[LevelPulse]) -> String {
         progress.elapsed.as_secs_f64(),
         phase(progress),
         levels.collect::<String>(),
-        progress.differing,
+        progress.divergent_keys,
         progress.keys,
         faults.collect::<String>(),
     )
 }
 
 /// What the run is doing. After its end it waits.
-pub(crate) fn phase(progress: &Progress) -> &str {
+pub(crate) fn phase(progress: &ExperimentProgress) -> &str {
     if progress.elapsed < progress.duration { &progress.phase } else { "waiting until the replicas agree" }
 }
 
 /// All members if they fit, or else those that are down.
-fn members(progress: &Progress, width: usize) -> String {
+fn members(progress: &ExperimentProgress, width: usize) -> String {
     let all =
-        progress.members.iter().map(|(name, is_up)| format!("{name} {}", if *is_up { "up" } else { "DOWN" }));
+        progress.nodes.iter().map(|(name, is_up)| format!("{name} {}", if *is_up { "up" } else { "DOWN" }));
     let all = all.collect::<Vec<_>>().join("  ");
     if all.len() <= width {
         return all;
     }
     let down: Vec<&str> =
-        progress.members.iter().filter(|(_, is_up)| !is_up).map(|(name, _)| name.as_str()).collect();
-    let up = progress.members.len() - down.len();
-    format!("{up} of {} up; down: {}", progress.members.len(), some(&down.join(", ")))
+        progress.nodes.iter().filter(|(_, is_up)| !is_up).map(|(name, _)| name.as_str()).collect();
+    let up = progress.nodes.len() - down.len();
+    format!("{up} of {} up; down: {}", progress.nodes.len(), some(&down.join(", ")))
 }
 
 /// The last shares that fit, as bars of which the highest stands for `most`.

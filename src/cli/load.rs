@@ -7,8 +7,11 @@ use std::time::Duration;
 use chinwag_client::Guarantees;
 use chinwag_node::membership::Preset;
 use chinwag_observer::history::ConsistencyLevel;
-use chinwag_observer::lab::{Shape, Shrunk};
-use chinwag_observer::workload::{Arrivals, KeyError, Keys, SessionsAt, Spread, ValueBytes, Workload, Ycsb};
+use chinwag_observer::lab::{ClusterShape, ShrunkExperiment};
+use chinwag_observer::workload::{
+    ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadKeys, WorkloadKeysError,
+    YcsbWorkload,
+};
 use serde_json::{Value as Json, json};
 
 /// Operations per second, unless told otherwise.
@@ -100,7 +103,7 @@ pub(crate) struct LoadSettings {
 
     /// The size of written values: BYTES, or LEAST..MOST for any size between, each as likely [default: as short as can be]
     #[arg(long, value_name = "BYTES", value_parser = parse_value_bytes)]
-    value_bytes: Option<ValueBytes>,
+    value_bytes: Option<ValueSize>,
 
     /// Let the rate rise for so long at first, from 0 in a straight line; it is not measured
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
@@ -117,7 +120,7 @@ enum Mix {
     Mixed,
     Probe,
     Registers,
-    Ycsb(Ycsb),
+    Ycsb(YcsbWorkload),
 }
 
 impl Mix {
@@ -125,11 +128,11 @@ impl Mix {
         ("mixed", Self::Mixed),
         ("probe", Self::Probe),
         ("registers", Self::Registers),
-        ("a", Self::Ycsb(Ycsb::A)),
-        ("b", Self::Ycsb(Ycsb::B)),
-        ("c", Self::Ycsb(Ycsb::C)),
-        ("d", Self::Ycsb(Ycsb::D)),
-        ("f", Self::Ycsb(Ycsb::F)),
+        ("a", Self::Ycsb(YcsbWorkload::A)),
+        ("b", Self::Ycsb(YcsbWorkload::B)),
+        ("c", Self::Ycsb(YcsbWorkload::C)),
+        ("d", Self::Ycsb(YcsbWorkload::D)),
+        ("f", Self::Ycsb(YcsbWorkload::F)),
     ];
 
     const fn deletes(self) -> bool {
@@ -208,14 +211,14 @@ fn time(time: Duration) -> String {
     humantime::format_duration(time).to_string().replace(' ', "")
 }
 
-fn parse_value_bytes(text: &str) -> Result<ValueBytes, String> {
+fn parse_value_bytes(text: &str) -> Result<ValueSize, String> {
     /// A value of 1 MiB is the largest that members take with what surrounds it.
     const MOST: u32 = 1 << 20;
     let number = |text: &str| text.parse::<u32>().ok().filter(|&bytes| (1..=MOST).contains(&bytes));
     let sizes = match text.split_once("..") {
-        None => number(text).map(ValueBytes::Fixed),
+        None => number(text).map(ValueSize::Fixed),
         Some((least, most)) => match (number(least), number(most.trim_start_matches('='))) {
-            (Some(least), Some(most)) if least <= most => Some(ValueBytes::Uniform(least, most)),
+            (Some(least), Some(most)) if least <= most => Some(ValueSize::Uniform(least, most)),
             _ => None,
         },
     };
@@ -226,7 +229,7 @@ fn parse_value_bytes(text: &str) -> Result<ValueBytes, String> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadSettingsError {
     #[error(transparent)]
-    Keys(#[from] KeyError),
+    Keys(#[from] WorkloadKeysError),
     #[error("the preset has 256 keys: give --members for {0} of them")]
     Records(u16),
     #[error("workload d inserts keys, and the preset has all its keys from the start: give --members")]
@@ -265,25 +268,25 @@ impl LoadSettings {
     }
 
     /// The names of the keys there are at first.
-    pub(crate) fn records(&self, shape: Shape) -> Vec<String> {
+    pub(crate) fn records(&self, shape: ClusterShape) -> Vec<String> {
         match shape {
-            Shape::Preset(Preset::FourNode) => (0..self.records).map(|key| key.to_string()).collect(),
-            Shape::Members(_) | Shape::Copies { .. } => {
+            ClusterShape::Preset(Preset::FourNode) => (0..self.records).map(|key| key.to_string()).collect(),
+            ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => {
                 (0..self.records).map(|key| format!("key{key}")).collect()
             }
         }
     }
 
     /// The workload of these settings on a cluster of `shape`.
-    pub(crate) fn workload(&self, shape: Shape, seed: u64) -> Result<Workload, LoadSettingsError> {
-        let is_preset = matches!(shape, Shape::Preset(_));
+    pub(crate) fn workload(&self, shape: ClusterShape, seed: u64) -> Result<Workload, LoadSettingsError> {
+        let is_preset = matches!(shape, ClusterShape::Preset(_));
         if is_preset && self.records > RECORDS {
             return Err(LoadSettingsError::Records(self.records));
         }
-        if self.workload == Mix::Ycsb(Ycsb::D) && is_preset {
+        if self.workload == Mix::Ycsb(YcsbWorkload::D) && is_preset {
             return Err(LoadSettingsError::PresetInserts);
         }
-        if self.workload == Mix::Ycsb(Ycsb::D) && self.pattern.is_some() {
+        if self.workload == Mix::Ycsb(YcsbWorkload::D) && self.pattern.is_some() {
             return Err(LoadSettingsError::PatternInserts);
         }
         if self.deletes.is_some() && !self.workload.deletes() {
@@ -293,14 +296,14 @@ impl LoadSettings {
             sessions: self.sessions,
             rate: self.rate,
             arrivals: match self.arrivals {
-                _ if self.closed => Arrivals::Closed { think: self.think },
-                Gaps::Poisson => Arrivals::Poisson,
-                Gaps::Fixed => Arrivals::Fixed,
+                _ if self.closed => ArrivalProcess::Closed { think: self.think },
+                Gaps::Poisson => ArrivalProcess::Poisson,
+                Gaps::Fixed => ArrivalProcess::Fixed,
             },
             sessions_at: match self.sessions_at {
-                Place::Pinned => SessionsAt::Pinned,
-                Place::Roaming => SessionsAt::Roaming,
-                Place::Nearest => SessionsAt::Nearest,
+                Place::Pinned => SessionRouting::Pinned,
+                Place::Roaming => SessionRouting::Roaming,
+                Place::Nearest => SessionRouting::Nearest,
             },
             levels: self.levels.iter().map(|&level| (level, 1.0)).collect(),
             write_level: self.write_level,
@@ -316,33 +319,38 @@ impl LoadSettings {
             Mix::Mixed => workload,
             Mix::Registers => Workload { read_share: 0.5, context_share: 0.7, ..workload },
             Mix::Probe => Workload { probe: Some(Duration::ZERO..=self.probe_until), ..workload },
-            Mix::Ycsb(ycsb) => ycsb.of(workload),
+            Mix::Ycsb(ycsb) => ycsb.apply_to(workload),
         })
     }
 
-    fn choose(&self, shape: Shape, seed: u64) -> Result<Keys, KeyError> {
+    fn choose(&self, shape: ClusterShape, seed: u64) -> Result<WorkloadKeys, WorkloadKeysError> {
         let spread = match self.chooser() {
-            Chooser::Uniform => Spread::Uniform,
-            Chooser::Zipfian => Spread::Zipfian,
-            Chooser::Zipf => Spread::Zipf { theta: THETA, seed },
-            Chooser::Latest => Spread::Latest,
-            Chooser::Hotspot => Spread::Hotspot,
-            Chooser::Exponential => Spread::Exponential,
-            Chooser::Sequential => Spread::Sequential,
+            Chooser::Uniform => KeyDistribution::Uniform,
+            Chooser::Zipfian => KeyDistribution::Zipfian,
+            Chooser::Zipf => KeyDistribution::Zipf { theta: THETA, seed },
+            Chooser::Latest => KeyDistribution::Latest,
+            Chooser::Hotspot => KeyDistribution::Hotspot,
+            Chooser::Exponential => KeyDistribution::Exponential,
+            Chooser::Sequential => KeyDistribution::Sequential,
         };
         let keys = self.records(shape);
         match (self.pattern, shape) {
-            (None, Shape::Preset(_)) => Keys::distributed(vec![keys], spread),
-            (None, Shape::Members(_) | Shape::Copies { .. }) => Keys::records("key", keys.len(), spread),
-            (Some(Pattern::Distributed), _) => Keys::distributed(shape.by_preference_list(&keys), spread),
+            (None, ClusterShape::Preset(_)) => WorkloadKeys::distributed(vec![keys], spread),
+            (None, ClusterShape::Nodes(_) | ClusterShape::Custom { .. }) => {
+                WorkloadKeys::records("key", keys.len(), spread)
+            }
+            (Some(Pattern::Distributed), _) => {
+                WorkloadKeys::distributed(shape.by_preference_list(&keys), spread)
+            }
             (Some(Pattern::Clustered), _) => {
-                Keys::clustered(shape.by_preference_list(&keys), &self.lists, spread)
+                WorkloadKeys::clustered(shape.by_preference_list(&keys), &self.lists, spread)
             }
         }
     }
 
     fn chooser(&self) -> Chooser {
-        let usual = if self.workload == Mix::Ycsb(Ycsb::D) { Chooser::Latest } else { Chooser::Zipfian };
+        let usual =
+            if self.workload == Mix::Ycsb(YcsbWorkload::D) { Chooser::Latest } else { Chooser::Zipfian };
         self.keys.unwrap_or(usual)
     }
 
@@ -377,8 +385,8 @@ impl LoadSettings {
         ]
     }
 
-    /// The same with as many sessions and operations a second as a [shrunk](Shrunk) experiment has.
-    pub(crate) fn as_shrunk(&self, shrunk: &Shrunk) -> Self {
+    /// The same with as many sessions and operations a second as a [shrunk](ShrunkExperiment) experiment has.
+    pub(crate) fn as_shrunk(&self, shrunk: &ShrunkExperiment) -> Self {
         Self { rate: shrunk.rate, sessions: shrunk.sessions, ..self.clone() }
     }
 
@@ -419,11 +427,11 @@ impl LoadSettings {
 }
 
 /// Sizes as their flag takes them.
-fn describe(bytes: ValueBytes) -> String {
+fn describe(bytes: ValueSize) -> String {
     match bytes {
-        ValueBytes::Name => String::new(),
-        ValueBytes::Fixed(bytes) => bytes.to_string(),
-        ValueBytes::Uniform(least, most) => format!("{least}..{most}"),
+        ValueSize::Name => String::new(),
+        ValueSize::Fixed(bytes) => bytes.to_string(),
+        ValueSize::Uniform(least, most) => format!("{least}..{most}"),
     }
 }
 
@@ -445,7 +453,7 @@ mod tests {
         Flags::try_parse_from(words.split_whitespace()).map(|it| it.load)
     }
 
-    const PRESET: Shape = Shape::Preset(Preset::FourNode);
+    const PRESET: ClusterShape = ClusterShape::Preset(Preset::FourNode);
 
     #[test]
     fn flags_give_the_same_load_again() {
@@ -487,26 +495,26 @@ mod tests {
         let refused = |flags: &str, shape| parse(flags).unwrap().workload(shape, 1).unwrap_err().to_string();
         assert!(refused("--records 300", PRESET).contains("give --members"));
         assert!(refused("--workload d", PRESET).contains("give --members"));
-        assert!(refused("--workload d --pattern distributed", Shape::Members(4)).contains("--pattern"));
+        assert!(refused("--workload d --pattern distributed", ClusterShape::Nodes(4)).contains("--pattern"));
         assert!(refused("--workload a --deletes 0.1", PRESET).contains("mixed"));
         assert!(refused("--pattern clustered --lists 9", PRESET).contains("no preference list 9"));
-        parse("--workload d --records 300").unwrap().workload(Shape::Members(4), 1).unwrap();
+        parse("--workload d --records 300").unwrap().workload(ClusterShape::Nodes(4), 1).unwrap();
     }
 
     #[test]
     fn settings_reach_the_workload() {
-        let workload = |flags: &str| parse(flags).unwrap().workload(Shape::Members(3), 7).unwrap();
+        let workload = |flags: &str| parse(flags).unwrap().workload(ClusterShape::Nodes(3), 7).unwrap();
         let usual = workload("");
         assert_eq!(
             (usual.sessions, usual.rate, usual.read_share, usual.delete_share),
             (64, 500.0, 0.6, 0.03)
         );
-        assert!(!usual.preload && usual.probe.is_none() && usual.arrivals == Arrivals::Poisson);
+        assert!(!usual.preload && usual.probe.is_none() && usual.arrivals == ArrivalProcess::Poisson);
         let b = workload("--workload b --ramp 1s --warm-up 2s");
         assert_eq!((b.read_share, b.delete_share, b.preload), (0.95, 0.0, true));
         assert_eq!(b.measured_after(), Duration::from_secs(3));
         assert_eq!(workload("--workload d").insert_share, 1.0);
         let think = Duration::from_millis(3);
-        assert_eq!(workload("--closed --think 3ms").arrivals, Arrivals::Closed { think });
+        assert_eq!(workload("--closed --think 3ms").arrivals, ArrivalProcess::Closed { think });
     }
 }

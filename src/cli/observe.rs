@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_node::ConflictPolicy;
-use chinwag_observer::beliefs::Beliefs;
+use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::invariants::InvariantViolation;
-use chinwag_observer::lab::{Experiment, ExperimentError, Findings, Keep, Shape};
+use chinwag_observer::lab::{ClusterShape, Experiment, ExperimentError, ExperimentResults, HistoryStorage};
 use chinwag_observer::metrics::{MetricsSettings, Rate, measure};
-use chinwag_observer::registers::Linearizability;
-use chinwag_observer::sessions::{Fared, Told};
-use chinwag_observer::summary::Repairs;
-use chinwag_observer::sweep::over_seeds;
+use chinwag_observer::registers::LinearizabilityResult;
+use chinwag_observer::sessions::{GuaranteeOutcome, SessionCounters};
+use chinwag_observer::summary::RepairTotals;
+use chinwag_observer::sweep::pool_over_seeds;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use serde_json::Value as Json;
@@ -125,8 +125,8 @@ impl ObserveCommand {
             output::note("the same once more, without the guarantee");
             let (mut plain, scratch) = (experiment.clone(), data_directory()?);
             plain.workload.guarantees = None;
-            let plain = self.play(&plain, Keep::File(scratch.path().join("history"))).await?;
-            sessions.without = Some(Fared::of(&plain.ledger, guarantees));
+            let plain = self.play(&plain, HistoryStorage::File(scratch.path().join("history"))).await?;
+            sessions.without = Some(GuaranteeOutcome::of(&plain.compact_history, guarantees));
         }
         let summary = summarize(&findings, self.command(seed));
         let files = results.write(&summary)?;
@@ -138,7 +138,11 @@ impl ObserveCommand {
     }
 
     /// Runs it once, where it is wanted.
-    async fn play(&self, experiment: &Experiment, keep: Keep) -> Result<Findings, Failure> {
+    async fn play(
+        &self,
+        experiment: &Experiment,
+        keep: HistoryStorage,
+    ) -> Result<ExperimentResults, Failure> {
         if !self.is_live() {
             return Ok(simulate(experiment, keep, self.output.shown()).map_err(LabError::from)?);
         }
@@ -151,7 +155,12 @@ impl ObserveCommand {
     }
 
     /// Says how to run again what broke, and makes it smaller if it was a simulation.
-    fn explain(&self, directory: &Path, experiment: &Experiment, findings: &Findings) -> Result<(), Failure> {
+    fn explain(
+        &self,
+        directory: &Path,
+        experiment: &Experiment,
+        findings: &ExperimentResults,
+    ) -> Result<(), Failure> {
         let Some(breach) = describe_breach(findings) else { return Ok(()) };
         let seed = experiment.seed;
         self.say(&describe_seed(seed, &breach, &self.command(seed)))?;
@@ -176,7 +185,7 @@ impl ObserveCommand {
         self.live || self.store.is_some()
     }
 
-    fn shape(&self, scenario: &Scenario) -> Shape {
+    fn shape(&self, scenario: &Scenario) -> ClusterShape {
         let running = self.store.as_ref().and_then(Elsewhere::members);
         scenario::shape(scenario, self.members.or(running))
     }
@@ -198,9 +207,10 @@ impl ObserveCommand {
     fn one_of_many(&self, scenario: Scenario, seed: u64) -> Result<Ended, LabError> {
         let findings = self.load.experiment(self.shape(&scenario), scenario, seed)?.simulate(&mut |_| {})?;
         let breach = describe_breach(&findings);
-        let stale = measure(&findings.ledger, &MetricsSettings::default()).stale.rate;
-        let repairs = Repairs::of(findings.activity.values());
-        let Findings { beliefs, violations, sessions, linearizability, .. } = findings;
+        let stale = measure(&findings.compact_history, &MetricsSettings::default()).stale.rate;
+        let repairs = RepairTotals::of(findings.activity.values());
+        let ExperimentResults { failure_detector: beliefs, violations, sessions, linearizability, .. } =
+            findings;
         Ok(Ended {
             stale,
             repairs,
@@ -217,9 +227,9 @@ impl ObserveCommand {
         let rates: Vec<Rate> = ended.iter().filter_map(|(_, run)| Some(run.as_ref().ok()?.stale)).collect();
         let mut sum = Many {
             runs: ended.len(),
-            stale: over_seeds(&rates),
-            repairs: Repairs::default(),
-            beliefs: Beliefs::default(),
+            stale: pool_over_seeds(&rates),
+            repairs: RepairTotals::default(),
+            beliefs: FailureDetectorStats::default(),
             broken: Vec::new(),
             sessions: None,
             linearizability: None,
@@ -248,7 +258,7 @@ impl ObserveCommand {
             "{runs} runs, {failed} broke an invariant; {count} of {n} reads stale: {stale}\n"
         ));
         text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
-        text.extend(sessions.as_ref().map(|told| format!("sessions: {}\n", told.in_words())));
+        text.extend(sessions.as_ref().map(|told| format!("sessions: {}\n", told.describe())));
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));
         text.push_str(&describe_beliefs(beliefs));
         if self.output.format().is_some() {
@@ -291,17 +301,17 @@ struct Many {
     /// Stale reads among all that were answered, with each run as one sample.
     stale: Rate,
     /// What brought replicas together, over all runs.
-    repairs: Repairs,
+    repairs: RepairTotals,
     /// What the members believed of each other, over all runs.
-    beliefs: Beliefs,
+    beliefs: FailureDetectorStats,
     /// The seeds that broke something, in their order.
     broken: Vec<BrokenSeed>,
     /// What sessions with a guarantee were told, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    sessions: Option<Told>,
+    sessions: Option<SessionCounters>,
     /// The checker's verdicts on registers, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    linearizability: Option<Linearizability>,
+    linearizability: Option<LinearizabilityResult>,
 }
 
 #[derive(Debug, Serialize)]
@@ -317,16 +327,20 @@ struct BrokenSeed {
 /// What came of one seed of many.
 struct Ended {
     stale: Rate,
-    repairs: Repairs,
-    beliefs: Beliefs,
+    repairs: RepairTotals,
+    beliefs: FailureDetectorStats,
     violations: Vec<InvariantViolation>,
     breach: Option<String>,
-    told: Option<Told>,
-    linearizability: Option<Linearizability>,
+    told: Option<SessionCounters>,
+    linearizability: Option<LinearizabilityResult>,
 }
 
 /// Simulates it, and shows how far it is.
-fn simulate(experiment: &Experiment, keep: Keep, shown: Shown) -> Result<Findings, ExperimentError> {
+fn simulate(
+    experiment: &Experiment,
+    keep: HistoryStorage,
+    shown: Shown,
+) -> Result<ExperimentResults, ExperimentError> {
     off_runtime(|| {
         let mut display = Display::simulated(shown, &experiment.scenario.name);
         let findings = experiment.clone().simulate_into(keep, &mut |progress| display.show(&progress));

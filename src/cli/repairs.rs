@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use chinwag_observer::lab::{ClusterPlan, Shape};
+use chinwag_observer::lab::{ClusterPlan, ClusterShape};
 use serde_json::{Value as Json, json};
 
 use super::node::Switch;
 
-const PACE: Pace = Pace(Some(ClusterPlan::ANTI_ENTROPY));
+const PACE: Pace = Pace(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL));
 
 /// The three ways in which replicas come to agree. Each can be switched off, to study the others alone.
 #[derive(Debug, Clone, clap::Args)]
@@ -49,7 +49,7 @@ fn parse_pace(text: &str) -> Result<Pace, String> {
 
 impl RepairSettings {
     /// A cluster of `shape` that repairs so.
-    pub(crate) fn cluster(&self, shape: Shape) -> ClusterPlan {
+    pub(crate) fn cluster(&self, shape: ClusterShape) -> ClusterPlan {
         ClusterPlan {
             anti_entropy: self.anti_entropy.0,
             read_repair: self.read_repair == Switch::On,
@@ -100,7 +100,7 @@ mod tests {
     }
 
     fn settings(repairs: &RepairSettings) -> (bool, bool, Option<Duration>) {
-        let plan = repairs.cluster(Shape::Preset(Preset::FourNode));
+        let plan = repairs.cluster(ClusterShape::Preset(Preset::FourNode));
         (plan.read_repair, plan.hinted_handoff, plan.anti_entropy)
     }
 

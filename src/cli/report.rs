@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::path::PathBuf;
 
 use chinwag_observer::report::report;
-use chinwag_observer::summary::{SCHEMA_VERSION, Summary};
+use chinwag_observer::summary::{RunSummary, SCHEMA_VERSION};
 
 use super::experiment::verdict;
 use super::failure::{Exit, Explained, Failure};
@@ -63,13 +63,13 @@ impl ReportCommand {
         self.thresholds.judge(&summary, verdict(&summary))
     }
 
-    fn read(&self) -> Result<Summary, ReportError> {
+    fn read(&self) -> Result<RunSummary, ReportError> {
         let file = locate(&self.run, RunFile::Summary)?;
         let path = file.display().to_string();
         let mut text = String::new();
         let read = source::open(&file)?.read_to_string(&mut text);
         read.map_err(|source| ReportError::Read { path: path.clone(), source })?;
-        let summary: Summary =
+        let summary: RunSummary =
             serde_json::from_str(&text).map_err(|source| ReportError::Form { path: path.clone(), source })?;
         match summary.schema_version {
             SCHEMA_VERSION => Ok(summary),

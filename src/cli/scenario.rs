@@ -6,7 +6,7 @@ use std::path::Path;
 
 use chinwag_fuzz_net::{Scenario, ScenarioLoadError};
 use chinwag_node::membership::Preset;
-use chinwag_observer::lab::Shape;
+use chinwag_observer::lab::ClusterShape;
 
 use super::experiment::LabError;
 
@@ -52,8 +52,8 @@ pub(crate) fn shipped() -> String {
 }
 
 /// The cluster that plays it: of as many members as were asked for, else as it wants, else the preset.
-pub(crate) fn shape(scenario: &Scenario, members: Option<u16>) -> Shape {
-    members.or_else(|| scenario.members()).map_or(Shape::Preset(Preset::FourNode), Shape::Members)
+pub(crate) fn shape(scenario: &Scenario, members: Option<u16>) -> ClusterShape {
+    members.or_else(|| scenario.members()).map_or(ClusterShape::Preset(Preset::FourNode), ClusterShape::Nodes)
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_observer::lab::{Experiment, Findings, Shape};
-use chinwag_observer::registers::Linearizability;
+use chinwag_observer::lab::{ClusterShape, Experiment, ExperimentResults};
+use chinwag_observer::registers::LinearizabilityResult;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
@@ -75,9 +75,9 @@ struct Search {
 enum Outcome {
     Held {
         operations: usize,
-        linearizability: Option<Linearizability>,
+        linearizability: Option<LinearizabilityResult>,
     },
-    Broke(Box<Findings>),
+    Broke(Box<ExperimentResults>),
     /// The simulation panicked: the threads' hook has said where.
     Panicked,
     Unfinished(LabError),
@@ -89,14 +89,14 @@ struct Sum {
     seeds: u32,
     operations: usize,
     virtual_time: Duration,
-    linearizability: Option<Linearizability>,
+    linearizability: Option<LinearizabilityResult>,
 }
 
 /// How a search ended.
 enum Verdict {
     AllHeld,
     Interrupted,
-    Broke(u64, Box<Findings>),
+    Broke(u64, Box<ExperimentResults>),
     Panicked(u64),
 }
 
@@ -163,7 +163,7 @@ impl Search {
                             }
                             *operations
                         }
-                        Outcome::Broke(findings) => findings.ledger.len(),
+                        Outcome::Broke(findings) => findings.compact_history.len(),
                         Outcome::Panicked | Outcome::Unfinished(_) => 0,
                     };
                     sum.add(operations, self.scenario.duration());
@@ -198,8 +198,8 @@ impl Search {
                     .join()
             });
             let outcome = match run {
-                Ok(Ok(findings)) if findings.broken().is_empty() => Outcome::Held {
-                    operations: findings.ledger.len(),
+                Ok(Ok(findings)) if findings.violated_invariants().is_empty() => Outcome::Held {
+                    operations: findings.compact_history.len(),
                     linearizability: findings.linearizability,
                 },
                 Ok(Ok(findings)) => Outcome::Broke(Box::new(findings)),
@@ -212,16 +212,16 @@ impl Search {
         }
     }
 
-    fn simulate(&self, seed: u64) -> Result<Findings, LabError> {
+    fn simulate(&self, seed: u64) -> Result<ExperimentResults, LabError> {
         Ok(self.experiment(seed)?.simulate(&mut |_| {})?)
     }
 
     fn experiment(&self, seed: u64) -> Result<Experiment, LabError> {
-        self.command.load.experiment(Shape::Members(self.members), self.scenario.clone(), seed)
+        self.command.load.experiment(ClusterShape::Nodes(self.members), self.scenario.clone(), seed)
     }
 
     /// Keeps the results of a seed that broke something, says how to run it again, and makes it smaller.
-    async fn explain(self: Arc<Self>, seed: u64, findings: Findings) -> Result<(), Failure> {
+    async fn explain(self: Arc<Self>, seed: u64, findings: ExperimentResults) -> Result<(), Failure> {
         let mut results = Results::begin(&self.command.load)?;
         let directory = results.directory().to_owned();
         let command = self.replay(seed);

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chinwag_observer::lab::ExperimentError;
-use chinwag_observer::report::{AboutSweep, sweep_report};
+use chinwag_observer::report::{SweepInfo, sweep_report};
 use chinwag_observer::sweep::{
-    Configuration, Outcome, ResultsError, Sums, Sweep, SweepError, csv, read_results,
+    PointResult, Sweep, SweepError, SweepPoint, SweepResultsError, SweepSummary, csv, read_results,
 };
 use tokio::sync::mpsc;
 
@@ -51,11 +51,11 @@ pub(crate) enum SweepFailure {
     #[error("{}, {source}", path.display())]
     Invalid { path: PathBuf, source: SweepError },
     #[error("{}: {source}", path.display())]
-    Results { path: PathBuf, source: ResultsError },
+    Results { path: PathBuf, source: SweepResultsError },
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("a configuration cannot be simulated ({}): {source}", serde_json::json!(configuration))]
-    Simulation { configuration: Box<Configuration>, source: Box<ExperimentError> },
+    Simulation { configuration: Box<SweepPoint>, source: Box<ExperimentError> },
     #[error("a simulation panicked; {done} of {all} configurations are kept")]
     Panicked { done: usize, all: usize },
     #[error("interrupted; {done} of {all} configurations are kept")]
@@ -96,8 +96,8 @@ impl SweepCommand {
         outcomes.sort_by_cached_key(|it| {
             sweep.configurations.iter().position(|other| *other == it.configuration)
         });
-        let sums = Sums::of(&sweep, &outcomes);
-        let about = AboutSweep {
+        let sums = SweepSummary::of(&sweep, &outcomes);
+        let about = SweepInfo {
             name: &name,
             command: &self.command(),
             file: &text,
@@ -112,7 +112,7 @@ impl SweepCommand {
             described.push_str(&format!("{}\n", path.display()));
         }
         output::print(&if self.output.json {
-            outcomes.iter().map(Outcome::to_line).collect()
+            outcomes.iter().map(PointResult::to_line).collect()
         } else {
             described
         })?;
@@ -126,7 +126,7 @@ impl SweepCommand {
 }
 
 fn note_left_out(sweep: &Sweep) {
-    let Sweep { without_members, without_replicas, .. } = *sweep;
+    let Sweep { skipped_for_nodes: without_members, skipped_for_quorum: without_replicas, .. } = *sweep;
     let all = sweep.configurations.len() + without_members + without_replicas;
     let reasons = [(without_members, "n is above nodes"), (without_replicas, "r or w is above n")];
     for (count, reason) in reasons.into_iter().filter(|(count, _)| *count > 0) {
@@ -138,7 +138,7 @@ fn note_left_out(sweep: &Sweep) {
 struct Results {
     path: PathBuf,
     file: File,
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<PointResult>,
 }
 
 impl Results {
@@ -157,7 +157,7 @@ impl Results {
         Ok(Self { path, file, outcomes })
     }
 
-    fn keep(&mut self, outcome: Outcome) -> Result<(), SweepFailure> {
+    fn keep(&mut self, outcome: PointResult) -> Result<(), SweepFailure> {
         let written = self.file.write_all(outcome.to_line().as_bytes());
         written.map_err(|source| SweepFailure::Write { path: self.path.clone(), source })?;
         self.outcomes.push(outcome);
@@ -168,8 +168,8 @@ impl Results {
 /// Simulates what has no result yet, as many configurations at once as there are cores. After an error those under way end
 /// with the process.
 async fn simulate_rest(sweep: &Arc<Sweep>, results: &mut Results) -> Result<(), SweepFailure> {
-    let is_done = |it: &&Configuration| results.outcomes.iter().any(|outcome| outcome.configuration == **it);
-    let left: Arc<Vec<Configuration>> =
+    let is_done = |it: &&SweepPoint| results.outcomes.iter().any(|outcome| outcome.configuration == **it);
+    let left: Arc<Vec<SweepPoint>> =
         Arc::new(sweep.configurations.iter().filter(|it| !is_done(it)).cloned().collect());
     let (before, all) = (results.outcomes.len(), sweep.configurations.len());
     if before > 0 && !left.is_empty() {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use chinwag_observer::compact::CompactHistory;
 use chinwag_observer::history::History;
 use chinwag_observer::metrics::{MetricsSettings, measure};
-use chinwag_observer::summary::{About, Summary};
+use chinwag_observer::summary::{RunDetails, RunSummary};
 use serde_json::Value;
 
 use super::failure::{Exit, Explained, Failure};
@@ -27,7 +27,7 @@ impl Thresholds {
     /// Refuses fields that no summary has, before anything is run.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         let metrics = measure(&CompactHistory::default(), &MetricsSettings::default());
-        let empty = json(&Summary::new(&History::default(), metrics, About::default()));
+        let empty = json(&RunSummary::new(&History::default(), metrics, RunDetails::default()));
         for threshold in &self.fail_if {
             // What a level has is seen once there is one.
             if let Err(missing @ Missing::Field { known: Some(_), .. }) = threshold.look(&empty) {
@@ -38,7 +38,7 @@ impl Thresholds {
     }
 
     /// The exit code of an experiment that otherwise had `exit`, once each condition that holds was told.
-    pub(crate) fn judge(&self, summary: &Summary, exit: Exit) -> Result<Exit, Failure> {
+    pub(crate) fn judge(&self, summary: &RunSummary, exit: Exit) -> Result<Exit, Failure> {
         let summary = json(summary);
         let mut exit = exit;
         for threshold in &self.fail_if {
@@ -51,7 +51,7 @@ impl Thresholds {
     }
 }
 
-fn json(summary: &Summary) -> Value {
+fn json(summary: &RunSummary) -> Value {
     serde_json::to_value(summary).expect("every map of a summary has string keys")
 }
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_observer::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
-use chinwag_observer::lab::{ClusterPlan, Experiment, Findings, Shape};
-use chinwag_observer::workload::{Keys, Workload};
+use chinwag_observer::lab::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
+use chinwag_observer::workload::{Workload, WorkloadKeys};
 
 /// Plays a shipped scenario on twenty members under a light load.
-fn run_scenario(scenario: &str) -> Findings {
+fn run_scenario(scenario: &str) -> ExperimentResults {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(scenario);
     let keys: Vec<String> = (0..64).map(|key| format!("key{key}")).collect();
     let workload = Workload {
@@ -20,11 +20,11 @@ fn run_scenario(scenario: &str) -> Findings {
         delete_share: 0.0,
         context_share: 0.5,
         levels: vec![(ConsistencyLevel::One, 1.0)],
-        ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 1)
+        ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 1)
     };
     let experiment = Experiment {
         cluster: ClusterPlan {
-            shape: Shape::Members(20),
+            shape: ClusterShape::Nodes(20),
             anti_entropy: Some(Duration::from_secs(2)),
             read_repair: true,
             hinted_handoff: true,
@@ -41,10 +41,10 @@ fn run_scenario(scenario: &str) -> Findings {
 
 /// Nothing that must hold broke, no healthy member was given up by one that could reach it, and the end of the trouble
 /// was known everywhere in time.
-fn assert_membership_converges(results: &Findings) {
+fn assert_membership_converges(results: &ExperimentResults) {
     assert_eq!(results.violations, []);
-    assert_eq!(results.beliefs.wrongly_down, []);
-    let one_view = results.beliefs.one_view_after_ms.expect("all agree again");
+    assert_eq!(results.failure_detector.wrongly_down, []);
+    let one_view = results.failure_detector.one_view_after_ms.expect("all agree again");
     println!("one view {one_view} ms after the last heal");
     assert!(one_view <= 5000.0, "{one_view} ms");
 }
@@ -90,7 +90,7 @@ fn one_way_network_partition_causes_no_false_positives() {
 fn each_rolling_restart_is_known_to_all_within_a_second() {
     let results = run_scenario("rolling-restart.toml");
     assert_membership_converges(&results);
-    let known = results.beliefs.restart_known_after_ms.expect("members restarted");
+    let known = results.failure_detector.restart_known_after_ms.expect("members restarted");
     println!("a restart was known everywhere within {known} ms");
     assert!(known <= 1000.0, "{known} ms");
 }

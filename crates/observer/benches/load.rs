@@ -26,10 +26,10 @@ use chinwag_client::wire::{
 };
 use chinwag_client::{Client, ClusterSecret, Credential, Role};
 use chinwag_observer::history::HistoryHeader;
-use chinwag_observer::lab::{Drive, Keep, Loaded, Recorder, Seat, drive};
+use chinwag_observer::lab::{DriverConfig, HistoryStorage, NodeClient, PreloadedRecords, Recorder, drive};
 use chinwag_observer::metrics::{MetricsSettings, measure};
 use chinwag_observer::pacing::PacingStats;
-use chinwag_observer::workload::{Arrivals, Keys, ValueBytes, Workload, Ycsb};
+use chinwag_observer::workload::{ArrivalProcess, ValueSize, Workload, WorkloadKeys, YcsbWorkload};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{Frame, FrameReader, frame_writer};
 use tokio::runtime::Runtime;
@@ -60,56 +60,57 @@ fn main() {
         run(&format!("open {rate:.0}"), address, load);
     }
     for sessions in [1, 64, 512] {
-        let arrivals = Arrivals::Closed { think: Duration::ZERO };
+        let arrivals = ArrivalProcess::Closed { think: Duration::ZERO };
         run("closed", address, Workload { arrivals, sessions, ..load() });
     }
 }
 
 fn load() -> Workload {
     let keys = (0..10_000).map(|key| format!("key{key}")).collect();
-    let workload = Workload::new(Keys::zipfian(keys).unwrap(), 1);
-    Workload { value_bytes: ValueBytes::Fixed(100), ..Ycsb::A.of(workload) }
+    let workload = Workload::new(WorkloadKeys::zipfian(keys).unwrap(), 1);
+    Workload { value_bytes: ValueSize::Fixed(100), ..YcsbWorkload::A.apply_to(workload) }
 }
 
 fn run(name: &str, address: SocketAddr, load: Workload) {
     let (rate, sessions, arrivals) = (load.rate, load.sessions, load.arrivals);
-    let recorder = Recorder::new(&Keep::Memory, HistoryHeader::default()).unwrap();
-    let (pacing, spent, took) = make(address, load, Duration::from_secs(SECONDS), &recorder);
-    let (history, ledger) = recorder.finish().unwrap();
-    let kept = pacing.summary(&ledger);
-    let operations = real(history.operations.len());
+    let recorder = Recorder::new(&HistoryStorage::Memory, HistoryHeader::default()).unwrap();
+    let (pacing, cpu_secs, elapsed_secs) =
+        generate_load(address, load, Duration::from_secs(SECONDS), &recorder);
+    let (history, compact_history) = recorder.finish().unwrap();
+    let pacing_summary = pacing.summary(&compact_history);
+    let operations = to_f64(history.operations.len());
     let unanswered = history.operations.iter().filter(|op| !op.is_answered()).count();
     let mut latencies: Vec<u64> =
         history.operations.iter().filter_map(|op| Some(op.done? - op.intended)).collect();
     latencies.sort_unstable();
-    let latency = |share: usize| latencies[(latencies.len() - 1) * share / 100] as f64 / 1e6;
+    let latency = |percentile: usize| latencies[(latencies.len() - 1) * percentile / 100] as f64 / 1e6;
     let planned = match arrivals {
-        Arrivals::Closed { .. } => "-".to_owned(),
-        Arrivals::Poisson | Arrivals::Fixed => format!("{rate:.0}"),
+        ArrivalProcess::Closed { .. } => "-".to_owned(),
+        ArrivalProcess::Poisson | ArrivalProcess::Fixed => format!("{rate:.0}"),
     };
     println!(
         "{name:<12}  {sessions:>8}  {planned:>9}  {:>10.0}  {:>9.1}  {:>6.0}  {:>6.2}  {:>8.2}  {:>8.2} / {:>8.2}  \
          {:>8.2} / {:>7.2}",
-        operations / took,
-        spent * 1e6 / operations,
-        spent * 100.0 / took,
-        kept.late as f64 * 100.0 / operations,
-        kept.behind as f64 * 100.0 / operations,
-        kept.lateness_p50_ms.unwrap_or(0.0),
-        kept.lateness_p99_ms.unwrap_or(0.0),
+        operations / elapsed_secs,
+        cpu_secs * 1e6 / operations,
+        cpu_secs * 100.0 / elapsed_secs,
+        pacing_summary.late as f64 * 100.0 / operations,
+        pacing_summary.behind as f64 * 100.0 / operations,
+        pacing_summary.lateness_p50_ms.unwrap_or(0.0),
+        pacing_summary.lateness_p99_ms.unwrap_or(0.0),
         latency(50),
         latency(99),
     );
     if unanswered > 0 {
         println!("{:12}  {unanswered} operations got no answer within a second", "");
     }
-    if let Some(why) = kept.bottleneck() {
+    if let Some(why) = pacing_summary.bottleneck() {
         println!("{:12}  the load generator was the bottleneck: {why}", "");
     }
 }
 
 /// Makes the load, and gives the CPU time of this thread and the time that took, in seconds.
-fn make(
+fn generate_load(
     address: SocketAddr,
     load: Workload,
     duration: Duration,
@@ -119,10 +120,10 @@ fn make(
         let client = Client::new(&[address], &credential(Role::Client)).unwrap();
         // The handshake is no operation.
         client.get("0").await.unwrap();
-        let seats = [Seat { node: "null".to_owned(), client }];
+        let clients = [NodeClient { node: "null".to_owned(), client }];
         let plan = load.plan().unwrap();
         let (before, start) = (cpu_seconds(), Instant::now());
-        let how = Drive {
+        let config = DriverConfig {
             zero: start,
             start,
             duration,
@@ -131,8 +132,8 @@ fn make(
             finished: Arc::default(),
             recorder: recorder.clone(),
         };
-        let pacing = drive(plan, &seats, Loaded::default(), how).await;
-        seats[0].client.close().await;
+        let pacing = drive(plan, &clients, PreloadedRecords::default(), config).await;
+        clients[0].client.close().await;
         (pacing, cpu_seconds() - before, start.elapsed().as_secs_f64())
     })
 }
@@ -140,22 +141,25 @@ fn make(
 fn long_run(address: SocketAddr, operations: u64) {
     const RATE: f64 = 30_000.0;
     let path = std::env::temp_dir().join(format!("chinwag-load-{}.jsonl", std::process::id()));
-    let recorder = Recorder::new(&Keep::File(path.clone()), HistoryHeader::default()).unwrap();
+    let recorder = Recorder::new(&HistoryStorage::File(path.clone()), HistoryHeader::default()).unwrap();
     // A session remembers a context of each key it met: what that takes is not the history's.
     let keys = (0..10_000).map(|key| format!("key{key}")).collect();
-    let load = Workload { rate: RATE, sessions: 64, keys: Keys::uniform(keys).unwrap(), ..load() };
+    let load = Workload { rate: RATE, sessions: 64, keys: WorkloadKeys::uniform(keys).unwrap(), ..load() };
     let duration = Duration::from_secs_f64(operations as f64 / RATE);
-    let (pacing, spent, took) = make(address, load, duration, &recorder);
-    let (_, ledger) = recorder.finish().unwrap();
-    let len = real(ledger.len());
-    println!("{len} operations made in {took:.0} s with {spent:.0} s of CPU, {} never sent", pacing.unsent);
+    let (pacing, cpu_secs, elapsed_secs) = generate_load(address, load, duration, &recorder);
+    let (_, compact_history) = recorder.finish().unwrap();
+    let len = to_f64(compact_history.len());
+    println!(
+        "{len} operations made in {elapsed_secs:.0} s with {cpu_secs:.0} s of CPU, {} never sent",
+        pacing.unsent
+    );
     println!(
         "history   {:>6.0} MB in its file, {:>5.0} MiB of memory at most so far",
         file_mb(&path),
         peak_mib()
     );
     let before = cpu_seconds();
-    let measured = measure(&ledger, &MetricsSettings::default());
+    let measured = measure(&compact_history, &MetricsSettings::default());
     println!(
         "measured  {:>6.1} s of CPU, {} of {} reads stale",
         cpu_seconds() - before,
@@ -199,11 +203,11 @@ async fn serve(address: &mpsc::Sender<SocketAddr>) {
                 let (writer, writing) = frame_writer(send);
                 tokio::spawn(writing);
                 tokio::spawn(async move {
-                    let (got, written) = answers();
+                    let (get_response, put_response) = canned_responses();
                     let mut reader = FrameReader::new(recv);
                     while let Ok(Some(Frame { call, body })) = reader.next().await {
                         let is_put = matches!(codec::decode(&body), Ok(Request::Put { .. }));
-                        let body = if is_put { written.clone() } else { got.clone() };
+                        let body = if is_put { put_response.clone() } else { get_response.clone() };
                         writer.send(Frame { call, body }).await.unwrap();
                     }
                 });
@@ -213,11 +217,11 @@ async fn serve(address: &mpsc::Sender<SocketAddr>) {
 }
 
 /// What a member of a cluster of three would say of a value of 100 bytes, and of a put.
-fn answers() -> (Bytes, Bytes) {
+fn canned_responses() -> (Bytes, Bytes) {
     let dot: WireDot = (7, 3);
     let replicas = || vec!["node0".to_owned(), "node1".to_owned()];
     let context = Bytes::from_static(&[9; 40]);
-    let got = GetResponse {
+    let get_response = GetResponse {
         session: Default::default(),
         staleness: None,
         waited: None,
@@ -230,12 +234,12 @@ fn answers() -> (Bytes, Bytes) {
             replicas: replicas(),
         }),
     };
-    let written = PutResponse { session: Default::default(), context, dot, replicas: replicas() };
-    (codec::encode(&Response::Get(got)), codec::encode(&Response::Put(written)))
+    let put_response = PutResponse { session: Default::default(), context, dot, replicas: replicas() };
+    (codec::encode(&Response::Get(get_response)), codec::encode(&Response::Put(put_response)))
 }
 
-fn real(of: usize) -> f64 {
-    f64::from(u32::try_from(of).unwrap())
+fn to_f64(count: usize) -> f64 {
+    f64::from(u32::try_from(count).unwrap())
 }
 
 /// CPU time this thread has used, in seconds, as the kernel counts it (proc(5): fields 14 and 15, in ticks of 10 ms).

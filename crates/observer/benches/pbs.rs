@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use chinwag_observer::history::ConsistencyLevel;
-use chinwag_observer::lab::{LAST_READ_MS, Ladder, Validation};
+use chinwag_observer::lab::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 use chinwag_observer::predict::{
     ComparisonSettings, FreshnessComparison, MeasuredDelays, PbsComparison, TimeBinning,
 };
@@ -50,34 +50,34 @@ const CHUNK: u64 = 2_500;
 const DRAWS: usize = 1_000_000;
 
 /// A mean of a write's way, one of the other ways, and a place in `RUNS`.
-type Run = (u64, u64, usize);
+type RunKey = (u64, u64, usize);
 
 /// What was predicted and measured, and the means of `W`, `A`, `R` and `S` that were seen.
-type Compared = BTreeMap<Run, (PbsComparison, [Option<f64>; 4])>;
+type Comparisons = BTreeMap<RunKey, (PbsComparison, [Option<f64>; 4])>;
 
 fn main() {
     let number = std::env::args().skip(1).find_map(|argument| argument.parse().ok());
     let writes: u64 = number.unwrap_or(WRITES);
-    let witnessed = witness(&chunks(writes));
+    let measured_delays = simulate_all(&chunks(writes));
     let settings = ComparisonSettings { bins: TimeBinning::Milliseconds(T_MS), draws: DRAWS, seed: 1 };
-    let compared: Mutex<Compared> = Mutex::default();
-    side_by_side("compared", &witnessed.into_iter().collect::<Vec<_>>(), |(run, witnessed)| {
-        let found = (witnessed.compare(&settings), witnessed.mean_delays_ms());
-        compared.lock().insert(*run, found);
+    let comparisons: Mutex<Comparisons> = Mutex::default();
+    in_parallel("compared", &measured_delays.into_iter().collect::<Vec<_>>(), |(run, measured_delays)| {
+        let result = (measured_delays.compare(&settings), measured_delays.mean_delays_ms());
+        comparisons.lock().insert(*run, result);
     });
-    let compared = compared.lock();
+    let comparisons = comparisons.lock();
     println!(
         "{writes} writes a cell, t = 1 to {} ms, three replicas; means in ms, scores in percent\n",
         T_MS.end()
     );
-    curves(&compared);
-    latencies(&compared);
+    curves(&comparisons);
+    latencies(&comparisons);
 }
 
 /// All simulations, the longest first.
-fn chunks(writes: u64) -> Vec<(Run, Validation)> {
+fn chunks(writes: u64) -> Vec<(RunKey, ModelValidation)> {
     let mut chunks = Vec::new();
-    for (at, (r, w, share, are_read)) in RUNS.into_iter().enumerate() {
+    for (index, (r, w, share, are_read)) in RUNS.into_iter().enumerate() {
         for write_mean in WRITE_MEANS_MS {
             for other_mean in OTHER_MEANS_MS {
                 let mut left = (writes as f64 * share) as u64;
@@ -86,16 +86,16 @@ fn chunks(writes: u64) -> Vec<(Run, Validation)> {
                     left -= writes;
                     let level =
                         |count: u8| ConsistencyLevel::Count(count.try_into().expect("a level is above 0"));
-                    let validation = Validation {
+                    let validation = ModelValidation {
                         write_mean: Duration::from_millis(write_mean),
                         other_mean: Duration::from_millis(other_mean),
                         r: level(r),
                         w: level(w),
                         writes,
-                        reads: if are_read { ladders(write_mean) } else { Vec::new() },
+                        reads: if are_read { read_schedules(write_mean) } else { Vec::new() },
                         seed: chunks.len() as u64 + 1,
                     };
-                    chunks.push(((write_mean, other_mean, at), validation));
+                    chunks.push(((write_mean, other_mean, index), validation));
                 }
             }
         }
@@ -104,28 +104,29 @@ fn chunks(writes: u64) -> Vec<(Run, Validation)> {
 }
 
 /// The curve is steep within three means of a write's way there, and there are most reads; the slowest has the longest.
-fn ladders(write_mean_ms: u64) -> Vec<Ladder> {
-    let all = Ladder { apart_ms: if write_mean_ms < 20 { 40 } else { 20 }, until_ms: LAST_READ_MS };
-    vec![all, Ladder { apart_ms: 20, until_ms: (3 * write_mean_ms).next_multiple_of(20) }]
+fn read_schedules(write_mean_ms: u64) -> Vec<ReadSchedule> {
+    let all =
+        ReadSchedule { interval_ms: if write_mean_ms < 20 { 40 } else { 20 }, until_ms: MAX_READ_DELAY_MS };
+    vec![all, ReadSchedule { interval_ms: 20, until_ms: (3 * write_mean_ms).next_multiple_of(20) }]
 }
 
 /// Runs all simulations.
-fn witness(chunks: &[(Run, Validation)]) -> BTreeMap<Run, MeasuredDelays> {
-    let witnessed: Mutex<BTreeMap<Run, MeasuredDelays>> = Mutex::default();
-    side_by_side("simulated", chunks, |(run, validation)| {
+fn simulate_all(chunks: &[(RunKey, ModelValidation)]) -> BTreeMap<RunKey, MeasuredDelays> {
+    let measured_delays: Mutex<BTreeMap<RunKey, MeasuredDelays>> = Mutex::default();
+    in_parallel("simulated", chunks, |(run, validation)| {
         let history = validation.run().expect("a simulated cluster starts");
-        witnessed.lock().entry(*run).or_default().add_history(&history);
+        measured_delays.lock().entry(*run).or_default().add_history(&history);
     });
-    witnessed.into_inner()
+    measured_delays.into_inner()
 }
 
 /// Does the work for all items on all cores, and says how far it is.
-fn side_by_side<T: Sync>(done: &str, items: &[T], work: impl Fn(&T) + Sync) {
+fn in_parallel<T: Sync>(label: &str, items: &[T], work: impl Fn(&T) + Sync) {
     let (next, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let worker = || {
         while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
             work(item);
-            eprint!("\r{done} {} of {} ", finished.fetch_add(1, Ordering::Relaxed) + 1, items.len());
+            eprint!("\r{label} {} of {} ", finished.fetch_add(1, Ordering::Relaxed) + 1, items.len());
         }
     };
     thread::scope(|scope| {
@@ -136,29 +137,32 @@ fn side_by_side<T: Sync>(done: &str, items: &[T], work: impl Fn(&T) + Sync) {
     eprintln!();
 }
 
-fn curves(compared: &Compared) {
+fn curves(comparisons: &Comparisons) {
     println!(
         "  W A=R=S   R W    reads   seen: W     A     R     S   fresh at 1 ms: measured predicted   RMSE  noise floor"
     );
     let mut scores: BTreeMap<usize, Vec<(f64, f64)>> = BTreeMap::new();
-    for (&(write_mean, other_mean, at), (comparison, delays)) in compared {
-        let (r, w, ..) = RUNS[at];
-        let Some(reads) = comparison.reads.first().filter(|it| it.fresh.rate < Some(1.0)) else { continue };
-        let [there, back, asked, answered] = delays.map(|it| format!("{:5.2}", it.unwrap_or(f64::NAN)));
-        let (measured, predicted) = at_once(reads);
-        let [rmse, floor] = [reads.rmse, reads.noise_floor].map(|it| 100.0 * it.unwrap_or(f64::NAN));
-        scores.entry(at).or_default().push((rmse, floor));
+    for (&(write_mean, other_mean, index), (comparison, delays)) in comparisons {
+        let (r, w, ..) = RUNS[index];
+        let Some(reads) = comparison.reads.first().filter(|reads| reads.fresh.rate < Some(1.0)) else {
+            continue;
+        };
+        let [write_delay, ack_delay, read_delay, response_delay] =
+            delays.map(|delay| format!("{:5.2}", delay.unwrap_or(f64::NAN)));
+        let (measured, predicted) = initial_freshness(reads);
+        let [rmse, floor] = [reads.rmse, reads.noise_floor].map(|score| 100.0 * score.unwrap_or(f64::NAN));
+        scores.entry(index).or_default().push((rmse, floor));
         println!(
-            "{write_mean:3} {other_mean:5}   {r} {w} {:8}      {there} {back} {asked} {answered}   {measured:22.2} \
+            "{write_mean:3} {other_mean:5}   {r} {w} {:8}      {write_delay} {ack_delay} {read_delay} {response_delay}   {measured:22.2} \
              {predicted:9.2} {rmse:6.3} {floor:12.3}",
             reads.fresh.n
         );
     }
     println!();
-    for (at, scores) in scores {
-        let (r, w, ..) = RUNS[at];
+    for (index, scores) in scores {
+        let (r, w, ..) = RUNS[index];
         let [rmse, floor] =
-            [|it: &(f64, f64)| it.0, |it: &(f64, f64)| it.1].map(|of| spread(scores.iter().map(of)));
+            [|it: &(f64, f64)| it.0, |it: &(f64, f64)| it.1].map(|of| describe_scores(scores.iter().map(of)));
         println!(
             "t-visibility at R = {r}, W = {w}: RMSE {rmse} (published: mean 0.28, deviation 0.05, most 0.53); noise floor {floor}"
         );
@@ -167,45 +171,47 @@ fn curves(compared: &Compared) {
 }
 
 /// The share of fresh reads of the first point, measured and predicted, in percent.
-fn at_once(reads: &FreshnessComparison) -> (f64, f64) {
+fn initial_freshness(reads: &FreshnessComparison) -> (f64, f64) {
     let point = reads.curve.first();
-    point.map_or((f64::NAN, f64::NAN), |it| (100.0 * it.fresh.rate.unwrap_or(f64::NAN), 100.0 * it.predicted))
+    point.map_or((f64::NAN, f64::NAN), |point| {
+        (100.0 * point.fresh.rate.unwrap_or(f64::NAN), 100.0 * point.predicted)
+    })
 }
 
-fn latencies(compared: &Compared) {
+fn latencies(comparisons: &Comparisons) {
     println!(
         "  W A=R=S         level  operations   p50 ms: measured predicted   p99.9 ms: measured predicted  N-RMSE  noise floor"
     );
     let mut scores = Vec::new();
-    for (&(write_mean, other_mean, _), (comparison, _)) in compared {
-        for it in &comparison.latencies {
-            let (Some(score), Some(floor)) = (it.n_rmse, it.noise_floor) else { continue };
+    for (&(write_mean, other_mean, _), (comparison, _)) in comparisons {
+        for latency in &comparison.latencies {
+            let (Some(score), Some(floor)) = (latency.n_rmse, latency.noise_floor) else { continue };
             scores.push((100.0 * score, 100.0 * floor));
-            let kind = if it.writes { "W" } else { "R" };
+            let kind = if latency.writes { "W" } else { "R" };
             println!(
                 "{write_mean:3} {other_mean:5}         {kind} = {} {:11} {:18.2} {:9.2} {:20.2} {:9.2} {:7.3} {:12.3}",
-                it.level,
-                it.operations,
-                it.measured_ms[0],
-                it.predicted_ms[0].unwrap_or(f64::NAN),
-                it.measured_ms[2],
-                it.predicted_ms[2].unwrap_or(f64::NAN),
+                latency.level,
+                latency.operations,
+                latency.measured_ms[0],
+                latency.predicted_ms[0].unwrap_or(f64::NAN),
+                latency.measured_ms[2],
+                latency.predicted_ms[2].unwrap_or(f64::NAN),
                 100.0 * score,
                 100.0 * floor
             );
         }
     }
     let [score, floor] =
-        [|it: &(f64, f64)| it.0, |it: &(f64, f64)| it.1].map(|of| spread(scores.iter().map(of)));
+        [|it: &(f64, f64)| it.0, |it: &(f64, f64)| it.1].map(|of| describe_scores(scores.iter().map(of)));
     println!(
         "\nlatency: N-RMSE {score} (published: mean 0.48, deviation 0.18, most 0.90); noise floor {floor}"
     );
 }
 
 /// Mean, deviation and most of some scores, in words.
-fn spread(scores: impl Iterator<Item = f64> + Clone) -> String {
+fn describe_scores(scores: impl Iterator<Item = f64> + Clone) -> String {
     let n = scores.clone().count() as f64;
     let mean = scores.clone().sum::<f64>() / n;
-    let deviation = libm::sqrt(scores.clone().map(|it| (it - mean) * (it - mean)).sum::<f64>() / n);
+    let deviation = libm::sqrt(scores.clone().map(|score| (score - mean) * (score - mean)).sum::<f64>() / n);
     format!("mean {mean:.3}, deviation {deviation:.3}, most {:.3}", scores.fold(0.0, f64::max))
 }

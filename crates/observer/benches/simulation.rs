@@ -15,8 +15,8 @@ use std::time::Duration;
 use chinwag_fuzz_net::Scenario;
 use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_observer::history::ConsistencyLevel;
-use chinwag_observer::lab::{ClusterPlan, Experiment, Shape};
-use chinwag_observer::workload::{Keys, Workload};
+use chinwag_observer::lab::{ClusterPlan, ClusterShape, Experiment};
+use chinwag_observer::workload::{Workload, WorkloadKeys};
 
 const VIRTUAL_SECONDS: f64 = 60.0;
 const SCENARIO: &str = "name = \"speed\"\ndescription = \"1 % loss\"\nseed = 1\nduration = \"60s\"\n\
@@ -31,34 +31,34 @@ fn main() {
     println!(
         "members  client requests/s  all requests/s  packets/request  CPU us/request  virtual s per CPU s"
     );
-    for members in [4, 8, 10, 20] {
+    for nodes in [4, 8, 10, 20] {
         for load in LOADS {
-            run(members, load);
+            run(nodes, load);
         }
     }
 }
 
-fn run(members: u16, load: f64) {
+fn run(nodes: u16, load: f64) {
     let before = cpu_seconds();
-    let findings = experiment(members, load).simulate(&mut |_| {}).unwrap();
-    let spent = cpu_seconds() - before;
-    assert!(findings.violations.is_empty(), "{:?}", findings.violations);
-    let clients = real(u64::try_from(findings.history.operations.len()).unwrap());
-    let between: u64 = findings.activity.values().map(|it| it.peer_requests).sum();
-    let packets: u64 = findings.links.iter().map(|it| it.stats.sent).sum();
-    let requests = clients + real(between);
-    let goal = if members == 10 && load == LOADS[0] { format!("  (goal {GOAL:.0})") } else { String::new() };
+    let results = experiment(nodes, load).simulate(&mut |_| {}).unwrap();
+    let cpu_secs = cpu_seconds() - before;
+    assert!(results.violations.is_empty(), "{:?}", results.violations);
+    let clients = to_f64(u64::try_from(results.history.operations.len()).unwrap());
+    let peer_requests: u64 = results.activity.values().map(|it| it.peer_requests).sum();
+    let packets: u64 = results.links.iter().map(|it| it.stats.sent).sum();
+    let requests = clients + to_f64(peer_requests);
+    let goal = if nodes == 10 && load == LOADS[0] { format!("  (goal {GOAL:.0})") } else { String::new() };
     println!(
-        "{members:>7}  {:>17.0}  {:>14.0}  {:>15.1}  {:>14.1}  {:>19.1}{goal}",
+        "{nodes:>7}  {:>17.0}  {:>14.0}  {:>15.1}  {:>14.1}  {:>19.1}{goal}",
         clients / VIRTUAL_SECONDS,
         requests / VIRTUAL_SECONDS,
-        real(packets) / requests,
-        spent * 1e6 / requests,
-        VIRTUAL_SECONDS / spent,
+        to_f64(packets) / requests,
+        cpu_secs * 1e6 / requests,
+        VIRTUAL_SECONDS / cpu_secs,
     );
 }
 
-fn experiment(members: u16, load: f64) -> Experiment {
+fn experiment(nodes: u16, load: f64) -> Experiment {
     let keys: Vec<String> = (0..256).map(|key| format!("key{key}")).collect();
     let workload = Workload {
         sessions: 64,
@@ -67,10 +67,10 @@ fn experiment(members: u16, load: f64) -> Experiment {
         delete_share: 0.0,
         context_share: 1.0,
         levels: vec![(ConsistencyLevel::Quorum, 1.0)],
-        ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 1)
+        ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 1)
     };
     let cluster = ClusterPlan {
-        shape: Shape::Members(members),
+        shape: ClusterShape::Nodes(nodes),
         anti_entropy: Some(Duration::from_secs(10)),
         read_repair: true,
         hinted_handoff: true,
@@ -80,8 +80,8 @@ fn experiment(members: u16, load: f64) -> Experiment {
     Experiment { cluster, scenario, workload, keys, seed: 1, configuration: serde_json::Value::Null }
 }
 
-fn real(of: u64) -> f64 {
-    f64::from(u32::try_from(of).unwrap())
+fn to_f64(count: u64) -> f64 {
+    f64::from(u32::try_from(count).unwrap())
 }
 
 /// CPU time this process has used, in seconds, as the kernel counts it (proc(5): fields 14 and 15, in ticks of 10 ms).

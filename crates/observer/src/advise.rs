@@ -15,39 +15,39 @@ use serde::Serialize;
 
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, History};
-use crate::lab::{ClusterPlan, Experiment, ExperimentError, Shape};
+use crate::lab::{ClusterPlan, ClusterShape, Experiment, ExperimentError};
 use crate::metrics::{
     BlockedTrials, BootstrapBlock, Rate, StalenessChecker, VisibilityEvidence, WriteOrder, nearest_rank,
 };
 use crate::predict::{DelaySamples, PredictError};
-use crate::workload::{Keys, Workload};
+use crate::workload::{Workload, WorkloadKeys};
 
 /// Probes a second, in a scenario of ordinary length.
-const RATE: f64 = 50.0;
+const MAX_PROBE_RATE: f64 = 50.0;
 /// Pairs of sessions that probe: one writes, the other reads.
-const PAIRS: u32 = 32;
+const SESSION_PAIRS: u32 = 32;
 /// So many runs at least share the probes: each has faults of its own, and those of one are little evidence.
-const RUNS_MIN: f64 = 10.0;
+const MIN_RUNS: f64 = 10.0;
 /// So many times the probes that would do if none were stale: then a few may be.
-const SPARE: f64 = 4.0;
+const PROBE_MARGIN: f64 = 4.0;
 /// However little is asked, with fewer probes a choice is hardly told from the next.
-const PROBES_MIN: f64 = 2000.0;
+const MIN_PROBES: f64 = 2000.0;
 /// What is drawn for a prediction.
 const TRIALS: usize = 100_000;
 
 /// What is asked for, and where.
 #[derive(Debug, Clone)]
-pub struct Question {
+pub struct AdviceQuery {
     /// The share of reads that must be fresh, above 0 and below 1.
-    pub fresh: f64,
+    pub target_freshness: f64,
     /// Reads are sent so long after a write of another client was acknowledged.
-    pub after: Duration,
+    pub read_delay: Duration,
     /// How many members the cluster has.
-    pub members: u16,
+    pub nodes: u16,
     /// What their names begin with.
-    pub named: &'static str,
+    pub name_prefix: &'static str,
     /// With fewer copies of each key a choice is not considered.
-    pub copies_min: u8,
+    pub min_replication_factor: u8,
     /// What network and members suffer.
     pub scenario: Scenario,
     /// With these, each read is of its write's session, at another member.
@@ -56,7 +56,7 @@ pub struct Question {
 
 /// One choice of N, R and W, and what the model says of it.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Candidate {
+pub struct QuorumCandidate {
     /// Copies of each key.
     pub n: u8,
     /// Answers a read waits for.
@@ -71,24 +71,24 @@ pub struct Candidate {
 
 /// What probing a choice has shown so far.
 #[derive(Debug, Clone, Default)]
-pub struct Probed {
+pub struct ProbeResults {
     fresh: BlockedTrials,
     /// Reads without an answer.
     pub unanswered: u64,
     /// How long the others took, in nanoseconds.
-    took: Vec<u64>,
+    latencies_ns: Vec<u64>,
 }
 
-impl Question {
+impl AdviceQuery {
     /// A network whose delays are spread like those seen, with nothing else amiss, for a minute.
     #[must_use]
-    pub fn network(seen: &DelaySamples) -> Scenario {
+    pub fn fitted_scenario(delays: &DelaySamples) -> Scenario {
         /// The 99 % quantile of the standard normal distribution.
         const Z_99: f64 = 2.326;
-        let [median, late, last] = [0.5, 0.99, 1.0].map(|share| seen.quantile_ms(share).max(0.001));
-        let time = |ms: f64| Duration::from_secs_f64(ms / 1000.0);
-        let sigma = libm::log(late / median) / Z_99;
-        let latency = Latency::LogNormal { median: time(median), sigma, cap: time(last) };
+        let [median, p99, max] = [0.5, 0.99, 1.0].map(|quantile| delays.quantile_ms(quantile).max(0.001));
+        let to_duration = |ms: f64| Duration::from_secs_f64(ms / 1000.0);
+        let sigma = libm::log(p99 / median) / Z_99;
+        let latency = Latency::LogNormal { median: to_duration(median), sigma, cap: to_duration(max) };
         Scenario::steady(
             "delays as seen",
             Duration::from_secs(60),
@@ -100,27 +100,27 @@ impl Question {
     ///
     /// # Errors
     /// [`PredictError`] if so many copies cannot be predicted for.
-    pub fn candidates(&self, seen: &DelaySamples) -> Result<Vec<Candidate>, PredictError> {
+    pub fn candidates(&self, delays: &DelaySamples) -> Result<Vec<QuorumCandidate>, PredictError> {
         let mut candidates = Vec::new();
-        for n in self.copies_min..=N_MAX.min(u8::try_from(self.members).unwrap_or(N_MAX)) {
+        for n in self.min_replication_factor..=N_MAX.min(u8::try_from(self.nodes).unwrap_or(N_MAX)) {
             let pairs = (1..=n).flat_map(|r| (1..=n + 1 - r).map(move |w| (r, w)));
             let choices: Vec<(usize, usize)> = pairs.map(|(r, w)| (r.into(), w.into())).collect();
-            let after_ms = self.after.as_secs_f64() * 1000.0;
-            let predictions = seen.predict(self.members.into(), n.into(), &choices, TRIALS, 1)?;
-            let mut of_n: Vec<Candidate> = predictions
+            let after_ms = self.read_delay.as_secs_f64() * 1000.0;
+            let predictions = delays.predict(self.nodes.into(), n.into(), &choices, TRIALS, 1)?;
+            let mut candidates_for_n: Vec<QuorumCandidate> = predictions
                 .iter()
-                .map(|it| Candidate {
+                .map(|prediction| QuorumCandidate {
                     n,
-                    r: narrow(it.r),
-                    w: narrow(it.w),
-                    predicted: it.fresh_at(after_ms),
-                    latency_ms: it.read_p99_9_ms + it.write_p99_9_ms,
+                    r: to_u8(prediction.r),
+                    w: to_u8(prediction.w),
+                    predicted: prediction.fresh_at(after_ms),
+                    latency_ms: prediction.read_p99_9_ms + prediction.write_p99_9_ms,
                 })
                 .collect();
-            of_n.sort_by(|one, other| {
+            candidates_for_n.sort_by(|one, other| {
                 (one.r + one.w).cmp(&(other.r + other.w)).then(one.latency_ms.total_cmp(&other.latency_ms))
             });
-            candidates.extend(of_n);
+            candidates.extend(candidates_for_n);
         }
         Ok(candidates)
     }
@@ -131,19 +131,19 @@ impl Question {
     pub fn probes(&self) -> u64 {
         // Of n reads, none stale, Wilson's interval begins at n / (n + z²).
         const Z_SQUARE: f64 = 3.841_458_820_694_124;
-        let least = Z_SQUARE * self.fresh / (1.0 - self.fresh);
-        whole(libm::fmax(least * SPARE, PROBES_MIN))
+        let minimum = Z_SQUARE * self.target_freshness / (1.0 - self.target_freshness);
+        ceil_to_u64(libm::fmax(minimum * PROBE_MARGIN, MIN_PROBES))
     }
 
     /// How many runs it takes to send them: each with a seed of its own, from 1 on.
     #[must_use]
     pub fn runs(&self) -> u64 {
-        whole(self.probes() as f64 / (self.rate() * self.scenario.duration().as_secs_f64()))
+        ceil_to_u64(self.probes() as f64 / (self.rate() * self.scenario.duration().as_secs_f64()))
     }
 
     /// Reads a second.
     fn rate(&self) -> f64 {
-        RATE.min(self.probes() as f64 / RUNS_MIN / self.scenario.duration().as_secs_f64())
+        MAX_PROBE_RATE.min(self.probes() as f64 / MIN_RUNS / self.scenario.duration().as_secs_f64())
     }
 
     /// Simulates the scenario once with a choice, probing it.
@@ -155,28 +155,29 @@ impl Question {
     /// If called from within a tokio runtime, or if no runtime can be made.
     pub fn run(&self, [n, r, w]: [u8; 3], seed: u64) -> Result<History, ExperimentError> {
         let n = ReplicationFactor::new(n).expect("no other n is considered");
-        let shape = Shape::Copies { members: self.members, n, named: self.named };
-        let keys: Vec<String> = (0..PAIRS).map(|key| format!("key{key}")).collect();
-        let level = |answers| NonZeroU8::new(answers).map_or(ConsistencyLevel::One, ConsistencyLevel::Count);
+        let shape = ClusterShape::Custom { nodes: self.nodes, n, name_prefix: self.name_prefix };
+        let keys: Vec<String> = (0..SESSION_PAIRS).map(|key| format!("key{key}")).collect();
+        let level =
+            |responses| NonZeroU8::new(responses).map_or(ConsistencyLevel::One, ConsistencyLevel::Count);
         let workload = Workload {
-            sessions: 2 * PAIRS,
+            sessions: 2 * SESSION_PAIRS,
             rate: self.rate(),
             levels: vec![(level(r), 1.0)],
             write_level: Some(level(w)),
             primaries: true,
             guarantees: self.guarantees,
-            probe: Some(self.after..=self.after),
-            ..Workload::new(Keys::uniform(keys.clone()).expect("there are keys"), seed)
+            probe: Some(self.read_delay..=self.read_delay),
+            ..Workload::new(WorkloadKeys::uniform(keys.clone()).expect("there are keys"), seed)
         };
         let names = shape.names();
         let scenario = self.scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
         let cluster = ClusterPlan::new(shape);
         let configuration = serde_json::Value::Null;
-        Experiment { cluster, scenario, workload, keys, seed, configuration }.trial()
+        Experiment { cluster, scenario, workload, keys, seed, configuration }.simulate_history()
     }
 }
 
-impl Probed {
+impl ProbeResults {
     /// Adds the reads of one run. A session is refused what would be stale: of those `in_sessions`, one without an answer is not fresh.
     pub fn add(&mut self, history: &History, in_sessions: bool) {
         let ledger = CompactHistory::from_history(history);
@@ -192,7 +193,7 @@ impl Probed {
             }
             for read in operations.iter().filter(|it| !it.is_write()) {
                 if read.is_answered_read() {
-                    self.took.extend(read.done.map(|done| done.saturating_sub(read.sent)));
+                    self.latencies_ns.extend(read.done.map(|done| done.saturating_sub(read.sent)));
                     continue;
                 }
                 self.unanswered += 1;
@@ -206,9 +207,9 @@ impl Probed {
     /// What 99 % of the answered reads took at most, in milliseconds.
     #[must_use]
     pub fn read_p99_ms(&self) -> Option<f64> {
-        let mut took = self.took.clone();
-        took.sort_unstable();
-        nearest_rank(&took, 990).map(|&it| it as f64 / 1e6)
+        let mut latencies_ns = self.latencies_ns.clone();
+        latencies_ns.sort_unstable();
+        nearest_rank(&latencies_ns, 990).map(|&latency_ns| latency_ns as f64 / 1e6)
     }
 
     /// The share of reads that were fresh. Its interval knows that reads of one key and moment resemble each other.
@@ -220,12 +221,12 @@ impl Probed {
 
 /// The next whole number.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a number of reads or runs")]
-fn whole(number: f64) -> u64 {
+fn ceil_to_u64(number: f64) -> u64 {
     libm::ceil(number) as u64
 }
 
 /// N, R and W are at most 7.
-fn narrow(number: usize) -> u8 {
+fn to_u8(number: usize) -> u8 {
     u8::try_from(number).unwrap_or(N_MAX)
 }
 

@@ -2,7 +2,7 @@
 //! distribution of HdrHistogram. All are made of the same numbers, and none computes any.
 
 use crate::metrics::{LatencyDistribution, LevelMetrics, Rate, RateEstimate};
-use crate::summary::Summary;
+use crate::summary::RunSummary;
 use std::fmt::Write as _;
 
 mod prometheus;
@@ -22,9 +22,9 @@ enum Unit {
 
 /// What tells a number from others of its name.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Part {
+enum Qualifier {
     /// The chance that a read is fresh.
-    Chance(f64),
+    Probability(f64),
     /// The share of operations that took no longer.
     Quantile(f64),
 }
@@ -36,34 +36,43 @@ struct Measurement {
     level: String,
     name: &'static str,
     help: &'static str,
-    part: Option<Part>,
+    qualifier: Option<Qualifier>,
     unit: Unit,
     /// None if there was nothing to measure.
     value: Option<f64>,
-    within: Option<(f64, Option<f64>)>,
+    interval: Option<(f64, Option<f64>)>,
     n: Option<u64>,
 }
 
 /// One row per level and metric, with a head: `level` is empty for the whole run, times are in milliseconds, and what was
 /// not measured is empty. No field needs quotes.
 #[must_use]
-pub fn csv(summary: &Summary) -> String {
+pub fn csv(summary: &RunSummary) -> String {
     let mut text = "level,metric,unit,value,low,high,n\n".to_owned();
     let field = |value: Option<f64>| value.map_or_else(String::new, |value| value.to_string());
-    for it in measurements(summary) {
-        let part = it
-            .part
-            .map_or_else(String::new, |(Part::Chance(part) | Part::Quantile(part))| format!("_{part}"));
-        let unit = match it.unit {
+    for measurement in measurements(summary) {
+        let qualifier = measurement.qualifier.map_or_else(
+            String::new,
+            |(Qualifier::Probability(qualifier) | Qualifier::Quantile(qualifier))| format!("_{qualifier}"),
+        );
+        let unit = match measurement.unit {
             Unit::Ratio => "ratio",
             Unit::Milliseconds => "ms",
             Unit::Count => "count",
         };
-        let (low, high) = (it.within.map(|it| it.0), it.within.and_then(|it| it.1));
-        let [value, low, high] = [it.value, low, high].map(field);
-        let n = it.n.map_or_else(String::new, |n| n.to_string());
+        let (low, high) = (
+            measurement.interval.map(|interval| interval.0),
+            measurement.interval.and_then(|interval| interval.1),
+        );
+        let [value, low, high] = [measurement.value, low, high].map(field);
+        let n = measurement.n.map_or_else(String::new, |n| n.to_string());
         // Writing to a string cannot fail.
-        writeln!(text, "{},{}{part},{unit},{value},{low},{high},{n}", it.level, it.name).ok();
+        writeln!(
+            text,
+            "{},{}{qualifier},{unit},{value},{low},{high},{n}",
+            measurement.level, measurement.name
+        )
+        .ok();
     }
     text
 }
@@ -79,8 +88,8 @@ pub fn hgrm(latency: &LatencyDistribution) -> String {
         let one_in = 1.0 / (1.0 - quantile);
         writeln!(text, "{ms:>12.3} {quantile:>14.12} {count:>10} {one_in:>14.2}").ok();
     };
-    for it in &latency.spectrum {
-        row(it.ms, it.quantile, it.count);
+    for point in &latency.spectrum {
+        row(point.ms, point.quantile, point.count);
     }
     let [longest, mean, deviation] =
         [latency.max_ms, latency.mean_ms, latency.deviation_ms].map(|value| value.unwrap_or(0.0));
@@ -95,42 +104,46 @@ pub fn hgrm(latency: &LatencyDistribution) -> String {
 }
 
 /// Everything that is a number: of the whole run, then of each level.
-fn measurements(summary: &Summary) -> Vec<Measurement> {
+fn measurements(summary: &RunSummary) -> Vec<Measurement> {
     let count = |name, help, value: u64| Measurement {
         value: Some(value as f64),
         ..Measurement::new(name, help, Unit::Count)
     };
-    let agreed = "From the last heal until all replicas agreed.";
+    let converged_help = "From the last heal until all replicas agreed.";
     let mut all = vec![
         count("operations", "Operations sent.", summary.operations),
         count("unsent", "Operations that were planned and not sent.", summary.unsent),
         count("violations", "Breaches of invariants.", summary.violations.len() as u64),
         Measurement {
             value: summary.converged_after_ms,
-            ..Measurement::new("converged_after", agreed, Unit::Milliseconds)
+            ..Measurement::new("converged_after", converged_help, Unit::Milliseconds)
         },
-        stale("stale", STALE, &summary.stale),
+        stale("stale", STALE_HELP, &summary.stale),
     ];
     for level in &summary.levels {
         let name = level.level.to_string();
-        all.extend(of_level(level).into_iter().map(|it| Measurement { level: name.clone(), ..it }));
+        all.extend(
+            level_measurements(level)
+                .into_iter()
+                .map(|measurement| Measurement { level: name.clone(), ..measurement }),
+        );
     }
     all
 }
 
-const STALE: &str = "Reads that missed any write acknowledged before them.";
+const STALE_HELP: &str = "Reads that missed any write acknowledged before them.";
 
-fn of_level(level: &LevelMetrics) -> Vec<Measurement> {
-    let refused = Rate::new(level.errors, level.operations);
+fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
+    let rejected = Rate::new(level.errors, level.operations);
     let unknown = Rate::new(level.unknown, level.operations);
     let mut all = vec![
         Measurement {
             value: Some(level.operations as f64),
             ..Measurement::new("operations", "Operations sent.", Unit::Count)
         },
-        Measurement::new("refused", "Operations that were refused.", Unit::Ratio).rate(&refused),
-        Measurement::new("unknown", "Operations of unknown outcome.", Unit::Ratio).rate(&unknown),
-        stale("stale", STALE, &level.stale),
+        Measurement::new("refused", "Operations that were refused.", Unit::Ratio).with_rate(&rejected),
+        Measurement::new("unknown", "Operations of unknown outcome.", Unit::Ratio).with_rate(&unknown),
+        stale("stale", STALE_HELP, &level.stale),
         stale("stale_lenient", "Reads that knew none of the newest such writes.", &level.stale_lenient),
         stale("stale_observed", "As stale, counting writes that were observed.", &level.stale_observed),
         mean(
@@ -150,7 +163,7 @@ fn of_level(level: &LevelMetrics) -> Vec<Measurement> {
     ];
     let help = "From a write's acknowledgement until such a share of reads is fresh.";
     all.extend(level.visibility.settled.reached.iter().map(|reached| Measurement {
-        part: Some(Part::Chance(reached.chance)),
+        qualifier: Some(Qualifier::Probability(reached.chance)),
         value: reached.t_ms,
         n: Some(reached.from_there.n),
         ..Measurement::new("fresh_after", help, Unit::Milliseconds)
@@ -161,18 +174,18 @@ fn of_level(level: &LevelMetrics) -> Vec<Measurement> {
 }
 
 fn stale(name: &'static str, help: &'static str, estimate: &RateEstimate) -> Measurement {
-    Measurement::new(name, help, Unit::Ratio).rate(&estimate.widest())
+    Measurement::new(name, help, Unit::Ratio).with_rate(&estimate.widest())
 }
 
 fn mean(
     name: &'static str,
     help: &'static str,
     mean: Option<f64>,
-    within: Option<(f64, f64)>,
+    interval: Option<(f64, f64)>,
     n: u64,
 ) -> Measurement {
-    let within = within.map(|(low, high)| (low, Some(high)));
-    Measurement { value: mean, within, n: Some(n), ..Measurement::new(name, help, Unit::Count) }
+    let interval = interval.map(|(low, high)| (low, Some(high)));
+    Measurement { value: mean, interval, n: Some(n), ..Measurement::new(name, help, Unit::Count) }
 }
 
 /// The quantiles that people ask for.
@@ -186,9 +199,9 @@ fn latencies(
     QUANTILES.into_iter().map(move |quantile| {
         let found = latency.at(quantile);
         Measurement {
-            part: Some(Part::Quantile(quantile)),
+            qualifier: Some(Qualifier::Quantile(quantile)),
             value: found.map(|it| it.ms),
-            within: found.map(|it| (it.low_ms, it.high_ms)),
+            interval: found.map(|point| (point.low_ms, point.high_ms)),
             n: Some(latency.n),
             ..Measurement::new(name, help, Unit::Milliseconds)
         }
@@ -197,12 +210,12 @@ fn latencies(
 
 impl Measurement {
     fn new(name: &'static str, help: &'static str, unit: Unit) -> Self {
-        Self { level: String::new(), name, help, part: None, unit, value: None, within: None, n: None }
+        Self { level: String::new(), name, help, qualifier: None, unit, value: None, interval: None, n: None }
     }
 
-    fn rate(self, rate: &Rate) -> Self {
-        let within = rate.rate.map(|_| (rate.low, Some(rate.high)));
-        Self { value: rate.rate, within, n: Some(rate.n), ..self }
+    fn with_rate(self, with_rate: &Rate) -> Self {
+        let interval = with_rate.rate.map(|_| (with_rate.low, Some(with_rate.high)));
+        Self { value: with_rate.rate, interval, n: Some(with_rate.n), ..self }
     }
 }
 

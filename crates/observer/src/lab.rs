@@ -4,35 +4,35 @@
 
 mod cluster;
 mod convergence;
-mod course;
 mod disks;
 mod divergence;
 mod driver;
 mod events;
 mod experiment;
-mod ground;
-mod legs;
-mod pulse;
+mod live_stats;
 mod recorder;
 mod registers;
+mod runner;
 mod session;
 mod shrink;
 mod stores;
 mod target;
+mod testbed;
+mod tracing;
 mod trial;
 mod validation;
 mod watches;
 
-pub use cluster::{ClusterError, ClusterPlan, Shape};
-pub use driver::{Drive, Loaded, drive, preload};
-pub use experiment::{Experiment, ExperimentError, Findings, Progress, World};
-pub use pulse::LevelPulse;
-pub use recorder::{Keep, Recorder};
-pub use registers::Registers;
-pub use shrink::{Shrunk, shrink};
-pub use stores::{NoStore, Store, StoreError, refuse_faults};
-pub use target::{Guaranteed, Holdings, Seat, Target};
-pub use validation::{LAST_READ_MS, Ladder, Validation};
+pub use cluster::{ClusterError, ClusterPlan, ClusterShape};
+pub use driver::{DriverConfig, PreloadedRecords, drive, preload};
+pub use experiment::{Experiment, ExperimentError, ExperimentProgress, ExperimentResults, SystemUnderTest};
+pub use live_stats::LevelStats;
+pub use recorder::{HistoryStorage, Recorder};
+pub use registers::RegisterClient;
+pub use shrink::{ShrunkExperiment, shrink};
+pub use stores::{ExternalStoreError, ParseStoreError, StoreSpec, require_no_faults};
+pub use target::{NodeClient, ReplicaDump, SessionHandle, Target};
+pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 
 #[cfg(test)]
 pub(crate) mod tests;

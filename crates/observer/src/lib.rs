@@ -2,12 +2,12 @@
 //! judges from client evidence alone and refuses to change what it observes.
 //!
 //! In reading order: [`workload`] is what clients are told to do, [`lab`] runs them on a cluster, live or simulated, and keeps
-//! a [`history`], which `chinwag-history` judges; [`beliefs`] is what members thought of each other, [`summary`] puts it all in
+//! a [`history`], which `chinwag-history` judges; [`failure_detection`] is what members thought of each other, [`summary`] puts it all in
 //! one serializable record, [`table`] and [`report`] show that record to people, and [`formats`] to other programs. [`sweep`]
 //! and [`advise`] make many runs and compare them.
 
 pub mod advise;
-pub mod beliefs;
+pub mod failure_detection;
 pub mod formats;
 pub mod lab;
 pub mod registers;

@@ -13,7 +13,7 @@ use crate::invariants::{Invariant, InvariantViolation};
 
 /// What the linearizability checker made of one run, or of several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Linearizability {
+pub struct LinearizabilityResult {
     /// Registers that were asked.
     pub keys: u64,
     /// Those of them whose answers no order explains.
@@ -30,24 +30,28 @@ pub struct Linearizability {
     pub unknown: u64,
 }
 
-impl Linearizability {
+impl LinearizabilityResult {
     /// Judges a run; what it finds wrong is added to `violations`.
-    pub fn judge(ledger: &CompactHistory, violations: &mut Vec<InvariantViolation>) -> Self {
+    pub fn evaluate(compact_history: &CompactHistory, violations: &mut Vec<InvariantViolation>) -> Self {
         let only = Some([CheckMetric::Linearizability].into());
         let report = check(
-            ledger,
+            compact_history,
             &CheckSettings { only, listed_max: usize::MAX, ..CheckSettings::new(DataModel::Register) },
         );
-        let mut broken: BTreeMap<_, _> =
-            report.anomalies.listed.into_iter().map(|it| (it.key, (it.operations, it.what))).collect();
+        let mut broken: BTreeMap<_, _> = report
+            .anomalies
+            .listed
+            .into_iter()
+            .map(|anomaly| (anomaly.key, (anomaly.operations, anomaly.what)))
+            .collect();
         let undecided = report.registers.linearizable.map_or(report.keys, |it| it.unknown);
-        let mut found = Self { keys: report.keys, reads: report.reads, undecided, ..Self::default() };
-        for (key, operations) in ledger.by_key() {
+        let mut result = Self { keys: report.keys, reads: report.reads, undecided, ..Self::default() };
+        for (key, operations) in compact_history.by_key() {
             for write in operations.iter().filter(|it| it.is_write()) {
                 match write.outcome {
-                    OperationOutcome::Ok if write.basis.is_some() => found.compare_and_sets += 1,
-                    OperationOutcome::Ok => found.writes += 1,
-                    OperationOutcome::Unknown { .. } => found.unknown += 1,
+                    OperationOutcome::Ok if write.basis.is_some() => result.compare_and_sets += 1,
+                    OperationOutcome::Ok => result.writes += 1,
+                    OperationOutcome::Unknown { .. } => result.unknown += 1,
                     OperationOutcome::Refused { .. } | OperationOutcome::NotFound => {}
                 }
             }
@@ -57,14 +61,14 @@ impl Linearizability {
                 broken.entry(key.to_owned()).or_insert_with(|| (ids.into(), what));
             }
         }
-        found.broken = broken.len() as u64;
+        result.broken = broken.len() as u64;
         violations.extend(broken.into_iter().map(|(key, (operations, what))| InvariantViolation {
             invariant: Invariant::Linearizable,
             key,
             operations,
             what,
         }));
-        found
+        result
     }
 
     /// Whether every register was decided, and anything was written and read.
@@ -81,11 +85,12 @@ fn versions_out_of_order(operations: &[Operation]) -> Option<[u64; 2]> {
     writes.array_windows().find_map(|&[lower, write]| {
         sent_last = if lower.sent > sent_last.sent { lower } else { sent_last };
         let same = (lower.dot == write.dot).then_some(lower);
-        same.or_else(|| (write.done < Some(sent_last.sent)).then_some(sent_last)).map(|it| [it.id, write.id])
+        same.or_else(|| (write.done < Some(sent_last.sent)).then_some(sent_last))
+            .map(|other| [other.id, write.id])
     })
 }
 
-impl fmt::Display for Linearizability {
+impl fmt::Display for LinearizabilityResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { keys, broken, undecided, reads, writes, compare_and_sets, unknown } = *self;
         match (broken, undecided) {
@@ -105,7 +110,7 @@ impl fmt::Display for Linearizability {
     }
 }
 
-impl AddAssign for Linearizability {
+impl AddAssign for LinearizabilityResult {
     fn add_assign(&mut self, other: Self) {
         self.keys += other.keys;
         self.broken += other.broken;
@@ -143,11 +148,11 @@ mod tests {
         let header =
             HistoryHeader { model: DataModel::Register, compare_and_set: true, ..HistoryHeader::default() };
         let history = History { header, operations, ..History::default() };
-        Linearizability::judge(&CompactHistory::from_history(&history), &mut Vec::new()).to_string()
+        LinearizabilityResult::evaluate(&CompactHistory::from_history(&history), &mut Vec::new()).to_string()
     }
 
     #[test]
-    fn two_winners_of_one_comparison_and_versions_that_do_not_grow_are_found() {
+    fn double_cas_success_and_non_increasing_versions_are_detected() {
         assert!(
             verdict(&[(Some(0), 1), (Some(1), 2), (None, 7)])
                 .starts_with("linearizable: all 1 registers, by 4 ")

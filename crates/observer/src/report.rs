@@ -4,51 +4,51 @@
 use crate::history::DataModel;
 use crate::invariants::InvariantViolation;
 use crate::metrics::Rate;
-use crate::summary::Summary;
+use crate::summary::RunSummary;
 use crate::table::load;
 use crate::text::{interval, milliseconds, percent};
 
-mod course;
 mod figures;
-mod findings;
+mod over_time;
 mod page;
 mod plot;
 mod reproduce;
+mod results;
 mod space_time;
 mod sweep;
 mod timeline;
 
-pub use sweep::{AboutSweep, sweep_report};
+pub use sweep::{SweepInfo, sweep_report};
 
-use page::{escape, figure, grouped, page, table, typeset};
+use page::{escape, figure, group_digits, page, table, typeset};
 
 /// The most steps of a scenario, violations, and members, that the page spells out.
-const LISTED_MAX: usize = 200;
+const MAX_LISTED: usize = 200;
 
 /// The page: the content of `report.html`.
 #[must_use]
-pub fn report(summary: &Summary) -> String {
+pub fn report(summary: &RunSummary) -> String {
     let title = summary.scenario.as_deref().unwrap_or("Experiment");
     // Who made the load too slowly has to know it before anything else is read.
-    let (spoilt, kept) = match summary.load.bottleneck() {
-        Some(_) => (load_kept(summary), String::new()),
-        None => (String::new(), load_kept(summary)),
+    let (load_warning, load_footnote) = match summary.load.bottleneck() {
+        Some(_) => (load_section(summary), String::new()),
+        None => (String::new(), load_section(summary)),
     };
     let sections = [
         headline(summary),
         violations(&summary.violations),
-        findings::registers(summary),
-        spoilt,
-        course::over_time(summary),
-        findings::levels(summary),
-        findings::sessions(summary),
-        findings::visibility(summary),
-        findings::latency(summary),
-        findings::distributions(summary),
-        course::members(summary),
+        results::registers(summary),
+        load_warning,
+        over_time::timeline_section(summary),
+        results::levels(summary),
+        results::sessions(summary),
+        results::visibility(summary),
+        results::latency(summary),
+        results::distributions(summary),
+        over_time::coordinators_section(summary),
         space_time::worst_reads(&summary.worst_reads),
-        if summary.linearizability.is_none() { course::recovery(summary) } else { String::new() },
-        kept,
+        if summary.linearizability.is_none() { over_time::recovery_section(summary) } else { String::new() },
+        load_footnote,
         reproduce::command(summary),
         reproduce::definitions(),
     ];
@@ -56,19 +56,19 @@ pub fn report(summary: &Summary) -> String {
     page("Staleness report", title, &facts(summary), &sections.concat(), &summary.program, footer)
 }
 
-fn facts(summary: &Summary) -> String {
+fn facts(summary: &RunSummary) -> String {
     let configured = |name: &str| summary.configuration.get(name).and_then(serde_json::Value::as_u64);
     let on = configured("members").map_or_else(String::new, |members| format!(" on {members} members"));
     let n = configured("n").map_or_else(String::new, |n| format!(" · {n} replicas of each key"));
     let seed = summary.seed.map_or_else(|| "no seed".to_owned(), |seed| format!("seed {seed}"));
     format!(
         "{} operations in {}{on}{n} · {seed}",
-        grouped(summary.operations),
+        group_digits(summary.operations),
         milliseconds(Some(summary.duration_ms)),
     )
 }
 
-fn headline(summary: &Summary) -> String {
+fn headline(summary: &RunSummary) -> String {
     let stale = summary.stale.widest();
     let lead = match stale.rate {
         Some(rate) => format!("{} of reads were stale", percent(Some(rate))),
@@ -80,26 +80,26 @@ fn headline(summary: &Summary) -> String {
             "stale at <em>{}</em>: {} of {} reads",
             level.level,
             typeset(&interval(&stale)),
-            grouped(stale.n)
+            group_digits(stale.n)
         );
         (typeset(&percent(stale.rate)), what)
     });
-    let agreed = match summary.converged_after_ms {
+    let converged = match summary.converged_after_ms {
         Some(after) => (milliseconds(Some(after)), "from the last heal until all replicas agreed"),
         None => ("not seen".to_owned(), "all replicas agreeing after the last heal"),
     };
-    let broken = match summary.violations.len() {
+    let invariants = match summary.violations.len() {
         0 => ("held".to_owned(), "every invariant checked"),
-        broken => (grouped(broken as u64), "breaches of invariants"),
+        count => (group_digits(count as u64), "breaches of invariants"),
     };
-    let agreed = summary.linearizability.is_none().then_some(agreed);
+    let converged = summary.linearizability.is_none().then_some(converged);
     let rest = [
-        broken,
-        (grouped(summary.unknown), "operations whose outcome the client never learned"),
-        (grouped(summary.errors), "operations refused: nothing of them happened"),
+        invariants,
+        (group_digits(summary.unknown), "operations whose outcome the client never learned"),
+        (group_digits(summary.errors), "operations refused: nothing of them happened"),
     ];
     let cards =
-        at_level.chain(agreed.into_iter().chain(rest).map(|(number, what)| (number, what.to_owned())));
+        at_level.chain(converged.into_iter().chain(rest).map(|(number, what)| (number, what.to_owned())));
     let meaning = match summary.model {
         DataModel::Siblings | DataModel::Set | DataModel::List => {
             "A read is stale if it missed any write that had been acknowledged before it was sent."
@@ -118,7 +118,7 @@ fn headline(summary: &Summary) -> String {
 
 /// A count of reads and the interval of its share, in words.
 fn with_interval(rate: &Rate) -> String {
-    let (count, n) = (grouped(rate.count), grouped(rate.n));
+    let (count, n) = (group_digits(rate.count), group_digits(rate.n));
     format!("{count} of {n} answered reads, 95 % interval {}", typeset(&interval(rate)))
 }
 
@@ -139,20 +139,20 @@ fn violations(violations: &[InvariantViolation]) -> String {
     };
     format!(
         "<section class=\"broken\">\n<h2>Invariants broken</h2>\n<ul>\n{}</ul>\n{}</section>\n",
-        violations.iter().take(LISTED_MAX).map(item).collect::<String>(),
+        violations.iter().take(MAX_LISTED).map(item).collect::<String>(),
         and_more(violations.len()),
     )
 }
 
 fn and_more(count: usize) -> String {
-    match count.checked_sub(LISTED_MAX) {
+    match count.checked_sub(MAX_LISTED) {
         None | Some(0) => String::new(),
         Some(more) => format!("<p>And {more} more, in <code>summary.json</code>.</p>\n"),
     }
 }
 
 /// Whether the load was what was planned.
-fn load_kept(summary: &Summary) -> String {
+fn load_section(summary: &RunSummary) -> String {
     let unsent = format!("{} operations not sent in time", summary.unsent);
     let lines = [unsent].into_iter().chain(load(&summary.load));
     let lines = lines.map(|line| format!("<li>{}</li>\n", escape(&line)));
@@ -163,11 +163,11 @@ fn load_kept(summary: &Summary) -> String {
     )
 }
 
-/// The colours of the levels with how many `counted` of each there are, and what kinds of mark mean.
-fn legend(summary: &Summary, counted: impl Fn(usize) -> u64, kinds: &[(&str, &str)]) -> String {
-    let levels = summary.levels.iter().enumerate().map(|(at, level)| {
-        let n = grouped(counted(at));
-        format!("<li><i class=\"swatch {}\"></i>{} (n = {n})</li>", figures::colour(at), level.level)
+/// The colours of the levels with how many `sample_size` of each there are, and what kinds of mark mean.
+fn legend(summary: &RunSummary, sample_size: impl Fn(usize) -> u64, kinds: &[(&str, &str)]) -> String {
+    let levels = summary.levels.iter().enumerate().map(|(index, level)| {
+        let n = group_digits(sample_size(index));
+        format!("<li><i class=\"swatch {}\"></i>{} (n = {n})</li>", figures::colour(index), level.level)
     });
     let kinds = kinds.iter().map(|(kind, what)| format!("<li><i class=\"{kind}\"></i>{what}</li>"));
     format!("<ul class=\"legend\">{}</ul>\n", levels.chain(kinds).collect::<String>())

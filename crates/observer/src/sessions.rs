@@ -16,7 +16,7 @@ use crate::text::{aligned, milliseconds, percent};
 
 /// What sessions were told, as it is counted during a run, or added up over many.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Told {
+pub struct SessionCounters {
     /// Reads that were answered.
     pub reads: u64,
     /// Those of them that waited for what their session depends on.
@@ -36,25 +36,25 @@ pub struct Told {
 
 /// The sessions of one run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Sessions {
+pub struct SessionResults {
     /// What they were promised.
     pub guarantees: String,
     /// What they were told.
     #[serde(flatten)]
-    pub told: Told,
+    pub told: SessionCounters,
     /// The median wait of the reads that waited and were answered, in milliseconds.
     pub wait_p50_ms: Option<f64>,
     /// 99 % of them waited no longer.
     pub wait_p99_ms: Option<f64>,
     /// How the load fared.
-    pub with: Fared,
+    pub with: GuaranteeOutcome,
     /// How the same load fared without the guarantee, if that was run too.
-    pub without: Option<Fared>,
+    pub without: Option<GuaranteeOutcome>,
 }
 
 /// How a load fared, with a guarantee or without.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Fared {
+pub struct GuaranteeOutcome {
     /// Reads that the guarantee forbids.
     pub violations: u64,
     /// Operations that were refused, or whose outcome is unknown.
@@ -63,9 +63,9 @@ pub struct Fared {
     pub latency_ms: Vec<(ConsistencyLevel, [Option<f64>; 4])>,
 }
 
-impl Told {
+impl SessionCounters {
     /// Counts a read that was answered with a token of so many bytes.
-    pub(crate) fn answered(&mut self, waited: Option<Duration>, token_bytes: usize) {
+    pub(crate) fn record_read(&mut self, waited: Option<Duration>, token_bytes: usize) {
         self.reads += 1;
         self.waited += u64::from(waited.is_some());
         self.waits.extend(waited);
@@ -77,16 +77,16 @@ impl Told {
     fn waits_ms(&self) -> [Option<f64>; 2] {
         let mut waits = self.waits.clone();
         waits.sort_unstable();
-        [500, 990].map(|rank| nearest_rank(&waits, rank).map(|it| it.as_secs_f64() * 1000.0))
+        [500, 990].map(|rank| nearest_rank(&waits, rank).map(|wait| wait.as_secs_f64() * 1000.0))
     }
 
     /// In a line.
     #[must_use]
-    pub fn in_words(&self) -> String {
-        self.with_waits(self.waits_ms())
+    pub fn describe(&self) -> String {
+        self.describe_with_waits(self.waits_ms())
     }
 
-    fn with_waits(&self, waits_ms: [Option<f64>; 2]) -> String {
+    fn describe_with_waits(&self, waits_ms: [Option<f64>; 2]) -> String {
         let Self { reads, waited, not_met, lost, token_bytes, token_bytes_max, .. } = *self;
         let [p50, p99] = waits_ms.map(milliseconds);
         let share = percent((reads > 0).then(|| waited as f64 / reads as f64));
@@ -99,7 +99,7 @@ impl Told {
     }
 }
 
-impl AddAssign for Told {
+impl AddAssign for SessionCounters {
     fn add_assign(&mut self, other: Self) {
         self.reads += other.reads;
         self.waited += other.waited;
@@ -111,18 +111,18 @@ impl AddAssign for Told {
     }
 }
 
-impl Fared {
+impl GuaranteeOutcome {
     /// Of a history, held to these guarantees whether it was promised them or not.
     #[must_use]
-    pub fn of(ledger: &CompactHistory, guarantees: Guarantees) -> Self {
-        Self::with(ledger, &anomalies(ledger, guarantees))
+    pub fn of(history: &CompactHistory, guarantees: Guarantees) -> Self {
+        Self::with_anomalies(history, &anomalies(history, guarantees))
     }
 
-    fn with(ledger: &CompactHistory, anomalies: &AnomalyReport) -> Self {
-        let metrics = measure(ledger, &MetricsSettings::default());
-        let levels = metrics.levels.iter().map(|it| {
-            let (reads, writes) = (&it.latency.reads, &it.latency.writes);
-            (it.level, [reads.p50_ms, reads.p99_ms, writes.p50_ms, writes.p99_ms])
+    fn with_anomalies(history: &CompactHistory, anomalies: &AnomalyReport) -> Self {
+        let metrics = measure(history, &MetricsSettings::default());
+        let levels = metrics.levels.iter().map(|level| {
+            let (reads, writes) = (&level.latency.reads, &level.latency.writes);
+            (level.level, [reads.p50_ms, reads.p99_ms, writes.p50_ms, writes.p99_ms])
         });
         Self {
             violations: anomalies.counts.values().sum(),
@@ -132,28 +132,36 @@ impl Fared {
     }
 }
 
-impl Sessions {
+impl SessionResults {
     /// Judges a run; adds what the guarantees forbid to `violations`.
-    pub(crate) fn judge(
-        ledger: &CompactHistory,
+    pub(crate) fn evaluate(
+        history: &CompactHistory,
         guarantees: Guarantees,
-        told: Told,
+        counters: SessionCounters,
         violations: &mut Vec<InvariantViolation>,
     ) -> Self {
-        let anomalies = anomalies(ledger, guarantees);
-        let (with, [wait_p50_ms, wait_p99_ms]) = (Fared::with(ledger, &anomalies), told.waits_ms());
-        violations.extend(anomalies.listed.into_iter().map(|it| InvariantViolation {
+        let anomalies = anomalies(history, guarantees);
+        let (with, [wait_p50_ms, wait_p99_ms]) =
+            (GuaranteeOutcome::with_anomalies(history, &anomalies), counters.waits_ms());
+        violations.extend(anomalies.listed.into_iter().map(|anomaly| InvariantViolation {
             invariant: Invariant::SessionGuarantees,
-            key: it.key,
-            operations: it.operations,
-            what: format!("{}: {}", it.name, it.what),
+            key: anomaly.key,
+            operations: anomaly.operations,
+            what: format!("{}: {}", anomaly.name, anomaly.what),
         }));
-        Self { guarantees: guarantees.to_string(), told, wait_p50_ms, wait_p99_ms, with, without: None }
+        Self {
+            guarantees: guarantees.to_string(),
+            told: counters,
+            wait_p50_ms,
+            wait_p99_ms,
+            with,
+            without: None,
+        }
     }
 
     /// The heads of a table's columns, and its rows.
     pub(crate) fn cells(&self) -> (Vec<&str>, Vec<(String, Vec<String>)>) {
-        let both = |cell: &dyn Fn(&Fared) -> String| {
+        let both = |cell: &dyn Fn(&GuaranteeOutcome) -> String| {
             [&self.with].into_iter().chain(&self.without).map(cell).collect()
         };
         let mut rows = vec![
@@ -162,9 +170,12 @@ impl Sessions {
         ];
         for (level, times) in &self.with.latency_ms {
             let names = [("reads", "p50"), ("reads", "p99"), ("writes", "p50"), ("writes", "p99")];
-            for (at, (kind, quantile)) in names.into_iter().enumerate().filter(|(at, _)| times[*at].is_some())
+            for (index, (kind, quantile)) in
+                names.into_iter().enumerate().filter(|(index, _)| times[*index].is_some())
             {
-                let time = |it: &Fared| it.latency_ms.iter().find(|it| it.0 == *level)?.1[at];
+                let time = |outcome: &GuaranteeOutcome| {
+                    outcome.latency_ms.iter().find(|outcome| outcome.0 == *level)?.1[index]
+                };
                 rows.push((format!("{kind} at {level}, {quantile}"), both(&|it| milliseconds(time(it)))));
             }
         }
@@ -172,25 +183,25 @@ impl Sessions {
     }
 
     /// What was told, in a line.
-    pub(crate) fn in_words(&self) -> String {
-        self.told.with_waits([self.wait_p50_ms, self.wait_p99_ms])
+    pub(crate) fn describe(&self) -> String {
+        self.told.describe_with_waits([self.wait_p50_ms, self.wait_p99_ms])
     }
 
     /// All of it for a terminal.
     pub(crate) fn table(&self) -> String {
-        let (heads, rows) = self.cells();
-        let mut lines = vec![("sessions".to_owned(), heads.into_iter().map(str::to_owned).collect())];
+        let (headers, rows) = self.cells();
+        let mut lines = vec![("sessions".to_owned(), headers.into_iter().map(str::to_owned).collect())];
         lines.extend(rows.into_iter().map(|(name, cells)| (format!("  {name}"), cells)));
-        format!("{}{}\n\n", aligned(&lines), self.in_words())
+        format!("{}{}\n\n", aligned(&lines), self.describe())
     }
 }
 
-fn anomalies(ledger: &CompactHistory, guarantees: Guarantees) -> AnomalyReport {
+fn anomalies(history: &CompactHistory, guarantees: Guarantees) -> AnomalyReport {
     let only =
         guarantees.names().map(|name| name.parse().expect("each guarantee is a metric of the same name"));
     check::check(
-        ledger,
-        &check::CheckSettings { only: Some(only.collect()), ..check::CheckSettings::new(ledger.model()) },
+        history,
+        &check::CheckSettings { only: Some(only.collect()), ..check::CheckSettings::new(history.model()) },
     )
     .anomalies
 }

@@ -1,8 +1,8 @@
 //! One run in one serializable record: what was run, what was measured, what was broken. The report and the table show
 //! nothing that is not in it. The schema is in `docs/summary.md`.
 
-use crate::beliefs::Beliefs;
 use crate::explain::{StaleReadExplanation, worst_by_cause};
+use crate::failure_detection::FailureDetectorStats;
 use crate::history::{DataModel, History, ScenarioEvent};
 use crate::invariants::InvariantViolation;
 use crate::metrics::{
@@ -10,8 +10,8 @@ use crate::metrics::{
 };
 use crate::pacing::LoadSummary;
 use crate::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
-use crate::registers::Linearizability;
-use crate::sessions::Sessions;
+use crate::registers::LinearizabilityResult;
+use crate::sessions::SessionResults;
 use chinwag_node::{NodeActivity, QueueLoad};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub const SCHEMA_VERSION: u32 = 1;
 
 /// Everything said of one run. `stale.rate`, `unknown` and `converged_after_ms` are for scripts to rely on.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Summary {
+pub struct RunSummary {
     /// [`SCHEMA_VERSION`] of the chinwag that wrote it.
     pub schema_version: u32,
     /// Stale reads among the answered reads of all levels.
@@ -76,10 +76,10 @@ pub struct Summary {
     pub events: Vec<ScenarioEvent>,
     /// What brought replicas together.
     #[serde(default)]
-    pub repairs: Repairs,
+    pub repairs: RepairTotals,
     /// The exchanges of anti-entropy that changed what a member holds, in time order.
     #[serde(default)]
-    pub exchanges: Vec<Exchange>,
+    pub exchanges: Vec<ExchangeRecord>,
     /// How far replicas were apart over time.
     #[serde(default)]
     pub divergence: Divergence,
@@ -88,10 +88,10 @@ pub struct Summary {
     pub convergence: Convergence,
     /// How full the members' bounded queues ever were.
     #[serde(default)]
-    pub queues: Vec<Queue>,
+    pub queues: Vec<QueuePeak>,
     /// What the members believed of each other.
     #[serde(default)]
-    pub beliefs: Beliefs,
+    pub beliefs: FailureDetectorStats,
     /// What the model of staleness predicts from the delays inside the cluster, beside what was measured.
     #[serde(default)]
     pub predictions: PbsComparison,
@@ -100,15 +100,15 @@ pub struct Summary {
     pub worst_reads: Vec<StaleReadExplanation>,
     /// What a guarantee did for sessions, if they had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sessions: Option<Sessions>,
+    pub sessions: Option<SessionResults>,
     /// The checker's verdict, if keys were registers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub linearizability: Option<Linearizability>,
+    pub linearizability: Option<LinearizabilityResult>,
 }
 
 /// What brought replicas together, over all members and all their lives.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Repairs {
+pub struct RepairTotals {
     /// States handed to a replica that a read had found lagging.
     pub by_reads: u64,
     /// Hints delivered.
@@ -119,11 +119,11 @@ pub struct Repairs {
     pub rounds: u64,
 }
 
-impl Repairs {
+impl RepairTotals {
     /// Sums up what members did.
-    pub fn of<'a>(members: impl IntoIterator<Item = &'a NodeActivity>) -> Self {
+    pub fn of<'a>(nodes: impl IntoIterator<Item = &'a NodeActivity>) -> Self {
         let mut sum = Self::default();
-        for activity in members {
+        for activity in nodes {
             sum += Self {
                 by_reads: activity.read_repairs,
                 hints_delivered: activity.hints_delivered,
@@ -135,7 +135,7 @@ impl Repairs {
     }
 }
 
-impl AddAssign for Repairs {
+impl AddAssign for RepairTotals {
     fn add_assign(&mut self, other: Self) {
         self.by_reads += other.by_reads;
         self.hints_delivered += other.hints_delivered;
@@ -146,7 +146,7 @@ impl AddAssign for Repairs {
 
 /// An exchange of anti-entropy that changed what a member holds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Exchange {
+pub struct ExchangeRecord {
     /// When it first did: nanoseconds since the run's start.
     pub at: u64,
     /// The member that holds other versions since.
@@ -172,11 +172,11 @@ pub struct Divergence {
 impl Divergence {
     /// The share of keys that differed: on average of all looks, and the most. `None` if there was no look.
     #[must_use]
-    pub fn shares(&self) -> Option<(f64, f64)> {
+    pub fn mean_and_max(&self) -> Option<(f64, f64)> {
         let share = |differing: u64| differing as f64 / self.keys.max(1) as f64;
-        let most = self.samples.iter().map(|it| it.differing).max()?;
+        let max = self.samples.iter().map(|it| it.differing).max()?;
         let sum: u64 = self.samples.iter().map(|it| it.differing).sum();
-        Some((share(sum) / self.samples.len() as f64, share(most)))
+        Some((share(sum) / self.samples.len() as f64, share(max)))
     }
 }
 
@@ -196,12 +196,12 @@ pub struct Convergence {
     /// How many keys there are. Those whose owners did not come to agree while the run lasted are in no step.
     pub keys: u64,
     /// By when how many keys were agreed on, ascending.
-    pub steps: Vec<Agreed>,
+    pub steps: Vec<ConvergenceStep>,
 }
 
 /// One step of [`Convergence`].
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Agreed {
+pub struct ConvergenceStep {
     /// Milliseconds from the last heal.
     pub after_ms: f64,
     /// The keys agreed on by then, with the 95 % interval of their share.
@@ -216,25 +216,25 @@ impl Convergence {
         for time in times {
             *counts.entry(time).or_default() += 1;
         }
-        let mut agreed = 0;
+        let mut converged = 0;
         let steps = counts.into_iter().map(|(time, count)| {
-            agreed += count;
-            Agreed { after_ms: time.as_secs_f64() * 1000.0, agreed: Rate::new(agreed, keys) }
+            converged += count;
+            ConvergenceStep { after_ms: time.as_secs_f64() * 1000.0, agreed: Rate::new(converged, keys) }
         });
         Self { keys, steps: steps.collect() }
     }
 
     /// By when this share of all keys was agreed on; `None` if it never was.
     #[must_use]
-    pub fn reached(&self, share: f64) -> Option<f64> {
-        let step = self.steps.iter().find(|step| step.agreed.rate.is_some_and(|rate| rate >= share));
+    pub fn time_to_reach_ms(&self, fraction: f64) -> Option<f64> {
+        let step = self.steps.iter().find(|step| step.agreed.rate.is_some_and(|rate| rate >= fraction));
         step.map(|step| step.after_ms)
     }
 }
 
 /// The fullest that one kind of bounded queue ever was, over all members and all their lives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Queue {
+pub struct QueuePeak {
     /// What waits, and where.
     pub name: String,
     /// The most that ever waited at once.
@@ -245,7 +245,7 @@ pub struct Queue {
     pub member: String,
 }
 
-impl Queue {
+impl QueuePeak {
     /// What `member` says of one of its queues.
     #[must_use]
     pub fn new(load: QueueLoad, member: &str) -> Self {
@@ -256,7 +256,7 @@ impl Queue {
 
 /// What a summary says of a run beyond its history.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct About {
+pub struct RunDetails {
     /// The command that runs the same again.
     pub command: String,
     /// The program and its version.
@@ -272,45 +272,45 @@ pub struct About {
     /// How well the load kept to its plan.
     pub load: LoadSummary,
     /// What brought replicas together.
-    pub repairs: Repairs,
+    pub repairs: RepairTotals,
     /// The exchanges that changed something.
-    pub exchanges: Vec<Exchange>,
+    pub exchanges: Vec<ExchangeRecord>,
     /// How far replicas were apart.
     pub divergence: Divergence,
     /// How soon after the last heal replicas agreed.
     pub convergence: Convergence,
     /// How full the members' queues were.
-    pub queues: Vec<Queue>,
+    pub queues: Vec<QueuePeak>,
     /// What the members believed of each other.
-    pub beliefs: Beliefs,
+    pub failure_detector: FailureDetectorStats,
     /// What a guarantee did for sessions, if they had one.
-    pub sessions: Option<Sessions>,
+    pub sessions: Option<SessionResults>,
     /// The checker's verdict, if keys were registers.
-    pub linearizability: Option<Linearizability>,
+    pub linearizability: Option<LinearizabilityResult>,
 }
 
-impl Summary {
+impl RunSummary {
     /// Puts together what was measured of a history. Seed, scenario and configuration are its header's.
     #[must_use]
-    pub fn new(history: &History, metrics: HistoryMetrics, about: About) -> Self {
+    pub fn new(history: &History, metrics: HistoryMetrics, details: RunDetails) -> Self {
         let header = &history.header;
-        let mut witnessed = MeasuredDelays::default();
-        witnessed.add_history(history);
+        let mut delays = MeasuredDelays::default();
+        delays.add_history(history);
         Self {
             schema_version: SCHEMA_VERSION,
             stale: metrics.stale,
             unknown: metrics.unknown,
-            unsent: about.unsent,
-            load: about.load,
-            converged_after_ms: about.converged_after_ms,
-            violations: about.violations,
+            unsent: details.unsent,
+            load: details.load,
+            converged_after_ms: details.converged_after_ms,
+            violations: details.violations,
             scenario: header.scenario.clone(),
             seed: header.seed,
-            command: about.command,
-            program: about.program,
+            command: details.command,
+            program: details.program,
             configuration: header.configuration.clone(),
             model: header.model,
-            leader: about.leader,
+            leader: details.leader,
             duration_ms: metrics.duration_ms,
             operations: metrics.operations,
             errors: metrics.errors,
@@ -319,15 +319,15 @@ impl Summary {
             latency: metrics.latency,
             members: metrics.members,
             events: history.events.clone(),
-            repairs: about.repairs,
-            exchanges: about.exchanges,
-            divergence: about.divergence,
-            convergence: about.convergence,
-            queues: about.queues,
-            beliefs: about.beliefs,
-            sessions: about.sessions,
-            linearizability: about.linearizability,
-            predictions: witnessed.compare(&ComparisonSettings::default()),
+            repairs: details.repairs,
+            exchanges: details.exchanges,
+            divergence: details.divergence,
+            convergence: details.convergence,
+            queues: details.queues,
+            beliefs: details.failure_detector,
+            sessions: details.sessions,
+            linearizability: details.linearizability,
+            predictions: delays.compare(&ComparisonSettings::default()),
             worst_reads: worst_by_cause(history),
         }
     }

@@ -9,7 +9,7 @@
 mod file;
 mod results;
 mod run;
-mod sums;
+mod statistics;
 mod text;
 
 use std::time::Duration;
@@ -19,10 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::ConsistencyLevel;
 
-pub use file::{Problem, SweepError};
-pub use results::{ResultsError, csv, read_results};
-pub use run::{Outcome, Run, Took};
-pub use sums::{Choice, Difference, Effect, Mean, Sums, Value, over_seeds};
+pub use file::{SweepError, SweepErrorKind};
+pub use results::{SweepResultsError, csv, read_results};
+pub use run::{LatencyPercentiles, PointResult, SweepRun};
+pub use statistics::{
+    MeanEstimate, PairedDifference, QuorumChoice, SettingEffect, SettingValue, SweepSummary, pool_over_seeds,
+};
 pub(crate) use text::cells;
 
 /// What is to run.
@@ -31,13 +33,13 @@ pub struct Sweep {
     /// Every configuration runs with the seeds from 1 to this.
     pub seeds: u32,
     /// All that are possible, in the order of the file's values, the last key's changing fastest.
-    pub configurations: Vec<Configuration>,
+    pub configurations: Vec<SweepPoint>,
     /// The settings with several values, in the order of [`KEYS`].
     pub swept: Vec<&'static str>,
     /// How many combinations are impossible because a read or a write would wait for more answers than a key has replicas.
-    pub without_replicas: usize,
+    pub skipped_for_quorum: usize,
     /// How many are because a key would have more replicas than there are members.
-    pub without_members: usize,
+    pub skipped_for_nodes: usize,
 }
 
 /// What a sweep file may set. `level` stands for `r` and `w` at once.
@@ -46,7 +48,7 @@ pub const KEYS: [&str; 12] =
 
 /// The settings of one simulated cluster and its load.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Configuration {
+pub struct SweepPoint {
     /// Members.
     pub nodes: u16,
     /// Replicas of each key.
@@ -58,7 +60,7 @@ pub struct Configuration {
     /// Sessions, each with its own member to ask.
     pub clients: u32,
     /// Where the keys live.
-    pub pattern: Pattern,
+    pub pattern: KeyPattern,
     /// How long a packet between two members travels.
     pub delay: Latency,
     /// The chance that one is lost.
@@ -74,14 +76,14 @@ pub struct Configuration {
 /// Where the keys of a load live.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Pattern {
+pub enum KeyPattern {
     /// Each on a preference list of its own, as far as there are so many.
     Distributed,
     /// All on the same.
     Clustered,
 }
 
-impl Default for Configuration {
+impl Default for SweepPoint {
     fn default() -> Self {
         Self {
             nodes: 5,
@@ -89,7 +91,7 @@ impl Default for Configuration {
             r: ConsistencyLevel::One,
             w: ConsistencyLevel::One,
             clients: 16,
-            pattern: Pattern::Distributed,
+            pattern: KeyPattern::Distributed,
             delay: Latency::Fixed(Duration::from_millis(2)),
             drop: 0.0,
             down: 0.0,
@@ -99,7 +101,7 @@ impl Default for Configuration {
     }
 }
 
-impl Configuration {
+impl SweepPoint {
     /// The value of one of [`KEYS`], as people read it.
     ///
     /// # Panics

@@ -10,26 +10,26 @@ use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+mod distribution;
 mod keys;
 mod probe;
 mod records;
-mod spread;
 mod values;
 mod ycsb;
 
-pub use keys::{KeyError, Keys};
-use probe::{Probe, Probes};
+pub use distribution::KeyDistribution;
+pub use keys::{WorkloadKeys, WorkloadKeysError};
+use probe::{PlannedProbe, ProbePlanner};
 pub use records::PlannedKey;
-pub(crate) use records::Records;
-pub use spread::Spread;
-pub use values::ValueBytes;
-pub(crate) use values::{name_of, value_of};
-pub use ycsb::Ycsb;
+pub(crate) use records::RecordSet;
+pub use values::ValueSize;
+pub(crate) use values::{make_value, value_name};
+pub use ycsb::YcsbWorkload;
 
 /// Sizes of values are drawn apart from all else, so that plans that differ in them agree in everything else.
-const SIZES: u64 = 0x73_697a_6573;
+const SIZES_STREAM: u64 = 0x73_697a_6573;
 /// So are keys, of which some choosers draw several times.
-const KEYS: u64 = 0x6b65_7973;
+const KEYS_STREAM: u64 = 0x6b65_7973;
 
 /// The most sessions with a guarantee. The checker has room for those that put the records first, too.
 const GUARANTEED_MAX: usize = SESSIONS_MAX / 2;
@@ -42,7 +42,7 @@ pub struct Workload {
     /// Operations per second over all sessions: above 0 and finite. A closed loop has no rate of its own.
     pub rate: f64,
     /// The spacing of operations.
-    pub arrivals: Arrivals,
+    pub arrivals: ArrivalProcess,
     /// For so long at first the rate rises, from 0 in a straight line.
     pub ramp: Duration,
     /// For so long after the ramp nothing is measured yet.
@@ -50,21 +50,21 @@ pub struct Workload {
     /// Put each key once before all else.
     pub preload: bool,
     /// Which member a session asks.
-    pub sessions_at: SessionsAt,
+    pub sessions_at: SessionRouting,
     /// What each session is promised. The reader of a probe then resumes its writer's session.
     pub guarantees: Option<Guarantees>,
     /// The share of gets, 0 to 1.
     pub read_share: f64,
     /// The share of deletes among writes, 0 to 1.
     pub delete_share: f64,
-    /// The share of the other writes that put keys which were not there before, 0 to 1. Only [`Keys::records`] have such.
+    /// The share of the other writes that put keys which were not there before, 0 to 1. Only [`WorkloadKeys::records`] have such.
     pub insert_share: f64,
     /// The share of the remaining puts that supply a context, 0 to 1; the others are blind. Deletes always read first.
     pub context_share: f64,
     /// Which context those supply.
-    pub update: Basis,
+    pub update: ContextSource,
     /// The sizes of written values.
-    pub value_bytes: ValueBytes,
+    pub value_bytes: ValueSize,
     /// Consistency levels and the weight each is drawn with: above 0 and finite.
     pub levels: Vec<(ConsistencyLevel, f64)>,
     /// The level of all writes; none for the one drawn.
@@ -75,7 +75,7 @@ pub struct Workload {
     /// span evenly, a get by another. The shares mean nothing then, the rate is of probes, and half of the sessions write.
     pub probe: Option<RangeInclusive<Duration>>,
     /// The keys and how they are chosen.
-    pub keys: Keys,
+    pub keys: WorkloadKeys,
     /// The same seed plans the same operations. Each operation takes the same number of draws, so plans that differ in
     /// one share or weight agree in everything else.
     pub seed: u64,
@@ -83,7 +83,7 @@ pub struct Workload {
 
 /// The spacing of operations in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Arrivals {
+pub enum ArrivalProcess {
     /// Exponential gaps, as from many independent users.
     Poisson,
     /// Equal gaps.
@@ -98,7 +98,7 @@ pub enum Arrivals {
 
 /// Which member a session asks. Each session stands for one client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum SessionsAt {
+pub enum SessionRouting {
     /// One and the same for the whole run, the sessions in turn.
     #[default]
     Pinned,
@@ -122,15 +122,15 @@ pub enum WorkloadError {
     NoReader,
     /// Probes have times of their own.
     #[error("probes are sent open loop: how long after its write a read comes is what they are about")]
-    ClosedProbe,
+    ProbesInClosedLoop,
     /// A closed loop has no one order in which keys could be inserted.
     #[error(
         "keys can be inserted open loop only: sessions of a closed loop do not know of each other's keys"
     )]
-    ClosedInserts,
+    InsertsInClosedLoop,
     /// Inserting needs keys that can grow.
     #[error("these keys are all there are: nothing can be inserted")]
-    NoMoreKeys,
+    FixedKeySet,
     /// The rate is no positive number.
     #[error("the rate must be above 0 operations per second, not {0}")]
     Rate(f64),
@@ -155,7 +155,7 @@ pub enum WorkloadError {
     },
     /// The keys cannot be chosen from.
     #[error(transparent)]
-    Keys(#[from] KeyError),
+    Keys(#[from] WorkloadKeysError),
 }
 
 /// One operation to send, on a key that is named: in a plan it may be yet to be [chosen](PlannedKey).
@@ -175,21 +175,21 @@ pub struct PlannedOperation<K = String> {
     pub write_level: ConsistencyLevel,
     /// What a write is to know of its key. A session that knows nothing yet sends a put blind, and a get in place of a
     /// delete.
-    pub basis: Basis,
+    pub basis: ContextSource,
     /// The name of what a put writes: `s<session>-<n>`, unique in the plan.
     pub value: Option<String>,
     /// The size of what a put writes, 0 for that of its name.
     pub value_bytes: u32,
     /// The get that is to follow a probe's put.
-    pub then_read: Option<ThenRead>,
+    pub then_read: Option<ProbeRead>,
 }
 
 impl PlannedOperation<PlannedKey> {
-    /// The same on the key it is to be sent on now, and of a new record its number, for [`Records::end`].
-    pub(crate) fn choose_key(self, records: &Records) -> (PlannedOperation, Option<usize>) {
+    /// The same on the key it is to be sent on now, and of a new record its number, for [`RecordSet::finish_insert`].
+    pub(crate) fn choose_key(self, records: &RecordSet) -> (PlannedOperation, Option<usize>) {
         let Self { intended, session, kind, key, level, write_level, basis, value, value_bytes, then_read } =
             self;
-        let (key, new) = records.choose(key);
+        let (key, inserted) = records.choose(key);
         let chosen = PlannedOperation {
             intended,
             session,
@@ -202,13 +202,13 @@ impl PlannedOperation<PlannedKey> {
             value_bytes,
             then_read,
         };
-        (chosen, new)
+        (chosen, inserted)
     }
 }
 
 impl PlannedOperation {
     /// The put of record `number` before the load begins, at all its replicas.
-    pub(crate) fn record(session: u32, number: u64, key: String, value_bytes: u32) -> Self {
+    pub(crate) fn preload_put(session: u32, number: u64, key: String, value_bytes: u32) -> Self {
         Self {
             intended: Duration::ZERO,
             session,
@@ -216,7 +216,7 @@ impl PlannedOperation {
             key,
             level: ConsistencyLevel::All,
             write_level: ConsistencyLevel::All,
-            basis: Basis::Blind,
+            basis: ContextSource::Blind,
             value: Some(format!("s{session}-{number}")),
             value_bytes,
             then_read: None,
@@ -226,18 +226,18 @@ impl PlannedOperation {
 
 /// Which context a write supplies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Basis {
+pub enum ContextSource {
     /// None: the value becomes a sibling of whatever is there.
     Blind,
     /// The one its session last got for the key, from a get or a write.
-    Known,
+    Cached,
     /// That of a get which the session sends first.
     Read,
 }
 
 /// The second half of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ThenRead {
+pub struct ProbeRead {
     /// Who reads.
     pub session: u32,
     /// How long after the put's acknowledgement. Without one there is no time to count from, and no read.
@@ -246,41 +246,41 @@ pub struct ThenRead {
 
 /// An endless schedule of operations, ascending in time.
 #[derive(Debug)]
-pub struct Plan {
+pub struct WorkloadPlan {
     workload: Workload,
     /// The one session it is for, in a closed loop.
-    only: Option<u32>,
+    only_session: Option<u32>,
     rng: StdRng,
-    keys: StdRng,
-    sizes: StdRng,
+    key_rng: StdRng,
+    size_rng: StdRng,
     planned: u64,
     /// Where the schedule would be without a ramp, in seconds.
     elapsed: f64,
     /// Puts planned so far, per session.
     written: Vec<u64>,
-    probes: Option<Probes>,
+    probes: Option<ProbePlanner>,
 }
 
 impl Workload {
     /// The load that experiments put on a cluster unless told otherwise: 500 operations a second of 64 sessions, three
     /// reads to two writes, most of which know what they overwrite.
     #[must_use]
-    pub fn new(keys: Keys, seed: u64) -> Self {
+    pub fn new(keys: WorkloadKeys, seed: u64) -> Self {
         Self {
             sessions: 64,
             rate: 500.0,
-            arrivals: Arrivals::Poisson,
+            arrivals: ArrivalProcess::Poisson,
             ramp: Duration::ZERO,
             warm_up: Duration::ZERO,
             preload: false,
-            sessions_at: SessionsAt::Pinned,
+            sessions_at: SessionRouting::Pinned,
             guarantees: None,
             read_share: 0.6,
             delete_share: 0.03,
             insert_share: 0.0,
             context_share: 0.95,
-            update: Basis::Read,
-            value_bytes: ValueBytes::Name,
+            update: ContextSource::Read,
+            value_bytes: ValueSize::Name,
             levels: vec![(ConsistencyLevel::One, 1.0), (ConsistencyLevel::Quorum, 1.0)],
             write_level: None,
             primaries: false,
@@ -294,7 +294,7 @@ impl Workload {
     ///
     /// # Errors
     /// The first setting that is out of range.
-    pub fn plan(self) -> Result<Plan, WorkloadError> {
+    pub fn plan(self) -> Result<WorkloadPlan, WorkloadError> {
         if self.sessions == 0 {
             return Err(WorkloadError::NoSessions);
         }
@@ -304,15 +304,15 @@ impl Workload {
         if self.probe.is_some() && self.sessions == 1 {
             return Err(WorkloadError::NoReader);
         }
-        let is_closed = matches!(self.arrivals, Arrivals::Closed { .. });
+        let is_closed = matches!(self.arrivals, ArrivalProcess::Closed { .. });
         if is_closed && self.probe.is_some() {
-            return Err(WorkloadError::ClosedProbe);
+            return Err(WorkloadError::ProbesInClosedLoop);
         }
         if is_closed && self.insert_share > 0.0 {
-            return Err(WorkloadError::ClosedInserts);
+            return Err(WorkloadError::InsertsInClosedLoop);
         }
         if self.insert_share > 0.0 && !self.keys.can_grow() {
-            return Err(WorkloadError::NoMoreKeys);
+            return Err(WorkloadError::FixedKeySet);
         }
         if !is_positive(self.rate) {
             return Err(WorkloadError::Rate(self.rate));
@@ -333,7 +333,7 @@ impl Workload {
             return Err(WorkloadError::Weight { level, weight });
         }
         let seed = self.seed;
-        Ok(Plan::begin(self, None, seed))
+        Ok(WorkloadPlan::new(self, None, seed))
     }
 
     /// How long after the plan's start measuring begins.
@@ -347,31 +347,31 @@ fn is_positive(number: f64) -> bool {
     number.is_finite() && number > 0.0
 }
 
-impl Iterator for Plan {
+impl Iterator for WorkloadPlan {
     type Item = PlannedOperation<PlannedKey>;
 
     /// The next operation. There always is one.
     fn next(&mut self) -> Option<Self::Item> {
-        let intended = self.arrive();
+        let intended = self.next_arrival();
         Some(if self.probes.is_some() { self.probe(intended) } else { self.mixed(intended) })
     }
 }
 
-impl Plan {
+impl WorkloadPlan {
     /// `workload` was checked.
-    fn begin(workload: Workload, only: Option<u32>, seed: u64) -> Self {
+    fn new(workload: Workload, only_session: Option<u32>, seed: u64) -> Self {
         Self {
-            only,
+            only_session,
             rng: StdRng::seed_from_u64(seed),
-            keys: StdRng::seed_from_u64(seed ^ KEYS),
-            sizes: StdRng::seed_from_u64(seed ^ SIZES),
+            key_rng: StdRng::seed_from_u64(seed ^ KEYS_STREAM),
+            size_rng: StdRng::seed_from_u64(seed ^ SIZES_STREAM),
             planned: 0,
             elapsed: 0.0,
             written: vec![0; workload.sessions as usize],
             probes: workload
                 .probe
                 .clone()
-                .map(|times| Probes::new(times, workload.sessions, workload.keys.all(), seed)),
+                .map(|times| ProbePlanner::new(times, workload.sessions, workload.keys.all(), seed)),
             workload,
         }
     }
@@ -382,10 +382,10 @@ impl Plan {
     }
 
     /// The plan of one session of a closed loop: what it asks depends on its number and the seed alone.
-    pub(crate) fn of_session(&self, session: u32) -> Self {
+    pub(crate) fn for_session(&self, session: u32) -> Self {
         // One seed for each of 2^32 sessions, far from those of others.
         let seed = self.workload.seed ^ (u64::from(session) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        Self::begin(self.workload.clone(), Some(session), seed)
+        Self::new(self.workload.clone(), Some(session), seed)
     }
 
     /// The keys to put before all else.
@@ -395,17 +395,17 @@ impl Plan {
 
     /// The size of one more value.
     pub(crate) fn value_bytes(&mut self) -> u32 {
-        self.workload.value_bytes.choose(&mut self.sizes)
+        self.workload.value_bytes.choose(&mut self.size_rng)
     }
 
     /// The records of a run that lasts so long.
-    pub(crate) fn records(&self, duration: Duration) -> Records {
+    pub(crate) fn records(&self, duration: Duration) -> RecordSet {
         let Workload { rate, read_share, delete_share, insert_share, ref keys, .. } = self.workload;
         let inserts =
             rate * duration.as_secs_f64() * (1.0 - read_share) * (1.0 - delete_share) * insert_share;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a number of operations")]
         let inserts = inserts as u64;
-        Records::new(keys.clone(), inserts)
+        RecordSet::new(keys.clone(), inserts)
     }
 
     /// The keys that may be inserted by then.
@@ -414,30 +414,32 @@ impl Plan {
         if insert_share == 0.0 {
             return Vec::new();
         }
-        let again = Self::begin(self.workload.clone(), None, self.workload.seed);
-        let inserts = again.take_while(|it| it.intended < until).filter(|it| it.key == PlannedKey::New);
+        let replay = Self::new(self.workload.clone(), None, self.workload.seed);
+        let inserts = replay
+            .take_while(|operation| operation.intended < until)
+            .filter(|operation| operation.key == PlannedKey::New);
         (keys.count()..).zip(inserts).map(|(number, _)| keys.name(number)).collect()
     }
 
     fn mixed(&mut self, intended: Duration) -> PlannedOperation<PlannedKey> {
         let drawn = self.rng.random_range(0..self.workload.sessions);
-        let session = self.only.unwrap_or(drawn);
+        let session = self.only_session.unwrap_or(drawn);
         let [kind, write, context, level] = [(); 4].map(|()| self.rng.random::<f64>());
         let Workload { read_share, delete_share, insert_share, context_share, update, .. } = self.workload;
         let key = if insert_share > 0.0 {
-            PlannedKey::Existing(self.keys.random())
+            PlannedKey::Existing(self.key_rng.random())
         } else {
-            PlannedKey::Named(self.workload.keys.choose(&mut self.keys).to_owned())
+            PlannedKey::Named(self.workload.keys.choose(&mut self.key_rng).to_owned())
         };
         let inserts = delete_share + (1.0 - delete_share) * insert_share;
         let (kind, key, basis) = if kind < read_share {
-            (OperationKind::Get, key, Basis::Blind)
+            (OperationKind::Get, key, ContextSource::Blind)
         } else if write < delete_share {
-            (OperationKind::Delete, key, Basis::Read)
+            (OperationKind::Delete, key, ContextSource::Read)
         } else if write < inserts {
-            (OperationKind::Put, PlannedKey::New, Basis::Blind)
+            (OperationKind::Put, PlannedKey::New, ContextSource::Blind)
         } else {
-            (OperationKind::Put, key, if context < context_share { update } else { Basis::Blind })
+            (OperationKind::Put, key, if context < context_share { update } else { ContextSource::Blind })
         };
         self.operation(intended, session, kind, key, level, basis)
     }
@@ -445,9 +447,15 @@ impl Plan {
     fn probe(&mut self, intended: Duration) -> PlannedOperation<PlannedKey> {
         let level = self.rng.random();
         let probes = self.probes.as_mut().expect("a plan of probes has them");
-        let Probe { writer, key, then_read } = probes.next();
-        let put =
-            self.operation(intended, writer, OperationKind::Put, PlannedKey::Named(key), level, Basis::Known);
+        let PlannedProbe { writer, key, then_read } = probes.next();
+        let put = self.operation(
+            intended,
+            writer,
+            OperationKind::Put,
+            PlannedKey::Named(key),
+            level,
+            ContextSource::Cached,
+        );
         PlannedOperation { then_read: Some(then_read), ..put }
     }
 
@@ -459,7 +467,7 @@ impl Plan {
         kind: OperationKind,
         key: PlannedKey,
         level: f64,
-        basis: Basis,
+        basis: ContextSource,
     ) -> PlannedOperation<PlannedKey> {
         let level = self.level(level);
         let write_level = self.workload.write_level.unwrap_or(level);
@@ -484,13 +492,13 @@ impl Plan {
         }
     }
 
-    fn arrive(&mut self) -> Duration {
+    fn next_arrival(&mut self) -> Duration {
         // Drawn in any case, so that all arrivals plan the same operations.
         let draw: f64 = self.rng.random();
         self.elapsed = match self.workload.arrivals {
-            Arrivals::Fixed => self.planned as f64 / self.workload.rate,
-            Arrivals::Poisson => self.elapsed - libm::log1p(-draw) / self.workload.rate,
-            Arrivals::Closed { .. } => return Duration::ZERO,
+            ArrivalProcess::Fixed => self.planned as f64 / self.workload.rate,
+            ArrivalProcess::Poisson => self.elapsed - libm::log1p(-draw) / self.workload.rate,
+            ArrivalProcess::Closed { .. } => return Duration::ZERO,
         };
         self.planned += 1;
         Duration::try_from_secs_f64(self.ramped(self.elapsed)).unwrap_or(Duration::MAX)

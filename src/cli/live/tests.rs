@@ -1,32 +1,32 @@
 //! The picture fits its terminal and says what there is to say.
 
 use chinwag_observer::history::{ConsistencyLevel, HistoryHeader};
-use chinwag_observer::lab::{Keep, Recorder};
+use chinwag_observer::lab::{HistoryStorage, Recorder};
 use chinwag_observer::metrics::Rate;
 
 use super::*;
 
-fn progress(members: usize) -> Progress {
+fn progress(members: usize) -> ExperimentProgress {
     let members = (0..members).map(|at| (format!("replica{at}"), at != 2));
-    Progress {
+    ExperimentProgress {
         elapsed: Duration::from_millis(12_440),
         duration: Duration::from_secs(40),
         phase: "replica2 crashed".to_owned(),
         operations: 6152,
         faults: vec!["cut into a | b".to_owned(), "replica2 is down".to_owned()],
-        members: members.collect(),
-        differing: 34,
+        nodes: members.collect(),
+        divergent_keys: 34,
         keys: 256,
-        recorder: Recorder::new(&Keep::Memory, HistoryHeader::default()).unwrap(),
-        now: 0,
+        recorder: Recorder::new(&HistoryStorage::Memory, HistoryHeader::default()).unwrap(),
+        now_ns: 0,
     }
 }
 
-fn levels() -> Vec<LevelPulse> {
-    let level = |level, stale| LevelPulse {
+fn levels() -> Vec<LevelStats> {
+    let level = |level, stale| LevelStats {
         level,
         stale: Rate::new(stale, 1000),
-        stale_lately: Rate::new(0, 0),
+        stale_recent: Rate::new(0, 0),
         per_second: 249.6,
         p50_ms: Some(2.71),
         p99_ms: None,

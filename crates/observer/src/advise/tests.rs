@@ -6,73 +6,76 @@ use std::time::Duration;
 use chinwag_client::Guarantees;
 use chinwag_fuzz_net::{Latency, LinkFaults, Scenario};
 
-use super::{Probed, Question};
+use super::{AdviceQuery, ProbeResults};
 use crate::metrics::Rate;
 use crate::predict::{DelaySamples, LatencyFit};
 
 /// Every packet takes 20 ms.
-fn question(fresh: f64) -> Question {
+fn query(fresh: f64) -> AdviceQuery {
     let latency = Latency::Fixed(Duration::from_millis(20));
     let links = LinkFaults { latency, ..LinkFaults::default() };
-    Question {
-        fresh,
-        after: Duration::from_millis(5),
-        members: 4,
-        named: "node",
-        copies_min: 3,
+    AdviceQuery {
+        target_freshness: fresh,
+        read_delay: Duration::from_millis(5),
+        nodes: 4,
+        name_prefix: "node",
+        min_replication_factor: 3,
         guarantees: None,
         scenario: Scenario::steady("slow", Duration::from_secs(10), links),
     }
 }
 
 #[test]
-fn fewer_copies_are_cheaper_then_fewer_answers_then_the_shorter_latency() {
+fn candidates_are_ordered_by_n_then_quorum_size_then_latency() {
     // Writes are slow in this fit: waiting for one more of them costs more than for one more read.
     let disks = DelaySamples::from_fit(&LatencyFit::published()[1], 1);
-    let candidates = question(0.9).candidates(&disks).unwrap();
-    let choices: Vec<[u8; 3]> = candidates.iter().map(|it| [it.n, it.r, it.w]).collect();
+    let candidates = query(0.9).candidates(&disks).unwrap();
+    let choices: Vec<[u8; 3]> =
+        candidates.iter().map(|candidate| [candidate.n, candidate.r, candidate.w]).collect();
     assert_eq!(choices[..4], [[3, 1, 1], [3, 2, 1], [3, 1, 2], [3, 3, 1]]);
     assert_eq!(choices.len(), 6 + 10, "R + W is at most N + 1, and N at most the members");
     assert!(choices.is_sorted_by_key(|[n, r, w]| (*n, r + w)));
-    let overlapping = candidates.iter().filter(|it| it.r + it.w > it.n);
+    let overlapping = candidates.iter().filter(|candidate| candidate.r + candidate.w > candidate.n);
     assert!(overlapping.clone().count() > 0 && overlapping.into_iter().all(|it| it.predicted == 1.0));
     assert!(candidates[0].predicted < 0.9, "{candidates:?}");
 }
 
 #[test]
-fn there_are_enough_probes_to_show_what_is_asked_with_a_few_stale() {
+fn probe_count_tolerates_a_few_stale_reads() {
     for fresh in [0.9, 0.99, 0.999, 0.9999] {
-        let question = question(fresh);
-        let probes = question.probes();
+        let query = query(fresh);
+        let probes = query.probes();
         assert!(Rate::new(probes, probes).low > fresh);
         assert!(Rate::new(probes - 3, probes).low > fresh, "{probes}");
-        assert!(question.runs() >= 10);
+        assert!(query.runs() >= 10);
     }
-    assert!(question(0.999).probes() > 2995);
+    assert!(query(0.999).probes() > 2995);
 }
 
 #[test]
-fn a_run_tells_what_will_do_from_what_will_not() {
-    let question = question(0.9);
-    let probed = |choice| {
-        let mut probed = Probed::default();
+fn run_distinguishes_sufficient_from_insufficient_quorums() {
+    let query = query(0.9);
+    let probe = |choice| {
+        let mut results = ProbeResults::default();
         for seed in 1..=2 {
-            probed.add(&question.run(choice, seed).unwrap(), false);
+            results.add(&query.run(choice, seed).unwrap(), false);
         }
-        (probed.fresh(), probed.unanswered)
+        (results.fresh(), results.unanswered)
     };
-    let (one, unanswered) = probed([3, 1, 1]);
+    let (one, unanswered) = probe([3, 1, 1]);
     assert!(one.n > 50 && one.high < 0.9, "a read 5 ms after misses what takes 20: {one:?}");
     assert_eq!(unanswered, 0);
-    let (overlapping, _) = probed([3, 2, 2]);
+    let (overlapping, _) = probe([3, 2, 2]);
     assert_eq!(overlapping.rate, Some(1.0), "{overlapping:?}");
 }
 
 #[test]
-fn in_a_session_one_answer_will_do_and_reads_pay_for_it() {
-    let (question, mut probed) =
-        (Question { guarantees: Some(Guarantees::READ_YOUR_WRITES), ..question(0.9) }, Probed::default());
-    probed.add(&question.run([3, 1, 1], 1).unwrap(), true);
-    assert_eq!(probed.fresh().rate, Some(1.0));
-    assert!(probed.read_p99_ms() >= Some(40.0), "{probed:?}");
+fn session_guarantee_makes_r1_fresh_at_the_cost_of_read_latency() {
+    let (query, mut results) = (
+        AdviceQuery { guarantees: Some(Guarantees::READ_YOUR_WRITES), ..query(0.9) },
+        ProbeResults::default(),
+    );
+    results.add(&query.run([3, 1, 1], 1).unwrap(), true);
+    assert_eq!(results.fresh().rate, Some(1.0));
+    assert!(results.read_p99_ms() >= Some(40.0), "{results:?}");
 }

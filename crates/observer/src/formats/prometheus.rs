@@ -1,44 +1,51 @@
 //! The summary as Prometheus reads it: for a push gateway or a textfile collector, so that runs can be watched like services.
 
-use super::{Measurement, Part, Unit, measurements};
-use crate::summary::Summary;
+use super::{Measurement, Qualifier, Unit, measurements};
+use crate::summary::RunSummary;
 use chinwag_client::metrics::{Metric, MetricKind, MetricSample, prometheus_text};
 
 /// The text exposition of a run: times in seconds, the 95 % interval in metrics named `…_low_…` and `…_high_…`, and how many
 /// each was measured of in `…_n`. What was not measured is left out.
 #[must_use]
-pub fn prometheus(summary: &Summary) -> String {
-    let mut metrics = vec![about(summary)];
-    for it in measurements(summary).into_iter().filter(|it| it.value.is_some()) {
-        let (scale, unit) = match it.unit {
+pub fn prometheus(summary: &RunSummary) -> String {
+    let mut metrics = vec![info_metric(summary)];
+    for measurement in measurements(summary).into_iter().filter(|measurement| measurement.value.is_some()) {
+        let (scale, unit) = match measurement.unit {
             Unit::Ratio => (1.0, "_ratio"),
             Unit::Milliseconds => (0.001, "_seconds"),
             Unit::Count => (1.0, ""),
         };
         // Of the whole run there is one number, of each level another: they are not summed up together.
-        let name = if it.level.is_empty() { format!("run_{}", it.name) } else { it.name.to_owned() };
-        let (low, high) = (it.within.map(|it| it.0), it.within.and_then(|it| it.1));
+        let name = if measurement.level.is_empty() {
+            format!("run_{}", measurement.name)
+        } else {
+            measurement.name.to_owned()
+        };
+        let (low, high) = (
+            measurement.interval.map(|interval| interval.0),
+            measurement.interval.and_then(|interval| interval.1),
+        );
         let values = [
-            (unit.to_owned(), it.help.to_owned(), it.value.map(|it| it * scale)),
+            (unit.to_owned(), measurement.help.to_owned(), measurement.value.map(|value| value * scale)),
             (
                 format!("_low{unit}"),
                 format!("The lower end of the 95 % interval of {name}."),
-                low.map(|it| it * scale),
+                low.map(|bound| bound * scale),
             ),
             (
                 format!("_high{unit}"),
                 format!("The upper end of the 95 % interval of {name}."),
-                high.map(|it| it * scale),
+                high.map(|bound| bound * scale),
             ),
-            ("_n".to_owned(), format!("How many {name} was measured of."), it.n.map(|n| n as f64)),
+            ("_n".to_owned(), format!("How many {name} was measured of."), measurement.n.map(|n| n as f64)),
         ];
         for (suffix, help, value) in values {
             let Some(value) = value else { continue };
-            add(
+            add_sample(
                 &mut metrics,
                 format!("chinwag_experiment_{name}{suffix}"),
                 help,
-                MetricSample { labels: labels(&it), value },
+                MetricSample { labels: labels(&measurement), value },
             );
         }
     }
@@ -46,7 +53,7 @@ pub fn prometheus(summary: &Summary) -> String {
 }
 
 /// What was run, in labels.
-fn about(summary: &Summary) -> Metric<f64> {
+fn info_metric(summary: &RunSummary) -> Metric<f64> {
     let seed = summary.seed.map(|seed| seed.to_string());
     let labels =
         [("scenario", summary.scenario.clone()), ("seed", seed), ("program", Some(summary.program.clone()))];
@@ -61,17 +68,17 @@ fn about(summary: &Summary) -> Metric<f64> {
 
 fn labels(measurement: &Measurement) -> Vec<(String, String)> {
     let level = Some(("level", measurement.level.clone())).filter(|(_, level)| !level.is_empty());
-    let part = measurement.part.map(|part| match part {
-        Part::Chance(chance) => ("chance", chance.to_string()),
+    let qualifier = measurement.qualifier.map(|qualifier| match qualifier {
+        Qualifier::Probability(probability) => ("chance", probability.to_string()),
         // Prometheus keeps the label `quantile` for summaries.
-        Part::Quantile(quantile) => ("percentile", (quantile * 100.0).to_string()),
+        Qualifier::Quantile(quantile) => ("percentile", (quantile * 100.0).to_string()),
     });
-    level.into_iter().chain(part).map(|(name, value)| (name.to_owned(), value)).collect()
+    level.into_iter().chain(qualifier).map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 /// Adds a sample to its metric: all of a name stand together.
-fn add(metrics: &mut Vec<Metric<f64>>, name: String, help: String, sample: MetricSample<f64>) {
-    match metrics.iter_mut().find(|it| it.name == name) {
+fn add_sample(metrics: &mut Vec<Metric<f64>>, name: String, help: String, sample: MetricSample<f64>) {
+    match metrics.iter_mut().find(|metric| metric.name == name) {
         Some(metric) => metric.samples.push(sample),
         None => metrics.push(Metric { name, help, kind: MetricKind::Gauge, samples: vec![sample] }),
     }

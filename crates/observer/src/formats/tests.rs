@@ -6,30 +6,30 @@ use super::{csv, hgrm, prometheus};
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
 use crate::metrics::{MetricsSettings, measure};
-use crate::summary::tests::small;
-use crate::summary::{About, Summary};
+use crate::summary::tests::small_summary;
+use crate::summary::{RunDetails, RunSummary};
 
 /// A thousand gets at each of two levels that took 1 to 1,000 ms, and half as much.
-fn thousand() -> Summary {
+fn thousand_gets() -> RunSummary {
     let get = |id: u64| {
-        let (level, part) =
+        let (level, divisor) =
             if id.is_multiple_of(2) { (ConsistencyLevel::One, 1) } else { (ConsistencyLevel::All, 2) };
         let mut get = Operation::new(id, 0, "a", OperationKind::Get, level, "k");
-        (get.done, get.outcome) = (Some((id / 2 + 1) * 1_000_000 / part), OperationOutcome::NotFound);
+        (get.done, get.outcome) = (Some((id / 2 + 1) * 1_000_000 / divisor), OperationOutcome::NotFound);
         get
     };
     let history = History { operations: (0..2000).map(get).collect(), ..History::default() };
     let metrics = measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
-    Summary::new(&history, metrics, About::default())
+    RunSummary::new(&history, metrics, RunDetails::default())
 }
 
-fn near(value: f64, expected: f64) {
+fn assert_near(value: f64, expected: f64) {
     assert!((value - expected).abs() <= expected * 0.002, "{value} is not {expected}");
 }
 
 #[test]
 fn csv_has_a_row_for_each_level_and_metric() {
-    for summary in [small(), thousand()] {
+    for summary in [small_summary(), thousand_gets()] {
         let text = csv(&summary);
         let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
         assert_eq!(lines.next().unwrap(), ["level", "metric", "unit", "value", "low", "high", "n"]);
@@ -40,25 +40,25 @@ fn csv_has_a_row_for_each_level_and_metric() {
             assert!(["ratio", "ms", "count"].contains(unit), "{row:?}");
             assert!(seen.insert((level.to_string(), metric.to_string())), "twice: {row:?}");
             let numbers: Vec<Option<f64>> =
-                numbers.iter().map(|it| (!it.is_empty()).then(|| it.parse().unwrap())).collect();
+                numbers.iter().map(|field| (!field.is_empty()).then(|| field.parse().unwrap())).collect();
             let [value, low, high, _] = numbers[..] else { panic!("{row:?}") };
             assert!(low <= value || value.is_none(), "{row:?}");
             assert!(high.is_none_or(|high| value <= Some(high)), "{row:?}");
         }
         assert!(seen.contains(&("one".to_owned(), "stale".to_owned())), "{seen:?}");
     }
-    let text = csv(&thousand());
+    let text = csv(&thousand_gets());
     let row = text.lines().find(|line| line.starts_with("one,latency_reads_0.99,ms,")).unwrap();
-    let numbers: Vec<f64> = row.split(',').skip(3).map(|it| it.parse().unwrap()).collect();
-    near(numbers[0], 990.0);
+    let numbers: Vec<f64> = row.split(',').skip(3).map(|field| field.parse().unwrap()).collect();
+    assert_near(numbers[0], 990.0);
     // The 990th of 1000, give or take 1.96 * sqrt(1000 * 0.99 * 0.01) = 6.2 ranks.
-    near(numbers[1], 984.0);
-    near(numbers[2], 997.0);
+    assert_near(numbers[1], 984.0);
+    assert_near(numbers[2], 997.0);
     assert_eq!(numbers[3], 1000.0);
 }
 
 /// The samples of an exposition, by name and labels; panics where it breaks the format's rules.
-fn parsed(text: &str) -> BTreeMap<String, f64> {
+fn parse_exposition(text: &str) -> BTreeMap<String, f64> {
     let mut samples = BTreeMap::new();
     let mut families = BTreeSet::new();
     let mut family = "";
@@ -67,7 +67,9 @@ fn parsed(text: &str) -> BTreeMap<String, f64> {
         if let Some(help) = line.strip_prefix("# HELP ") {
             family = help.split_once(' ').expect("a name and its help").0;
             assert!(families.insert(family), "{family} is in two places");
-            assert!(family.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'_'));
+            assert!(
+                family.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_')
+            );
             assert_eq!(lines.next(), Some(format!("# TYPE {family} gauge").as_str()));
             continue;
         }
@@ -83,8 +85,8 @@ fn parsed(text: &str) -> BTreeMap<String, f64> {
 }
 
 #[test]
-fn prometheus_reads_base_units() {
-    let samples = parsed(&prometheus(&small()));
+fn prometheus_export_uses_base_units() {
+    let samples = parse_exposition(&prometheus(&small_summary()));
     let info = r#"chinwag_experiment_info{scenario="<quick>start",seed="7",program="chinwag 0.0.0"}"#;
     assert_eq!(samples[info], 1.0);
     assert_eq!(samples["chinwag_experiment_run_converged_after_seconds"], 0.8125);
@@ -92,17 +94,20 @@ fn prometheus_reads_base_units() {
     assert_eq!(samples[r#"chinwag_experiment_stale_n{level="one"}"#], 1.0);
     assert!(!samples.keys().any(|name| name.contains("latency_reads")), "one operation has no quantiles");
 
-    let samples = parsed(&prometheus(&thousand()));
-    near(samples[r#"chinwag_experiment_latency_reads_seconds{level="all",percentile="50"}"#], 0.25);
-    near(samples[r#"chinwag_experiment_latency_reads_high_seconds{level="one",percentile="99"}"#], 0.997);
+    let samples = parse_exposition(&prometheus(&thousand_gets()));
+    assert_near(samples[r#"chinwag_experiment_latency_reads_seconds{level="all",percentile="50"}"#], 0.25);
+    assert_near(
+        samples[r#"chinwag_experiment_latency_reads_high_seconds{level="one",percentile="99"}"#],
+        0.997,
+    );
 }
 
 #[test]
-fn hdr_histogram_reads_its_percentile_distribution() {
-    let text = hgrm(&thousand().latency.all);
+fn hgrm_export_is_a_valid_percentile_distribution() {
+    let text = hgrm(&thousand_gets().latency.all);
     // Its plotter takes lines of four numbers: the value, and one in how many is above it.
     let rows = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
-        let numbers: Vec<f64> = line.split_whitespace().map_while(|it| it.parse().ok()).collect();
+        let numbers: Vec<f64> = line.split_whitespace().map_while(|field| field.parse().ok()).collect();
         <[f64; 4]>::try_from(numbers).ok()
     });
     let rows: Vec<[f64; 4]> = rows.collect();
@@ -116,11 +121,11 @@ fn hdr_histogram_reads_its_percentile_distribution() {
     }
     let (first, last) = (rows[0], rows[rows.len() - 1]);
     assert_eq!((first[1], last[2]), (0.0, 2000.0), "{text}");
-    near(first[0], 0.5);
-    near(last[0], 1000.0);
+    assert_near(first[0], 0.5);
+    assert_near(last[0], 1000.0);
     let median = rows.iter().find(|row| row[1] == 0.5).unwrap();
     // Half took 1 to 1,000 ms and half 0.5 to 500: within 333.5 ms were 333 and 667 of them.
-    near(median[0], 333.5);
+    assert_near(median[0], 333.5);
     assert!(text.ends_with("#[Max     =     1000.342, Total count    =         2000]\n"), "{text}");
-    assert!(!hgrm(&small().latency.writes).contains("NaN"));
+    assert!(!hgrm(&small_summary().latency.writes).contains("NaN"));
 }

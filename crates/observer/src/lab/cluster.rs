@@ -24,25 +24,25 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::divergence::Replicas;
-use super::ground::Ground;
-use super::legs::Followed;
-use crate::beliefs::Life;
-use crate::summary::{Exchange, Queue};
+use super::divergence::ReplicaInspector;
+use super::testbed::Testbed;
+use super::tracing::TraceResolver;
+use crate::failure_detection::NodeRun;
+use crate::summary::{ExchangeRecord, QueuePeak};
 use supervisor::Supervisor;
 
 /// Members that do not all know each other by then never will.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// A change of the ring that is refused is asked of the next member, so often and after such a pause.
-const ASK_AGAIN: (usize, Duration) = (6, Duration::from_millis(500));
+const RING_CHANGE_RETRY: (usize, Duration) = (6, Duration::from_millis(500));
 /// How often a condition is looked at.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What cluster to start.
 #[derive(Debug, Clone)]
 pub struct ClusterPlan {
     /// Who its members are and where keys live.
-    pub shape: Shape,
+    pub shape: ClusterShape,
     /// Mean time between two rounds of anti-entropy of one member; `None` switches them off.
     pub anti_entropy: Option<Duration>,
     /// Whether reads repair replicas that lag.
@@ -55,11 +55,11 @@ pub struct ClusterPlan {
 
 impl ClusterPlan {
     /// Mean time between two rounds of one member, unless told otherwise: members of one process need not spare each other.
-    pub const ANTI_ENTROPY: Duration = Duration::from_secs(1);
+    pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Members that repair themselves in every way and keep concurrent writes side by side.
-    pub const fn new(shape: Shape) -> Self {
-        let anti_entropy = Some(Self::ANTI_ENTROPY);
+    pub const fn new(shape: ClusterShape) -> Self {
+        let anti_entropy = Some(Self::ANTI_ENTROPY_INTERVAL);
         Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: ConflictPolicy::Siblings }
     }
 
@@ -72,29 +72,29 @@ impl ClusterPlan {
 
 /// Who the members are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum ClusterShape {
     /// Those of a preset, with its ring and its keys.
     Preset(Preset),
     /// So many, named `node0` and so on, on an MD5 ring with the default settings.
-    Members(u16),
+    Nodes(u16),
     /// The same with another N, and perhaps other names.
-    Copies {
+    Custom {
         /// How many members.
-        members: u16,
+        nodes: u16,
         /// What their names begin with, before their numbers.
-        named: &'static str,
+        name_prefix: &'static str,
         /// How many of them own each key.
         n: ReplicationFactor,
     },
 }
 
-impl Shape {
+impl ClusterShape {
     /// The members' names.
     pub fn names(self) -> Vec<Name> {
         match self {
             Self::Preset(preset) => preset.members().into_iter().map(|(name, _)| name).collect(),
-            Self::Members(count) => numbered("node", count),
-            Self::Copies { members, named, .. } => numbered(named, members),
+            Self::Nodes(count) => numbered_names("node", count),
+            Self::Custom { nodes: members, name_prefix: named, .. } => numbered_names(named, members),
         }
     }
 
@@ -102,23 +102,23 @@ impl Shape {
     pub(super) fn n(self) -> ReplicationFactor {
         match self {
             Self::Preset(preset) => preset.n(),
-            Self::Members(_) => ReplicationFactor::default(),
-            Self::Copies { n, .. } => n,
+            Self::Nodes(_) => ReplicationFactor::default(),
+            Self::Custom { n, .. } => n,
         }
     }
 
     fn key_space(self) -> KeySpace {
         match self {
             Self::Preset(preset) => preset.key_space(),
-            Self::Members(_) | Self::Copies { .. } => KeySpace::Bytes,
+            Self::Nodes(_) | Self::Custom { .. } => KeySpace::Bytes,
         }
     }
 
     /// The keys of each preference list that owns any of `keys`, as the members will place them.
     pub fn by_preference_list(self, keys: &[String]) -> Vec<Vec<String>> {
-        let anywhere = SocketAddr::from(([127, 0, 0, 1], 0));
+        let any_address = SocketAddr::from(([127, 0, 0, 1], 0));
         let Some(Config { parameters: founding, initial_members: listed, .. }) =
-            self.names().first().map(|name| self.config(name, anywhere))
+            self.names().first().map(|name| self.config(name, any_address))
         else {
             return Vec::new();
         };
@@ -127,8 +127,8 @@ impl Shape {
         for key in keys {
             if let Ok(bytes) = founding.key_space.parse(key.as_bytes()) {
                 let partition = founding.partitions.of(founding.partitioner.position(&bytes));
-                let slot = ReplicaGroup { partition: partition.0, n: founding.n.get() };
-                lists.entry(ring.placement(slot).replicas()).or_default().push(key.clone());
+                let group = ReplicaGroup { partition: partition.0, n: founding.n.get() };
+                lists.entry(ring.placement(group).replicas()).or_default().push(key.clone());
             }
         }
         lists.into_values().collect()
@@ -142,8 +142,8 @@ impl Shape {
             Self::Preset(preset) => {
                 config.with_preset(preset).expect("the member's name is the preset's own")
             }
-            Self::Members(_) => config,
-            Self::Copies { n, .. } => {
+            Self::Nodes(_) => config,
+            Self::Custom { n, .. } => {
                 config.parameters.n = n;
                 config
             }
@@ -151,8 +151,8 @@ impl Shape {
     }
 }
 
-fn numbered(named: &str, count: u16) -> Vec<Name> {
-    let name = |number| Name::new(format!("{named}{number}")).expect("letters and digits make a name");
+fn numbered_names(prefix: &str, count: u16) -> Vec<Name> {
+    let name = |number| Name::new(format!("{prefix}{number}")).expect("letters and digits make a name");
     (0..count).map(name).collect()
 }
 
@@ -185,7 +185,7 @@ pub enum ClusterError {
     },
     /// The temporary directory for simulated disks could not be created.
     #[error("cannot create a directory for the simulated disks: {0}; set TMPDIR to another place")]
-    Scratch(#[source] io::Error),
+    TempDirectory(#[source] io::Error),
     /// The members did not find each other.
     #[error("the members did not all find each other within {} s; {member} knows only {known:?}", JOIN_TIMEOUT.as_secs())]
     Join {
@@ -196,7 +196,7 @@ pub enum ClusterError {
     },
     /// A scenario step names a member that is not in the state the step needs.
     #[error("{0} is not a member that can be {1} now")]
-    NoSuchMember(String, &'static str),
+    NoSuchNode(String, &'static str),
     /// The client side could not be set up.
     #[error(transparent)]
     Client(#[from] SetupError),
@@ -212,32 +212,32 @@ pub enum ClusterError {
 #[derive(Debug)]
 pub(super) struct Cluster {
     plan: ClusterPlan,
-    ground: Ground,
+    testbed: Testbed,
     secret: ClusterSecret,
     rng: StdRng,
-    members: BTreeMap<String, Member>,
+    nodes: BTreeMap<String, ClusterNode>,
     clients: BTreeMap<String, Client>,
     /// What members did before they crashed.
-    past: BTreeMap<String, NodeActivity>,
+    crashed_activity: BTreeMap<String, NodeActivity>,
     /// What members learned of each other before they crashed.
-    ended: Vec<EndedLife>,
+    crashed_runs: Vec<CrashedRun>,
     /// The fullest that queues of members were that crashed, by what they hold.
-    queues: BTreeMap<&'static str, Queue>,
+    queues: BTreeMap<&'static str, QueuePeak>,
     /// Tasks that outlived a crash, by the member that crashed.
-    survivors: BTreeMap<String, usize>,
-    replicas: Replicas,
+    leaked_tasks: BTreeMap<String, usize>,
+    replicas: ReplicaInspector,
     /// Those that have left and were started anew: they found nothing.
-    newcomers: BTreeSet<String>,
+    rejoining: BTreeSet<String>,
     /// Changes of the ring that are being asked for. Each task returns a rejection that was not justified, if it got one.
-    operators: JoinSet<Option<String>>,
+    ring_changes: JoinSet<Option<String>>,
     supervisor: Supervisor,
 }
 
 /// A life that ended in a crash.
 #[derive(Debug)]
-struct EndedLife {
-    member: String,
-    started: Started,
+struct CrashedRun {
+    node: String,
+    started: NodeStart,
     until: Instant,
     changes: Vec<(Instant, MemberChange)>,
     repaired: Vec<RepairLogEntry>,
@@ -245,24 +245,24 @@ struct EndedLife {
 
 /// A member's start.
 #[derive(Debug, Clone, Copy)]
-struct Started {
+struct NodeStart {
     at: Instant,
     generation: u64,
 }
 
 #[derive(Debug)]
-struct Member {
+struct ClusterNode {
     address: SocketAddr,
-    started: Started,
+    started: NodeStart,
     /// `None` while it is crashed. Those who look at it hold on to it no longer than a look takes.
     node: Option<Arc<Node>>,
 }
 
-impl Member {
+impl ClusterNode {
     fn new(started_at: Instant, node: Node) -> Self {
         let address = node.address();
-        let me = node.members().into_iter().find(|it| it.address == address);
-        let started = Started { at: started_at, generation: me.map_or(0, |it| it.generation) };
+        let own_entry = node.members().into_iter().find(|member| member.address == address);
+        let started = NodeStart { at: started_at, generation: own_entry.map_or(0, |it| it.generation) };
         Self { address, started, node: Some(Arc::new(node)) }
     }
 }
@@ -272,34 +272,34 @@ impl Cluster {
     ///
     /// `seed` decides the secret and all randomness of the members. After an error, members already started end with
     /// the runtime.
-    pub(super) async fn start(plan: ClusterPlan, ground: Ground, seed: u64) -> Result<Self, ClusterError> {
+    pub(super) async fn start(plan: ClusterPlan, testbed: Testbed, seed: u64) -> Result<Self, ClusterError> {
         let mut rng = StdRng::seed_from_u64(seed);
         let secret = ClusterSecret::from_bytes(rng.random());
         let mut cluster = Self {
             plan,
-            ground,
+            testbed,
             secret,
             rng,
-            members: BTreeMap::new(),
+            nodes: BTreeMap::new(),
             clients: BTreeMap::new(),
-            past: BTreeMap::new(),
-            ended: Vec::new(),
+            crashed_activity: BTreeMap::new(),
+            crashed_runs: Vec::new(),
             queues: BTreeMap::new(),
-            survivors: BTreeMap::new(),
-            replicas: Replicas::default(),
-            newcomers: BTreeSet::new(),
-            operators: JoinSet::new(),
+            leaked_tasks: BTreeMap::new(),
+            replicas: ReplicaInspector::default(),
+            rejoining: BTreeSet::new(),
+            ring_changes: JoinSet::new(),
             supervisor: Supervisor::default(),
         };
         for (number, name) in (0..).zip(cluster.plan.shape.names()) {
-            let listen = cluster.ground.listen(number);
+            let listen = cluster.testbed.listen_address(number);
             let started = Instant::now();
-            let node = cluster.start_member(&name, listen).await?;
-            cluster.insert(name.as_str(), Member::new(started, node));
+            let node = cluster.start_node(&name, listen).await?;
+            cluster.insert(name.as_str(), ClusterNode::new(started, node));
         }
-        let addresses = cluster.members.iter().map(|(name, it)| (name, it.address));
-        cluster.clients = cluster.ground.clients(&cluster.secret, addresses, &mut cluster.rng)?;
-        cluster.wait_for_all().await?;
+        let addresses = cluster.nodes.iter().map(|(name, entry)| (name, entry.address));
+        cluster.clients = cluster.testbed.clients(&cluster.secret, addresses, &mut cluster.rng)?;
+        cluster.wait_until_formed().await?;
         Ok(cluster)
     }
 
@@ -309,20 +309,26 @@ impl Cluster {
     }
 
     /// What the members hold, for those who look.
-    pub(super) fn replicas(&self) -> &Replicas {
+    pub(super) fn replicas(&self) -> &ReplicaInspector {
         &self.replicas
     }
 
     /// What passes between the coordinators of operations and their replicas, for a history that begins at `zero`.
-    pub(super) fn followed(&self, zero: Instant) -> Followed {
+    pub(super) fn trace_resolver(&self, zero: Instant) -> TraceResolver {
         let names = self.plan.shape.names().into_iter().map(|name| (name.id(), name)).collect();
         let key_space = self.plan.shape.key_space();
-        Followed { legs: self.ground.legs(), zero, names, key_space, table: self.ground.watched() }
+        TraceResolver {
+            collector: self.testbed.traces(),
+            zero,
+            names,
+            key_space,
+            table: self.testbed.table_with_packet_log(),
+        }
     }
 
     /// What the members have done in all their lives, by name.
     pub(super) fn activity(&self) -> BTreeMap<String, NodeActivity> {
-        let mut activity = self.past.clone();
+        let mut activity = self.crashed_activity.clone();
         for (name, node) in self.running() {
             *activity.entry(name.clone()).or_default() += node.activity();
         }
@@ -330,65 +336,70 @@ impl Cluster {
     }
 
     /// The fullest that each kind of queue ever was, over all members and all their lives.
-    pub(super) fn queues(&self) -> Vec<Queue> {
+    pub(super) fn queues(&self) -> Vec<QueuePeak> {
         let mut queues = self.queues.clone();
         for (name, node) in self.running() {
-            note_queues(&mut queues, name, node.queues());
+            record_queue_peaks(&mut queues, name, node.queues());
         }
         queues.into_values().collect()
     }
 
     /// How many tasks outlived a crash, by the member that crashed: none, unless something is broken.
-    pub(super) fn survivors(&self) -> &BTreeMap<String, usize> {
-        &self.survivors
+    pub(super) fn leaked_tasks(&self) -> &BTreeMap<String, usize> {
+        &self.leaked_tasks
     }
 
     /// What the members learned of each other in all their lives; times count from `start`.
-    pub(super) fn lives(&self, start: Instant) -> Vec<Life> {
-        let life =
-            |member: &str, started: Started, until: Option<Instant>, changes: &[(Instant, MemberChange)]| {
-                let after = |at: Instant| at.saturating_duration_since(start);
-                Life {
-                    member: member.to_owned(),
-                    from: after(started.at),
-                    until: until.map(after),
+    pub(super) fn node_runs(&self, start: Instant) -> Vec<NodeRun> {
+        let node_run =
+            |name: &str, started: NodeStart, until: Option<Instant>, changes: &[(Instant, MemberChange)]| {
+                let since_start = |at: Instant| at.saturating_duration_since(start);
+                NodeRun {
+                    node: name.to_owned(),
+                    from: since_start(started.at),
+                    until: until.map(since_start),
                     generation: started.generation,
-                    changes: changes.iter().map(|(at, change)| (after(*at), change.clone())).collect(),
+                    changes: changes.iter().map(|(at, change)| (since_start(*at), change.clone())).collect(),
                 }
             };
-        let ended = self.ended.iter().map(|it| life(&it.member, it.started, Some(it.until), &it.changes));
-        let running = self.members.iter().filter_map(|(name, member)| {
-            Some(life(name, member.started, None, &member.node.as_ref()?.membership_changes()))
+        let crashed = self
+            .crashed_runs
+            .iter()
+            .map(|run| node_run(&run.node, run.started, Some(run.until), &run.changes));
+        let running = self.nodes.iter().filter_map(|(name, entry)| {
+            Some(node_run(name, entry.started, None, &entry.node.as_ref()?.membership_changes()))
         });
-        ended.chain(running).collect()
+        crashed.chain(running).collect()
     }
 
     /// The exchanges that changed what a member holds, in all their lives and in time order; times count from `start`.
-    pub(super) fn exchanges(&self, start: Instant) -> Vec<Exchange> {
-        let ended = self.ended.iter().map(|life| (&life.member, life.repaired.clone()));
+    pub(super) fn exchanges(&self, start: Instant) -> Vec<ExchangeRecord> {
+        let crashed = self.crashed_runs.iter().map(|run| (&run.node, run.repaired.clone()));
         let running = self.running().map(|(name, node)| (name, node.repair_log()));
-        let exchange = |member: &str, RepairLogEntry { at, peer: with, partition, keys }| {
+        let exchange = |name: &str, RepairLogEntry { at, peer: with, partition, keys }| {
             let at = at.saturating_duration_since(start).as_nanos();
             let at = u64::try_from(at).unwrap_or(u64::MAX);
-            Exchange { at, member: member.to_owned(), with, partition, keys }
+            ExchangeRecord { at, member: name.to_owned(), with, partition, keys }
         };
-        let all = ended.chain(running);
-        let mut exchanges: Vec<Exchange> =
-            all.flat_map(|(member, repaired)| repaired.into_iter().map(|it| exchange(member, it))).collect();
+        let all = crashed.chain(running);
+        let mut exchanges: Vec<ExchangeRecord> = all
+            .flat_map(|(name, repaired)| repaired.into_iter().map(|repair| exchange(name, repair)))
+            .collect();
         exchanges.sort();
         exchanges
     }
 
     /// Members that are believed to be anything but alive by a running one, as (who, of whom).
-    pub(super) fn doubts(&self) -> Vec<(String, String)> {
-        let alive = |node: &Node, name: &String| {
-            node.members().iter().any(|it| it.name == *name && it.state == MemberState::Alive)
+    pub(super) fn not_seen_alive(&self) -> Vec<(String, String)> {
+        let sees_alive = |node: &Node, name: &String| {
+            node.members().iter().any(|member| member.name == *name && member.state == MemberState::Alive)
         };
-        let pairs =
-            self.running().flat_map(|(who, node)| self.running().map(move |(whom, _)| (who, node, whom)));
+        let pairs = self
+            .running()
+            .flat_map(|(observer, node)| self.running().map(move |(peer, _)| (observer, node, peer)));
         pairs
-            .filter(|(_, node, whom)| !alive(node, whom))
-            .map(|(who, _, whom)| (who.clone(), whom.clone()))
+            .filter(|(_, node, peer)| !sees_alive(node, peer))
+            .map(|(observer, _, peer)| (observer.clone(), peer.clone()))
             .collect()
     }
 
@@ -401,7 +412,7 @@ impl Cluster {
     /// Waits until no hint is due, and no longer than until `deadline`.
     pub(super) async fn wait_for_hints(&self, deadline: Instant) {
         while !self.hints_due().is_empty() && Instant::now() < deadline {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -411,71 +422,72 @@ impl Cluster {
     }
 
     /// What is wrong with members' trees, by member, in words.
-    pub(super) fn wrong_trees(&self) -> BTreeMap<String, String> {
-        let wrong = |(name, node): (&String, &Node)| {
-            let what = match node.partitions_with_wrong_trees() {
+    pub(super) fn merkle_mismatches(&self) -> BTreeMap<String, String> {
+        let mismatch = |(name, node): (&String, &Node)| {
+            let description = match node.partitions_with_wrong_trees() {
                 Ok(partitions) if partitions.is_empty() => return None,
                 Ok(partitions) => format!("differ from its records in partitions {partitions:?}"),
                 Err(error) => format!("cannot be compared with its records: {error}"),
             };
-            Some((name.clone(), what))
+            Some((name.clone(), description))
         };
-        self.running().filter_map(wrong).collect()
+        self.running().filter_map(mismatch).collect()
     }
 
     /// True if the node has left or was removed, and says that its data directory can be deleted.
-    pub(super) fn is_dismissed(&self, name: &str) -> bool {
-        let node = self.members.get(name).and_then(|member| member.node.as_ref());
+    pub(super) fn is_decommissioned(&self, name: &str) -> bool {
+        let node = self.nodes.get(name).and_then(|entry| entry.node.as_ref());
         node.is_some_and(|node| node.decommissioned().now_or_never().is_some())
     }
 
     /// The rejections of removals that claimed a loss of data while all remaining copies were complete.
     pub(super) fn unjustified_rejections(&mut self) -> Vec<String> {
-        std::iter::from_fn(|| self.operators.try_join_next())
-            .filter_map(|ended| ended.ok().flatten())
+        std::iter::from_fn(|| self.ring_changes.try_join_next())
+            .filter_map(|result| result.ok().flatten())
             .collect()
     }
 
     /// The hash over everything that crossed a simulated network.
     pub(super) fn trace_hash(&self) -> Option<String> {
-        self.ground.trace_hash()
+        self.testbed.trace_hash()
     }
 
     /// Stops all members gracefully. Returns how many tasks of a simulation run on all the same, by whose they are: none,
     /// unless something is broken.
     pub(super) async fn shutdown(mut self) -> BTreeMap<String, usize> {
-        self.operators.shutdown().await;
+        self.ring_changes.shutdown().await;
         for client in self.clients.values() {
             client.close().await;
         }
-        for (name, member) in self.members {
-            if let Some(node) = member.node
-                && let Err(error) = sole(node).shutdown().await
+        for (name, entry) in self.nodes {
+            if let Some(node) = entry.node
+                && let Err(error) = into_exclusive(node).shutdown().await
             {
                 tracing::warn!(%name, %error, "a member did not stop cleanly");
             }
         }
         drop(self.clients);
-        self.ground.tasks_left().await
+        self.testbed.leaked_tasks().await
     }
 
     fn running(&self) -> impl Iterator<Item = (&String, &Node)> {
-        self.members.iter().filter_map(|(name, it)| Some((name, it.node.as_deref()?)))
+        self.nodes.iter().filter_map(|(name, entry)| Some((name, entry.node.as_deref()?)))
     }
 
-    fn insert(&mut self, name: &str, member: Member) {
-        if let Some(node) = &member.node {
-            self.replicas.up(name, node);
+    fn insert(&mut self, name: &str, entry: ClusterNode) {
+        if let Some(node) = &entry.node {
+            self.replicas.record_start(name, node);
         }
-        self.members.insert(name.to_owned(), member);
+        self.nodes.insert(name.to_owned(), entry);
     }
 
-    async fn start_member(&mut self, name: &Name, listen: SocketAddr) -> Result<Node, ClusterError> {
-        let parts = self.ground.parts(name.as_str(), &mut self.rng)?;
-        let seed = self.members.iter().find(|(other, _)| *other != name.as_str()).map(|(_, it)| it.address);
+    async fn start_node(&mut self, name: &Name, listen: SocketAddr) -> Result<Node, ClusterError> {
+        let environment = self.testbed.environment(name.as_str(), &mut self.rng)?;
+        let seed =
+            self.nodes.iter().find(|(other, _)| *other != name.as_str()).map(|(_, entry)| entry.address);
         let mut config = Config {
             seeds: seed.into_iter().collect(),
-            gossip_listen: self.ground.gossip_listen(listen),
+            gossip_listen: self.testbed.gossip_address(listen),
             repair: RepairConfig {
                 anti_entropy: self.plan.anti_entropy,
                 read_repair: self.plan.read_repair,
@@ -484,46 +496,50 @@ impl Cluster {
             buckets: self.plan.buckets(),
             ..self.plan.shape.config(name, listen)
         };
-        if self.newcomers.contains(name.as_str()) {
+        if self.rejoining.contains(name.as_str()) {
             config.initial_members.clear();
-            config.seeds = self.members.values().map(|it| it.address).filter(|it| *it != listen).collect();
+            config.seeds =
+                self.nodes.values().map(|peer| peer.address).filter(|peer| *peer != listen).collect();
         }
-        Node::start(config, &self.secret, parts)
+        Node::start(config, &self.secret, environment)
             .await
             .map_err(|source| ClusterError::Start { member: name.to_string(), source: Box::new(source) })
     }
 
-    async fn wait_for_all(&self) -> Result<(), ClusterError> {
+    async fn wait_until_formed(&self) -> Result<(), ClusterError> {
         let deadline = Instant::now() + JOIN_TIMEOUT;
         loop {
-            let doubts = self.doubts();
-            let Some(member) =
-                &doubts.first().map(|(who, _)| who.clone()).or_else(|| self.replicas.unsettled().pop())
+            let not_alive = self.not_seen_alive();
+            let Some(member) = &not_alive
+                .first()
+                .map(|(observer, _)| observer.clone())
+                .or_else(|| self.replicas.unsettled().pop())
             else {
                 return Ok(());
             };
             if Instant::now() > deadline {
-                let doubted =
-                    |name: &&String| doubts.iter().any(|(who, whom)| who == member && whom == *name);
-                let known = self.members.keys().filter(|name| !doubted(name)).cloned().collect();
+                let is_unseen = |name: &&String| {
+                    not_alive.iter().any(|(observer, peer)| observer == member && peer == *name)
+                };
+                let known = self.nodes.keys().filter(|name| !is_unseen(name)).cloned().collect();
                 return Err(ClusterError::Join { member: member.clone(), known });
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// The member itself, to be stopped.
-fn sole(node: Arc<Node>) -> Node {
+fn into_exclusive(node: Arc<Node>) -> Node {
     Arc::into_inner(node).expect("who looks at a member lets go of it before anything else happens")
 }
 
 /// Keeps the fullest of each kind.
-fn note_queues(queues: &mut BTreeMap<&'static str, Queue>, member: &str, loads: Vec<QueueLoad>) {
+fn record_queue_peaks(queues: &mut BTreeMap<&'static str, QueuePeak>, node: &str, loads: Vec<QueueLoad>) {
     for load in loads {
-        let queue = queues.entry(load.name).or_insert_with(|| Queue::new(load, member));
+        let queue = queues.entry(load.name).or_insert_with(|| QueuePeak::new(load, node));
         if queue.high_water < load.high_water {
-            *queue = Queue::new(load, member);
+            *queue = QueuePeak::new(load, node);
         }
     }
 }
@@ -535,44 +551,44 @@ impl NodeSupervisor for Cluster {
         if self.supervisor.cancel_start(node) {
             return Ok(());
         }
-        let member = self.members.get_mut(node);
-        let running = member.and_then(|it| Some((it.started, it.node.take()?)));
+        let entry = self.nodes.get_mut(node);
+        let running = entry.and_then(|entry| Some((entry.started, entry.node.take()?)));
         let (started, running) =
-            running.ok_or_else(|| ClusterError::NoSuchMember(node.to_owned(), "crashed"))?;
+            running.ok_or_else(|| ClusterError::NoSuchNode(node.to_owned(), "crashed"))?;
         let address = running.address();
         let (until, changes, repaired) = (Instant::now(), running.membership_changes(), running.repair_log());
-        self.ended.push(EndedLife { member: node.to_owned(), started, until, changes, repaired });
+        self.crashed_runs.push(CrashedRun { node: node.to_owned(), started, until, changes, repaired });
         self.supervisor.check(node, &running);
-        self.replicas.down(node);
-        self.ground.kill_engine(node);
-        self.ground.resume(node);
-        let CrashReport { activity, queues, tasks } = sole(running).crash().await;
-        *self.past.entry(node.to_owned()).or_default() += activity;
-        note_queues(&mut self.queues, node, queues);
+        self.replicas.record_crash(node);
+        self.testbed.kill_engine(node);
+        self.testbed.resume(node);
+        let CrashReport { activity, queues, tasks } = into_exclusive(running).crash().await;
+        *self.crashed_activity.entry(node.to_owned()).or_default() += activity;
+        record_queue_peaks(&mut self.queues, node, queues);
         if tasks > 0 {
-            *self.survivors.entry(node.to_owned()).or_default() += tasks;
+            *self.leaked_tasks.entry(node.to_owned()).or_default() += tasks;
         }
-        self.ground.bury(node, address).await;
+        self.testbed.wait_until_released(node, address).await;
         Ok(())
     }
 
     async fn lose_disk(&mut self, node: &str) -> Result<(), ClusterError> {
-        if self.members.get(node).is_none_or(|it| it.node.is_some()) {
-            return Err(ClusterError::NoSuchMember(node.to_owned(), "robbed of its disk"));
+        if self.nodes.get(node).is_none_or(|entry| entry.node.is_some()) {
+            return Err(ClusterError::NoSuchNode(node.to_owned(), "robbed of its disk"));
         }
-        self.replicas.wiped(node);
-        self.ground.lose_disk(node)
+        self.replicas.record_disk_loss(node);
+        self.testbed.lose_disk(node)
     }
 
     async fn set_clock(&mut self, node: &str, offset: ClockOffset) -> Result<(), ClusterError> {
-        self.ground.set_clock(node, offset);
+        self.testbed.set_clock(node, offset);
         Ok(())
     }
 
     async fn change_ring(&mut self, change: &RingAction) -> Result<(), ClusterError> {
         for name in &change.join {
-            if self.is_dismissed(name) {
-                self.newcomers.insert(name.clone());
+            if self.is_decommissioned(name) {
+                self.rejoining.insert(name.clone());
                 self.crash(name).await?;
                 self.lose_disk(name).await?;
                 self.restart(name).await?;
@@ -583,8 +599,8 @@ impl NodeSupervisor for Cluster {
         let clients: Vec<Client> = self.running().map(|(name, _)| self.clients[name].clone()).collect();
         let first = self.rng.random_range(0..=clients.len());
         let replicas = self.replicas.clone();
-        self.operators.spawn(async move {
-            for client in clients.iter().cycle().skip(first).take(ASK_AGAIN.0) {
+        self.ring_changes.spawn(async move {
+            for client in clients.iter().cycle().skip(first).take(RING_CHANGE_RETRY.0) {
                 let before = replicas.settled_without(&change.remove);
                 let error = client.change_ring(change.clone()).await.err()?.to_string();
                 if error.contains("--data-is-lost")
@@ -597,7 +613,7 @@ impl NodeSupervisor for Cluster {
                     ));
                 }
                 tracing::debug!(%error, "the ring was not changed");
-                sleep(ASK_AGAIN.1).await;
+                sleep(RING_CHANGE_RETRY.1).await;
             }
             None
         });
@@ -605,12 +621,12 @@ impl NodeSupervisor for Cluster {
     }
 
     fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
-        self.supervisor.expect(node, fault);
-        self.ground.disk_fault(node, fault)
+        self.supervisor.record_fault(node, fault);
+        self.testbed.disk_fault(node, fault)
     }
 
     async fn wait_until(&mut self, deadline: Instant) -> Result<(), ClusterError> {
-        if self.ground.has_faulty_disks() {
+        if self.testbed.has_faulty_disks() {
             return self.supervise_until(deadline).await;
         }
         sleep_until(deadline).await;
@@ -618,19 +634,20 @@ impl NodeSupervisor for Cluster {
     }
 
     fn pause(&mut self, node: &str, lasting: Duration) {
-        self.ground.pause(node, lasting);
+        self.testbed.pause(node, lasting);
     }
 
     async fn restart(&mut self, node: &str) -> Result<(), ClusterError> {
-        let unfit = || ClusterError::NoSuchMember(node.to_owned(), "restarted");
-        let name = Name::new(node).map_err(|_no_name| unfit())?;
-        let address = self.members.get(node).filter(|it| it.node.is_none()).ok_or_else(unfit)?.address;
+        let not_restartable = || ClusterError::NoSuchNode(node.to_owned(), "restarted");
+        let name = Name::new(node).map_err(|_no_name| not_restartable())?;
+        let address =
+            self.nodes.get(node).filter(|entry| entry.node.is_none()).ok_or_else(not_restartable)?.address;
         let started = Instant::now();
-        match self.start_member(&name, address).await {
-            Ok(restarted) => self.insert(node, Member::new(started, restarted)),
-            Err(error) if self.ground.has_faulty_disks() => {
-                self.ground.kill_engine(node);
-                self.ground.bury(node, address).await;
+        match self.start_node(&name, address).await {
+            Ok(restarted) => self.insert(node, ClusterNode::new(started, restarted)),
+            Err(error) if self.testbed.has_faulty_disks() => {
+                self.testbed.kill_engine(node);
+                self.testbed.wait_until_released(node, address).await;
                 self.supervisor.schedule_start(node, error.to_string());
             }
             Err(error) => return Err(error),

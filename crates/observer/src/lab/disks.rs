@@ -25,7 +25,7 @@ pub(super) enum Disks {
 pub(super) struct FaultyDisks {
     disks: BTreeMap<String, SimulatedDisk>,
     /// The replicated records that were destroyed so far, by node.
-    damaged: BTreeMap<String, DamagedRecords>,
+    corrupted: BTreeMap<String, DamagedRecords>,
     options: DiskOptions,
     rng: StdRng,
     /// Dropped last, after the engines have ended.
@@ -42,7 +42,7 @@ impl Disks {
         };
         Ok(Self::Faulty(Box::new(FaultyDisks {
             disks: BTreeMap::new(),
-            damaged: BTreeMap::new(),
+            corrupted: BTreeMap::new(),
             options: DiskOptions {
                 durability,
                 memtable_bytes: Some(settings.memtable_bytes),
@@ -68,7 +68,7 @@ impl Disks {
             }
             Self::Faulty(disks) => {
                 let options = disks.options;
-                let (engine, workers) = disks.of(node).open(&options)?;
+                let (engine, workers) = disks.disk(node).open(&options)?;
                 runtime.spawn(Box::pin(workers));
                 Ok(engine)
             }
@@ -79,13 +79,13 @@ impl Disks {
     #[cfg(test)]
     pub(super) fn data_directory(&mut self, node: &str) -> std::path::PathBuf {
         let Self::Faulty(disks) = self else { panic!("an in-memory engine has no directory") };
-        disks.of(node).data()
+        disks.disk(node).data()
     }
 
     /// Ends a node's engine at once, without writing what is queued.
     pub(super) fn kill(&mut self, node: &str) {
         if let Self::Faulty(disks) = self {
-            disks.of(node).kill();
+            disks.disk(node).kill();
         }
     }
 
@@ -93,7 +93,7 @@ impl Disks {
     pub(super) fn wipe(&mut self, node: &str) -> io::Result<()> {
         match self {
             Self::InMemory(engines) => drop(engines.remove(node)),
-            Self::Faulty(disks) => disks.of(node).wipe()?,
+            Self::Faulty(disks) => disks.disk(node).wipe()?,
         }
         Ok(())
     }
@@ -103,14 +103,14 @@ impl FaultyDisks {
     /// Applies `fault` to a node's disk.
     pub(super) fn apply(&mut self, node: &str, fault: DiskFault) -> io::Result<()> {
         match fault {
-            DiskFault::PowerLoss => self.of(node).lose_power(),
-            DiskFault::Snapshot => self.of(node).snapshot(),
-            DiskFault::Rollback => self.of(node).roll_back(),
+            DiskFault::PowerLoss => self.disk(node).lose_power(),
+            DiskFault::Snapshot => self.disk(node).snapshot(),
+            DiskFault::Rollback => self.disk(node).roll_back(),
             DiskFault::Damage { damage, file, distinct } => {
-                self.damage(node, damage_of(damage), kind_of(file), distinct)
+                self.damage(node, to_corruption(damage), to_file_kind(file), distinct)
             }
             DiskFault::Io { problem, lasting } => {
-                self.of(node).inject(fault_of(problem), lasting);
+                self.disk(node).inject(to_io_fault(problem), lasting);
                 Ok(())
             }
         }
@@ -124,28 +124,28 @@ impl FaultyDisks {
         kind: FileKind,
         is_distinct: bool,
     ) -> io::Result<()> {
-        let mut spare = DamagedRecords::default();
-        for (_, records) in self.damaged.iter().filter(|(other, _)| is_distinct && *other != node) {
-            spare.extend(records);
+        let mut protected = DamagedRecords::default();
+        for (_, records) in self.corrupted.iter().filter(|(other, _)| is_distinct && *other != node) {
+            protected.extend(records);
         }
         let flips = [kind, FileKind::SsTable, FileKind::Wal, FileKind::SyncLog]
             .map(|kind| (FileDamage::FlipBit, kind));
         for (damage, kind) in std::iter::once((damage, kind)).chain(flips) {
-            if let Some(records) = self.of(node).damage(damage, kind, &spare)? {
-                self.damaged.entry(node.to_owned()).or_default().extend(&records);
+            if let Some(records) = self.disk(node).damage(damage, kind, &protected)? {
+                self.corrupted.entry(node.to_owned()).or_default().extend(&records);
                 break;
             }
         }
         Ok(())
     }
 
-    fn of(&mut self, node: &str) -> &SimulatedDisk {
+    fn disk(&mut self, node: &str) -> &SimulatedDisk {
         let new = || SimulatedDisk::new(&self.directory.path().join(node), self.rng.random());
         self.disks.entry(node.to_owned()).or_insert_with(new)
     }
 }
 
-const fn damage_of(damage: FileCorruption) -> FileDamage {
+const fn to_corruption(damage: FileCorruption) -> FileDamage {
     match damage {
         FileCorruption::FlipBit => FileDamage::FlipBit,
         FileCorruption::ZeroPage => FileDamage::ZeroPage,
@@ -154,7 +154,7 @@ const fn damage_of(damage: FileCorruption) -> FileDamage {
     }
 }
 
-const fn kind_of(file: DiskFile) -> FileKind {
+const fn to_file_kind(file: DiskFile) -> FileKind {
     match file {
         DiskFile::Wal => FileKind::Wal,
         DiskFile::SyncLog => FileKind::SyncLog,
@@ -163,7 +163,7 @@ const fn kind_of(file: DiskFile) -> FileKind {
     }
 }
 
-const fn fault_of(problem: IoFaultKind) -> IoFault {
+const fn to_io_fault(problem: IoFaultKind) -> IoFault {
     match problem {
         IoFaultKind::Full => IoFault::Full,
         IoFaultKind::ReadErrors => IoFault::ReadErrors,

@@ -11,23 +11,23 @@ use chinwag_node::membership::topology::{ClusterConfiguration, Epoch, ReplicaGro
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::experiment::Home;
+use super::experiment::KeyPlacement;
 use crate::summary::{Divergence, DivergenceSample};
 
 /// How often the replicas are looked at.
-const INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The members that run, each with the epoch it goes by and a hash of all its records.
-pub(super) type Fingerprint = Vec<(String, Epoch, u128)>;
+pub(super) type ClusterFingerprint = Vec<(String, Epoch, u128)>;
 
 /// The replicas of a cluster, shared by who starts and stops them and who looks at them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Replicas(Arc<Mutex<Looked>>);
+pub(super) struct ReplicaInspector(Arc<Mutex<InspectorState>>);
 
 #[derive(Debug, Default)]
-struct Looked {
-    homes: BTreeMap<String, Home>,
-    members: BTreeMap<String, Replica>,
+struct InspectorState {
+    placements: BTreeMap<String, KeyPlacement>,
+    nodes: BTreeMap<String, ReplicaHandle>,
     /// All that any member was seen to go by.
     configurations: BTreeMap<Epoch, Arc<ClusterConfiguration>>,
     /// Epochs of which two were seen.
@@ -36,28 +36,32 @@ struct Looked {
     starts: u64,
 }
 
-impl Looked {
+impl InspectorState {
     fn running(&self) -> Vec<(String, Arc<Node>)> {
-        let running = |(name, replica): (&String, &Replica)| match replica {
-            Replica::Running(node) => Some((name.clone(), node.upgrade()?)),
-            Replica::Down(_) => None,
+        let running = |(name, replica): (&String, &ReplicaHandle)| match replica {
+            ReplicaHandle::Running(node) => Some((name.clone(), node.upgrade()?)),
+            ReplicaHandle::Down(_) => None,
         };
-        self.members.iter().filter_map(running).collect()
+        self.nodes.iter().filter_map(running).collect()
     }
 
     /// Notes what the members go by, and has keys live where the newest of it says.
-    fn follow_ring(&mut self) {
+    fn refresh_placements(&mut self) {
         for (_, node) in self.running() {
-            let seen = node.configuration();
-            let (epoch, n) = (seen.id().epoch(), seen.parameters().n.get());
+            let configuration = node.configuration();
+            let (epoch, n) = (configuration.id().epoch(), configuration.parameters().n.get());
             if self.configurations.last_key_value().is_some_and(|(newest, _)| *newest < epoch) {
-                for home in self.homes.values_mut() {
-                    let owners =
-                        seen.placement(ReplicaGroup { partition: home.partition, n }).read_replicas();
-                    home.owners = owners.iter().map(|it| seen.members()[it].name.to_string()).collect();
+                for placement in self.placements.values_mut() {
+                    let owners = configuration
+                        .placement(ReplicaGroup { partition: placement.partition, n })
+                        .read_replicas();
+                    placement.owners =
+                        owners.iter().map(|id| configuration.members()[id].name.to_string()).collect();
                 }
             }
-            if epoch > 0 && *self.configurations.entry(epoch).or_insert_with(|| seen.clone()) != seen {
+            if epoch > 0
+                && *self.configurations.entry(epoch).or_insert_with(|| configuration.clone()) != configuration
+            {
                 self.forks.insert(epoch);
             }
         }
@@ -66,13 +70,13 @@ impl Looked {
 
 /// What there is to see of a member.
 #[derive(Debug)]
-enum Replica {
+enum ReplicaHandle {
     Running(Weak<Node>),
     /// The disk of one that crashed, as it was then.
     Down(BTreeMap<String, BTreeSet<WireDot>>),
 }
 
-impl Replica {
+impl ReplicaHandle {
     /// The versions of a key, none if it is deleted. A record that cannot be read is as good as none.
     fn versions(&self, key: &str) -> BTreeSet<WireDot> {
         let versions = match self {
@@ -83,24 +87,24 @@ impl Replica {
     }
 }
 
-impl Replicas {
+impl ReplicaInspector {
     /// Says which keys are looked at, and who owns them.
-    pub(super) fn watch(&self, homes: &BTreeMap<String, Home>) {
-        let mut looked = self.0.lock();
-        looked.homes.clone_from(homes);
-        looked.follow_ring();
+    pub(super) fn watch(&self, placements: &BTreeMap<String, KeyPlacement>) {
+        let mut state = self.0.lock();
+        state.placements.clone_from(placements);
+        state.refresh_placements();
     }
 
     /// Where the keys live by now.
-    pub(super) fn homes(&self) -> BTreeMap<String, Home> {
-        let mut looked = self.0.lock();
-        looked.follow_ring();
-        looked.homes.clone()
+    pub(super) fn placements(&self) -> BTreeMap<String, KeyPlacement> {
+        let mut state = self.0.lock();
+        state.refresh_placements();
+        state.placements.clone()
     }
 
-    pub(super) fn fingerprint(&self) -> Fingerprint {
+    pub(super) fn fingerprint(&self) -> ClusterFingerprint {
         let running = self.0.lock().running().into_iter();
-        running.map(|(name, it)| (name, it.configuration().id().epoch(), it.fingerprint())).collect()
+        running.map(|(name, node)| (name, node.configuration().id().epoch(), node.fingerprint())).collect()
     }
 
     /// The epochs under which members went by different configurations: none, unless something is broken.
@@ -111,88 +115,97 @@ impl Replicas {
     /// The running members that are behind, have something to fill or to hand over, or wait for others that have.
     pub(super) fn unsettled(&self) -> Vec<String> {
         let running = self.0.lock().running();
-        let newest = running.iter().map(|(_, it)| it.configuration().id().epoch()).max();
+        let newest = running.iter().map(|(_, node)| node.configuration().id().epoch()).max();
         let is_settled = |node: &Node| {
-            let it = node.configuration();
-            let is_decided = Some(it.id().epoch()) == newest
-                && it.current_members().all(|id| it.members()[&id].storage_id.is_some());
+            let configuration = node.configuration();
+            let is_decided = Some(configuration.id().epoch()) == newest
+                && configuration
+                    .current_members()
+                    .all(|id| configuration.members()[&id].storage_id.is_some());
             is_decided
-                && it.current_members().all(|id| it.ring_status(id) == Some(RingStatus::Active))
+                && configuration
+                    .current_members()
+                    .all(|id| configuration.ring_status(id) == Some(RingStatus::Active))
                 && node.is_stable()
         };
-        running.into_iter().filter(|(_, it)| !is_settled(it)).map(|(name, _)| name).collect()
+        running.into_iter().filter(|(_, node)| !is_settled(node)).map(|(name, _)| name).collect()
     }
 
     /// The current epoch and the number of node starts so far, if `removed` is a single node and all other nodes are running
     /// and settled. Two equal results mean that the ring did not change and that no node restarted between them.
     pub(super) fn settled_without(&self, removed: &[String]) -> Option<(Epoch, u64)> {
         let is_rest_running =
-            self.members().iter().all(|(name, is_running)| *is_running || removed == [name.clone()]);
+            self.nodes().iter().all(|(name, is_running)| *is_running || removed == [name.clone()]);
         let epoch = self.0.lock().running().first()?.1.configuration().id().epoch();
         let starts = self.0.lock().starts;
         (removed.len() == 1 && is_rest_running && self.unsettled().is_empty()).then_some((epoch, starts))
     }
 
     /// A member was started.
-    pub(super) fn up(&self, member: &str, node: &Arc<Node>) {
-        let mut looked = self.0.lock();
-        looked.starts += 1;
-        looked.members.insert(member.to_owned(), Replica::Running(Arc::downgrade(node)));
+    pub(super) fn record_start(&self, name: &str, node: &Arc<Node>) {
+        let mut state = self.0.lock();
+        state.starts += 1;
+        state.nodes.insert(name.to_owned(), ReplicaHandle::Running(Arc::downgrade(node)));
     }
 
     /// A member is about to crash: what it holds stays as it is until it is started again.
-    pub(super) fn down(&self, member: &str) {
-        let Looked { homes, members, .. } = &mut *self.0.lock();
-        if let Some(replica) = members.get_mut(member) {
-            *replica = Replica::Down(homes.keys().map(|key| (key.clone(), replica.versions(key))).collect());
+    pub(super) fn record_crash(&self, name: &str) {
+        let InspectorState { placements, nodes, .. } = &mut *self.0.lock();
+        if let Some(replica) = nodes.get_mut(name) {
+            *replica = ReplicaHandle::Down(
+                placements.keys().map(|key| (key.clone(), replica.versions(key))).collect(),
+            );
         }
     }
 
     /// A member that is down has lost its disk.
-    pub(super) fn wiped(&self, member: &str) {
-        self.0.lock().members.insert(member.to_owned(), Replica::Down(BTreeMap::new()));
+    pub(super) fn record_disk_loss(&self, name: &str) {
+        self.0.lock().nodes.insert(name.to_owned(), ReplicaHandle::Down(BTreeMap::new()));
     }
 
     /// All members, and whether each runs.
-    pub(super) fn members(&self) -> Vec<(String, bool)> {
-        let members = &self.0.lock().members;
-        members.iter().map(|(name, it)| (name.clone(), matches!(it, Replica::Running(_)))).collect()
+    pub(super) fn nodes(&self) -> Vec<(String, bool)> {
+        let nodes = &self.0.lock().nodes;
+        nodes
+            .iter()
+            .map(|(name, replica)| (name.clone(), matches!(replica, ReplicaHandle::Running(_))))
+            .collect()
     }
 
     /// How many keys are not held alike by all their owners.
-    fn differing(&self) -> u64 {
-        let Looked { homes, members, .. } = &*self.0.lock();
-        let differs = |(key, home): &(&String, &Home)| {
-            let mut held = home.owners.iter().map(|it| members.get(it).map(|it| it.versions(key)));
-            let first = held.next();
-            held.any(|it| first.as_ref() != Some(&it))
+    fn count_divergent_keys(&self) -> u64 {
+        let InspectorState { placements, nodes, .. } = &*self.0.lock();
+        let differs = |(key, placement): &(&String, &KeyPlacement)| {
+            let mut versions = placement.owners.iter().map(|it| nodes.get(it).map(|it| it.versions(key)));
+            let first = versions.next();
+            versions.any(|other| first.as_ref() != Some(&other))
         };
-        homes.iter().filter(differs).count() as u64
+        placements.iter().filter(differs).count() as u64
     }
 }
 
 /// Looks at the replicas of a run when it is time to.
 #[derive(Debug)]
-pub(super) struct Sampling {
-    pub(super) replicas: Replicas,
+pub(super) struct DivergenceSampler {
+    pub(super) replicas: ReplicaInspector,
     start: Instant,
     next: Duration,
     samples: Vec<DivergenceSample>,
 }
 
-impl Sampling {
-    pub(super) fn new(replicas: Replicas, start: Instant) -> Self {
+impl DivergenceSampler {
+    pub(super) fn new(replicas: ReplicaInspector, start: Instant) -> Self {
         Self { replicas, start, next: Duration::ZERO, samples: Vec::new() }
     }
 
     /// Looks if it is time to. A look that was missed is not made up for.
     pub(super) fn tick(&mut self) {
-        self.replicas.0.lock().follow_ring();
+        self.replicas.0.lock().refresh_placements();
         let elapsed = self.start.elapsed();
         if elapsed >= self.next {
-            self.look();
+            self.sample();
             while self.next <= elapsed {
-                self.next += INTERVAL;
+                self.next += SAMPLE_INTERVAL;
             }
         }
     }
@@ -200,18 +213,18 @@ impl Sampling {
     /// How many keys differed when they were last looked at, of how many.
     pub(super) fn last(&self) -> (u64, u64) {
         let differing = self.samples.last().map_or(0, |it| it.differing);
-        (differing, self.replicas.0.lock().homes.len() as u64)
+        (differing, self.replicas.0.lock().placements.len() as u64)
     }
 
     /// Looks once more, and gives all that was seen.
-    pub(super) fn end(mut self) -> Divergence {
-        self.look();
-        let keys = self.replicas.0.lock().homes.len() as u64;
+    pub(super) fn finish(mut self) -> Divergence {
+        self.sample();
+        let keys = self.replicas.0.lock().placements.len() as u64;
         Divergence { keys, samples: self.samples }
     }
 
-    fn look(&mut self) {
+    fn sample(&mut self) {
         let at_ms = self.start.elapsed().as_secs_f64() * 1000.0;
-        self.samples.push(DivergenceSample { at_ms, differing: self.replicas.differing() });
+        self.samples.push(DivergenceSample { at_ms, differing: self.replicas.count_divergent_keys() });
     }
 }

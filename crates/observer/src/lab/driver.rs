@@ -12,24 +12,27 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
-use super::session::{Known, Session};
-use super::target::{Guaranteed, Seat, Target};
+use super::session::{ClientSession, ContextsByKey};
+use super::target::{NodeClient, SessionHandle, Target};
 use crate::history::OperationKind;
 use crate::pacing::PacingStats;
-use crate::workload::{Arrivals, Basis, Plan, PlannedKey, PlannedOperation, Records, SessionsAt, ThenRead};
+use crate::workload::{
+    ArrivalProcess, ContextSource, PlannedKey, PlannedOperation, ProbeRead, RecordSet, SessionRouting,
+    WorkloadPlan,
+};
 
 /// So many sessions put the records at once before the load begins.
 const LOADERS: u32 = 16;
 /// Members whose round trips differ by less than this factor are equally near.
-const NEAR: f64 = 1.25;
+const NEAREST_TOLERANCE: f64 = 1.25;
 /// Operations are handed to their sessions up to so long before their time.
-const AHEAD: Duration = Duration::from_secs(1);
+const LOOKAHEAD: Duration = Duration::from_secs(1);
 /// A round trip is the shortest of so many.
-const ROUND_TRIPS: usize = 5;
+const PING_COUNT: usize = 5;
 
 /// How a workload is sent.
 #[derive(Debug, Clone)]
-pub struct Drive {
+pub struct DriverConfig {
     /// The history's time zero.
     pub zero: Instant,
     /// The plan's time zero, not before the history's.
@@ -50,106 +53,133 @@ pub struct Drive {
 
 /// What was put before the load began.
 #[derive(Debug)]
-pub struct Loaded<T: Target> {
+pub struct PreloadedRecords<T: Target> {
     /// How many operations of the plan that took.
     records: u64,
-    known: Arc<Known<T::Context>>,
+    contexts: Arc<ContextsByKey<T::Context>>,
 }
 
-impl<T: Target> Default for Loaded<T> {
+impl<T: Target> Default for PreloadedRecords<T> {
     fn default() -> Self {
-        Self { records: 0, known: Arc::default() }
+        Self { records: 0, contexts: Arc::default() }
     }
 }
 
 /// The members that sessions may sit at: the nearest alone, if that is where they sit.
-pub(super) async fn seats<T: Target>(members: &BTreeMap<String, T>, at: SessionsAt) -> Vec<Seat<T>> {
-    let seats = members.iter().map(|(node, client)| Seat { node: node.clone(), client: client.clone() });
-    let seats: Vec<Seat<T>> = seats.collect();
-    if at != SessionsAt::Nearest {
-        return seats;
+pub(super) async fn session_clients<T: Target>(
+    nodes: &BTreeMap<String, T>,
+    at: SessionRouting,
+) -> Vec<NodeClient<T>> {
+    let clients =
+        nodes.iter().map(|(node, client)| NodeClient { node: node.clone(), client: client.clone() });
+    let clients: Vec<NodeClient<T>> = clients.collect();
+    if at != SessionRouting::Nearest {
+        return clients;
     }
     let mut round_trips = Vec::new();
-    for seat in &seats {
+    for node_client in &clients {
         let mut shortest = Duration::MAX;
-        for _ in 0..ROUND_TRIPS {
-            let asked = Instant::now();
-            if seat.client.answers().await {
-                shortest = shortest.min(asked.elapsed());
+        for _ in 0..PING_COUNT {
+            let sent_at = Instant::now();
+            if node_client.client.ping().await {
+                shortest = shortest.min(sent_at.elapsed());
             }
         }
         round_trips.push(shortest);
     }
-    seats.into_iter().zip(are_near(&round_trips)).filter_map(|(seat, near)| near.then_some(seat)).collect()
+    clients
+        .into_iter()
+        .zip(are_near(&round_trips))
+        .filter_map(|(node_client, near)| near.then_some(node_client))
+        .collect()
 }
 
 /// Which of these round trips are about as short as the shortest.
 fn are_near(round_trips: &[Duration]) -> Vec<bool> {
     let shortest = round_trips.iter().min().copied().unwrap_or_default();
-    round_trips.iter().map(|it| it.as_secs_f64() <= shortest.as_secs_f64() * NEAR).collect()
+    round_trips
+        .iter()
+        .map(|round_trip| round_trip.as_secs_f64() <= shortest.as_secs_f64() * NEAREST_TOLERANCE)
+        .collect()
 }
 
 /// Puts what the plan has loaded before all else, at every replica. Plans without preload load nothing.
-pub async fn preload<T: Target>(plan: &mut Plan, seats: &[Seat<T>], drive: &Drive) -> Loaded<T> {
+pub async fn preload<T: Target>(
+    plan: &mut WorkloadPlan,
+    clients: &[NodeClient<T>],
+    config: &DriverConfig,
+) -> PreloadedRecords<T> {
     let keys = plan.preload();
     let sessions = plan.workload().sessions;
     let mut by_loader: BTreeMap<u32, Vec<(u64, PlannedOperation)>> = BTreeMap::new();
     let mut records = 0;
     for ((id, loader), key) in (0..).zip((0..LOADERS).cycle()).zip(keys) {
-        let put = PlannedOperation::record(sessions + loader, id, key, plan.value_bytes());
+        let put = PlannedOperation::preload_put(sessions + loader, id, key, plan.value_bytes());
         by_loader.entry(loader).or_default().push((id, put));
         records += 1;
     }
-    let seats: Arc<[Seat<T>]> = seats.into();
+    let clients: Arc<[NodeClient<T>]> = clients.into();
     let mut loaders = JoinSet::new();
-    for (place, (_, puts)) in by_loader.into_iter().enumerate() {
+    for (index, (_, puts)) in by_loader.into_iter().enumerate() {
         let mut session =
-            Session::new(seats.clone(), place, false, drive.zero, drive.timeout, Arc::default());
-        let recorder = drive.recorder.clone();
+            ClientSession::new(clients.clone(), index, false, config.zero, config.timeout, Arc::default());
+        let recorder = config.recorder.clone();
         loaders.spawn(async move {
             for (id, put) in puts {
                 recorder.operation(session.perform(2 * id + 1, put, Instant::now()).await);
             }
-            session.into_known()
+            session.into_contexts()
         });
     }
-    let known = loaders.join_all().await.into_iter().flatten().collect();
-    Loaded { records, known: Arc::new(known) }
+    let contexts = loaders.join_all().await.into_iter().flatten().collect();
+    PreloadedRecords { records, contexts: Arc::new(contexts) }
 }
 
-/// Sends the plan. `seats` must not be empty.
-pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, drive: Drive) -> PacingStats {
-    let Loaded { records: first, known } = loaded;
-    let roams = plan.workload().sessions_at == SessionsAt::Roaming;
-    let seats: Arc<[Seat<T>]> = seats.into();
-    let session = |place| Session::new(seats.clone(), place, roams, drive.zero, drive.timeout, known.clone());
+/// Sends the plan. `clients` must not be empty.
+pub async fn drive<T: Target>(
+    plan: WorkloadPlan,
+    clients: &[NodeClient<T>],
+    loaded: PreloadedRecords<T>,
+    drive: DriverConfig,
+) -> PacingStats {
+    let PreloadedRecords { records: first, contexts: known } = loaded;
+    let roams = plan.workload().sessions_at == SessionRouting::Roaming;
+    let clients: Arc<[NodeClient<T>]> = clients.into();
+    let session =
+        |index| ClientSession::new(clients.clone(), index, roams, drive.zero, drive.timeout, known.clone());
     let records = Arc::new(plan.records(drive.duration));
-    let guaranteed = plan.workload().guarantees.map(|it| Guaranteed::new(it, drive.recorder.clone()));
-    let driver = |place| {
-        let mut session = session(place);
-        session.guaranteed.clone_from(&guaranteed);
-        Driver { session, drive: drive.clone(), records: records.clone(), pacing: PacingStats::default() }
+    let session_handle =
+        plan.workload().guarantees.map(|guarantees| SessionHandle::new(guarantees, drive.recorder.clone()));
+    let driver = |index| {
+        let mut session = session(index);
+        session.handle.clone_from(&session_handle);
+        SessionDriver {
+            session,
+            config: drive.clone(),
+            records: records.clone(),
+            pacing: PacingStats::default(),
+        }
     };
     let sessions = plan.workload().sessions;
     let mut running = JoinSet::new();
-    if let Arrivals::Closed { think } = plan.workload().arrivals {
+    if let ArrivalProcess::Closed { think } = plan.workload().arrivals {
         for number in 0..sessions {
             let ids = (first + u64::from(number)..).step_by(sessions as usize);
             // During the ramp one session after the other begins.
             let begin = plan.workload().ramp.mul_f64(f64::from(number) / f64::from(sessions));
-            running.spawn(driver(number as usize).run_closed(plan.of_session(number), ids, begin, think));
+            running.spawn(driver(number as usize).run_closed(plan.for_session(number), ids, begin, think));
         }
     } else {
         // Of the two sessions of a probe the first one sends both.
         let step = if plan.workload().probe.is_some() { 2 } else { 1 };
         let mut queues = BTreeMap::new();
-        for (place, number) in (0..sessions).step_by(step).enumerate() {
+        for (index, number) in (0..sessions).step_by(step).enumerate() {
             let (queue, planned) = unbounded_channel();
             queues.insert(number, queue);
-            let reader = session(place_of_reader(place, seats.len()));
-            running.spawn(driver(place).run(planned, reader));
+            let reader = session(reader_node_index(index, clients.len()));
+            running.spawn(driver(index).run(planned, reader));
         }
-        hand_out(plan, first, &drive, queues).await;
+        dispatch(plan, first, &drive, queues).await;
     }
     let mut pacing = PacingStats::default();
     for session in running.join_all().await {
@@ -160,13 +190,19 @@ pub async fn drive<T: Target>(plan: Plan, seats: &[Seat<T>], loaded: Loaded<T>, 
 
 /// Hands each session what it is to send, with the numbers of the operations from `first` on, some time ahead: the whole of
 /// a long plan would fill the memory. What a slow session has not sent yet waits in its queue.
-async fn hand_out(plan: Plan, first: u64, drive: &Drive, queues: BTreeMap<u32, Queue>) {
-    let planned = plan.take_while(|it| it.intended < drive.duration);
-    let sent = planned.filter(|it| it.kind == OperationKind::Get || it.intended < drive.writes_until);
-    let mut until = drive.start;
+async fn dispatch(
+    plan: WorkloadPlan,
+    first: u64,
+    config: &DriverConfig,
+    queues: BTreeMap<u32, SessionQueue>,
+) {
+    let planned = plan.take_while(|operation| operation.intended < config.duration);
+    let sent = planned
+        .filter(|operation| operation.kind == OperationKind::Get || operation.intended < config.writes_until);
+    let mut until = config.start;
     for (id, operation) in (first..).zip(sent) {
-        while drive.start + operation.intended > until + AHEAD {
-            until += AHEAD;
+        while config.start + operation.intended > until + LOOKAHEAD {
+            until += LOOKAHEAD;
             sleep_until(until).await;
         }
         let queue = queues.get(&operation.session).expect("every session that sends has a queue");
@@ -176,44 +212,44 @@ async fn hand_out(plan: Plan, first: u64, drive: &Drive, queues: BTreeMap<u32, Q
 }
 
 /// What one session is to send.
-type Queue = UnboundedSender<(u64, PlannedOperation<PlannedKey>)>;
+type SessionQueue = UnboundedSender<(u64, PlannedOperation<PlannedKey>)>;
 
 /// Where the reader of a session's probes sits: with enough sessions, at every other member alike.
-fn place_of_reader(session: usize, members: usize) -> usize {
-    session + 1 + (session / members) % (members - 1).max(1)
+fn reader_node_index(session: usize, nodes: usize) -> usize {
+    session + 1 + (session / nodes) % (nodes - 1).max(1)
 }
 
 /// Has one session do what is planned for it.
 #[derive(Debug)]
-struct Driver<T: Target> {
-    session: Session<T>,
-    drive: Drive,
+struct SessionDriver<T: Target> {
+    session: ClientSession<T>,
+    config: DriverConfig,
     /// Shared by all sessions.
-    records: Arc<Records>,
+    records: Arc<RecordSet>,
     pacing: PacingStats,
 }
 
-impl<T: Target> Driver<T> {
+impl<T: Target> SessionDriver<T> {
     /// Sends what is planned at its times; `reader` sends the gets of its probes.
     async fn run(
         mut self,
         mut queue: UnboundedReceiver<(u64, PlannedOperation<PlannedKey>)>,
-        mut reader: Session<T>,
+        mut reader: ClientSession<T>,
     ) -> PacingStats {
         while let Some((id, planned)) = queue.recv().await {
-            let due = self.drive.start + planned.intended;
-            let is_free = Instant::now() < due;
+            let due = self.config.start + planned.intended;
+            let was_idle = Instant::now() < due;
             sleep_until(due).await;
             if !self.may_send(planned.kind) {
                 self.pacing.unsent += 1;
                 continue;
             }
-            self.pacing.record(is_free, due.elapsed());
+            self.pacing.record(was_idle, due.elapsed());
             match planned.then_read {
                 Some(then_read) => self.probe(&mut reader, id, planned, then_read).await,
-                None => self.carry_out(id, planned, due).await,
+                None => self.execute(id, planned, due).await,
             }
-            self.drive.finished.fetch_add(1, Ordering::Relaxed);
+            self.config.finished.fetch_add(1, Ordering::Relaxed);
         }
         self.pacing
     }
@@ -221,13 +257,13 @@ impl<T: Target> Driver<T> {
     /// Sends one operation after the other, each so long after the answer to the last, from `begin` on.
     async fn run_closed(
         mut self,
-        plan: Plan,
+        plan: WorkloadPlan,
         ids: impl Iterator<Item = u64>,
         begin: Duration,
         think: Duration,
     ) -> PacingStats {
         let writes_only = plan.workload().read_share == 0.0;
-        let mut due = self.drive.start + begin;
+        let mut due = self.config.start + begin;
         for (id, planned) in ids.zip(plan) {
             sleep_until(due).await;
             if !self.may_send(planned.kind) {
@@ -237,27 +273,27 @@ impl<T: Target> Driver<T> {
                 // Nothing is written any more; the next read may come at once.
                 continue;
             }
-            self.carry_out(id, planned, Instant::now()).await;
-            self.drive.finished.fetch_add(1, Ordering::Relaxed);
+            self.execute(id, planned, Instant::now()).await;
+            self.config.finished.fetch_add(1, Ordering::Relaxed);
             due = Instant::now() + think;
         }
         self.pacing
     }
 
-    async fn carry_out(&mut self, id: u64, planned: PlannedOperation<PlannedKey>, mut due: Instant) {
-        let (planned, new) = planned.choose_key(&self.records);
-        if planned.kind != OperationKind::Get && planned.basis == Basis::Read {
+    async fn execute(&mut self, id: u64, planned: PlannedOperation<PlannedKey>, mut due: Instant) {
+        let (planned, inserted_record) = planned.choose_key(&self.records);
+        if planned.kind != OperationKind::Get && planned.basis == ContextSource::Read {
             // A read-modify-write reads first: its context is as fresh as the level it reads at gives it.
             let read = PlannedOperation { kind: OperationKind::Get, value: None, ..planned.clone() };
             let read = self.session.perform(2 * id, read, due).await;
-            self.drive.recorder.operation(read);
+            self.config.recorder.operation(read);
             due = Instant::now();
         }
         if self.may_send(planned.kind) {
             let operation = self.session.perform(2 * id + 1, planned, due).await;
-            self.drive.recorder.operation(operation);
-            if let Some(number) = new {
-                self.records.end(number);
+            self.config.recorder.operation(operation);
+            if let Some(number) = inserted_record {
+                self.records.finish_insert(number);
             }
         } else {
             self.pacing.unsent += 1;
@@ -268,33 +304,33 @@ impl<T: Target> Driver<T> {
     /// most likely its own last probe: that is no latency of the cluster's, and does not count as such.
     async fn probe(
         &mut self,
-        reader: &mut Session<T>,
+        reader: &mut ClientSession<T>,
         id: u64,
         planned: PlannedOperation<PlannedKey>,
-        ThenRead { session, after }: ThenRead,
+        ProbeRead { session, after }: ProbeRead,
     ) {
         let (planned, _) = planned.choose_key(&self.records);
-        let session = if self.session.guaranteed.is_some() { planned.session } else { session };
+        let session = if self.session.handle.is_some() { planned.session } else { session };
         let read = PlannedOperation { session, kind: OperationKind::Get, value: None, ..planned.clone() };
         let put = self.session.perform(2 * id, planned, Instant::now()).await;
         let acknowledged = put.done.filter(|_| put.is_acknowledged_write());
-        self.drive.recorder.operation(put);
+        self.config.recorder.operation(put);
         let Some(acknowledged) = acknowledged else { return };
-        let due = self.drive.zero + Duration::from_nanos(acknowledged) + after;
+        let due = self.config.zero + Duration::from_nanos(acknowledged) + after;
         sleep_until(due).await;
         if self.may_send(OperationKind::Get) {
-            reader.guaranteed = self.session.guaranteed.take();
+            reader.handle = self.session.handle.take();
             let get = reader.perform(2 * id + 1, read, due).await;
-            self.session.guaranteed = reader.guaranteed.take();
-            self.drive.recorder.operation(get);
+            self.session.handle = reader.handle.take();
+            self.config.recorder.operation(get);
         } else {
             self.pacing.unsent += 1;
         }
     }
 
     fn may_send(&self, kind: OperationKind) -> bool {
-        let until = if kind == OperationKind::Get { self.drive.duration } else { self.drive.writes_until };
-        self.drive.start.elapsed() <= until
+        let until = if kind == OperationKind::Get { self.config.duration } else { self.config.writes_until };
+        self.config.start.elapsed() <= until
     }
 }
 
@@ -303,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_members_are_those_about_as_near_as_the_nearest() {
+    fn nearest_nodes_include_those_within_tolerance() {
         let ms = Duration::from_millis;
         assert_eq!(are_near(&[ms(12), ms(10), ms(20), Duration::MAX]), [true, true, false, false]);
         assert_eq!(are_near(&[Duration::ZERO; 2]), [true, true]);
@@ -311,8 +347,8 @@ mod tests {
     }
 
     #[test]
-    fn readers_sit_at_every_other_member() {
-        let pairs = (0..6).map(|session| (session % 3, place_of_reader(session, 3) % 3));
+    fn probe_readers_cover_all_other_nodes() {
+        let pairs = (0..6).map(|session| (session % 3, reader_node_index(session, 3) % 3));
         assert_eq!(pairs.collect::<Vec<_>>(), [(0, 1), (1, 2), (2, 0), (0, 2), (1, 0), (2, 1)]);
     }
 }

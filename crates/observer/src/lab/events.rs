@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{ClockOffset, DiskDurability, DiskFault, Scenario, ScenarioAction, ScenarioStep};
 
-use super::course::nanos;
+use super::runner::nanos;
 use crate::history::ScenarioEvent;
 
 /// What is in force after the steps so far.
 #[derive(Debug)]
-pub(super) struct Timeline<'a> {
+pub(super) struct FaultTimeline<'a> {
     scenario: &'a Scenario,
     /// Who is cut from whom, in words: by the last partition, and by single links.
     partition: Option<String>,
@@ -23,9 +23,9 @@ pub(super) struct Timeline<'a> {
     links: Option<String>,
     disks_lost: usize,
     /// The nodes whose disks may have lost acknowledged writes.
-    damaged: BTreeSet<String>,
+    corrupted: BTreeSet<String>,
     /// True after damage that hits each record on one node at most.
-    has_distinct_damage: bool,
+    has_distinct_corruption: bool,
     /// The disks that misbehave, in words, each with the time until which it does.
     disk_faults: Vec<(String, Duration)>,
     /// Those that were to be removed.
@@ -33,7 +33,7 @@ pub(super) struct Timeline<'a> {
     pub(super) phase: String,
 }
 
-impl<'a> Timeline<'a> {
+impl<'a> FaultTimeline<'a> {
     pub(super) fn new(scenario: &'a Scenario) -> Self {
         let phase = scenario.phases().first().map_or_else(String::new, |it| it.label.to_owned());
         Self {
@@ -45,8 +45,8 @@ impl<'a> Timeline<'a> {
             clocks: BTreeMap::new(),
             links: None,
             disks_lost: 0,
-            damaged: BTreeSet::new(),
-            has_distinct_damage: false,
+            corrupted: BTreeSet::new(),
+            has_distinct_corruption: false,
             disk_faults: Vec::new(),
             removed: BTreeSet::new(),
             phase,
@@ -54,7 +54,7 @@ impl<'a> Timeline<'a> {
     }
 
     /// The event that `step` is.
-    pub(super) fn take(&mut self, step: &ScenarioStep) -> ScenarioEvent {
+    pub(super) fn apply(&mut self, step: &ScenarioStep) -> ScenarioEvent {
         if let Some(phase) = step.phase() {
             phase.clone_into(&mut self.phase);
         }
@@ -70,7 +70,7 @@ impl<'a> Timeline<'a> {
                 self.down.insert(node.clone());
                 self.disks_lost += usize::from(*lose_disk);
             }
-            ScenarioAction::Disk { node, fault } => self.note_disk_fault(node, *fault, step),
+            ScenarioAction::Disk { node, fault } => self.record_disk_fault(node, *fault, step),
             ScenarioAction::Ring(change) => self.removed.extend(change.remove.iter().cloned()),
             ScenarioAction::Restart(node) => drop(self.down.remove(node)),
             ScenarioAction::Pause { lasting, .. } => {
@@ -86,7 +86,7 @@ impl<'a> Timeline<'a> {
             at: nanos(step.at()),
             phase: self.phase.clone(),
             what: describe(step.action()),
-            fault: !self.in_force(step.at()).is_empty(),
+            fault: !self.active_faults(step.at()).is_empty(),
         }
     }
 
@@ -94,16 +94,16 @@ impl<'a> Timeline<'a> {
     /// unless the nodes came back to hand over. Damage in different records costs each write one copy at most.
     pub(super) fn disks_lost(&self) -> usize {
         let removed =
-            self.removed.intersection(&self.down).filter(|node| !self.damaged.contains(*node)).count();
-        self.disks_lost + self.damaged.len() + removed + usize::from(self.has_distinct_damage)
+            self.removed.intersection(&self.down).filter(|node| !self.corrupted.contains(*node)).count();
+        self.disks_lost + self.corrupted.len() + removed + usize::from(self.has_distinct_corruption)
     }
 
-    fn note_disk_fault(&mut self, node: &str, fault: DiskFault, step: &ScenarioStep) {
+    fn record_disk_fault(&mut self, node: &str, fault: DiskFault, step: &ScenarioStep) {
         match fault {
-            DiskFault::Damage { distinct: true, .. } => self.has_distinct_damage = true,
+            DiskFault::Damage { distinct: true, .. } => self.has_distinct_corruption = true,
             DiskFault::PowerLoss if !is_buffered(self.scenario) => {}
             DiskFault::Damage { distinct: false, .. } | DiskFault::Rollback | DiskFault::PowerLoss => {
-                self.damaged.insert(node.to_owned());
+                self.corrupted.insert(node.to_owned());
             }
             DiskFault::Io { lasting, .. } => {
                 self.disk_faults.push((describe(step.action()), step.at() + lasting))
@@ -113,12 +113,16 @@ impl<'a> Timeline<'a> {
     }
 
     /// The faults in force at a time after the last step, in words.
-    pub(super) fn in_force(&self, at: Duration) -> Vec<String> {
-        let down = self.down.iter().map(|member| format!("{member} is down"));
-        let clocks = self.clocks.iter().map(|(member, by)| format!("the clock of {member} is off by {by}"));
+    pub(super) fn active_faults(&self, at: Duration) -> Vec<String> {
+        let down = self.down.iter().map(|node| format!("{node} is down"));
+        let clocks = self.clocks.iter().map(|(node, by)| format!("the clock of {node} is off by {by}"));
         let paused = (self.paused_until > at).then(|| "a member pauses".to_owned());
         let links = self.partition.iter().chain(&self.blocks).chain(&self.links).cloned();
-        let disks = self.disk_faults.iter().filter(|(_, until)| *until > at).map(|(what, _)| what.clone());
+        let disks = self
+            .disk_faults
+            .iter()
+            .filter(|(_, until)| *until > at)
+            .map(|(description, _)| description.clone());
         down.chain(paused).chain(disks).chain(clocks).chain(links).collect()
     }
 
@@ -149,11 +153,12 @@ fn describe(action: &ScenarioAction) -> String {
         ScenarioAction::Crash { node, lose_disk: false } => format!("{node} crashes"),
         ScenarioAction::Crash { node, lose_disk: true } => format!("{node} crashes and loses its disk"),
         ScenarioAction::Ring(change) => {
-            let asked = [(&change.join, "join"), (&change.leave, "leave"), (&change.remove, "be removed")];
-            let asked = asked
+            let requested =
+                [(&change.join, "join"), (&change.leave, "leave"), (&change.remove, "be removed")];
+            let requested = requested
                 .iter()
-                .flat_map(|(nodes, what)| nodes.iter().map(move |node| format!("{node} is to {what}")));
-            asked.collect::<Vec<_>>().join(", ")
+                .flat_map(|(nodes, verb)| nodes.iter().map(move |node| format!("{node} is to {verb}")));
+            requested.collect::<Vec<_>>().join(", ")
         }
         ScenarioAction::Disk { node, fault } => format!("the disk of {node} {fault}"),
         ScenarioAction::Restart(node) => format!("{node} restarts"),

@@ -17,35 +17,35 @@ use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, ClusterError, ClusterPlan};
-use super::convergence::peek;
-use super::course::{Course, Observed, nanos};
+use super::convergence::read_replicas;
 use super::disks::Disks;
-use super::divergence::Sampling;
-use super::driver::{Drive, seats};
-use super::events::{Timeline, is_buffered};
-use super::ground::Ground;
-use super::pulse::LevelPulse;
-use super::recorder::{Keep, Recorder};
-use super::registers::Registers;
-use super::stores::{Store, StoreError};
-use super::target::Seat;
+use super::divergence::DivergenceSampler;
+use super::driver::{DriverConfig, session_clients};
+use super::events::{FaultTimeline, is_buffered};
+use super::live_stats::LevelStats;
+use super::recorder::{HistoryStorage, Recorder};
+use super::registers::RegisterClient;
+use super::runner::{RunOutcome, Runner, nanos};
+use super::stores::{ExternalStoreError, StoreSpec};
+use super::target::NodeClient;
+use super::testbed::Testbed;
 use super::watches::Watchers;
-use crate::beliefs::Beliefs;
 use crate::compact::CompactHistory;
+use crate::failure_detection::FailureDetectorStats;
 use crate::history::{DataModel, History, HistoryHeader};
 use crate::invariants::{
     FinalState, Invariant, InvariantViolation, check_sibling_invariants, lost_to_older_writes,
     missed_by_quorums, not_converged, reused_dots, unwritten_values,
 };
 use crate::pacing::LoadSummary;
-use crate::registers::Linearizability;
-use crate::sessions::Sessions;
-use crate::summary::{Convergence, Divergence, Exchange, Queue};
-use crate::workload::{Plan, Workload, WorkloadError};
+use crate::registers::LinearizabilityResult;
+use crate::sessions::SessionResults;
+use crate::summary::{Convergence, Divergence, ExchangeRecord, QueuePeak};
+use crate::workload::{Workload, WorkloadError, WorkloadPlan};
 
 /// Where to run it.
 #[derive(Debug, Clone)]
-pub enum World {
+pub enum SystemUnderTest {
     /// On real sockets and disks of this machine.
     Live {
         /// Where the members' directories are made, one each.
@@ -58,18 +58,18 @@ pub enum World {
     Simulated,
     /// On another store, with the same load: its members have the names and the number of the cluster's, and the rest of
     /// the cluster's plan means nothing.
-    Elsewhere {
+    ExternalStore {
         /// The store.
-        store: Store,
+        store: StoreSpec,
         /// Where the directories of members that are started are made, one each.
         directory: PathBuf,
     },
     /// On a cluster of chinwag's own that runs already, whoever started it; the plan of the cluster means nothing.
-    Beside {
+    RunningCluster {
         /// A client of each member, by the member's name.
         clients: BTreeMap<String, Client>,
         /// Stands before all keys: no other keys of the cluster may begin so.
-        before_keys: String,
+        key_prefix: String,
     },
 }
 
@@ -98,7 +98,7 @@ pub enum ExperimentError {
     Cluster(#[from] ClusterError),
     /// The other store did not start, or cannot be asked what is planned.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] ExternalStoreError),
     /// A step of the scenario could not be taken.
     #[error(transparent)]
     Play(Box<dyn std::error::Error + Send + Sync>),
@@ -120,7 +120,7 @@ pub enum ExperimentError {
 
 /// How far an experiment is.
 #[derive(Debug, Clone)]
-pub struct Progress {
+pub struct ExperimentProgress {
     /// Time since the load began.
     pub elapsed: Duration,
     /// How long the load lasts.
@@ -132,53 +132,53 @@ pub struct Progress {
     /// The faults in force, in words.
     pub faults: Vec<String>,
     /// All members, and whether each runs; none of another store.
-    pub members: Vec<(String, bool)>,
+    pub nodes: Vec<(String, bool)>,
     /// Keys whose owners did not hold the same versions when last looked at, about a second ago at most.
-    pub differing: u64,
+    pub divergent_keys: u64,
     /// All keys; none of another store, whose members are not looked into meanwhile.
     pub keys: u64,
     /// Where operations go as they end.
     pub recorder: Recorder,
     /// Nanoseconds since the history began.
-    pub now: u64,
+    pub now_ns: u64,
 }
 
-impl Progress {
+impl ExperimentProgress {
     pub(super) fn new(
-        drive: &Drive,
-        timeline: &Timeline<'_>,
-        members: Vec<(String, bool)>,
-        (differing, keys): (u64, u64),
+        config: &DriverConfig,
+        timeline: &FaultTimeline<'_>,
+        nodes: Vec<(String, bool)>,
+        (divergent_keys, keys): (u64, u64),
     ) -> Self {
-        let elapsed = drive.start.elapsed();
+        let elapsed = config.start.elapsed();
         Self {
             elapsed,
-            duration: drive.duration,
+            duration: config.duration,
             phase: timeline.phase.clone(),
-            operations: drive.finished.load(Ordering::Relaxed),
-            faults: timeline.in_force(elapsed),
-            members,
-            differing,
+            operations: config.finished.load(Ordering::Relaxed),
+            faults: timeline.active_faults(elapsed),
+            nodes,
+            divergent_keys,
             keys,
-            recorder: drive.recorder.clone(),
-            now: nanos(drive.zero.elapsed()),
+            recorder: config.recorder.clone(),
+            now_ns: nanos(config.zero.elapsed()),
         }
     }
 
     /// How stale and slow operations are, by level, that have ended since this was first asked.
     #[must_use]
-    pub fn levels(&self) -> Vec<LevelPulse> {
-        self.recorder.pulse(self.now)
+    pub fn levels(&self) -> Vec<LevelStats> {
+        self.recorder.live_stats(self.now_ns)
     }
 }
 
 /// What an experiment found.
 #[derive(Debug, Default)]
-pub struct Findings {
+pub struct ExperimentResults {
     /// Every step and every operation; of a long run that was kept in a file, the operations on some of its keys.
     pub history: History,
     /// Its operations, as measuring takes them.
-    pub ledger: CompactHistory,
+    pub compact_history: CompactHistory,
     /// The member that decided the order of writes when the load began, on a store that has one.
     pub leader: Option<String>,
     /// From the last heal to when all replicas agreed; `None` if they did not.
@@ -194,30 +194,30 @@ pub struct Findings {
     /// Deleted keys that members still had a record of at the end, by name.
     pub tombstones: BTreeMap<String, u64>,
     /// The exchanges of anti-entropy that changed what a member holds.
-    pub exchanges: Vec<Exchange>,
+    pub exchanges: Vec<ExchangeRecord>,
     /// How far replicas were apart over time.
     pub divergence: Divergence,
     /// How soon after the last heal the owners of each key agreed.
     pub convergence: Convergence,
     /// How full the members' queues ever were, the fullest of each kind.
-    pub queues: Vec<Queue>,
+    pub queues: Vec<QueuePeak>,
     /// What the members believed of each other.
-    pub beliefs: Beliefs,
+    pub failure_detector: FailureDetectorStats,
     /// What happened on each link.
     pub links: Vec<LinkReport>,
     /// Of a simulated run, the hash over every packet's time, ends and bytes.
     pub trace: Option<String>,
     /// What a guarantee did for sessions, if they had one.
-    pub sessions: Option<Sessions>,
+    pub sessions: Option<SessionResults>,
     /// The checker's verdict, if keys were registers.
-    pub linearizability: Option<Linearizability>,
+    pub linearizability: Option<LinearizabilityResult>,
 }
 
-impl Findings {
+impl ExperimentResults {
     /// What the members themselves found of the staleness of their answers.
     pub fn verdicts(&self) -> FreshnessCounts {
         let mut sum = FreshnessCounts::default();
-        self.activity.values().for_each(|it| sum += it.verdicts);
+        self.activity.values().for_each(|activity| sum += activity.verdicts);
         sum
     }
 }
@@ -229,118 +229,125 @@ impl Experiment {
     /// [`ExperimentError`] if it could not be run; what it finds, bad or good, is no error.
     pub fn run(
         self,
-        world: World,
-        keep: Keep,
-        on_progress: &mut dyn FnMut(Progress),
-    ) -> LocalBoxFuture<'_, Result<Findings, ExperimentError>> {
+        system: SystemUnderTest,
+        storage: HistoryStorage,
+        on_progress: &mut dyn FnMut(ExperimentProgress),
+    ) -> LocalBoxFuture<'_, Result<ExperimentResults, ExperimentError>> {
         // A future without a name is compiled here, once, and not wherever it is awaited.
-        Box::pin(self.run_in(world, keep, on_progress))
+        Box::pin(self.run_in(system, storage, on_progress))
     }
 
     async fn run_in(
         self,
-        world: World,
-        keep: Keep,
-        on_progress: &mut dyn FnMut(Progress),
-    ) -> Result<Findings, ExperimentError> {
+        system: SystemUnderTest,
+        storage: HistoryStorage,
+        on_progress: &mut dyn FnMut(ExperimentProgress),
+    ) -> Result<ExperimentResults, ExperimentError> {
         let table = FaultTable::new(self.seed);
-        if self.scenario.disk().is_some() && !matches!(world, World::Simulated) {
+        if self.scenario.disk().is_some() && !matches!(system, SystemUnderTest::Simulated) {
             return Err(ExperimentError::NeedsSimulation);
         }
-        let ground = match world {
-            World::Live { directory, clock } => Ground::live(table.clone(), directory, clock),
-            World::Simulated => {
-                let disks = Disks::new(self.scenario.disk(), self.seed).map_err(ClusterError::Scratch)?;
-                Ground::simulated_with(table.clone(), disks)
+        let testbed = match system {
+            SystemUnderTest::Live { directory, clock } => Testbed::live(table.clone(), directory, clock),
+            SystemUnderTest::Simulated => {
+                let disks =
+                    Disks::new(self.scenario.disk(), self.seed).map_err(ClusterError::TempDirectory)?;
+                Testbed::simulated_with(table.clone(), disks)
             }
-            World::Elsewhere { store, directory } => {
-                return self.run_elsewhere(&store, &directory, &table, &keep, on_progress).await;
+            SystemUnderTest::ExternalStore { store, directory } => {
+                return self.run_on_external_store(&store, &directory, &table, &storage, on_progress).await;
             }
-            World::Beside { clients, before_keys } => {
-                return self.run_beside(clients, &before_keys, &table, &keep, on_progress).await;
+            SystemUnderTest::RunningCluster { clients, key_prefix: before_keys } => {
+                return self
+                    .run_on_running_cluster(clients, &before_keys, &table, &storage, on_progress)
+                    .await;
             }
         };
-        self.run_on(ground, table, &keep, on_progress).await
+        self.run_on(testbed, table, &storage, on_progress).await
     }
 
-    /// Runs it on `ground`, under the faults of `table`.
+    /// Runs it on `testbed`, under the faults of `table`.
     pub(super) async fn run_on(
         self,
-        ground: Ground,
+        testbed: Testbed,
         table: FaultTable,
-        keep: &Keep,
-        on_progress: &mut dyn FnMut(Progress),
-    ) -> Result<Findings, ExperimentError> {
+        storage: &HistoryStorage,
+        on_progress: &mut dyn FnMut(ExperimentProgress),
+    ) -> Result<ExperimentResults, ExperimentError> {
         let Self { cluster, scenario, workload, mut keys, seed, configuration } = self;
         let (primaries, quorum) = (workload.primaries, usize::from(cluster.shape.n().get() / 2 + 1));
         let (guarantees, plan, kind) = (workload.guarantees, workload.plan()?, cluster.kind);
         let header = header(&scenario, seed, configuration, &cluster);
-        let recorder = Recorder::new(keep, header).map_err(ExperimentError::History)?;
+        let recorder = Recorder::new(storage, header).map_err(ExperimentError::History)?;
         keys.extend(plan.inserted(scenario.duration()));
         // The acceptors of a register need never agree: none is compared.
         let compared = if kind == ConflictPolicy::Register { &[] } else { &keys[..] };
-        let mut cluster = Cluster::start(cluster, ground, seed).await?;
+        let mut cluster = Cluster::start(cluster, testbed, seed).await?;
         let clients = cluster.clients().clone();
         let client = clients.values().next().expect("a cluster has members");
-        let homes = homes(client, compared).await.map_err(ExperimentError::Ring)?;
-        cluster.replicas().watch(&homes);
+        let placements = fetch_placements(client, compared).await.map_err(ExperimentError::Ring)?;
+        cluster.replicas().watch(&placements);
 
-        let (seats, zero) = begin(&cluster, &plan, &recorder).await;
+        let (node_clients, zero) = begin_history(&cluster, &plan, &recorder).await;
         let watchers = scenario.watch.then(|| Watchers::start(&clients, kind, zero));
-        let mut sampling = Sampling::new(cluster.replicas().clone(), zero);
-        let course = Course {
+        let mut sampler = DivergenceSampler::new(cluster.replicas().clone(), zero);
+        let runner = Runner {
             scenario: &scenario,
             table: &table,
-            members: &clients,
-            homes: &homes,
+            nodes: &clients,
+            placements: &placements,
             replicas: Some(cluster.replicas().clone()),
             zero,
             recorder: recorder.clone(),
         };
-        let taking = take(course, plan, &seats, kind, &mut cluster, |drive, timeline| {
-            sampling.tick();
-            on_progress(Progress::new(drive, timeline, sampling.replicas.members(), sampling.last()));
+        let running = run_for_kind(runner, plan, &node_clients, kind, &mut cluster, |config, timeline| {
+            sampler.tick();
+            on_progress(ExperimentProgress::new(config, timeline, sampler.replicas.nodes(), sampler.last()));
         });
-        let Observed { start, deadline, disks_lost, pacing, agreed, convergence } = Box::pin(taking).await?;
+        let RunOutcome { start, deadline, disks_lost, pacing, converged_after: agreed, convergence } =
+            Box::pin(running).await?;
         cluster.wait_for_hints(deadline).await;
-        let divergence = sampling.end();
+        let divergence = sampler.finish();
 
-        let state = peek(&clients, compared).await;
-        let told = recorder.told(std::mem::take);
-        let (history, ledger) = recorder.finish().map_err(ExperimentError::History)?;
-        let mut violations = violations(&history, &ledger, &state, &cluster.replicas().homes(), disks_lost);
-        let linearizability =
-            (kind == ConflictPolicy::Register).then(|| Linearizability::judge(&ledger, &mut violations));
-        let sessions = guarantees.map(|it| Sessions::judge(&ledger, it, told, &mut violations));
-        violations.extend(violations_of_ring(&cluster).chain(violations_of_members(&cluster)));
-        violations.extend(violations_of_operation(&mut cluster));
-        let whole_until =
-            quorums_whole_until(&scenario, quorum).map_or(u64::MAX, |it| nanos(start - zero + it));
-        if primaries && ledger.model() == DataModel::Siblings {
-            violations.extend(missed_by_quorums(&ledger, whole_until));
+        let state = read_replicas(&clients, compared).await;
+        let session_counts = recorder.session_counts(std::mem::take);
+        let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
+        let mut violations =
+            data_violations(&history, &compact_history, &state, &cluster.replicas().placements(), disks_lost);
+        let linearizability = (kind == ConflictPolicy::Register)
+            .then(|| LinearizabilityResult::evaluate(&compact_history, &mut violations));
+        let sessions = guarantees.map(|guarantees| {
+            SessionResults::evaluate(&compact_history, guarantees, session_counts, &mut violations)
+        });
+        violations.extend(ring_violations(&cluster).chain(node_violations(&cluster)));
+        violations.extend(operational_violations(&mut cluster));
+        let intact_until =
+            quorums_intact_until(&scenario, quorum).map_or(u64::MAX, |at| nanos(start - zero + at));
+        if primaries && compact_history.model() == DataModel::Siblings {
+            violations.extend(missed_by_quorums(&compact_history, intact_until));
         }
         if let Some(watchers) = watchers {
-            let strict_until = if primaries || kind == ConflictPolicy::Register { whole_until } else { 0 };
-            violations.extend(watchers.judge(&keys, &ledger, strict_until).await);
+            let strict_until = if primaries || kind == ConflictPolicy::Register { intact_until } else { 0 };
+            violations.extend(watchers.check(&keys, &compact_history, strict_until).await);
         }
-        let inside = findings_inside(&cluster, &scenario, zero, start);
-        violations.extend(violations_of_queues(&inside.queues));
-        drop((clients, seats));
-        violations.extend(violations_of_tasks(cluster.shutdown().await, "after all members had stopped"));
-        Ok(Findings {
+        let internal = internal_results(&cluster, &scenario, zero, start);
+        violations.extend(queue_violations(&internal.queues));
+        drop((clients, node_clients));
+        violations.extend(task_violations(cluster.shutdown().await, "after all members had stopped"));
+        Ok(ExperimentResults {
             sessions,
             linearizability,
-            load: pacing.summary(&ledger),
+            load: pacing.summary(&compact_history),
             history,
-            ledger,
+            compact_history,
             converged_after: agreed
-                .filter(|_| violations.iter().all(|it| it.invariant != Invariant::Converged)),
+                .filter(|_| violations.iter().all(|violation| violation.invariant != Invariant::Converged)),
             violations,
             unsent: pacing.unsent,
             divergence,
             convergence,
             links: table.stats(),
-            ..inside
+            ..internal
         })
     }
 
@@ -352,8 +359,11 @@ impl Experiment {
     ///
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be made.
-    pub fn simulate(self, on_progress: &mut dyn FnMut(Progress)) -> Result<Findings, ExperimentError> {
-        self.simulate_into(Keep::Memory, on_progress)
+    pub fn simulate(
+        self,
+        on_progress: &mut dyn FnMut(ExperimentProgress),
+    ) -> Result<ExperimentResults, ExperimentError> {
+        self.simulate_into(HistoryStorage::Memory, on_progress)
     }
 
     /// The same, keeping the history elsewhere than in memory.
@@ -365,10 +375,10 @@ impl Experiment {
     /// As [`simulate`](Self::simulate).
     pub fn simulate_into(
         self,
-        keep: Keep,
-        on_progress: &mut dyn FnMut(Progress),
-    ) -> Result<Findings, ExperimentError> {
-        virtual_time().block_on(self.run(World::Simulated, keep, on_progress))
+        storage: HistoryStorage,
+        on_progress: &mut dyn FnMut(ExperimentProgress),
+    ) -> Result<ExperimentResults, ExperimentError> {
+        virtual_time_runtime().block_on(self.run(SystemUnderTest::Simulated, storage, on_progress))
     }
 }
 
@@ -390,37 +400,44 @@ pub(super) fn header(
 }
 
 /// What only the members can tell, of a history that began at `zero` and a scenario that did at `start`.
-fn findings_inside(cluster: &Cluster, scenario: &Scenario, zero: Instant, start: Instant) -> Findings {
-    Findings {
+fn internal_results(
+    cluster: &Cluster,
+    scenario: &Scenario,
+    zero: Instant,
+    start: Instant,
+) -> ExperimentResults {
+    ExperimentResults {
         activity: cluster.activity(),
         queues: cluster.queues(),
-        beliefs: Beliefs::new(&cluster.lives(start), scenario),
+        failure_detector: FailureDetectorStats::new(&cluster.node_runs(start), scenario),
         exchanges: cluster.exchanges(zero),
         tombstones: cluster.tombstones(),
         trace: cluster.trace_hash(),
-        ..Findings::default()
+        ..ExperimentResults::default()
     }
 }
 
 /// Takes the course with the requests that keys of this kind are asked by.
-async fn take(
-    course: Course<'_, Client>,
-    plan: Plan,
-    seats: &[Seat<Client>],
+async fn run_for_kind(
+    runner: Runner<'_, Client>,
+    plan: WorkloadPlan,
+    node_clients: &[NodeClient<Client>],
     kind: ConflictPolicy,
     cluster: &mut Cluster,
-    tell: impl FnMut(&Drive, &Timeline<'_>),
-) -> Result<Observed, ExperimentError> {
+    on_progress: impl FnMut(&DriverConfig, &FaultTimeline<'_>),
+) -> Result<RunOutcome, ExperimentError> {
     if kind != ConflictPolicy::Register {
-        return course.take(plan, seats, cluster, tell).await;
+        return runner.run(plan, node_clients, cluster, on_progress).await;
     }
-    let seats: Vec<_> =
-        seats.iter().map(|it| Seat { node: it.node.clone(), client: Registers(it.client.clone()) }).collect();
-    course.take(plan, &seats, cluster, tell).await
+    let node_clients: Vec<_> = node_clients
+        .iter()
+        .map(|target| NodeClient { node: target.node.clone(), client: RegisterClient(target.client.clone()) })
+        .collect();
+    runner.run(plan, &node_clients, cluster, on_progress).await
 }
 
 /// A runtime whose clock jumps to the next timer once nothing is left to do.
-pub(super) fn virtual_time() -> Runtime {
+pub(super) fn virtual_time_runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -429,23 +446,23 @@ pub(super) fn virtual_time() -> Runtime {
 }
 
 /// Where the sessions of a plan sit, and when the history begins: now. What passes inside the cluster is followed from then on.
-pub(super) async fn begin(
+pub(super) async fn begin_history(
     cluster: &Cluster,
-    plan: &Plan,
+    plan: &WorkloadPlan,
     recorder: &Recorder,
-) -> (Vec<Seat<Client>>, Instant) {
-    let mut seats = seats(cluster.clients(), plan.workload().sessions_at).await;
-    for seat in &mut seats {
-        seat.client = seat.client.primaries(plan.workload().primaries);
+) -> (Vec<NodeClient<Client>>, Instant) {
+    let mut node_clients = session_clients(cluster.clients(), plan.workload().sessions_at).await;
+    for node_client in &mut node_clients {
+        node_client.client = node_client.client.primaries(plan.workload().primaries);
     }
     let zero = Instant::now();
-    recorder.follow(cluster.followed(zero));
-    (seats, zero)
+    recorder.enable_tracing(cluster.trace_resolver(zero));
+    (node_clients, zero)
 }
 
 /// Where a key lives.
 #[derive(Debug, Clone)]
-pub(super) struct Home {
+pub(super) struct KeyPlacement {
     /// Its partition: dots are counted within it.
     pub(super) partition: u16,
     /// The members that own it.
@@ -453,63 +470,63 @@ pub(super) struct Home {
 }
 
 /// Everything that must hold at the end and does not.
-pub(super) fn violations(
+pub(super) fn data_violations(
     history: &History,
-    ledger: &CompactHistory,
+    compact_history: &CompactHistory,
     state: &FinalState,
-    homes: &BTreeMap<String, Home>,
+    placements: &BTreeMap<String, KeyPlacement>,
     disks_lost: usize,
 ) -> Vec<InvariantViolation> {
     // Registers are judged by their answers alone.
     if history.header.compare_and_set {
         return Vec::new();
     }
-    let owners = owners(homes);
-    let mut violations = match ledger.model() {
+    let owners = owners(placements);
+    let mut violations = match compact_history.model() {
         DataModel::Siblings => {
-            check_sibling_invariants(ledger, state, &state.restricted_to(&owners), disks_lost)
+            check_sibling_invariants(compact_history, state, &state.restricted_to(&owners), disks_lost)
         }
         DataModel::Register => lost_to_older_writes(&history.operations, state, disks_lost),
         // No store that is run here keeps them.
         DataModel::Set | DataModel::List => Vec::new(),
     };
-    violations.extend(unwritten_values(ledger, state));
+    violations.extend(unwritten_values(compact_history, state));
     violations.extend(not_converged(state, &owners));
-    let partition = |key: &str| homes.get(key).map(|it| it.partition);
-    violations.extend(reused_dots(ledger, state, partition));
+    let partition = |key: &str| placements.get(key).map(|it| it.partition);
+    violations.extend(reused_dots(compact_history, state, partition));
     violations
 }
 
 /// What members should know or have done by the end and do not or have not.
-fn violations_of_members(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
-    let doubts = cluster.doubts().into_iter().map(|(who, whom)| {
-        violation(Invariant::ViewComplete, format!("{who} does not believe {whom} alive at the end"))
+fn node_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
+    let incomplete_views = cluster.not_seen_alive().into_iter().map(|(node, peer)| {
+        violation(Invariant::ViewComplete, format!("{node} does not believe {peer} alive at the end"))
     });
-    let hints = cluster.hints_due().into_iter().map(|(who, hints)| {
-        let what = format!("{who} has not delivered {hints} hints to members it believes alive");
-        violation(Invariant::HintsDrained, what)
+    let hints = cluster.hints_due().into_iter().map(|(node, hints)| {
+        let description = format!("{node} has not delivered {hints} hints to members it believes alive");
+        violation(Invariant::HintsDrained, description)
     });
-    let trees = cluster
-        .wrong_trees()
-        .into_iter()
-        .map(|(who, what)| violation(Invariant::TreesHonest, format!("the trees of {who} {what}")));
-    let survivors = violations_of_tasks(cluster.survivors().clone(), "after it had crashed");
-    doubts.chain(hints).chain(trees).chain(survivors)
+    let trees = cluster.merkle_mismatches().into_iter().map(|(node, description)| {
+        violation(Invariant::TreesHonest, format!("the trees of {node} {description}"))
+    });
+    let leaked_tasks = task_violations(cluster.leaked_tasks().clone(), "after it had crashed");
+    incomplete_views.chain(hints).chain(trees).chain(leaked_tasks)
 }
 
 /// The failures that an operator would have had to deal with.
-fn violations_of_operation(cluster: &mut Cluster) -> impl Iterator<Item = InvariantViolation> + use<> {
-    let failures = cluster.failures().into_iter().map(|what| violation(Invariant::NodesSurvive, what));
+fn operational_violations(cluster: &mut Cluster) -> impl Iterator<Item = InvariantViolation> + use<> {
+    let failures =
+        cluster.failures().into_iter().map(|description| violation(Invariant::NodesSurvive, description));
     let rejections = cluster.unjustified_rejections().into_iter();
-    failures.chain(rejections.map(|what| violation(Invariant::RemovalAccepted, what)))
+    failures.chain(rejections.map(|description| violation(Invariant::RemovalAccepted, description)))
 }
 
-fn violations_of_ring(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
+fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
     let fork = |epoch| {
         violation(Invariant::OneRingPerEpoch, format!("members went by two configurations of epoch {epoch}"))
     };
-    let unsettled = |who| {
-        violation(Invariant::RingSettled, format!("{who} is not done with the ring's changes at the end"))
+    let unsettled = |node| {
+        violation(Invariant::RingSettled, format!("{node} is not done with the ring's changes at the end"))
     };
     cluster
         .replicas()
@@ -521,7 +538,7 @@ fn violations_of_ring(cluster: &Cluster) -> impl Iterator<Item = InvariantViolat
 
 /// When a quorum of some key's copies may first be gone. Each lost disk counts, and so do removals, but for the one
 /// that the cluster would refuse. So does a loss that the node itself cannot notice.
-fn quorums_whole_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
+fn quorums_intact_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
     let (mut lost, mut removed) = (0, 0);
     let too_many = scenario.steps().iter().find(|step| {
         match step.action() {
@@ -536,40 +553,41 @@ fn quorums_whole_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
     too_many.map(|step| step.at())
 }
 
-fn violations_of_queues(queues: &[Queue]) -> impl Iterator<Item = InvariantViolation> {
+fn queue_violations(queues: &[QueuePeak]) -> impl Iterator<Item = InvariantViolation> {
     let full = queues.iter().filter(|queue| queue.high_water >= queue.bound);
-    full.map(|Queue { name, high_water, bound, member }| {
-        let what = format!("{name}: a queue of {member} filled up ({high_water} of {bound})");
-        violation(Invariant::QueuesBounded, what)
+    full.map(|QueuePeak { name, high_water, bound, member }| {
+        let description = format!("{name}: a queue of {member} filled up ({high_water} of {bound})");
+        violation(Invariant::QueuesBounded, description)
     })
 }
 
-fn violations_of_tasks(
-    left: BTreeMap<String, usize>,
-    when: &str,
-) -> impl Iterator<Item = InvariantViolation> {
-    left.into_iter().map(move |(who, tasks)| {
-        let whose = if who.is_empty() { "nobody" } else { &who };
-        violation(Invariant::TasksEnded, format!("{tasks} tasks of {whose} ran on {when}"))
+fn task_violations(leaked: BTreeMap<String, usize>, when: &str) -> impl Iterator<Item = InvariantViolation> {
+    leaked.into_iter().map(move |(node, tasks)| {
+        let owner = if node.is_empty() { "nobody" } else { &node };
+        violation(Invariant::TasksEnded, format!("{tasks} tasks of {owner} ran on {when}"))
     })
 }
 
 /// A breach that is about no key.
-fn violation(invariant: Invariant, what: String) -> InvariantViolation {
-    InvariantViolation { invariant, key: String::new(), operations: Vec::new(), what }
+fn violation(invariant: Invariant, description: String) -> InvariantViolation {
+    InvariantViolation { invariant, key: String::new(), operations: Vec::new(), what: description }
 }
 
 /// The owners of each key.
-pub(super) fn owners(homes: &BTreeMap<String, Home>) -> BTreeMap<String, Vec<String>> {
-    homes.iter().map(|(key, home)| (key.clone(), home.owners.clone())).collect()
+pub(super) fn owners(placements: &BTreeMap<String, KeyPlacement>) -> BTreeMap<String, Vec<String>> {
+    placements.iter().map(|(key, placement)| (key.clone(), placement.owners.clone())).collect()
 }
 
 /// Where each key lives, as the members see it.
-pub(super) async fn homes(client: &Client, keys: &[String]) -> Result<BTreeMap<String, Home>, RequestError> {
-    let mut homes = BTreeMap::new();
+pub(super) async fn fetch_placements(
+    client: &Client,
+    keys: &[String],
+) -> Result<BTreeMap<String, KeyPlacement>, RequestError> {
+    let mut placements = BTreeMap::new();
     for key in keys {
-        let located = client.locate(key.clone()).await?;
-        homes.insert(key.clone(), Home { partition: located.partition, owners: located.owners });
+        let location = client.locate(key.clone()).await?;
+        placements
+            .insert(key.clone(), KeyPlacement { partition: location.partition, owners: location.owners });
     }
-    Ok(homes)
+    Ok(placements)
 }

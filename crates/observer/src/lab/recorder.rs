@@ -12,15 +12,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::legs::Followed;
-use super::pulse::{LevelPulse, Pulse};
+use super::live_stats::{LevelStats, LiveStats};
+use super::tracing::TraceResolver;
 use crate::compact::CompactHistory;
 use crate::history::{History, HistoryHeader, HistoryWriter, Operation, ScenarioEvent};
-use crate::sessions::Told;
+use crate::sessions::SessionCounters;
 
 /// Where an experiment's history is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Keep {
+pub enum HistoryStorage {
     /// In memory, with every field of every operation: for runs of less than a million or so.
     Memory,
     /// In a new file at this path, as it happens. Memory holds under 100 bytes of an operation, and 50,000 operations whole.
@@ -32,44 +32,44 @@ pub enum Keep {
 pub struct Recorder(Arc<Mutex<Recording>>);
 
 /// So long after an operation has ended it is waited for what still passes between its coordinator and replicas.
-const SETTLED: Duration = Duration::from_secs(5);
+const TRACE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// At most so many operations of a history in a file stay in memory too.
-const SAMPLE_MAX: usize = 50_000;
+const MAX_SAMPLE: usize = 50_000;
 
 #[derive(Debug)]
 struct Recording {
     history: History,
     file: Option<HistoryFile>,
-    ledger: CompactHistory,
-    followed: Option<Followed>,
+    compact_history: CompactHistory,
+    resolver: Option<TraceResolver>,
     /// For who watches the run while it lasts, if anybody does.
-    pulse: Option<Pulse>,
+    live_stats: Option<LiveStats>,
     /// What has ended, and when.
     waiting: VecDeque<(Instant, Operation)>,
     /// Of operations in a file, those stay in memory whose keys have so many zeros at the end of their hashes.
-    zeros: u32,
-    told: Told,
+    sample_bits: u32,
+    session_counts: SessionCounters,
 }
 
 impl Recording {
     /// Keeps what has waited long enough since it ended.
-    fn settle(&mut self, is_enough: impl Fn(Duration) -> bool) {
+    fn flush_waiting(&mut self, is_enough: impl Fn(Duration) -> bool) {
         while let Some((_, mut operation)) =
-            self.waiting.pop_front_if(|(ended, _)| is_enough(ended.elapsed()))
+            self.waiting.pop_front_if(|(finished_at, _)| is_enough(finished_at.elapsed()))
         {
-            if let Some(followed) = &self.followed {
-                followed.tell(&mut operation);
+            if let Some(resolver) = &self.resolver {
+                resolver.attach_spans(&mut operation);
             }
-            self.keep(operation);
+            self.store(operation);
         }
-        self.keep_events_inside();
+        self.store_cluster_events();
     }
 
     /// Keeps what has happened inside the cluster since the last call.
-    fn keep_events_inside(&mut self) {
-        let Some(followed) = &self.followed else { return };
-        let (changes, mut repairs) = (followed.link_changes(), followed.repairs());
+    fn store_cluster_events(&mut self) {
+        let Some(resolver) = &self.resolver else { return };
+        let (changes, mut repairs) = (resolver.link_changes(), resolver.repairs());
         if let Some(file) = &mut self.file {
             for change in &changes {
                 file.write(|writer| writer.link(change));
@@ -77,29 +77,29 @@ impl Recording {
             for repair in &repairs {
                 file.write(|writer| writer.repair(repair));
             }
-            repairs.retain(|repair| zeros(&repair.key) >= self.zeros);
+            repairs.retain(|repair| hash_trailing_zeros(&repair.key) >= self.sample_bits);
         }
         self.history.links.extend(changes);
         self.history.repairs.extend(repairs);
     }
 
-    fn keep(&mut self, operation: Operation) {
+    fn store(&mut self, operation: Operation) {
         let operations = &mut self.history.operations;
         let Some(file) = &mut self.file else { return operations.push(operation) };
         file.write(|writer| writer.operation(&operation));
-        if zeros(&operation.key) >= self.zeros {
+        if hash_trailing_zeros(&operation.key) >= self.sample_bits {
             operations.push(operation);
         }
         // Whole keys go, as what was read is told by what was written.
-        while operations.len() > SAMPLE_MAX {
-            self.zeros += 1;
-            operations.retain(|operation| zeros(&operation.key) >= self.zeros);
-            self.history.repairs.retain(|repair| zeros(&repair.key) >= self.zeros);
+        while operations.len() > MAX_SAMPLE {
+            self.sample_bits += 1;
+            operations.retain(|operation| hash_trailing_zeros(&operation.key) >= self.sample_bits);
+            self.history.repairs.retain(|repair| hash_trailing_zeros(&repair.key) >= self.sample_bits);
         }
     }
 }
 
-fn zeros(key: &str) -> u32 {
+fn hash_trailing_zeros(key: &str) -> u32 {
     let mut hasher = DefaultHasher::new();
     hasher.write(key.as_bytes());
     hasher.finish().trailing_zeros()
@@ -129,56 +129,56 @@ impl Recorder {
     ///
     /// # Errors
     /// If its file cannot be created; one that is there stays as it is.
-    pub fn new(keep: &Keep, header: HistoryHeader) -> io::Result<Self> {
-        let file = match keep {
-            Keep::Memory => None,
-            Keep::File(path) => Some(HistoryFile::create(path, &header)?),
+    pub fn new(storage: &HistoryStorage, header: HistoryHeader) -> io::Result<Self> {
+        let file = match storage {
+            HistoryStorage::Memory => None,
+            HistoryStorage::File(path) => Some(HistoryFile::create(path, &header)?),
         };
-        let (ledger, waiting) = (CompactHistory::with_header(&header), VecDeque::new());
+        let (compact_history, waiting) = (CompactHistory::with_header(&header), VecDeque::new());
         let history = History { header, ..History::default() };
         let recording = Recording {
             history,
             file,
-            ledger,
-            followed: None,
-            pulse: None,
+            compact_history,
+            resolver: None,
+            live_stats: None,
             waiting,
-            zeros: 0,
-            told: Told::default(),
+            sample_bits: 0,
+            session_counts: SessionCounters::default(),
         };
         Ok(Self(Arc::new(Mutex::new(recording))))
     }
 
     /// Has each operation from now on told what passed inside the cluster.
-    pub(super) fn follow(&self, followed: Followed) {
-        self.0.lock().followed = Some(followed);
+    pub(super) fn enable_tracing(&self, resolver: TraceResolver) {
+        self.0.lock().resolver = Some(resolver);
     }
 
     /// Says when measuring began, in nanoseconds since the run's start.
-    pub fn measure_from(&self, time: u64) {
+    pub fn measure_from(&self, time_ns: u64) {
         let recording = &mut *self.0.lock();
-        recording.ledger.set_measured_from_ns(time);
-        recording.history.measured_from_ns = time;
+        recording.compact_history.set_measured_from_ns(time_ns);
+        recording.history.measured_from_ns = time_ns;
         if let Some(file) = &mut recording.file {
-            file.write(|writer| writer.measured_from(time));
+            file.write(|writer| writer.measured_from(time_ns));
         }
     }
 
     /// Takes an operation that has ended.
     pub fn operation(&self, operation: Operation) {
         let recording = &mut *self.0.lock();
-        recording.ledger.push(&operation);
-        if let Some(pulse) = &mut recording.pulse {
-            pulse.take(&operation);
+        recording.compact_history.push(&operation);
+        if let Some(live_stats) = &mut recording.live_stats {
+            live_stats.record(&operation);
         }
         recording.waiting.push_back((Instant::now(), operation));
-        let wait = if recording.followed.is_some() { SETTLED } else { Duration::ZERO };
-        recording.settle(|waited| waited >= wait);
+        let wait = if recording.resolver.is_some() { TRACE_GRACE_PERIOD } else { Duration::ZERO };
+        recording.flush_waiting(|waited| waited >= wait);
     }
 
     /// Counts or takes what sessions with a guarantee were told.
-    pub(super) fn told<T>(&self, with: impl FnOnce(&mut Told) -> T) -> T {
-        with(&mut self.0.lock().told)
+    pub(super) fn session_counts<T>(&self, with: impl FnOnce(&mut SessionCounters) -> T) -> T {
+        with(&mut self.0.lock().session_counts)
     }
 
     /// Takes a step of the scenario.
@@ -190,9 +190,9 @@ impl Recorder {
         recording.history.events.push(event);
     }
 
-    /// How stale and slow operations are that have ended since this was first asked, `now` nanoseconds after the run's start.
-    pub(super) fn pulse(&self, now: u64) -> Vec<LevelPulse> {
-        self.0.lock().pulse.get_or_insert_default().levels(now)
+    /// How stale and slow operations are that have ended since this was first asked, `now_ns` nanoseconds after the run's start.
+    pub(super) fn live_stats(&self, now_ns: u64) -> Vec<LevelStats> {
+        self.0.lock().live_stats.get_or_insert_default().levels(now_ns)
     }
 
     /// What was recorded: the history, with only some of its keys if it is long and in a file, and all for measuring.
@@ -201,17 +201,17 @@ impl Recorder {
     /// If the file could not be written whole.
     pub fn finish(self) -> io::Result<(History, CompactHistory)> {
         let recording = &mut *self.0.lock();
-        recording.settle(|_| true);
-        let (mut history, mut ledger) =
-            (std::mem::take(&mut recording.history), std::mem::take(&mut recording.ledger));
+        recording.flush_waiting(|_| true);
+        let (mut history, mut compact_history) =
+            (std::mem::take(&mut recording.history), std::mem::take(&mut recording.compact_history));
         if let Some(HistoryFile { writer, written }) = recording.file.take() {
             written?;
             writer.finish()?;
         }
-        ledger.seal();
+        compact_history.seal();
         history.operations.sort_by_cached_key(|it| it.id);
         history.sort();
-        Ok((history, ledger))
+        Ok((history, compact_history))
     }
 }
 
@@ -229,8 +229,8 @@ mod tests {
         get
     }
 
-    fn record(keep: &Keep) -> io::Result<(History, CompactHistory)> {
-        let recorder = Recorder::new(keep, HistoryHeader { seed: Some(7), ..HistoryHeader::default() })?;
+    fn record(storage: &HistoryStorage) -> io::Result<(History, CompactHistory)> {
+        let recorder = Recorder::new(storage, HistoryHeader { seed: Some(7), ..HistoryHeader::default() })?;
         recorder.operation(get(2));
         recorder.measure_from(11);
         recorder.event(ScenarioEvent { at: 12, phase: "calm".into(), what: "nothing".into(), fault: false });
@@ -239,45 +239,48 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_what_memory_would_have() {
-        let directory = std::env::temp_dir().join(format!("chinwag-recorder-{}", std::process::id()));
-        let file = Keep::File(directory.clone());
-        let (kept, packed) = record(&Keep::Memory).unwrap();
-        let (rest, same) = record(&file).unwrap();
-        assert_eq!(rest, kept);
-        for ledger in [&packed, &same] {
-            assert_eq!((ledger.len(), ledger.measured_from_ns(), ledger.end_ns()), (2, 11, 25));
+    fn file_and_memory_histories_are_equal() {
+        let path = std::env::temp_dir().join(format!("chinwag-recorder-{}", std::process::id()));
+        let file = HistoryStorage::File(path.clone());
+        let (in_memory, memory_compact) = record(&HistoryStorage::Memory).unwrap();
+        let (sample, file_compact) = record(&file).unwrap();
+        assert_eq!(sample, in_memory);
+        for compact_history in [&memory_compact, &file_compact] {
+            assert_eq!(
+                (compact_history.len(), compact_history.measured_from_ns(), compact_history.end_ns()),
+                (2, 11, 25)
+            );
         }
-        let mut read = History::read(BufReader::new(File::open(&directory).unwrap())).unwrap();
+        let mut read = History::read(BufReader::new(File::open(&path).unwrap())).unwrap();
         read.operations.sort_by_cached_key(|it| it.id);
-        assert_eq!(read, kept);
+        assert_eq!(read, in_memory);
         assert_eq!(record(&file).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
-        std::fs::remove_file(&directory).unwrap();
+        std::fs::remove_file(&path).unwrap();
     }
 
     #[test]
-    fn of_a_long_history_in_a_file_whole_keys_stay_in_memory() {
+    fn long_file_history_keeps_whole_keys_in_memory() {
         let path = std::env::temp_dir().join(format!("chinwag-sample-{}", std::process::id()));
-        let recorder = Recorder::new(&Keep::File(path.clone()), HistoryHeader::default()).unwrap();
-        let ids = 0..SAMPLE_MAX as u64 * 5 / 2;
+        let recorder = Recorder::new(&HistoryStorage::File(path.clone()), HistoryHeader::default()).unwrap();
+        let ids = 0..MAX_SAMPLE as u64 * 5 / 2;
         for id in ids.clone() {
             recorder.operation(Operation { key: format!("key{}", id % 1000), ..get(id) });
         }
-        let (history, ledger) = recorder.finish().unwrap();
+        let (history, compact_history) = recorder.finish().unwrap();
         std::fs::remove_file(&path).unwrap();
         let kept = history.operations.len();
-        assert_eq!(ledger.len(), ids.count());
-        assert!(kept > SAMPLE_MAX / 3 && kept <= SAMPLE_MAX, "{kept}");
+        assert_eq!(compact_history.len(), ids.count());
+        assert!(kept > MAX_SAMPLE / 3 && kept <= MAX_SAMPLE, "{kept}");
         let mut by_key: BTreeMap<&str, usize> = BTreeMap::new();
         for operation in &history.operations {
             *by_key.entry(&operation.key).or_default() += 1;
         }
-        assert!(by_key.values().all(|&of_key| of_key == ledger.len() / 1000), "{by_key:?}");
+        assert!(by_key.values().all(|&count| count == compact_history.len() / 1000), "{by_key:?}");
     }
 
     #[test]
-    fn a_disk_that_fills_up_is_an_error_at_the_end() {
-        let full = Recorder::new(&Keep::Memory, HistoryHeader::default()).unwrap();
+    fn full_disk_is_reported_by_finish() {
+        let full = Recorder::new(&HistoryStorage::Memory, HistoryHeader::default()).unwrap();
         let writer = HistoryWriter::new(
             File::options().write(true).open("/dev/full").unwrap(),
             &HistoryHeader::default(),

@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use chinwag_client::{Client, Expectation, RegisterError, VersionedValue};
 
-use super::target::{Guaranteed, Holdings, Target, outcome};
+use super::target::{ReplicaDump, SessionHandle, Target, error_outcome};
 use crate::history::{Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
-use crate::workload::name_of;
+use crate::workload::value_name;
 
 /// A client of a bucket of kind `register`. In a history a version is a dot of actor 0.
 #[derive(Debug, Clone)]
-pub struct Registers(pub Client);
+pub struct RegisterClient(pub Client);
 
-impl Target for Registers {
+impl Target for RegisterClient {
     type Context = Expectation;
 
     async fn get(
         &self,
         operation: &mut Operation,
         timeout: Duration,
-        _: Option<&mut Guaranteed>,
+        _: Option<&mut SessionHandle>,
     ) -> Result<Expectation, OperationOutcome> {
         let found =
-            self.0.clone().with_timeout(timeout).read(operation.key.clone()).await.map_err(outcome)?;
-        Ok(note_found(operation, found))
+            self.0.clone().with_timeout(timeout).read(operation.key.clone()).await.map_err(error_outcome)?;
+        Ok(record_read(operation, found))
     }
 
     async fn write(
@@ -32,7 +32,7 @@ impl Target for Registers {
         value: Option<Vec<u8>>,
         basis: Option<(u64, Expectation)>,
         timeout: Duration,
-        _: Option<&mut Guaranteed>,
+        _: Option<&mut SessionHandle>,
     ) -> Result<Expectation, OperationOutcome> {
         let (client, key, deletes) =
             (self.0.clone().with_timeout(timeout), operation.key.clone(), value.is_none());
@@ -52,7 +52,7 @@ impl Target for Registers {
             // It was a read, then. Should its value ever be seen, nobody wrote it.
             Err(RegisterError::Mismatch { current }) => {
                 (operation.kind, operation.value, operation.basis) = (OperationKind::Get, None, None);
-                Ok(note_found(operation, current))
+                Ok(record_read(operation, current))
             }
             Err(RegisterError::NotApplied(error)) => {
                 Err(OperationOutcome::Refused { reason: error.to_string() })
@@ -61,24 +61,24 @@ impl Target for Registers {
         }
     }
 
-    async fn answers(&self) -> bool {
-        self.0.answers().await
+    async fn ping(&self) -> bool {
+        self.0.ping().await
     }
 
     /// What one acceptor holds means nothing by itself.
-    async fn holdings(&self, _: &[String]) -> Option<Holdings> {
+    async fn dump(&self, _: &[String]) -> Option<ReplicaDump> {
         None
     }
 }
 
 /// Returns what a write is to expect that builds on it: by turns the version and the value.
-fn note_found(operation: &mut Operation, found: Option<VersionedValue>) -> Expectation {
+fn record_read(operation: &mut Operation, found: Option<VersionedValue>) -> Expectation {
     let Some(VersionedValue { value, version }) = found else {
         operation.outcome = OperationOutcome::NotFound;
         return Expectation::Absent;
     };
     operation.outcome = OperationOutcome::Ok;
     operation.returned =
-        vec![RecordedVersion { value: Some(name_of(&value)), dot: RecordedDot::from((0, version)) }];
+        vec![RecordedVersion { value: Some(value_name(&value)), dot: RecordedDot::from((0, version)) }];
     if version % 2 == 0 { Expectation::Version(version) } else { Expectation::Value(value) }
 }

@@ -6,18 +6,18 @@ use std::collections::BTreeSet;
 
 use chinwag_fuzz_net::Scenario;
 
-use super::experiment::{Experiment, Findings};
+use super::experiment::{Experiment, ExperimentResults};
 use crate::invariants::Invariant;
 use crate::workload::Workload;
 
 /// One run in so many is for less load, at least.
-const LOAD_SHARE: usize = 3;
+const LOAD_BUDGET_DIVISOR: usize = 3;
 /// Operations per second that are few enough.
-const RATE_MIN: f64 = 1.0;
+const MIN_RATE: f64 = 1.0;
 
 /// A failing experiment with fewer faults and less load: it fails as the whole did, with the same seed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Shrunk {
+pub struct ShrunkExperiment {
     /// The faults that are left, and how long it lasts.
     pub scenario: Scenario,
     /// The sessions that are left.
@@ -28,13 +28,13 @@ pub struct Shrunk {
     pub runs: usize,
 }
 
-impl Findings {
+impl ExperimentResults {
     /// The rules that were broken. Replicas that were not seen to agree in time have not converged, though they hold the
     /// same a moment later.
     #[must_use]
-    pub fn broken(&self) -> BTreeSet<Invariant> {
-        let stuck = self.converged_after.is_none().then_some(Invariant::Converged);
-        self.violations.iter().map(|it| it.invariant).chain(stuck).collect()
+    pub fn violated_invariants(&self) -> BTreeSet<Invariant> {
+        let not_converged = self.converged_after.is_none().then_some(Invariant::Converged);
+        self.violations.iter().map(|it| it.invariant).chain(not_converged).collect()
     }
 }
 
@@ -53,60 +53,61 @@ impl Experiment {
     #[must_use]
     pub fn shrink(
         &self,
-        fails: impl Fn(&Findings) -> bool,
+        fails: impl Fn(&ExperimentResults) -> bool,
         budget: usize,
         mut on_run: impl FnMut(usize, &Self),
-    ) -> Shrunk {
+    ) -> ShrunkExperiment {
         let runs = Cell::new(0);
         let mut smallest = self.clone();
         let mut still_fails = |smallest: &mut Self, smaller: Self| {
             on_run(runs.get(), smallest);
             runs.set(runs.get() + 1);
-            let failed = smaller.clone().simulate(&mut |_| {}).is_ok_and(|findings| fails(&findings));
+            let failed = smaller.clone().simulate(&mut |_| {}).is_ok_and(|results| fails(&results));
             if failed {
                 *smallest = smaller;
             }
             failed
         };
-        let without = |left_out: &BTreeSet<usize>| {
-            let scenario = self.scenario.without_faults(left_out);
+        let without = |removed: &BTreeSet<usize>| {
+            let scenario = self.scenario.without_faults(removed);
             Self { scenario, ..self.clone() }
         };
         shrink(
             &self.scenario.fault_steps(),
-            |left_out| still_fails(&mut smallest, without(left_out)),
-            budget - budget / LOAD_SHARE,
+            |removed| still_fails(&mut smallest, without(removed)),
+            budget - budget / LOAD_BUDGET_DIVISOR,
         );
         while smallest
-            .lighter()
+            .reductions()
             .into_iter()
             .take_while(|_| runs.get() < budget)
-            .any(|lighter| still_fails(&mut smallest, lighter))
+            .any(|reduced| still_fails(&mut smallest, reduced))
         {}
         let Self { scenario, workload: Workload { sessions, rate, .. }, .. } = smallest;
-        Shrunk { scenario, sessions, rate, runs: runs.get() }
+        ShrunkExperiment { scenario, sessions, rate, runs: runs.get() }
     }
 
     /// The same with about half of something, what saves most first; none if it is as small as can be.
-    fn lighter(&self) -> Vec<Self> {
-        let load = |sessions, rate| {
+    fn reductions(&self) -> Vec<Self> {
+        let with_load = |sessions, rate| {
             let workload = Workload { sessions, rate, ..self.workload.clone() };
             Self { workload, ..self.clone() }
         };
         let Workload { sessions, rate, .. } = self.workload;
-        let (fewer, slower) = (sessions / 2, (rate / 2.0).max(RATE_MIN));
-        let mut lighter = Vec::new();
+        let (fewer, slower) = (sessions / 2, (rate / 2.0).max(MIN_RATE));
+        let mut reductions = Vec::new();
         if fewer > 0 && slower < rate {
-            lighter.push(load(fewer, slower));
+            reductions.push(with_load(fewer, slower));
         }
         if fewer > 0 {
-            lighter.push(load(fewer, rate));
+            reductions.push(with_load(fewer, rate));
         }
         if slower < rate {
-            lighter.push(load(sessions, slower));
+            reductions.push(with_load(sessions, slower));
         }
-        lighter.extend(self.scenario.with_shorter_tail().map(|scenario| Self { scenario, ..self.clone() }));
-        lighter
+        reductions
+            .extend(self.scenario.with_shorter_tail().map(|scenario| Self { scenario, ..self.clone() }));
+        reductions
     }
 }
 
@@ -120,7 +121,7 @@ pub fn shrink(
     mut fails: impl FnMut(&BTreeSet<usize>) -> bool,
     budget: usize,
 ) -> BTreeSet<usize> {
-    let mut left_out = BTreeSet::new();
+    let mut removed = BTreeSet::new();
     let mut kept = steps.to_vec();
     let mut budget = budget;
     let mut size = kept.len();
@@ -130,14 +131,14 @@ pub fn shrink(
         let mut end = kept.len();
         while end > 0 {
             if budget == 0 {
-                return left_out;
+                return removed;
             }
             budget -= 1;
             let begin = end.saturating_sub(size);
-            let attempt = left_out.iter().chain(&kept[begin..end]).copied().collect();
+            let attempt = removed.iter().chain(&kept[begin..end]).copied().collect();
             if fails(&attempt) {
                 kept.drain(begin..end);
-                left_out = attempt;
+                removed = attempt;
                 shrank = true;
             }
             end = begin;
@@ -148,7 +149,7 @@ pub fn shrink(
             more => more.div_ceil(2),
         };
     }
-    left_out
+    removed
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::recorder::Recorder;
 use crate::history::{
     ConsistencyLevel, Operation, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
 };
-use crate::workload::name_of;
+use crate::workload::value_name;
 
 /// One member of a store, as clients ask it. Clones share their connections.
 ///
@@ -26,7 +26,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         &self,
         operation: &mut Operation,
         timeout: Duration,
-        session: Option<&mut Guaranteed>,
+        session: Option<&mut SessionHandle>,
     ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
 
     /// Puts `value` on the operation's key at its level, or deletes without one; `basis` is an earlier operation with what
@@ -37,40 +37,40 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         value: Option<Vec<u8>>,
         basis: Option<(u64, Self::Context)>,
         timeout: Duration,
-        session: Option<&mut Guaranteed>,
+        session: Option<&mut SessionHandle>,
     ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
 
     /// Whether this member answers; it asks no other for it.
-    fn answers(&self) -> impl Future<Output = bool> + Send;
+    fn ping(&self) -> impl Future<Output = bool> + Send;
 
     /// What this member itself holds of `keys`, and perhaps of others; `None` if it does not say.
-    fn holdings(&self, keys: &[String]) -> impl Future<Output = Option<Holdings>> + Send;
+    fn dump(&self, keys: &[String]) -> impl Future<Output = Option<ReplicaDump>> + Send;
 }
 
 /// A session with a guarantee, whichever member it asks.
 #[derive(Debug, Clone)]
-pub struct Guaranteed {
+pub struct SessionHandle {
     guarantees: Guarantees,
     token: Option<SessionToken>,
     recorder: Recorder,
 }
 
-impl Guaranteed {
+impl SessionHandle {
     pub(super) fn new(guarantees: Guarantees, recorder: Recorder) -> Self {
         Self { guarantees, token: None, recorder }
     }
 
-    fn at(&self, client: &Client) -> Session {
+    fn resume_on(&self, client: &Client) -> Session {
         self.token.clone().map_or_else(|| client.session(self.guarantees), |token| client.resume(token))
     }
 }
 
 /// Versions by key.
-pub type Holdings = BTreeMap<String, BTreeSet<RecordedVersion>>;
+pub type ReplicaDump = BTreeMap<String, BTreeSet<RecordedVersion>>;
 
 /// A member and the way to it.
 #[derive(Debug, Clone)]
-pub struct Seat<T> {
+pub struct NodeClient<T> {
     /// Its name, for the history.
     pub node: String,
     /// A client of it alone.
@@ -84,30 +84,34 @@ impl Target for Client {
         &self,
         operation: &mut Operation,
         timeout: Duration,
-        session: Option<&mut Guaranteed>,
+        session: Option<&mut SessionHandle>,
     ) -> Result<Context, OperationOutcome> {
-        let (key, mut resumed) = (operation.key.clone(), session.as_ref().map(|it| it.at(self)));
+        let (key, mut resumed) =
+            (operation.key.clone(), session.as_ref().map(|handle| handle.resume_on(self)));
         let request = match &mut resumed {
             Some(resumed) => resumed.get(key),
             None => Self::get(self, key),
         };
         let request = request.include_metadata(true).trace(operation.id);
-        let answer = request.consistency(consistency(operation.level)).timeout(timeout).await;
+        let result = request.consistency(to_consistency(operation.level)).timeout(timeout).await;
         if let Some((session, resumed)) = session.zip(resumed) {
             let token = session.token.insert(resumed.token());
-            session.recorder.told(|told| match &answer {
-                Ok(value) => told.answered(value.waited, token.size()),
-                Err(RequestError::DependencyNotMet(_)) => told.not_met += 1,
-                Err(RequestError::DependencyLost(_)) => told.lost += 1,
+            session.recorder.session_counts(|counts| match &result {
+                Ok(value) => counts.record_read(value.waited, token.size()),
+                Err(RequestError::DependencyNotMet(_)) => counts.not_met += 1,
+                Err(RequestError::DependencyLost(_)) => counts.lost += 1,
                 Err(_) => {}
             });
         }
-        let value = answer.map_err(outcome)?;
+        let value = result.map_err(error_outcome)?;
         operation.outcome =
             if value.siblings.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
         let siblings = value.siblings.iter();
         operation.returned = siblings
-            .map(|it| RecordedVersion { value: Some(name_of(&it.value)), dot: RecordedDot::from(it.dot) })
+            .map(|sibling| RecordedVersion {
+                value: Some(value_name(&sibling.value)),
+                dot: RecordedDot::from(sibling.dot),
+            })
             .collect();
         if let Some(evidence) = value.metadata {
             let deleted = evidence.tombstones.into_iter();
@@ -127,13 +131,13 @@ impl Target for Client {
         value: Option<Vec<u8>>,
         basis: Option<(u64, Context)>,
         timeout: Duration,
-        session: Option<&mut Guaranteed>,
+        session: Option<&mut SessionHandle>,
     ) -> Result<Context, OperationOutcome> {
         operation.basis = basis.as_ref().map(|(id, _)| *id);
         let key = operation.key.clone();
         // Where the last writer wins there is none to give.
         let context = basis.map(|(_, context)| context).filter(|context| !context.is_empty());
-        let mut resumed = session.as_ref().map(|it| it.at(self));
+        let mut resumed = session.as_ref().map(|handle| handle.resume_on(self));
         let mut request = match (&mut resumed, value) {
             (Some(resumed), Some(value)) => resumed.put(key, value),
             (Some(resumed), None) => resumed.delete(key, None),
@@ -143,31 +147,34 @@ impl Target for Client {
         if let Some(context) = context {
             request = request.context(context);
         }
-        let request = request.consistency(consistency(operation.level)).timeout(timeout);
-        let receipt = request.trace(operation.id).await.map_err(outcome)?;
+        let request = request.consistency(to_consistency(operation.level)).timeout(timeout);
+        let result = request.trace(operation.id).await.map_err(error_outcome)?;
         if let Some(session) = session {
             session.token = resumed.map(|it| it.token());
         }
         operation.outcome = OperationOutcome::Ok;
-        operation.dot = Some(RecordedDot::from(receipt.dot));
-        operation.replicas = receipt.replicas;
-        Ok(receipt.context)
+        operation.dot = Some(RecordedDot::from(result.dot));
+        operation.replicas = result.replicas;
+        Ok(result.context)
     }
 
-    async fn answers(&self) -> bool {
+    async fn ping(&self) -> bool {
         // A key's place is known to every member.
         self.locate("0").await.is_ok()
     }
 
-    async fn holdings(&self, _all_of_them: &[String]) -> Option<Holdings> {
-        let mut keys = Holdings::new();
+    async fn dump(&self, _keys: &[String]) -> Option<ReplicaDump> {
+        let mut keys = ReplicaDump::new();
         let mut after = None;
         loop {
             let page = self.dump(after).await.ok()?;
             for entry in page.entries.into_iter().filter(|it| it.hint_for.is_none()) {
                 let key = String::from_utf8_lossy(&entry.key).into_owned();
                 keys.entry(key).or_default().extend(entry.versions.into_iter().map(|(dot, value)| {
-                    RecordedVersion { value: value.map(|it| name_of(&it)), dot: RecordedDot::from(dot) }
+                    RecordedVersion {
+                        value: value.map(|bytes| value_name(&bytes)),
+                        dot: RecordedDot::from(dot),
+                    }
                 }));
             }
             match page.next {
@@ -178,7 +185,7 @@ impl Target for Client {
     }
 }
 
-fn consistency(level: ConsistencyLevel) -> Consistency {
+fn to_consistency(level: ConsistencyLevel) -> Consistency {
     match level {
         ConsistencyLevel::One => Consistency::One,
         ConsistencyLevel::Quorum => Consistency::Quorum,
@@ -187,7 +194,7 @@ fn consistency(level: ConsistencyLevel) -> Consistency {
     }
 }
 
-pub(super) fn outcome(error: RequestError) -> OperationOutcome {
+pub(super) fn error_outcome(error: RequestError) -> OperationOutcome {
     match error {
         error if error.nothing_changed() => OperationOutcome::Refused { reason: error.to_string() },
         RequestError::Unknown(reason) => OperationOutcome::Unknown { reason },

@@ -16,8 +16,8 @@ use chinwag_fuzz_net::Scenario;
 use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_node::membership::Preset;
 
-use super::cluster::{ClusterPlan, Shape};
-use super::experiment::{Experiment, Findings};
+use super::cluster::{ClusterPlan, ClusterShape};
+use super::experiment::{Experiment, ExperimentResults};
 use crate::check::{CheckSettings, check};
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, DataModel, History, Operation, OperationKind, RecordedVersion};
@@ -25,9 +25,11 @@ use crate::invariants::{
     FinalState, Invariant, InvariantViolation, check_sibling_invariants, missed_by_quorums, reused_dots,
     unwritten_values,
 };
-use crate::workload::{Arrivals, Keys, SessionsAt, Spread, ValueBytes, Workload, Ycsb};
+use crate::workload::{
+    ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadKeys, YcsbWorkload,
+};
 
-const CUT_IN_TWO: &str = r#"
+const SPLIT_IN_TWO: &str = r#"
 name = "cut in two"
 description = "Both halves are written to"
 duration = "16s"
@@ -45,12 +47,12 @@ heal = true
 "#;
 
 /// A cluster that is cut in two under load and healed, with or without all that brings replicas together again.
-fn cut_in_two(repairs: bool) -> Findings {
-    run(CUT_IN_TWO, repairs)
+fn split_in_two(repairs: bool) -> ExperimentResults {
+    run(SPLIT_IN_TWO, repairs)
 }
 
 #[test]
-fn a_move_that_never_ends_and_quorums_that_do_not_meet_are_found_out() {
+fn stuck_ring_change_and_disjoint_quorums_are_detected() {
     let replaced = r#"
         name = "two leave"
         duration = "20s"
@@ -62,9 +64,9 @@ fn a_move_that_never_ends_and_quorums_that_do_not_meet_are_found_out() {
         ]
     "#;
     let play = |scenario: &str, primaries| {
-        let plan = ClusterPlan { read_repair: false, ..ClusterPlan::new(Shape::Members(5)) };
-        run_under(plan, scenario, |it| {
-            (it.levels, it.primaries) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries)
+        let plan = ClusterPlan { read_repair: false, ..ClusterPlan::new(ClusterShape::Nodes(5)) };
+        run_with_workload(plan, scenario, |workload| {
+            (workload.levels, workload.primaries) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries)
         })
     };
     assert_eq!(play(replaced, true).violations, []);
@@ -75,16 +77,16 @@ fn a_move_that_never_ends_and_quorums_that_do_not_meet_are_found_out() {
         stuck.violations
     );
     // With stand-ins each side of a cut has quorums of its own.
-    let sloppy = play(&CUT_IN_TWO.replace("\"node3\"", "\"node3\", \"node4\""), false);
+    let sloppy = play(&SPLIT_IN_TWO.replace("\"node3\"", "\"node3\", \"node4\""), false);
     assert!(
-        !missed_by_quorums(&sloppy.ledger, u64::MAX).is_empty()
-            && missed_by_quorums(&sloppy.ledger, 1_000_000_000).is_empty()
+        !missed_by_quorums(&sloppy.compact_history, u64::MAX).is_empty()
+            && missed_by_quorums(&sloppy.compact_history, 1_000_000_000).is_empty()
     );
 }
 
-fn run(scenario: &str, repairs: bool) -> Findings {
+fn run(scenario: &str, repairs: bool) -> ExperimentResults {
     let cluster = ClusterPlan {
-        shape: Shape::Members(4),
+        shape: ClusterShape::Nodes(4),
         anti_entropy: repairs.then_some(Duration::from_secs(2)),
         read_repair: repairs,
         hinted_handoff: repairs,
@@ -93,11 +95,15 @@ fn run(scenario: &str, repairs: bool) -> Findings {
     run_on(cluster, scenario)
 }
 
-pub(crate) fn run_on(cluster: ClusterPlan, scenario: &str) -> Findings {
-    run_under(cluster, scenario, |_| {})
+pub(crate) fn run_on(cluster: ClusterPlan, scenario: &str) -> ExperimentResults {
+    run_with_workload(cluster, scenario, |_| {})
 }
 
-fn run_under(cluster: ClusterPlan, scenario: &str, change: impl FnOnce(&mut Workload)) -> Findings {
+fn run_with_workload(
+    cluster: ClusterPlan,
+    scenario: &str,
+    adjust: impl FnOnce(&mut Workload),
+) -> ExperimentResults {
     let keys: Vec<String> = (0..8).map(|key| format!("key{key}")).collect();
     let mut workload = Workload {
         sessions: 6,
@@ -106,49 +112,49 @@ fn run_under(cluster: ClusterPlan, scenario: &str, change: impl FnOnce(&mut Work
         delete_share: 0.1,
         context_share: 0.6,
         levels: vec![(ConsistencyLevel::One, 1.0)],
-        ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 7)
+        ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
     };
-    change(&mut workload);
+    adjust(&mut workload);
     let scenario = Scenario::parse(scenario).unwrap();
     let configuration = serde_json::Value::Null;
     Experiment { cluster, scenario, workload, keys, seed: 7, configuration }.simulate(&mut |_| {}).unwrap()
 }
 
 #[test]
-fn replicas_that_nothing_repairs_are_found_to_differ() {
-    let findings = cut_in_two(false);
-    assert_eq!(findings.converged_after, None);
-    let differ = findings.violations.iter().filter(|it| it.invariant == Invariant::Converged);
-    let differ = differ.count() as u64;
-    assert!(differ > 0, "{:?}", findings.violations);
-    let agreed = findings.convergence.steps.last().map_or(0, |step| step.agreed.count);
-    assert_eq!((findings.convergence.keys, agreed), (8, 8 - differ), "{:?}", findings.convergence);
+fn replicas_without_repair_do_not_converge() {
+    let results = split_in_two(false);
+    assert_eq!(results.converged_after, None);
+    let not_converged = results.violations.iter().filter(|it| it.invariant == Invariant::Converged);
+    let not_converged = not_converged.count() as u64;
+    assert!(not_converged > 0, "{:?}", results.violations);
+    let agreed = results.convergence.steps.last().map_or(0, |step| step.agreed.count);
+    assert_eq!((results.convergence.keys, agreed), (8, 8 - not_converged), "{:?}", results.convergence);
 }
 
 #[test]
-fn a_sound_run_breaks_nothing_and_what_is_forged_in_its_history_is_found() {
-    let findings = cut_in_two(true);
-    assert_eq!(findings.violations, []);
-    let converged = findings.converged_after.unwrap().as_secs_f64() * 1000.0;
-    let last = findings.convergence.steps.last().unwrap();
-    assert_eq!((last.after_ms, last.agreed.count), (converged, 8), "{:?}", findings.convergence);
-    let history = findings.history;
+fn correct_run_passes_and_forged_histories_are_detected() {
+    let results = split_in_two(true);
+    assert_eq!(results.violations, []);
+    let converged = results.converged_after.unwrap().as_secs_f64() * 1000.0;
+    let last = results.convergence.steps.last().unwrap();
+    assert_eq!((last.after_ms, last.agreed.count), (converged, 8), "{:?}", results.convergence);
+    let history = results.history;
     reuse_a_dot(history.clone());
     invent_a_value(history.clone());
-    return_what_was_overwritten(history.clone());
+    return_a_superseded_version(history.clone());
     drop_a_sibling(&history);
-    bring_a_deleted_value_back(&history);
+    resurrect_a_deleted_value(&history);
 }
 
 /// Once each half has given the other up, both have a majority of answers. They share a member only if owners alone count.
 #[test]
-fn quorums_meet_across_a_cut_if_owners_alone_count() {
+fn primary_quorums_intersect_across_a_network_partition() {
     let stale = |primaries| {
-        let findings = run_under(ClusterPlan::new(Shape::Members(4)), CUT_IN_TWO, |workload| {
+        let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(4)), SPLIT_IN_TWO, |workload| {
             (workload.levels, workload.primaries) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries);
         });
-        assert_eq!(findings.violations, []);
-        let report = check(&findings.ledger, &CheckSettings::new(DataModel::Siblings));
+        assert_eq!(results.violations, []);
+        let report = check(&results.compact_history, &CheckSettings::new(DataModel::Siblings));
         report.levels[0].stale.as_ref().unwrap().acknowledged.rate
     };
     assert!(stale(false).count > 0, "{:?}", stale(false));
@@ -158,25 +164,25 @@ fn quorums_meet_across_a_cut_if_owners_alone_count() {
 /// Half a minute of quiet after the trouble: nothing is left of deleted keys, on any member.
 #[test]
 fn a_healed_cluster_keeps_no_tombstone() {
-    let longer = CUT_IN_TWO.replace("duration = \"16s\"", "duration = \"90s\"");
-    let findings = run(&longer, true);
-    let deletes = findings.history.operations.iter().filter(|op| op.kind == OperationKind::Delete);
+    let longer = SPLIT_IN_TWO.replace("duration = \"16s\"", "duration = \"90s\"");
+    let results = run(&longer, true);
+    let deletes = results.history.operations.iter().filter(|op| op.kind == OperationKind::Delete);
     assert!(deletes.filter(|op| op.is_acknowledged_write()).count() > 10);
-    assert_eq!(findings.violations, []);
-    assert!(findings.tombstones.values().all(|&left| left == 0), "{:?}", findings.tombstones);
+    assert_eq!(results.violations, []);
+    assert!(results.tombstones.values().all(|&left| left == 0), "{:?}", results.tombstones);
 }
 
 /// Anti-entropy alone brings the halves together: the owners differ from the cut on, until exchanges after the heal.
 #[test]
 fn divergence_is_seen_for_as_long_as_it_lasts() {
     let cluster = ClusterPlan {
-        shape: Shape::Members(4),
+        shape: ClusterShape::Nodes(4),
         anti_entropy: Some(Duration::from_secs(1)),
         read_repair: false,
         hinted_handoff: false,
         kind: BucketKind::Siblings,
     };
-    let Findings { divergence, exchanges, activity, violations, .. } = run_on(cluster, CUT_IN_TWO);
+    let ExperimentResults { divergence, exchanges, activity, violations, .. } = run_on(cluster, SPLIT_IN_TWO);
     assert_eq!(violations, []);
     assert_eq!(divergence.keys, 8);
     let differing = |from: f64, to: f64| {
@@ -185,31 +191,32 @@ fn divergence_is_seen_for_as_long_as_it_lasts() {
     };
     assert!(differing(0.0, 500.0).eq([0]), "nothing was written yet: {divergence:?}");
     assert_eq!(differing(5_000.0, 13_000.0).count(), 8, "a look each second");
-    assert!(differing(5_000.0, 13_000.0).all(|it| it > 0), "{divergence:?}");
+    assert!(differing(5_000.0, 13_000.0).all(|count| count > 0), "{divergence:?}");
     assert_eq!(divergence.samples.last().map(|it| it.differing), Some(0));
 
-    let halves = |it: &str| it == "node0" || it == "node1";
-    assert!(exchanges.iter().any(|it| it.at > 13_000_000_000 && halves(&it.member) != halves(&it.with)));
+    let is_first_half = |node: &str| node == "node0" || node == "node1";
+    assert!(exchanges.iter().any(|exchange| exchange.at > 13_000_000_000
+        && is_first_half(&exchange.member) != is_first_half(&exchange.with)));
     let keys: u64 = exchanges.iter().map(|it| it.keys).sum();
     assert_eq!(keys, activity.values().map(|it| it.keys_repaired).sum::<u64>());
 }
 
 /// A member whose clock was a minute ahead is compared with the others as soon as it is right, and not a minute later.
 #[test]
-fn a_clock_that_was_wrong_delays_no_repair() {
-    let wrong = CUT_IN_TWO.replace("[[step]]\nat = \"13s\"", "[[step]]\nat = \"2s\"\nclock_jump = { node = \"node0\", by = \"1m\" }\n\n[[step]]\nat = \"12s\"\nclock_skew = { node = \"node0\", by = \"0s\" }\n\n[[step]]\nat = \"13s\"");
-    assert_ne!(wrong, CUT_IN_TWO);
-    let plan = ClusterPlan::new(Shape::Members(4));
-    let findings = run_on(ClusterPlan { read_repair: false, hinted_handoff: false, ..plan }, &wrong);
-    assert_eq!(findings.violations, []);
-    let after = findings.converged_after.unwrap();
+fn corrected_clock_does_not_delay_anti_entropy() {
+    let skewed = SPLIT_IN_TWO.replace("[[step]]\nat = \"13s\"", "[[step]]\nat = \"2s\"\nclock_jump = { node = \"node0\", by = \"1m\" }\n\n[[step]]\nat = \"12s\"\nclock_skew = { node = \"node0\", by = \"0s\" }\n\n[[step]]\nat = \"13s\"");
+    assert_ne!(skewed, SPLIT_IN_TWO);
+    let plan = ClusterPlan::new(ClusterShape::Nodes(4));
+    let results = run_on(ClusterPlan { read_repair: false, hinted_handoff: false, ..plan }, &skewed);
+    assert_eq!(results.violations, []);
+    let after = results.converged_after.unwrap();
     assert!(after < Duration::from_secs(30), "{after:?}");
 }
 
 /// All that a clock can do, and a disk lost with it: of two acknowledged writes the later one stays.
 #[test]
-fn the_last_writer_wins_although_clocks_are_wrong() {
-    const WRONG: &str = r#"
+fn last_writer_wins_despite_clock_skew() {
+    const SKEWED_CLOCKS: &str = r#"
 name = "wrong clocks"
 duration = "40s"
 [links]
@@ -222,27 +229,27 @@ clock_skew = { per_minute = 12, mean = "5s", max = "30s" }
 clock_jump = { per_minute = 12, max = "1m" }
 "#;
     let nodes = ["node0", "node1", "node2", "node3"];
-    let scenario = Scenario::parse(WRONG).unwrap().with_nemesis(7, nodes).to_toml();
-    let findings =
-        run_on(ClusterPlan { kind: BucketKind::Lww, ..ClusterPlan::new(Shape::Members(4)) }, &scenario);
-    assert!(findings.history.operations.iter().filter(|it| it.is_acknowledged_write()).count() > 100);
-    assert_eq!(findings.violations, []);
+    let scenario = Scenario::parse(SKEWED_CLOCKS).unwrap().with_nemesis(7, nodes).to_toml();
+    let results =
+        run_on(ClusterPlan { kind: BucketKind::Lww, ..ClusterPlan::new(ClusterShape::Nodes(4)) }, &scenario);
+    assert!(results.history.operations.iter().filter(|it| it.is_acknowledged_write()).count() > 100);
+    assert_eq!(results.violations, []);
 }
 
 /// A member that is down has what it had, unless its disk is lost.
 #[test]
-fn a_lost_disk_is_seen_at_once() {
+fn lost_disk_shows_as_divergence_immediately() {
     const CRASH: &str = "name = 'crash'\nduration = '8s'\n[[step]]\nat = '4500ms'\ncrash = 'node0'\n";
     let loses_disk = CRASH.replace("'node0'", "{ node = 'node0', lose_disk = true }");
     let after_crash = |scenario: &str| {
-        let repairs = ClusterPlan {
-            shape: Shape::Members(3),
+        let plan = ClusterPlan {
+            shape: ClusterShape::Nodes(3),
             anti_entropy: None,
             read_repair: false,
             hinted_handoff: false,
             kind: BucketKind::Siblings,
         };
-        let Findings { divergence, .. } = run_on(repairs, scenario);
+        let ExperimentResults { divergence, .. } = run_on(plan, scenario);
         divergence.samples.iter().find(|it| it.at_ms > 4_500.0).map_or(0, |it| it.differing)
     };
     let (kept, lost) = (after_crash(CRASH), after_crash(&loses_disk));
@@ -252,19 +259,24 @@ fn a_lost_disk_is_seen_at_once() {
 /// Each put is followed by one get, of another session at another member, as long after its acknowledgement as was
 /// planned; no later put of the key comes between.
 #[test]
-fn probes_read_elsewhere_at_their_times() {
+fn probes_read_from_another_node_after_the_planned_delay() {
     let keys: Vec<String> = (0..16).map(|key| format!("key{key}")).collect();
     let workload = Workload {
         sessions: 12,
         rate: 50.0,
         levels: vec![(ConsistencyLevel::One, 1.0)],
         probe: Some(Duration::ZERO..=Duration::from_millis(100)),
-        ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 7)
+        ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
     };
-    let planned: Vec<Duration> =
-        workload.clone().plan().unwrap().take(250).map(|it| it.then_read.unwrap().after).collect();
+    let planned: Vec<Duration> = workload
+        .clone()
+        .plan()
+        .unwrap()
+        .take(250)
+        .map(|operation| operation.then_read.unwrap().after)
+        .collect();
     let cluster = ClusterPlan {
-        shape: Shape::Members(3),
+        shape: ClusterShape::Nodes(3),
         anti_entropy: None,
         read_repair: false,
         hinted_handoff: false,
@@ -276,7 +288,7 @@ fn probes_read_elsewhere_at_their_times() {
     let experiment = Experiment { cluster, scenario, workload, keys, seed: 7, configuration };
     let operations = experiment.simulate(&mut |_| {}).unwrap().history.operations;
     let by_id: BTreeMap<u64, &Operation> = operations.iter().map(|op| (op.id, op)).collect();
-    let mut seats = BTreeSet::new();
+    let mut node_pairs = BTreeSet::new();
     for (probe, after) in (0..).zip(planned) {
         let [put, get] = [2 * probe, 2 * probe + 1].map(|id| by_id[&id]);
         assert_eq!(
@@ -290,15 +302,15 @@ fn probes_read_elsewhere_at_their_times() {
         let later = operations.iter().filter(|op| op.key == put.key && op.is_write() && op.sent > put.sent);
         assert!(later.map(|op| op.sent).all(|sent| sent > get.done.unwrap()));
         assert!(get.returned.len() <= 1, "a put replaces what its session put before");
-        seats.insert((&put.node, &get.node));
+        node_pairs.insert((&put.node, &get.node));
     }
-    assert_eq!(seats.len(), 6, "every two members: {seats:?}");
+    assert_eq!(node_pairs.len(), 6, "every two members: {node_pairs:?}");
 }
 
 /// Five seconds of workload on three members without faults.
-fn calm(workload: Workload) -> Findings {
+fn run_without_faults(workload: Workload) -> ExperimentResults {
     let cluster = ClusterPlan {
-        shape: Shape::Members(3),
+        shape: ClusterShape::Nodes(3),
         anti_entropy: None,
         read_repair: true,
         hinted_handoff: true,
@@ -309,13 +321,13 @@ fn calm(workload: Workload) -> Findings {
     let keys = (0..16).map(|key| format!("key{key}")).collect();
     let configuration = serde_json::Value::Null;
     let experiment = Experiment { cluster, scenario, workload, keys, seed: 7, configuration };
-    let findings = experiment.simulate(&mut |_| {}).unwrap();
-    assert_eq!(findings.violations, []);
-    findings
+    let results = experiment.simulate(&mut |_| {}).unwrap();
+    assert_eq!(results.violations, []);
+    results
 }
 
 fn sixteen_keys() -> Workload {
-    let keys = Keys::records("key", 16, Spread::Latest).unwrap();
+    let keys = WorkloadKeys::records("key", 16, KeyDistribution::Latest).unwrap();
     Workload {
         sessions: 6,
         rate: 100.0,
@@ -325,11 +337,11 @@ fn sixteen_keys() -> Workload {
 }
 
 #[test]
-fn records_are_there_before_the_load_and_measuring_begins_later() {
+fn preload_precedes_the_workload_and_warm_up_is_not_measured() {
     let second = Duration::from_secs(1);
-    let workload = Workload { ramp: second, warm_up: second, ..Ycsb::D.of(sixteen_keys()) };
-    let workload = Workload { value_bytes: ValueBytes::Fixed(50), ..workload };
-    let history = calm(workload).history;
+    let workload = Workload { ramp: second, warm_up: second, ..YcsbWorkload::D.apply_to(sixteen_keys()) };
+    let workload = Workload { value_bytes: ValueSize::Fixed(50), ..workload };
+    let history = run_without_faults(workload).history;
     let (records, load) = history.operations.split_at(16);
     assert!(records.iter().all(|op| op.is_acknowledged_write() && op.replicas.len() == 3));
     let loaded = records.iter().filter_map(|op| op.done).max().unwrap();
@@ -350,11 +362,11 @@ fn records_are_there_before_the_load_and_measuring_begins_later() {
 
 #[test]
 fn inserted_keys_are_read_once_their_inserts_have_ended() {
-    let history = calm(Ycsb::D.of(sixteen_keys())).history;
+    let history = run_without_faults(YcsbWorkload::D.apply_to(sixteen_keys())).history;
     let puts = history.operations.iter().filter(|op| op.kind == OperationKind::Put);
-    let there_since: BTreeMap<&str, u64> = puts.map(|op| (op.key.as_str(), op.done.unwrap())).collect();
+    let inserted_at: BTreeMap<&str, u64> = puts.map(|op| (op.key.as_str(), op.done.unwrap())).collect();
     let reads = || history.operations.iter().filter(|op| op.kind == OperationKind::Get);
-    assert!(reads().all(|read| there_since[read.key.as_str()] <= read.sent));
+    assert!(reads().all(|read| inserted_at[read.key.as_str()] <= read.sent));
     let number = |op: &Operation| op.key.trim_start_matches("key").parse::<u32>().unwrap();
     assert!(reads().filter(|read| number(read) >= 16).count() > 50, "inserted keys are read");
 }
@@ -362,38 +374,39 @@ fn inserted_keys_are_read_once_their_inserts_have_ended() {
 /// Who was away has missed nothing, and knows at once whom to ask for what it does not own. When clients try again to reach
 /// it is up to them, so it comes back at several times.
 #[test]
-fn a_restarted_member_does_not_deny_what_was_never_written_again() {
-    let mut asked = 0;
+fn restarted_node_never_reports_existing_keys_as_missing() {
+    let mut early_reads = 0;
     for tenth in 0..10 {
-        let history = back_after(Duration::from_millis(9_000 + 100 * tenth));
-        let back = history.events.last().unwrap().at;
+        let history = run_with_restart_at(Duration::from_millis(9_000 + 100 * tenth));
+        let restarted_at = history.events.last().unwrap().at;
         let reads = || history.operations.iter().filter(|op| op.is_answered_read());
         let soon = |op: &&Operation| {
-            op.node == "replica2" && op.done.is_some_and(|at| (back..back + 50_000_000).contains(&at))
+            op.node == "replica2"
+                && op.done.is_some_and(|at| (restarted_at..restarted_at + 50_000_000).contains(&at))
         };
-        asked += reads().filter(soon).count();
-        let denied = reads().filter(|op| op.returned.is_empty());
-        assert_eq!(denied.collect::<Vec<_>>(), Vec::<&Operation>::new());
+        early_reads += reads().filter(soon).count();
+        let not_found = reads().filter(|op| op.returned.is_empty());
+        assert_eq!(not_found.collect::<Vec<_>>(), Vec::<&Operation>::new());
     }
-    assert!(asked > 10, "{asked} reads asked it before it can have heard of anybody");
+    assert!(early_reads > 10, "{early_reads} reads asked it before it can have heard of anybody");
 }
 
 /// Reads of records that all replicas have, one of which is away until then.
-fn back_after(time: Duration) -> History {
+fn run_with_restart_at(time: Duration) -> History {
     let scenario = format!(
         "name = 'back again'\nduration = '11s'\n[links]\nlatency = '20ms'\n\
          [[step]]\nat = '1s'\ncrash = 'replica2'\n[[step]]\nat = '{}ms'\nrestart = 'replica2'",
         time.as_millis()
     );
     let keys: Vec<String> = (0..=255).map(|key| key.to_string()).collect();
-    let workload = Workload::new(Keys::uniform(keys.clone()).unwrap(), 7);
+    let workload = Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7);
     let workload = Workload {
         rate: 200.0,
         sessions: 64,
         levels: vec![(ConsistencyLevel::One, 1.0)],
-        ..Ycsb::C.of(workload)
+        ..YcsbWorkload::C.apply_to(workload)
     };
-    let shape = Shape::Preset(Preset::FourNode);
+    let shape = ClusterShape::Preset(Preset::FourNode);
     let cluster = ClusterPlan {
         shape,
         anti_entropy: None,
@@ -410,27 +423,28 @@ fn back_after(time: Duration) -> History {
 }
 
 #[test]
-fn updates_replace_the_records_they_know() {
+fn updates_supersede_preloaded_records() {
     let keys: Vec<String> = (0..16).map(|key| format!("key{key}")).collect();
-    let workload = Workload { sessions: 1, rate: 50.0, ..Ycsb::A.of(sixteen_keys()) };
-    let workload = Workload { keys: Keys::uniform(keys).unwrap(), ..workload };
-    let history = calm(workload).history;
+    let workload = Workload { sessions: 1, rate: 50.0, ..YcsbWorkload::A.apply_to(sixteen_keys()) };
+    let workload = Workload { keys: WorkloadKeys::uniform(keys).unwrap(), ..workload };
+    let history = run_without_faults(workload).history;
     let puts = || history.operations[16..].iter().filter(|op| op.kind == OperationKind::Put);
     assert!(puts().count() > 80 && puts().all(|op| op.basis.is_some()), "each knows what was there");
     assert!(history.operations.iter().all(|op| op.returned.len() <= 1), "one session makes no siblings");
 }
 
 #[test]
-fn a_closed_loop_asks_on_when_it_is_answered() {
+fn closed_loop_sends_after_response_and_think_time() {
     let think = Duration::from_millis(20);
-    let workload = Workload { arrivals: Arrivals::Closed { think }, ..sixteen_keys() };
-    let Findings { history, load, unsent, .. } = calm(workload);
+    let workload = Workload { arrivals: ArrivalProcess::Closed { think }, ..sixteen_keys() };
+    let ExperimentResults { history, load, unsent, .. } = run_without_faults(workload);
     assert!(unsent <= 6, "a write whose read was the last thing a session did");
     assert_eq!((load.late, load.free), (0, 0));
     for session in 0..6 {
-        let mine: Vec<&Operation> = history.operations.iter().filter(|op| op.session == session).collect();
-        assert!(mine.len() > 100, "{} operations in 5 s of 20 ms and a few each", mine.len());
-        let pauses = mine.windows(2).map(|pair| pair[1].sent - pair[0].done.unwrap());
+        let operations: Vec<&Operation> =
+            history.operations.iter().filter(|op| op.session == session).collect();
+        assert!(operations.len() > 100, "{} operations in 5 s of 20 ms and a few each", operations.len());
+        let pauses = operations.windows(2).map(|pair| pair[1].sent - pair[0].done.unwrap());
         // A write that reads first follows its read at once.
         assert!(
             pauses.into_iter().all(|pause| pause <= 1_000_000 || (20..22).contains(&(pause / 1_000_000)))
@@ -439,50 +453,50 @@ fn a_closed_loop_asks_on_when_it_is_answered() {
 }
 
 #[test]
-fn roaming_sessions_ask_the_members_in_turn() {
-    let workload = Workload { sessions_at: SessionsAt::Roaming, context_share: 0.0, ..sixteen_keys() };
+fn roaming_sessions_rotate_through_the_nodes() {
+    let workload = Workload { sessions_at: SessionRouting::Roaming, context_share: 0.0, ..sixteen_keys() };
     let workload = Workload { delete_share: 0.0, ..workload };
     let nodes = |history: &History, session| {
-        let mine = history.operations.iter().filter(|op| op.session == session);
-        mine.map(|op| op.node.clone()).collect::<Vec<_>>()
+        let operations = history.operations.iter().filter(|op| op.session == session);
+        operations.map(|op| op.node.clone()).collect::<Vec<_>>()
     };
-    let history = calm(workload.clone()).history;
+    let history = run_without_faults(workload.clone()).history;
     assert_eq!(nodes(&history, 0)[..4], ["node0", "node1", "node2", "node0"]);
     assert_eq!(nodes(&history, 1)[..2], ["node1", "node2"]);
-    for at in [SessionsAt::Pinned, SessionsAt::Nearest] {
-        let history = calm(Workload { sessions_at: at, ..workload.clone() }).history;
+    for at in [SessionRouting::Pinned, SessionRouting::Nearest] {
+        let history = run_without_faults(Workload { sessions_at: at, ..workload.clone() }).history;
         for session in 0..6 {
-            let asked: BTreeSet<String> = nodes(&history, session).into_iter().collect();
-            assert_eq!(asked.len(), 1, "{at:?}");
+            let used_nodes: BTreeSet<String> = nodes(&history, session).into_iter().collect();
+            assert_eq!(used_nodes.len(), 1, "{at:?}");
         }
     }
 }
 
 /// A replica on which a delete is undone.
-fn bring_a_deleted_value_back(history: &History) {
+fn resurrect_a_deleted_value(history: &History) {
     let by_id: BTreeMap<u64, &Operation> = history.operations.iter().map(|op| (op.id, op)).collect();
     let deletes =
         history.operations.iter().filter(|op| op.kind == OperationKind::Delete && op.is_acknowledged_write());
-    let (key, back) = deletes
+    let (key, resurrected) = deletes
         .filter_map(|delete| Some((delete.key.clone(), by_id.get(&delete.basis?)?.returned.first()?.clone())))
-        .find(|(_, back)| back.value.is_some())
+        .find(|(_, version)| version.value.is_some())
         .expect("some delete knew a value");
-    let keys = BTreeMap::from([(key.clone(), BTreeSet::from([back]))]);
+    let keys = BTreeMap::from([(key.clone(), BTreeSet::from([resurrected]))]);
     let state = FinalState { replicas: BTreeMap::from([("node0".to_owned(), keys)]) };
-    let found = breaches(history, &state, Invariant::OverwrittenStaysGone);
+    let found = violations_of(history, &state, Invariant::OverwrittenStaysGone);
     assert!(found.iter().any(|it| it.key == key), "{found:?}");
-    assert_eq!(breaches(history, &FinalState::default(), Invariant::OverwrittenStaysGone), []);
+    assert_eq!(violations_of(history, &FinalState::default(), Invariant::OverwrittenStaysGone), []);
 }
 
 /// Those of one invariant, if owners hold `state` at the end.
-fn breaches(history: &History, state: &FinalState, invariant: Invariant) -> Vec<InvariantViolation> {
+fn violations_of(history: &History, state: &FinalState, invariant: Invariant) -> Vec<InvariantViolation> {
     let all = check_sibling_invariants(&CompactHistory::from_history(history), state, state, 0);
     all.into_iter().filter(|it| it.invariant == invariant).collect()
 }
 
 /// A coordinator that counts from the start again.
 fn reuse_a_dot(mut history: History) {
-    let broken = |history: &History| {
+    let duplicate_dots = |history: &History| {
         reused_dots(&CompactHistory::from_history(history), &FinalState::default(), str::to_owned)
     };
     let mut first = BTreeMap::new();
@@ -493,8 +507,11 @@ fn reuse_a_dot(mut history: History) {
         .expect("some key was put twice");
     new.dot = old.dot;
     let ids = [old.id, new.id];
-    let found = broken(&history);
-    assert!(found.iter().any(|it| ids.iter().all(|id| it.operations.contains(id))), "{found:?}");
+    let found = duplicate_dots(&history);
+    assert!(
+        found.iter().any(|violation| ids.iter().all(|id| violation.operations.contains(id))),
+        "{found:?}"
+    );
 }
 
 fn invent_a_value(mut history: History) {
@@ -506,7 +523,7 @@ fn invent_a_value(mut history: History) {
 }
 
 /// A replica that keeps what a write overwrote.
-fn return_what_was_overwritten(mut history: History) {
+fn return_a_superseded_version(mut history: History) {
     let by_id: BTreeMap<u64, Operation> = history.operations.iter().map(|op| (op.id, op.clone())).collect();
     let overwritten: BTreeMap<&str, &RecordedVersion> = by_id
         .values()
@@ -522,7 +539,7 @@ fn return_what_was_overwritten(mut history: History) {
         .expect("some get returned what overwrote another");
     read.returned.push(old.clone());
     let id = read.id;
-    let found = breaches(&history, &FinalState::default(), Invariant::FalseConcurrency);
+    let found = violations_of(&history, &FinalState::default(), Invariant::FalseConcurrency);
     assert!(found.iter().any(|it| it.operations[0] == id), "{found:?}");
 }
 
@@ -533,7 +550,7 @@ fn drop_a_sibling(history: &History) {
         let mut history = history.clone();
         history.operations[at].returned.pop();
         let read = history.operations[at].id;
-        breaches(&history, &FinalState::default(), Invariant::FalseDominance)
+        violations_of(&history, &FinalState::default(), Invariant::FalseDominance)
             .iter()
             .any(|it| it.operations[0] == read)
     });
@@ -541,16 +558,16 @@ fn drop_a_sibling(history: &History) {
 }
 
 #[test]
-fn keys_are_grouped_by_the_members_that_own_them() {
+fn keys_are_grouped_by_preference_list() {
     let keys: Vec<String> = (0..=255).map(|key| key.to_string()).collect();
-    let lists = Shape::Preset(Preset::FourNode).by_preference_list(&keys);
+    let lists = ClusterShape::Preset(Preset::FourNode).by_preference_list(&keys);
     assert_eq!(lists.iter().map(Vec::len).collect::<Vec<_>>(), [64; 4]);
     assert!(
         lists
             .iter()
             .any(|list| list.first().is_some_and(|it| it == "64") && list.contains(&"127".to_owned()))
     );
-    let lists = Shape::Members(5).by_preference_list(&keys);
+    let lists = ClusterShape::Nodes(5).by_preference_list(&keys);
     assert_eq!(lists.iter().map(Vec::len).sum::<usize>(), 256);
     assert!(lists.len() > 5, "five members share the keys in many ways");
 }

@@ -6,12 +6,12 @@ use std::cell::RefCell;
 use chinwag_fuzz_net::{FaultTable, play};
 
 use super::cluster::Cluster;
-use super::course::{nanos, prepare};
 use super::driver::drive;
-use super::events::Timeline;
-use super::experiment::{Experiment, ExperimentError, begin, header, virtual_time};
-use super::ground::Ground;
-use super::recorder::{Keep, Recorder};
+use super::events::FaultTimeline;
+use super::experiment::{Experiment, ExperimentError, begin_history, header, virtual_time_runtime};
+use super::recorder::{HistoryStorage, Recorder};
+use super::runner::{nanos, prepare};
+use super::testbed::Testbed;
 use crate::history::{History, ScenarioEvent};
 
 impl Experiment {
@@ -23,27 +23,27 @@ impl Experiment {
     ///
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be made.
-    pub fn trial(self) -> Result<History, ExperimentError> {
-        virtual_time().block_on(self.load_alone())
+    pub fn simulate_history(self) -> Result<History, ExperimentError> {
+        virtual_time_runtime().block_on(self.run_workload_only())
     }
 
-    async fn load_alone(self) -> Result<History, ExperimentError> {
+    async fn run_workload_only(self) -> Result<History, ExperimentError> {
         let Self { cluster, scenario, workload, seed, configuration, .. } = self;
         let mut plan = workload.plan()?;
         let header = header(&scenario, seed, configuration, &cluster);
-        let recorder = Recorder::new(&Keep::Memory, header).map_err(ExperimentError::History)?;
+        let recorder = Recorder::new(&HistoryStorage::Memory, header).map_err(ExperimentError::History)?;
         let table = FaultTable::new(seed);
-        let mut cluster = Cluster::start(cluster, Ground::simulated(table.clone()), seed).await?;
+        let mut cluster = Cluster::start(cluster, Testbed::simulated(table.clone()), seed).await?;
         let duration = scenario.duration();
-        let (seats, zero) = begin(&cluster, &plan, &recorder).await;
-        let (loaded, how) = prepare(&mut plan, &seats, &recorder, zero, (duration, duration)).await;
-        let began = nanos(how.start - how.zero);
-        let timeline = RefCell::new(Timeline::new(&scenario));
+        let (clients, zero) = begin_history(&cluster, &plan, &recorder).await;
+        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, (duration, duration)).await;
+        let start_ns = nanos(config.start - config.zero);
+        let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let playing = play(&scenario, &table, &mut cluster, |step| {
-            let event = timeline.borrow_mut().take(step);
-            recorder.event(ScenarioEvent { at: event.at.saturating_add(began), ..event });
+            let event = timeline.borrow_mut().apply(step);
+            recorder.event(ScenarioEvent { at: event.at.saturating_add(start_ns), ..event });
         });
-        let (played, _pacing) = tokio::join!(playing, drive(plan, &seats, loaded, how));
+        let (played, _pacing) = tokio::join!(playing, drive(plan, &clients, loaded, config));
         played.map_err(|error| ExperimentError::Play(Box::new(error)))?;
         let (history, _) = recorder.finish().map_err(ExperimentError::History)?;
         Ok(history)

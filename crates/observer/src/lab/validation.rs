@@ -19,20 +19,20 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::cluster::{Cluster, ClusterPlan, Shape};
-use super::experiment::{ExperimentError, virtual_time};
-use super::ground::Ground;
-use super::session::Session;
-use super::target::Seat;
+use super::cluster::{Cluster, ClusterPlan, ClusterShape};
+use super::experiment::{ExperimentError, virtual_time_runtime};
+use super::session::ClientSession;
+use super::target::NodeClient;
+use super::testbed::Testbed;
 use crate::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
-use crate::workload::{Basis, PlannedOperation};
+use crate::workload::{ContextSource, PlannedOperation};
 
 /// Members that own the key, and those that read it.
-const MEMBERS: u16 = 5;
+const NODES: u16 = 5;
 /// How many members own nothing of the key and read it.
 const READERS: usize = 2;
 /// No read of a write comes later than this after it, in milliseconds.
-pub const LAST_READ_MS: u64 = 200;
+pub const MAX_READ_DELAY_MS: u64 = 200;
 /// From a write's end to the next: the last read has been answered, and the write is everywhere.
 const ROUND: Duration = Duration::from_millis(320);
 /// What a client waits for an answer.
@@ -41,11 +41,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// ends, after whatever else the tick brings.
 const TICK: Duration = Duration::from_millis(1);
 /// No delay is longer than so many means.
-const CAP: u32 = 12;
+const MAX_DELAY_IN_MEANS: u32 = 12;
 
 /// What to probe.
 #[derive(Debug, Clone)]
-pub struct Validation {
+pub struct ModelValidation {
     /// The mean of a write's way to a replica. Delays are exponential.
     pub write_mean: Duration,
     /// The mean of each of the three other ways.
@@ -57,7 +57,7 @@ pub struct Validation {
     /// How many writes.
     pub writes: u64,
     /// When each reader reads what was written; a third is left out.
-    pub reads: Vec<Ladder>,
+    pub reads: Vec<ReadSchedule>,
     /// Decides everything.
     pub seed: u64,
 }
@@ -65,15 +65,15 @@ pub struct Validation {
 /// Reads at a distance of each other after each write. The first comes at random within one distance, so that each
 /// millisecond has as many.
 #[derive(Debug, Clone, Copy)]
-pub struct Ladder {
+pub struct ReadSchedule {
     /// How many milliseconds they are apart, at least 1. A member's streams take turns, so those of one are four times as
     /// far.
-    pub apart_ms: u64,
-    /// They cover the milliseconds from 1 to this, [`LAST_READ_MS`] at most.
+    pub interval_ms: u64,
+    /// They cover the milliseconds from 1 to this, [`MAX_READ_DELAY_MS`] at most.
     pub until_ms: u64,
 }
 
-impl Validation {
+impl ModelValidation {
     /// Probes it in simulated time and gives what clients saw.
     ///
     /// # Errors
@@ -82,12 +82,12 @@ impl Validation {
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be made.
     pub fn run(&self) -> Result<History, ExperimentError> {
-        virtual_time().block_on(self.probe())
+        virtual_time_runtime().block_on(self.probe())
     }
 
     async fn probe(&self) -> Result<History, ExperimentError> {
         let table = FaultTable::new(self.seed);
-        let shape = Shape::Members(MEMBERS);
+        let shape = ClusterShape::Nodes(NODES);
         let plan = ClusterPlan {
             shape,
             anti_entropy: None,
@@ -95,46 +95,51 @@ impl Validation {
             hinted_handoff: false,
             kind: BucketKind::Siblings,
         };
-        let cluster = Cluster::start(plan, Ground::simulated(table.clone()), self.seed).await?;
-        let roles = Roles::of(&cluster).await.map_err(ExperimentError::Ring)?;
+        let cluster = Cluster::start(plan, Testbed::simulated(table.clone()), self.seed).await?;
+        let roles = NodeRoles::assign(&cluster).await.map_err(ExperimentError::Ring)?;
         self.set_links(&table, &roles);
         let start = Instant::now();
         let mut operations = self.drive(&cluster, &roles, start).await;
-        let followed = cluster.followed(start);
-        operations.iter_mut().for_each(|operation| followed.tell(operation));
+        let resolver = cluster.trace_resolver(start);
+        operations.iter_mut().for_each(|operation| resolver.attach_spans(operation));
         cluster.shutdown().await;
         let header = HistoryHeader { seed: Some(self.seed), ..HistoryHeader::default() };
         Ok(History { header, operations, ..History::default() })
     }
 
-    fn set_links(&self, table: &FaultTable, roles: &Roles) {
+    fn set_links(&self, table: &FaultTable, roles: &NodeRoles) {
         let writer = NodeSelector::nodes([roles.writer.clone()]);
-        let others = NodeSelector::nodes(roles.owners.iter().filter(|it| **it != roles.writer).cloned());
+        let others =
+            NodeSelector::nodes(roles.owners.iter().filter(|owner| **owner != roles.writer).cloned());
         let owners = NodeSelector::nodes(roles.owners.clone());
         let readers = NodeSelector::nodes(roles.readers.clone());
-        let ways = [
+        let directions = [
             (&writer, &others, self.write_mean),
             (&others, &writer, self.other_mean),
             (&readers, &owners, self.other_mean),
             (&owners, &readers, self.other_mean),
         ];
-        for (from, to, mean) in ways {
-            let latency = Latency::Exponential { min: TICK, mean, cap: CAP * mean };
+        for (from, to, mean) in directions {
+            let latency = Latency::Exponential { min: TICK, mean, cap: MAX_DELAY_IN_MEANS * mean };
             table.set_links(from, to, LinkFaults { latency, fifo: false, ..LinkFaults::default() });
         }
     }
 
-    async fn drive(&self, cluster: &Cluster, roles: &Roles, start: Instant) -> Vec<Operation> {
+    async fn drive(&self, cluster: &Cluster, roles: &NodeRoles, start: Instant) -> Vec<Operation> {
         let session = |node: &String| {
-            let seat = Seat { node: node.clone(), client: cluster.clients()[node].clone() };
-            Session::new([seat].into(), 0, false, start, TIMEOUT, Arc::default())
+            let node_client = NodeClient { node: node.clone(), client: cluster.clients()[node].clone() };
+            ClientSession::new([node_client].into(), 0, false, start, TIMEOUT, Arc::default())
         };
         let mut writer = session(&roles.writer);
-        let mut readers: Vec<Reader> = Vec::new();
-        for (number, (name, ladder)) in roles.readers.iter().zip(&self.reads).enumerate() {
-            let steps = ladder.until_ms.min(LAST_READ_MS) / ladder.apart_ms.max(1);
-            let offsets = (0..steps).map(|step| step * ladder.apart_ms);
-            readers.extend(offsets.map(|offset| Reader { session: session(name), number, offset }));
+        let mut readers: Vec<ScheduledReader> = Vec::new();
+        for (number, (name, schedule)) in roles.readers.iter().zip(&self.reads).enumerate() {
+            let steps = schedule.until_ms.min(MAX_READ_DELAY_MS) / schedule.interval_ms.max(1);
+            let offsets = (0..steps).map(|step| step * schedule.interval_ms);
+            readers.extend(offsets.map(|offset| ScheduledReader {
+                session: session(name),
+                number,
+                offset_ms: offset,
+            }));
         }
         let mut rng = StdRng::seed_from_u64(self.seed);
         let mut operations = Vec::new();
@@ -150,11 +155,11 @@ impl Validation {
                 .await;
             let done = Instant::now();
             operations.push(put);
-            let phase = |ladder: &Ladder| rng.random_range(1..=ladder.apart_ms.max(1));
+            let phase = |schedule: &ReadSchedule| rng.random_range(1..=schedule.interval_ms.max(1));
             let phases: Vec<u64> = self.reads.iter().map(phase).collect();
             let mut reading = JoinSet::new();
             for reader in readers.drain(..) {
-                let after = Duration::from_millis(phases[reader.number] + reader.offset);
+                let after = Duration::from_millis(phases[reader.number] + reader.offset_ms);
                 let read = self.planned(OperationKind::Get, &roles.key, 0);
                 reading.spawn(reader.read(next_id(), read, done + after));
             }
@@ -163,7 +168,7 @@ impl Validation {
                 operations.push(read);
             }
             // They come back in the order of their answers.
-            readers.sort_by_key(|it| (it.number, it.offset));
+            readers.sort_by_key(|it| (it.number, it.offset_ms));
             sleep_until(done + ROUND).await;
         }
         operations
@@ -177,7 +182,7 @@ impl Validation {
             key: key.to_owned(),
             level: self.r,
             write_level: self.w,
-            basis: Basis::Known,
+            basis: ContextSource::Cached,
             value: (kind == OperationKind::Put).then(|| format!("v{number}")),
             value_bytes: 0,
             then_read: None,
@@ -187,16 +192,16 @@ impl Validation {
 
 /// Who does what.
 #[derive(Debug)]
-struct Roles {
+struct NodeRoles {
     key: String,
     owners: Vec<String>,
     writer: String,
     readers: [String; READERS],
 }
 
-impl Roles {
+impl NodeRoles {
     /// The first members own the key, the last read it.
-    async fn of(cluster: &Cluster) -> Result<Self, RequestError> {
+    async fn assign(cluster: &Cluster) -> Result<Self, RequestError> {
         let mut names = cluster.clients().keys().rev();
         let mut next = || names.next().expect("a cluster of five").clone();
         let readers = [next(), next()];
@@ -216,14 +221,14 @@ impl Roles {
 
 /// One of a reader's reads of each write.
 #[derive(Debug)]
-struct Reader {
-    session: Session<Client>,
+struct ScheduledReader {
+    session: ClientSession<Client>,
     number: usize,
     /// Milliseconds after the reader's first.
-    offset: u64,
+    offset_ms: u64,
 }
 
-impl Reader {
+impl ScheduledReader {
     /// Reads once it is due.
     async fn read(mut self, id: u64, planned: PlannedOperation, due: Instant) -> (Self, Operation) {
         sleep_until(due).await;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::course::nanos;
+use super::runner::nanos;
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
 use crate::invariants::{Invariant, InvariantViolation};
@@ -24,29 +24,29 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP: Duration = Duration::from_secs(20);
 
 /// The values of each key that has any.
-type Contents = BTreeMap<Bytes, BTreeSet<Bytes>>;
+type BucketContents = BTreeMap<Bytes, BTreeSet<Bytes>>;
 
 /// One watcher of all keys, and one client that lists them again and again. Both move to the next node after an error.
 #[derive(Debug)]
 pub(super) struct Watchers {
     clients: Vec<Client>,
     kind: BucketKind,
-    observed: Arc<Mutex<Observed>>,
+    observed: Arc<Mutex<WatchObservations>>,
     tasks: JoinSet<()>,
 }
 
 #[derive(Debug, Default)]
-struct Observed {
+struct WatchObservations {
     /// The result of applying all answers of the watch in order.
-    mirror: Contents,
+    mirror: BucketContents,
     listings: Vec<Listing>,
 }
 
 /// A listing whose pages were all complete. Times are nanoseconds since the history began.
 #[derive(Debug)]
 struct Listing {
-    sent: u64,
-    done: u64,
+    sent_ns: u64,
+    done_ns: u64,
     keys: BTreeSet<Bytes>,
 }
 
@@ -55,7 +55,7 @@ impl Watchers {
     pub(super) fn start(clients: &BTreeMap<String, Client>, kind: BucketKind, zero: Instant) -> Self {
         let at_quorum = |client: &Client| client.consistency(Consistency::Quorum).with_timeout(TIMEOUT);
         let clients: Vec<Client> = clients.values().map(at_quorum).collect();
-        let observed = Arc::<Mutex<Observed>>::default();
+        let observed = Arc::<Mutex<WatchObservations>>::default();
         let mut tasks = JoinSet::new();
         tasks.spawn(watch(clients.clone(), observed.clone()));
         tasks.spawn(list_repeatedly(clients.clone(), observed.clone(), zero));
@@ -63,12 +63,12 @@ impl Watchers {
     }
 
     /// Stops both once the load is over and the replicas agree, and returns the violations. `keys` are all keys of the
-    /// load. Writes count as visible to a quorum in listings that end by `strict_until`.
-    pub(super) async fn judge(
+    /// load. Writes count as visible to a quorum in listings that end by `strict_until_ns`.
+    pub(super) async fn check(
         mut self,
         keys: &[String],
-        ledger: &CompactHistory,
-        strict_until: u64,
+        compact_history: &CompactHistory,
+        strict_until_ns: u64,
     ) -> Vec<InvariantViolation> {
         let deadline = Instant::now() + CATCH_UP;
         let mut violations = self.compare_final_state(keys).await;
@@ -78,11 +78,11 @@ impl Watchers {
         }
         self.tasks.shutdown().await;
         let listings = std::mem::take(&mut self.observed.lock().listings);
-        for (key, operations) in ledger.by_key() {
-            let wrong = listings
+        for (key, operations) in compact_history.by_key() {
+            let contradiction = listings
                 .iter()
-                .find_map(|listing| listing.contradiction(key, &operations, self.kind, strict_until));
-            violations.extend(wrong);
+                .find_map(|listing| listing.contradiction(key, &operations, self.kind, strict_until_ns));
+            violations.extend(contradiction);
         }
         violations
     }
@@ -128,8 +128,8 @@ impl Watchers {
         )]
     }
 
-    async fn read_all(&self, client: &Client, keys: &[String]) -> Result<Contents, String> {
-        let mut contents = Contents::new();
+    async fn read_all(&self, client: &Client, keys: &[String]) -> Result<BucketContents, String> {
+        let mut contents = BucketContents::new();
         for key in keys {
             let values: Result<BTreeSet<Bytes>, RequestError> = match self.kind {
                 BucketKind::Register => {
@@ -155,13 +155,13 @@ impl Listing {
         key: &str,
         operations: &[Operation],
         kind: BucketKind,
-        strict_until: u64,
+        strict_until_ns: u64,
     ) -> Option<InvariantViolation> {
         let may_have_applied = |kind| {
             let is_applied = move |op: &&Operation| {
                 op.kind == kind && !matches!(op.outcome, OperationOutcome::Refused { .. })
             };
-            operations.iter().filter(is_applied).filter(|op| op.sent < self.done)
+            operations.iter().filter(is_applied).filter(|op| op.sent < self.done_ns)
         };
         if self.keys.contains(key.as_bytes()) {
             let what = "a listing has a key that nobody had written".to_owned();
@@ -177,11 +177,12 @@ impl Listing {
             let is_earlier = |delete: &Operation| {
                 kind != BucketKind::Lww && delete.is_acknowledged_write() && delete.done < Some(put.sent)
             };
-            let is_done = put.is_acknowledged_write() && put.done < Some(self.sent);
+            let is_done = put.is_acknowledged_write() && put.done < Some(self.sent_ns);
             is_done && is_at_quorum && may_have_applied(OperationKind::Delete).all(is_earlier)
         };
-        let put =
-            may_have_applied(OperationKind::Put).find(is_visible).filter(|_| self.done <= strict_until)?;
+        let put = may_have_applied(OperationKind::Put)
+            .find(is_visible)
+            .filter(|_| self.done_ns <= strict_until_ns)?;
         let what = "a complete listing omits a key that a quorum had acknowledged before".to_owned();
         Some(InvariantViolation {
             operations: vec![put.id],
@@ -194,7 +195,7 @@ fn violation(invariant: Invariant, key: &str, what: String) -> InvariantViolatio
     InvariantViolation { invariant, key: key.to_owned(), operations: Vec::new(), what }
 }
 
-async fn watch(clients: Vec<Client>, observed: Arc<Mutex<Observed>>) {
+async fn watch(clients: Vec<Client>, observed: Arc<Mutex<WatchObservations>>) {
     let mut cursor = ChangeCursor::default();
     for client in clients.iter().cycle() {
         let mut watch = client.watch(KeySelector::Prefix(Bytes::new())).after(cursor.clone());
@@ -215,11 +216,11 @@ async fn watch(clients: Vec<Client>, observed: Arc<Mutex<Observed>>) {
     }
 }
 
-async fn list_repeatedly(clients: Vec<Client>, observed: Arc<Mutex<Observed>>, zero: Instant) {
+async fn list_repeatedly(clients: Vec<Client>, observed: Arc<Mutex<WatchObservations>>, zero: Instant) {
     for client in clients.iter().cycle() {
-        let sent = nanos(zero.elapsed());
+        let sent_ns = nanos(zero.elapsed());
         if let Ok(keys) = list(client).await {
-            observed.lock().listings.push(Listing { sent, done: nanos(zero.elapsed()), keys });
+            observed.lock().listings.push(Listing { sent_ns, done_ns: nanos(zero.elapsed()), keys });
         }
         sleep(PAUSE).await;
     }
@@ -255,8 +256,8 @@ mod tests {
 
     fn is_contradicted(is_listed: bool, operations: &[Operation]) -> bool {
         let listing = Listing {
-            sent: 100,
-            done: 110,
+            sent_ns: 100,
+            done_ns: 110,
             keys: is_listed.then(|| Bytes::from("key")).into_iter().collect(),
         };
         listing.contradiction("key", operations, BucketKind::Siblings, u64::MAX).is_some()

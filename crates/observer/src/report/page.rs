@@ -29,15 +29,19 @@ pub(super) fn figure(caption: &str, legend: &str, svg: &str) -> String {
     format!("<figure>\n<figcaption>{caption}</figcaption>\n{legend}{svg}</figure>\n")
 }
 
-/// A table whose first column names its rows; names and cells are HTML, and `what` says what the names are.
-pub(super) fn table(what: &str, heads: &[&str], rows: impl Iterator<Item = (String, Vec<String>)>) -> String {
-    let heads: String = heads.iter().map(|head| format!("<th scope=\"col\">{head}</th>")).collect();
+/// A table whose first column names its rows; names and cells are HTML, and `first_header` says what the names are.
+pub(super) fn table(
+    first_header: &str,
+    headers: &[&str],
+    rows: impl Iterator<Item = (String, Vec<String>)>,
+) -> String {
+    let headers: String = headers.iter().map(|header| format!("<th scope=\"col\">{header}</th>")).collect();
     let rows = rows.map(|(name, cells)| {
         let cells: String = cells.iter().map(|cell| format!("<td>{cell}</td>")).collect();
         format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
     });
     format!(
-        "<div class=\"scroll\">\n<table class=\"plain\">\n<thead><tr><th scope=\"col\">{what}</th>{heads}</tr></thead>\n\
+        "<div class=\"scroll\">\n<table class=\"plain\">\n<thead><tr><th scope=\"col\">{first_header}</th>{headers}</tr></thead>\n\
          <tbody>\n{}</tbody>\n</table>\n</div>\n",
         rows.collect::<String>()
     )
@@ -45,21 +49,21 @@ pub(super) fn table(what: &str, heads: &[&str], rows: impl Iterator<Item = (Stri
 
 /// Numbers that stand out, each with what it counts; both are HTML.
 pub(super) fn cards(cards: impl Iterator<Item = (String, String)>) -> String {
-    let cards = cards.map(|(number, what)| format!("<div><dt>{what}</dt><dd>{number}</dd></div>\n"));
+    let cards = cards.map(|(number, label)| format!("<div><dt>{label}</dt><dd>{number}</dd></div>\n"));
     format!("<dl class=\"cards\">\n{}</dl>\n", cards.collect::<String>())
 }
 
 /// Text for HTML, inside elements and quoted attributes.
 pub(super) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for character in text.chars() {
+        match character {
             '&' => escaped.push_str("&amp;"),
             '<' => escaped.push_str("&lt;"),
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
             '\'' => escaped.push_str("&#39;"),
-            _ => escaped.push(letter),
+            _ => escaped.push(character),
         }
     }
     escaped
@@ -68,7 +72,7 @@ pub(super) fn escape(text: &str) -> String {
 /// A cell of the plain table with the signs that print allows, and no place to break a line.
 pub(super) fn typeset(cell: &str) -> String {
     match cell.parse() {
-        Ok(number) => grouped(number),
+        Ok(number) => group_digits(number),
         Err(_not_whole) if cell == "-" => "–".to_owned(),
         Err(_not_whole) => cell
             .replace(" - ", "\u{2060}–\u{2060}")
@@ -79,11 +83,11 @@ pub(super) fn typeset(cell: &str) -> String {
 }
 
 /// A number with its thousands apart.
-pub(super) fn grouped(number: u64) -> String {
+pub(super) fn group_digits(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push('\u{202f}');
         }
         text.push(digit);

@@ -5,11 +5,11 @@
 const MARGINS: (f64, f64, f64) = (54.0, 22.0, 44.0);
 
 /// The width of a letter of a label, in pixels, generously.
-pub(super) const LETTER_WIDTH: f64 = 6.6;
+pub(super) const CHAR_WIDTH: f64 = 6.6;
 
 /// The outer size of a plot in pixels, and what it leaves free above its area.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Size {
+pub(super) struct PlotSize {
     pub(super) width: f64,
     pub(super) height: f64,
     pub(super) top: f64,
@@ -27,14 +27,14 @@ pub(super) struct Axis {
 
 impl Axis {
     /// Where a value is: 0 at the start, 1 at the end, and never beyond.
-    fn place(&self, value: f64) -> f64 {
-        let place = if self.logarithmic {
+    fn position(&self, value: f64) -> f64 {
+        let position = if self.logarithmic {
             let (from, to) = (libm::log10(self.from), libm::log10(self.to));
             (libm::log10(value.max(self.from)) - from) / (to - from)
         } else {
             (value - self.from) / (self.to - self.from)
         };
-        place.clamp(0.0, 1.0)
+        position.clamp(0.0, 1.0)
     }
 
     /// Round values along the axis, at most about `count`.
@@ -44,7 +44,7 @@ impl Axis {
         }
         let step = round_step((self.to - self.from) / count.max(1.0));
         let first = libm::ceil(self.from / step - 1e-9);
-        let ticks = (0..TICKS_MAX).map(|at| (first + f64::from(at)) * step);
+        let ticks = (0..MAX_TICKS).map(|index| (first + f64::from(index)) * step);
         ticks.take_while(|tick| *tick <= self.to + step * 1e-6).collect()
     }
 
@@ -53,7 +53,7 @@ impl Axis {
         let every = libm::ceil(decades / count.max(1.0)).max(1.0);
         let steps: &[f64] = if decades * 3.0 <= count { &[1.0, 2.0, 5.0] } else { &[1.0] };
         let first = libm::floor(libm::log10(self.from));
-        let powers = (0..TICKS_MAX).map(|at| libm::pow(10.0, first + f64::from(at) * every));
+        let powers = (0..MAX_TICKS).map(|index| libm::pow(10.0, first + f64::from(index) * every));
         let ticks = powers.flat_map(|power| steps.iter().map(move |step| step * power));
         let on_axis = |tick: &f64| *tick >= self.from * 0.999 && *tick <= self.to * 1.001;
         ticks.take_while(|tick| *tick <= self.to * 1.001).filter(on_axis).collect()
@@ -61,7 +61,7 @@ impl Axis {
 }
 
 /// No axis has more ticks than this.
-const TICKS_MAX: u32 = 40;
+const MAX_TICKS: u32 = 40;
 
 /// The smallest of 1, 2 and 5 times a power of ten that is not below `least`.
 pub(super) fn round_step(least: f64) -> f64 {
@@ -73,26 +73,26 @@ pub(super) fn round_step(least: f64) -> f64 {
 /// An SVG being drawn.
 #[derive(Debug)]
 pub(super) struct Plot {
-    size: Size,
+    size: PlotSize,
     x: Axis,
     y: Axis,
     marks: String,
 }
 
 impl Plot {
-    pub(super) fn new(size: Size, x: Axis, y: Axis) -> Self {
+    pub(super) fn new(size: PlotSize, x: Axis, y: Axis) -> Self {
         Self { size, x, y, marks: String::new() }
     }
 
     pub(super) fn x(&self, value: f64) -> f64 {
         let (left, right, _) = MARGINS;
-        left + self.x.place(value) * (self.size.width - left - right)
+        left + self.x.position(value) * (self.size.width - left - right)
     }
 
     pub(super) fn y(&self, value: f64) -> f64 {
         let (_, _, bottom) = MARGINS;
         let height = self.size.height - self.size.top - bottom;
-        self.size.top + (1.0 - self.y.place(value)) * height
+        self.size.top + (1.0 - self.y.position(value)) * height
     }
 
     /// A filled span of the x axis, as high as the area.
@@ -123,11 +123,11 @@ impl Plot {
 
     /// A filled bar from the foot of the area, between two pixels of the x axis.
     pub(super) fn bar(&mut self, (left, right): (f64, f64), value: f64, class: &str) {
-        let (top, foot) = (self.y(value), self.y(self.y.from));
+        let (top, baseline) = (self.y(value), self.y(self.y.from));
         self.marks += &format!(
             "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\"/>\n",
             right - left,
-            foot - top
+            baseline - top
         );
     }
 
@@ -160,10 +160,10 @@ impl Plot {
     }
 
     /// The finished drawing: grid below, marks, axes above. `class` says when the page shows it.
-    pub(super) fn finish(self, class: &str, described: &str) -> String {
-        let Size { width, height, .. } = self.size;
+    pub(super) fn finish(self, class: &str, description: &str) -> String {
+        let PlotSize { width, height, .. } = self.size;
         format!(
-            "<svg class=\"{class}\" viewBox=\"0 0 {width} {height}\" role=\"img\" aria-label=\"{described}\">\n\
+            "<svg class=\"{class}\" viewBox=\"0 0 {width} {height}\" role=\"img\" aria-label=\"{description}\">\n\
              {}{}{}</svg>\n",
             self.grid(),
             self.marks,
@@ -172,15 +172,15 @@ impl Plot {
     }
 
     fn path(&self, points: &[(f64, f64)]) -> String {
-        let places = points.iter().map(|&(x, y)| format!("{:.1},{:.1}", self.x(x), self.y(y)));
-        places.collect::<Vec<_>>().join(" ")
+        let coordinates = points.iter().map(|&(x, y)| format!("{:.1},{:.1}", self.x(x), self.y(y)));
+        coordinates.collect::<Vec<_>>().join(" ")
     }
 
     fn grid(&self) -> String {
         let mut grid = String::new();
         let (left, right) = (self.x(self.x.from), self.x(self.x.to));
-        let (top, foot) = (self.size.top, self.y(self.y.from));
-        for tick in self.y.ticks((foot - top) / 38.0) {
+        let (top, baseline) = (self.size.top, self.y(self.y.from));
+        for tick in self.y.ticks((baseline - top) / 38.0) {
             let (y, label) = (self.y(tick), (self.y.label)(tick));
             if label.is_empty() {
                 continue;
@@ -194,22 +194,23 @@ impl Plot {
         }
         for tick in self.x.ticks((right - left) / 62.0) {
             let (x, label) = (self.x(tick), (self.x.label)(tick));
-            grid += &format!("<path class=\"axis\" d=\"M{x:.1} {foot:.1}v4\"/>\n");
-            grid += &format!("<text class=\"tick\" x=\"{x:.1}\" y=\"{:.1}\">{label}</text>\n", foot + 17.0);
+            grid += &format!("<path class=\"axis\" d=\"M{x:.1} {baseline:.1}v4\"/>\n");
+            grid +=
+                &format!("<text class=\"tick\" x=\"{x:.1}\" y=\"{:.1}\">{label}</text>\n", baseline + 17.0);
         }
         grid
     }
 
     fn titles(&self) -> String {
         let (left, right) = (self.x(self.x.from), self.x(self.x.to));
-        let (top, foot) = (self.size.top, self.y(self.y.from));
-        let middle = f64::midpoint(top, foot);
+        let (top, baseline) = (self.size.top, self.y(self.y.from));
+        let middle = f64::midpoint(top, baseline);
         format!(
-            "<path class=\"axis\" d=\"M{left:.1} {foot:.1}H{right:.1}\"/>\n\
+            "<path class=\"axis\" d=\"M{left:.1} {baseline:.1}H{right:.1}\"/>\n\
              <text class=\"title\" x=\"{:.1}\" y=\"{:.1}\">{}</text>\n\
              <text class=\"title\" transform=\"translate(12 {middle:.1}) rotate(-90)\">{}</text>\n",
             f64::midpoint(left, right),
-            foot + 36.0,
+            baseline + 36.0,
             self.x.title,
             self.y.title,
         )

@@ -1,16 +1,20 @@
 //! The end of the page: how to run the same again, and what its words mean.
 
 use super::escape;
-use crate::summary::Summary;
+use crate::summary::RunSummary;
 use serde_json::Value;
 
-pub(super) fn command(summary: &Summary) -> String {
+pub(super) fn command(summary: &RunSummary) -> String {
     // What is one value is read at a glance; what is more is folded away.
     let fields =
         summary.configuration.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     let (nested, flat): (Vec<_>, Vec<_>) = fields.partition(|(_, value)| value.is_object());
     let flat = flat.into_iter().map(|(name, value)| {
-        format!("<div><dt>{}</dt><dd>{}</dd></div>\n", escape(&name.replace('_', " ")), escape(&plain(value)))
+        format!(
+            "<div><dt>{}</dt><dd>{}</dd></div>\n",
+            escape(&name.replace('_', " ")),
+            escape(&display_value(value))
+        )
     });
     let nested = nested.into_iter().map(|(name, value)| {
         let (name, value) = (escape(name), escape(&format!("{value:#}")));
@@ -25,11 +29,11 @@ pub(super) fn command(summary: &Summary) -> String {
 }
 
 /// A value as a person writes it.
-fn plain(value: &Value) -> String {
+fn display_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Bool(is_on) => if *is_on { "on" } else { "off" }.to_owned(),
-        Value::Array(values) => values.iter().map(plain).collect::<Vec<_>>().join(", "),
+        Value::Array(values) => values.iter().map(display_value).collect::<Vec<_>>().join(", "),
         Value::Number(number) => {
             number.as_f64().map_or_else(|| number.to_string(), |number| number.to_string())
         }

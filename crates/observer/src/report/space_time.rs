@@ -3,34 +3,34 @@
 
 use super::figures::number_label;
 use super::page::{escape, figure};
-use super::plot::{Axis, LETTER_WIDTH};
+use super::plot::{Axis, CHAR_WIDTH};
 use crate::explain::{ReplicaTimeline, StaleReadExplanation};
 use crate::history::ReplicaSpan;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 /// Height of a lane in pixels.
-const LANE: f64 = 34.0;
+const LANE_HEIGHT: f64 = 34.0;
 
 /// Room for the axis below all lanes.
-const AXIS: f64 = 44.0;
+const AXIS_HEIGHT: f64 = 44.0;
 
 /// A pause between write and read this many times as long as both together is drawn short.
-const PAUSE: f64 = 1.5;
+const GAP_THRESHOLD: f64 = 1.5;
 
 /// The section about the worst stale reads; nothing if none was stale.
 pub(super) fn worst_reads(reads: &[StaleReadExplanation]) -> String {
     if reads.is_empty() {
         return String::new();
     }
-    let drawn = |read: &StaleReadExplanation| {
+    let render = |read: &StaleReadExplanation| {
         // Without legs there is nothing to draw.
-        if read.replicas.iter().all(|it| it.write.is_none() && it.read.is_none()) {
+        if read.replicas.iter().all(|replica| replica.write.is_none() && replica.read.is_none()) {
             return figure(&caption(read), "", "");
         }
         figure(&caption(read), &legend(read), &(draw(read, 900.0, "wide") + &draw(read, 380.0, "narrow")))
     };
-    let figures: String = reads.iter().map(drawn).collect();
+    let figures: String = reads.iter().map(render).collect();
     format!("<section>\n<h2>The worst stale reads, and why</h2>\n{figures}</section>\n")
 }
 
@@ -64,7 +64,7 @@ fn legend(read: &StaleReadExplanation) -> String {
 struct Diagram<'a> {
     read: &'a StaleReadExplanation,
     /// Replicas and coordinators, a lane each.
-    members: Vec<&'a str>,
+    nodes: Vec<&'a str>,
     left: f64,
     right: f64,
     /// Moments and their places from 0 to 1; straight lines between.
@@ -74,24 +74,21 @@ struct Diagram<'a> {
 
 fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> String {
     let coordinators = [&*read.write.coordinator, &*read.read.coordinator];
-    let members: BTreeSet<&str> = read.replicas.iter().map(|it| &*it.name).chain(coordinators).collect();
-    let members: Vec<&str> = members.into_iter().collect();
-    let longest = members
-        .iter()
-        .map(|it| it.chars().count())
-        .max()
-        .unwrap_or(0)
-        .max(read.read.id.to_string().len() + 4) as f64;
-    let left = longest * LETTER_WIDTH + 12.0;
+    let nodes: BTreeSet<&str> = read.replicas.iter().map(|it| &*it.name).chain(coordinators).collect();
+    let nodes: Vec<&str> = nodes.into_iter().collect();
+    let longest =
+        nodes.iter().map(|it| it.chars().count()).max().unwrap_or(0).max(read.read.id.to_string().len() + 4)
+            as f64;
+    let left = longest * CHAR_WIDTH + 12.0;
     let mut diagram =
-        Diagram { read, members, left, right: width - 14.0, scale: scale(read), svg: String::new() };
+        Diagram { read, nodes, left, right: width - 14.0, scale: scale(read), svg: String::new() };
     diagram.lanes();
     diagram.axis();
     for replica in &read.replicas {
         diagram.messages(replica);
     }
     diagram.clients();
-    let height = diagram.foot() + AXIS;
+    let height = diagram.lanes_bottom() + AXIS_HEIGHT;
     format!(
         "<svg class=\"{class}\" viewBox=\"0 0 {width} {height}\" role=\"img\" aria-label=\"Messages of get {} and {} {} \
          over time; the numbers are in summary.json\">\n{}</svg>\n",
@@ -101,16 +98,21 @@ fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> String {
 
 /// From when the write was sent to when the read was answered, and a little longer if the write arrives then.
 fn scale(read: &StaleReadExplanation) -> Vec<(f64, f64)> {
-    let (begin, asked, done) = (read.write.sent as f64, read.read.sent as f64, read.read.done as f64);
-    let legs = read.replicas.iter().filter_map(|it| it.write.as_ref());
-    let arrivals: Vec<f64> = legs.filter_map(|leg| leg.heard.or(leg.served)).map(|at| at as f64).collect();
-    let written =
-        arrivals.iter().copied().filter(|at| *at <= asked).fold(read.write.done as f64, f64::max).min(asked);
-    let busy = (written - begin) + (done - asked);
-    let span = if asked - written > PAUSE * busy { busy } else { done - begin };
-    let late = arrivals.iter().copied().filter(|at| *at <= done + span).fold(done, f64::max);
-    if asked - written > PAUSE * busy {
-        vec![(begin, 0.02), (written, 0.44), (asked, 0.56), (late, 0.98)]
+    let (begin, read_sent, done) = (read.write.sent as f64, read.read.sent as f64, read.read.done as f64);
+    let spans = read.replicas.iter().filter_map(|it| it.write.as_ref());
+    let arrivals: Vec<f64> =
+        spans.filter_map(|span| span.heard.or(span.served)).map(|at| at as f64).collect();
+    let written = arrivals
+        .iter()
+        .copied()
+        .filter(|at| *at <= read_sent)
+        .fold(read.write.done as f64, f64::max)
+        .min(read_sent);
+    let busy = (written - begin) + (done - read_sent);
+    let duration = if read_sent - written > GAP_THRESHOLD * busy { busy } else { done - begin };
+    let late = arrivals.iter().copied().filter(|at| *at <= done + duration).fold(done, f64::max);
+    if read_sent - written > GAP_THRESHOLD * busy {
+        vec![(begin, 0.02), (written, 0.44), (read_sent, 0.56), (late, 0.98)]
     } else {
         vec![(begin, 0.02), (late.max(begin + 1.0), 0.98)]
     }
@@ -119,24 +121,24 @@ fn scale(read: &StaleReadExplanation) -> Vec<(f64, f64)> {
 impl Diagram<'_> {
     fn x(&self, at: u64) -> f64 {
         let at = at as f64;
-        let place = self.scale.array_windows().find(|[_, to]| at <= to.0).map_or(1.0, |[from, to]| {
+        let position = self.scale.array_windows().find(|[_, to]| at <= to.0).map_or(1.0, |[from, to]| {
             from.1 + (to.1 - from.1) * ((at - from.0) / (to.0 - from.0).max(1.0)).max(0.0)
         });
-        self.left + place * (self.right - self.left)
+        self.left + position * (self.right - self.left)
     }
 
     /// The middle of a member's lane. The writer's is above all, the reader's below.
-    fn y(&self, member: &str) -> f64 {
-        self.lane(self.members.iter().position(|it| *it == member).map_or(0, |lane| lane + 1))
+    fn y(&self, node: &str) -> f64 {
+        self.lane(self.nodes.iter().position(|it| *it == node).map_or(0, |lane| lane + 1))
     }
 
     fn lane(&self, lane: usize) -> f64 {
-        (lane as f64 + 0.5) * LANE
+        (lane as f64 + 0.5) * LANE_HEIGHT
     }
 
     /// Below all lanes.
-    fn foot(&self) -> f64 {
-        (self.members.len() + 2) as f64 * LANE
+    fn lanes_bottom(&self) -> f64 {
+        (self.nodes.len() + 2) as f64 * LANE_HEIGHT
     }
 
     fn line(&mut self, from: (f64, f64), to: (f64, f64), class: &str) {
@@ -151,8 +153,8 @@ impl Diagram<'_> {
     fn lanes(&mut self) {
         let read = self.read;
         let writer = format!("{} {}", read.write.kind, read.write.id);
-        let members: Vec<String> = self.members.iter().map(|it| escape(it)).collect();
-        let names = std::iter::once(writer).chain(members).chain([format!("get {}", read.read.id)]);
+        let nodes: Vec<String> = self.nodes.iter().map(|it| escape(it)).collect();
+        let names = std::iter::once(writer).chain(nodes).chain([format!("get {}", read.read.id)]);
         for (lane, name) in names.enumerate() {
             let y = self.lane(lane);
             self.line((self.left, y), (self.right, y), "grid");
@@ -169,49 +171,49 @@ impl Diagram<'_> {
 
     /// Ticks count from when the write was sent.
     fn axis(&mut self) {
-        let foot = self.foot();
+        let bottom = self.lanes_bottom();
         let begin = self.read.write.sent;
         let parts: Vec<_> = self.scale.chunks(2).map(|part| (part[0], part[part.len() - 1])).collect();
         for (from, to) in parts {
             let ms = |at: f64| (at - begin as f64) / 1e6;
-            let room = (to.1 - from.1) * (self.right - self.left);
+            let width = (to.1 - from.1) * (self.right - self.left);
             let axis =
                 Axis { from: ms(from.0), to: ms(to.0), logarithmic: false, title: "", label: number_label };
-            let edges = [from.1, to.1].map(|place| self.left + place * (self.right - self.left));
-            self.line((edges[0], foot), (edges[1], foot), "axis");
-            for tick in axis.ticks(room / 70.0) {
+            let edges = [from.1, to.1].map(|position| self.left + position * (self.right - self.left));
+            self.line((edges[0], bottom), (edges[1], bottom), "axis");
+            for tick in axis.ticks(width / 70.0) {
                 let share = (tick - axis.from) / (axis.to - axis.from).max(1e-9);
-                let x = edges[0] + share * room;
-                self.line((x, foot), (x, foot + 4.0), "axis");
-                self.text((x, foot + 17.0), "tick", &number_label(tick));
+                let x = edges[0] + share * width;
+                self.line((x, bottom), (x, bottom + 4.0), "axis");
+                self.text((x, bottom + 17.0), "tick", &number_label(tick));
             }
         }
         if self.scale.len() > 2 {
             let middle = self.left + 0.5 * (self.right - self.left);
-            self.text((middle, foot + 4.0), "tick", "…");
+            self.text((middle, bottom + 4.0), "tick", "…");
         }
         let middle = f64::midpoint(self.left, self.right);
         let title = format!("time since {} {} was sent (ms)", self.read.write.kind, self.read.write.id);
-        self.text((middle, foot + 36.0), "title", &title);
+        self.text((middle, bottom + 36.0), "title", &title);
     }
 
     /// What passed between a replica and the two coordinators.
     fn messages(&mut self, replica: &ReplicaTimeline) {
         let read = self.read;
-        for (leg, coordinator, class) in [
+        for (span, coordinator, class) in [
             (&replica.write, &read.write.coordinator, "curve c0"),
             (&replica.read, &read.read.coordinator, "curve dashed c1"),
         ] {
-            let Some(leg) = leg.as_ref().filter(|_| replica.name != *coordinator) else { continue };
-            let (here, there) = (self.y(coordinator), self.y(&replica.name));
-            let ReplicaSpan { asked, served, heard, .. } = *leg;
-            self.message((asked, here), served.map(|at| (at, there)), there, class);
+            let Some(span) = span.as_ref().filter(|_| replica.name != *coordinator) else { continue };
+            let (coordinator_y, replica_y) = (self.y(coordinator), self.y(&replica.name));
+            let ReplicaSpan { asked, served, heard, .. } = *span;
+            self.message((asked, coordinator_y), served.map(|at| (at, replica_y)), replica_y, class);
             if let Some(served) = served {
-                self.message((served, there), heard.map(|at| (at, here)), here, class);
+                self.message((served, replica_y), heard.map(|at| (at, coordinator_y)), coordinator_y, class);
             }
         }
         if replica.cause.is_some() {
-            let at = replica.read.as_ref().and_then(|leg| leg.served).unwrap_or(read.read.done);
+            let at = replica.read.as_ref().and_then(|span| span.served).unwrap_or(read.read.done);
             let (x, y) = (self.x(at), self.y(&replica.name));
             writeln!(self.svg, "<circle class=\"alarm\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5\"/>").ok();
         }
@@ -228,9 +230,11 @@ impl Diagram<'_> {
         let down = (towards - from.1).signum();
         match to {
             Some((at, y)) if at as f64 <= last => self.line(start, (self.x(at), y), class),
-            Some(_) => self.line(start, ((start.0 + 8.0).min(self.right), from.1 + down * LANE * 0.4), class),
+            Some(_) => {
+                self.line(start, ((start.0 + 8.0).min(self.right), from.1 + down * LANE_HEIGHT * 0.4), class)
+            }
             None => {
-                let end = ((start.0 + 16.0).min(self.right), towards - down * LANE * 0.35);
+                let end = ((start.0 + 16.0).min(self.right), towards - down * LANE_HEIGHT * 0.35);
                 self.line(start, end, class);
                 for (dx, dy) in [(4.0, 4.0), (4.0, -4.0)] {
                     self.line((end.0 - dx, end.1 - dy), (end.0 + dx, end.1 + dy), "lost");
@@ -243,20 +247,20 @@ impl Diagram<'_> {
     /// it needed.
     fn clients(&mut self) {
         let read = self.read;
-        let bottom = self.lane(self.members.len() + 1);
-        let legs = |of: fn(&ReplicaTimeline) -> Option<&ReplicaSpan>| {
+        let bottom = self.lane(self.nodes.len() + 1);
+        let spans = |of: fn(&ReplicaTimeline) -> Option<&ReplicaSpan>| {
             read.replicas.iter().filter_map(of).collect::<Vec<_>>()
         };
         let requests = [
-            (&read.write, legs(|it| it.write.as_ref()), self.lane(0), "curve c0"),
-            (&read.read, legs(|it| it.read.as_ref()), bottom, "curve dashed c1"),
+            (&read.write, spans(|it| it.write.as_ref()), self.lane(0), "curve c0"),
+            (&read.read, spans(|it| it.read.as_ref()), bottom, "curve dashed c1"),
         ];
-        for (request, legs, client, class) in requests {
-            let member = self.y(&request.coordinator);
-            let begun = legs.iter().map(|leg| leg.asked).min().unwrap_or(request.sent);
-            let heard = legs.iter().filter_map(|leg| leg.heard).filter(|at| *at <= request.done).max();
-            self.line((self.x(request.sent), client), (self.x(begun), member), class);
-            self.line((self.x(heard.unwrap_or(request.done)), member), (self.x(request.done), client), class);
+        for (request, spans, client, class) in requests {
+            let node = self.y(&request.coordinator);
+            let begun = spans.iter().map(|span| span.asked).min().unwrap_or(request.sent);
+            let heard = spans.iter().filter_map(|span| span.heard).filter(|at| *at <= request.done).max();
+            self.line((self.x(request.sent), client), (self.x(begun), node), class);
+            self.line((self.x(heard.unwrap_or(request.done)), node), (self.x(request.done), client), class);
         }
     }
 }

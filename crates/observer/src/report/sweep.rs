@@ -1,16 +1,16 @@
 //! A sweep as one HTML page: what each choice of N, R and W costs, and what each setting does to staleness. It shows what
-//! [`Sums`] say and computes nothing of its own.
+//! [`SweepSummary`] say and computes nothing of its own.
 
-use super::figures::{HALF, number_label, shares};
-use super::page::{escape, figure, grouped, page, typeset};
+use super::figures::{HALF_PAGE, fraction_axis, number_label};
+use super::page::{escape, figure, group_digits, page, typeset};
 use super::plot::{Axis, Plot};
 use super::with_interval;
-use crate::sweep::{Choice, Effect, Sums, Sweep, Value, cells};
+use crate::sweep::{QuorumChoice, SettingEffect, SettingValue, Sweep, SweepSummary, cells};
 use crate::text::{milliseconds, percent};
 
 /// What the page says beside the results.
 #[derive(Debug, Clone, Copy)]
-pub struct AboutSweep<'a> {
+pub struct SweepInfo<'a> {
     /// The sweep's name.
     pub name: &'a str,
     /// The command that runs it again.
@@ -23,38 +23,49 @@ pub struct AboutSweep<'a> {
 
 /// The page: the content of a sweep's `report.html`.
 #[must_use]
-pub fn sweep_report(sweep: &Sweep, sums: &Sums, about: AboutSweep<'_>) -> String {
+pub fn sweep_report(sweep: &Sweep, summary: &SweepSummary, info: SweepInfo<'_>) -> String {
     let facts = format!(
         "{} configurations, each simulated with the same {} seeds",
-        grouped(sweep.configurations.len() as u64),
+        group_digits(sweep.configurations.len() as u64),
         sweep.seeds
     );
-    let sections =
-        [headline(sums), frontier(&sums.choices), effects(&sums.effects), reproduce(about), definitions()];
+    let sections = [
+        headline(summary),
+        frontier(&summary.choices),
+        effects(&summary.effects),
+        reproduce(info),
+        definitions(),
+    ];
     let footer = "Every configuration is a line of <code>results.csv</code> beside it.";
-    page("Staleness sweep", about.name, &facts, &sections.concat(), about.program, footer)
+    page("Staleness sweep", info.name, &facts, &sections.concat(), info.program, footer)
 }
 
-fn headline(sums: &Sums) -> String {
+fn headline(summary: &SweepSummary) -> String {
     format!(
         "<section>\n<p class=\"lead\">{} of reads were stale</p>\n<p class=\"under\">{}, over all configurations.</p>\n\
          </section>\n",
-        percent(sums.stale.rate),
-        with_interval(&sums.stale)
+        percent(summary.stale.rate),
+        with_interval(&summary.stale)
     )
 }
 
-fn frontier(choices: &[Choice]) -> String {
+fn frontier(choices: &[QuorumChoice]) -> String {
     if choices.len() < 2 {
         return String::new();
     }
-    let row = |it: &Choice| {
-        let name = if it.is_best { format!("<strong>{}</strong>", it.name) } else { it.name.clone() };
-        let round = it.round_ms.map(|it| (milliseconds(Some(it.mean)), span(it.low, it.high)));
+    let row = |choice: &QuorumChoice| {
+        let name = if choice.is_pareto_optimal {
+            format!("<strong>{}</strong>", choice.name)
+        } else {
+            choice.name.clone()
+        };
+        let round = choice
+            .round_ms
+            .map(|latency| (milliseconds(Some(latency.mean)), format_interval(latency.low, latency.high)));
         let (mean, ends) = round.unwrap_or_else(|| ("-".to_owned(), "-".to_owned()));
-        (name, [cells(&it.stale).to_vec(), vec![mean, ends]].concat())
+        (name, [cells(&choice.stale).to_vec(), vec![mean, ends]].concat())
     };
-    let heads = ["reads", "stale", "95 % interval", "latency (ms)", "95 % interval"];
+    let headers = ["reads", "stale", "95 % interval", "latency (ms)", "95 % interval"];
     format!(
         "<section>\n<h2>What a choice costs</h2>\n{}{}</section>\n",
         figure(
@@ -63,23 +74,23 @@ fn frontier(choices: &[Choice]) -> String {
             "",
             &frontier_plot(choices),
         ),
-        table("choice", &heads, choices.iter().map(row)),
+        table("choice", &headers, choices.iter().map(row)),
     )
 }
 
-fn span(low: f64, high: f64) -> String {
+fn format_interval(low: f64, high: f64) -> String {
     format!("{low:.1} - {high:.1}")
 }
 
-fn frontier_plot(choices: &[Choice]) -> String {
-    let placed = || choices.iter().filter_map(|it| Some((it, it.round_ms?, it.stale.rate?)));
+fn frontier_plot(choices: &[QuorumChoice]) -> String {
+    let placed = || choices.iter().filter_map(|choice| Some((choice, choice.round_ms?, choice.stale.rate?)));
     let longest = placed().map(|(_, round, _)| round.mean).fold(1.0, f64::max);
-    let highest = placed().map(|(it, ..)| it.stale.high).fold(0.0, f64::max);
+    let highest = placed().map(|(choice, ..)| choice.stale.high).fold(0.0, f64::max);
     let title = "latency of a read and a write (ms)";
     let x = Axis { from: 0.0, to: longest * 1.3, logarithmic: false, title, label: number_label };
-    let mut plot = Plot::new(HALF, x, shares("stale reads (%)", highest));
+    let mut plot = Plot::new(HALF_PAGE, x, fraction_axis("stale reads (%)", highest));
     for (choice, round, rate) in placed() {
-        let class = if choice.is_best { "c1" } else { "c4" };
+        let class = if choice.is_pareto_optimal { "c1" } else { "c4" };
         plot.line(
             &[(round.mean, choice.stale.low), (round.mean, choice.stale.high)],
             &format!("interval {class}"),
@@ -87,51 +98,51 @@ fn frontier_plot(choices: &[Choice]) -> String {
         plot.line(&[(round.low, rate), (round.high, rate)], &format!("interval {class}"));
         plot.dot((round.mean, rate), class);
     }
-    let mut best: Vec<_> = placed().filter(|(it, ..)| it.is_best).collect();
+    let mut best: Vec<_> = placed().filter(|(choice, ..)| choice.is_pareto_optimal).collect();
     best.sort_by(|one, other| one.1.mean.total_cmp(&other.1.mean));
     let line: Vec<(f64, f64)> = best.iter().map(|(_, round, rate)| (round.mean, *rate)).collect();
     plot.line(&line, "curve dashed c1");
     // The lowest name first: each of the others stands above it, however close their points are.
-    let mut free = f64::INFINITY;
+    let mut label_y = f64::INFINITY;
     for (choice, round, rate) in best.into_iter().rev() {
-        free = (plot.y(rate) - 8.0).min(free - 13.0);
-        plot.text((plot.x(round.mean) + 6.0, free), "value start", &choice.name);
+        label_y = (plot.y(rate) - 8.0).min(label_y - 13.0);
+        plot.text((plot.x(round.mean) + 6.0, label_y), "value start", &choice.name);
     }
     plot.finish("half", "Stale reads and latency of each choice; the numbers are in the table")
 }
 
-fn effects(effects: &[Effect]) -> String {
+fn effects(effects: &[SettingEffect]) -> String {
     let sections = effects.iter().map(|effect| {
-        let Effect { key, values } = effect;
-        let (title, what) = words(key);
+        let SettingEffect { key, values } = effect;
+        let (title, description) = setting_labels(key);
         let drawn = if values.is_empty() {
             "<p class=\"nothing\">No other settings are possible with all of its values.</p>\n".to_owned()
         } else {
-            let pairs = values.iter().find_map(|value| value.more).map_or(0, |more| more.pairs);
+            let pairs = values.iter().find_map(|value| value.increase).map_or(0, |difference| difference.pairs);
             let caption = format!(
-                "Stale reads by {what}, over all other settings, with 95 % intervals. Each difference is of {} pairs of runs.",
-                grouped(pairs as u64)
+                "Stale reads by {description}, over all other settings, with 95 % intervals. Each difference is of {} pairs of runs.",
+                group_digits(pairs as u64)
             );
-            let heads = ["reads", "stale", "95 % interval", "more than above", "95 % interval", "unanswered"];
-            figure(&caption, "", &effect_plot(effect, title)) + &table(key, &heads, values.iter().map(row))
+            let headers = ["reads", "stale", "95 % interval", "more than above", "95 % interval", "unanswered"];
+            figure(&caption, "", &effect_plot(effect, title)) + &table(key, &headers, values.iter().map(row))
         };
         format!("<section>\n<h2>{}</h2>\n{drawn}</section>\n", capitalized(title))
     });
     sections.collect()
 }
 
-fn row(value: &Value) -> (String, Vec<String>) {
-    let more = value.more.map_or_else(|| ["-", "-"].map(str::to_owned), |it| it.cells());
+fn row(value: &SettingValue) -> (String, Vec<String>) {
+    let difference = value.increase.map_or_else(|| ["-", "-"].map(str::to_owned), |it| it.cells());
     let unanswered = percent(Some(value.unanswered));
-    (escape(&value.value), [cells(&value.stale).to_vec(), more.to_vec(), vec![unanswered]].concat())
+    (escape(&value.value), [cells(&value.stale).to_vec(), difference.to_vec(), vec![unanswered]].concat())
 }
 
 /// The values stand at equal distances, whatever lies between them.
-fn effect_plot(effect: &Effect, title: &'static str) -> String {
+fn effect_plot(effect: &SettingEffect, title: &'static str) -> String {
     let count = effect.values.len() as f64;
     let highest = effect.values.iter().map(|it| it.stale.high).fold(0.0, f64::max);
     let x = Axis { from: -0.5, to: count - 0.5, logarithmic: false, title, label: |_| String::new() };
-    let mut plot = Plot::new(HALF, x, shares("stale reads (%)", highest));
+    let mut plot = Plot::new(HALF_PAGE, x, fraction_axis("stale reads (%)", highest));
     let placed = || (0u32..).map(f64::from).zip(&effect.values);
     for (at, value) in placed() {
         plot.line(&[(at, value.stale.low), (at, value.stale.high)], "interval c0");
@@ -144,7 +155,7 @@ fn effect_plot(effect: &Effect, title: &'static str) -> String {
 }
 
 /// What a setting is called: on its axis, and in a sentence.
-fn words(key: &str) -> (&'static str, &'static str) {
+fn setting_labels(key: &str) -> (&'static str, &'static str) {
     match key {
         "nodes" => ("members", "the number of members"),
         "n" => ("replicas of a key (N)", "the number of replicas of a key"),
@@ -167,25 +178,25 @@ fn capitalized(title: &str) -> String {
 }
 
 /// A table with a heading for each column. Names are HTML.
-fn table(first: &str, heads: &[&str], rows: impl Iterator<Item = (String, Vec<String>)>) -> String {
-    let heads: String = heads.iter().map(|head| format!("<th scope=\"col\">{head}</th>")).collect();
+fn table(first: &str, headers: &[&str], rows: impl Iterator<Item = (String, Vec<String>)>) -> String {
+    let headers: String = headers.iter().map(|header| format!("<th scope=\"col\">{header}</th>")).collect();
     let row = |(name, cells): (String, Vec<String>)| {
         let cells: String = cells.iter().map(|cell| format!("<td>{}</td>", typeset(cell))).collect();
         format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
     };
     format!(
-        "<div class=\"scroll\">\n<table>\n<thead><tr><td>{first}</td>{heads}</tr></thead>\n<tbody>\n{}</tbody>\n</table>\n\
+        "<div class=\"scroll\">\n<table>\n<thead><tr><td>{first}</td>{headers}</tr></thead>\n<tbody>\n{}</tbody>\n</table>\n\
          </div>\n",
         rows.map(row).collect::<String>()
     )
 }
 
-fn reproduce(about: AboutSweep<'_>) -> String {
+fn reproduce(info: SweepInfo<'_>) -> String {
     format!(
         "<section>\n<h2>To run this again</h2>\n<pre><code>{}</code></pre>\n<h3>The sweep</h3>\n<pre><code>{}</code></pre>\n\
          </section>\n",
-        escape(about.command),
-        escape(about.file)
+        escape(info.command),
+        escape(info.file)
     )
 }
 

@@ -1,6 +1,6 @@
 //! The page stands alone, is well formed, and lets nothing of the run's text through as markup.
 
-use super::{grouped, report};
+use super::{group_digits, report};
 use crate::compact::CompactHistory;
 use crate::explain::worst_stale_reads;
 use crate::history::{
@@ -8,8 +8,8 @@ use crate::history::{
 };
 use crate::invariants::{Invariant, InvariantViolation};
 use crate::metrics::{MetricsSettings, measure};
-use crate::summary::tests::small;
-use crate::summary::{About, Convergence, Divergence, Summary};
+use crate::summary::tests::small_summary;
+use crate::summary::{Convergence, Divergence, RunDetails, RunSummary};
 
 /// Elements that have no end, in HTML.
 const VOID: [&str; 1] = ["meta"];
@@ -43,8 +43,8 @@ fn without_style(page: &str) -> String {
 }
 
 #[test]
-fn it_is_well_formed_and_complete() {
-    let page = without_style(&report(&small()));
+fn report_is_well_formed_and_complete() {
+    let page = without_style(&report(&small_summary()));
     let seen = tags(&page);
     // Four plots over time and two of members, each in two sizes; visibility, convergence, latencies, missed, siblings.
     assert_eq!(seen.iter().filter(|tag| *tag == "svg").count(), 2 * (6 * 2 + 6), "starts and ends");
@@ -69,16 +69,16 @@ fn it_is_well_formed_and_complete() {
 }
 
 #[test]
-fn it_needs_nothing_from_anywhere() {
-    let page = report(&small());
+fn report_has_no_external_references() {
+    let page = report(&small_summary());
     for outside in ["http", "//", "src=", "href=", "url(", "@import", "<script", "<link", "<iframe"] {
         assert!(!page.contains(outside), "{outside}");
     }
 }
 
 #[test]
-fn text_of_the_run_is_no_markup() {
-    let mut summary = small();
+fn text_from_the_run_is_escaped() {
+    let mut summary = small_summary();
     summary.violations = vec![InvariantViolation {
         invariant: Invariant::Converged,
         key: "<img onerror=\"x\">".to_owned(),
@@ -94,13 +94,13 @@ fn text_of_the_run_is_no_markup() {
 
 #[test]
 fn faults_are_shaded_from_step_to_step() {
-    let page = report(&small());
+    let page = report(&small_summary());
     // Four plots over time, each in two sizes, one stretch of faults; two steps there and in both of members.
     assert_eq!(page.matches("<rect class=\"fault\"").count(), 8);
     assert_eq!(page.matches("<polyline class=\"step\"").count(), 24);
     assert!(page.contains("<span class=\"phase\">split</span> split &lt;now&gt; &amp; &quot;here&quot;"));
 
-    let mut long = small();
+    let mut long = small_summary();
     let step =
         |at| ScenarioEvent { at, phase: "storm".to_owned(), what: "drop".to_owned(), fault: at % 2 == 0 };
     long.events = (0..300).map(step).collect();
@@ -110,32 +110,32 @@ fn faults_are_shaded_from_step_to_step() {
 }
 
 #[test]
-fn slices_without_reads_have_no_rate() {
+fn time_buckets_without_reads_have_no_rate() {
     // At level one, one slice of four has a read; two have a write only. Each plot is drawn in two sizes.
-    let page = report(&small());
+    let page = report(&small_summary());
     let stale = page.split("</figure>").next().unwrap();
     assert_eq!(stale.matches("class=\"band c0\"").count(), 2);
     assert_eq!(page.matches("class=\"curve dashed c0\"").count(), 2 * 2, "latency: one slice, then two");
 }
 
 #[test]
-fn divergence_is_drawn_with_the_exchanges_at_its_foot() {
-    let page = report(&small());
+fn divergence_plot_marks_exchanges() {
+    let page = report(&small_summary());
     assert_eq!(
         page.matches("<polyline class=\"curve c2\"").count(),
         2 + 1,
         "it in two sizes, and convergence"
     );
     assert_eq!(page.matches("<polyline class=\"mark c3\"").count(), 2, "one exchange");
-    let page = report(&Summary { divergence: Divergence::default(), ..small() });
+    let page = report(&RunSummary { divergence: Divergence::default(), ..small_summary() });
     assert!(!page.contains("keys that differ"), "nobody looked");
 }
 
 #[test]
-fn keys_that_never_agreed_are_counted() {
-    let page = report(&small());
+fn keys_that_never_converged_are_counted() {
+    let page = report(&small_summary());
     assert!(page.contains("since the last heal, of 8 (5 never were)"));
-    let page = report(&Summary { convergence: Convergence::default(), ..small() });
+    let page = report(&RunSummary { convergence: Convergence::default(), ..small_summary() });
     assert!(!page.contains("keys agreed on"), "nobody looked");
 }
 
@@ -143,32 +143,32 @@ fn keys_that_never_agreed_are_counted() {
 fn a_run_without_operations_has_a_page() {
     let history = History::default();
     let metrics = measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
-    let page = report(&Summary::new(&history, metrics, About::default()));
+    let page = report(&RunSummary::new(&history, metrics, RunDetails::default()));
     tags(&without_style(&page));
     assert!(page.contains("No read was answered") && page.contains("No faults were injected."));
     assert!(!page.contains("NaN") && !page.contains("inf"), "{page}");
 }
 
 #[test]
-fn thousands_are_apart() {
-    let numbers = [0, 12, 123, 1234, 1_234_567].map(grouped);
+fn digits_are_grouped_by_thousands() {
+    let numbers = [0, 12, 123, 1234, 1_234_567].map(group_digits);
     assert_eq!(numbers, ["0", "12", "123", "1\u{202f}234", "1\u{202f}234\u{202f}567"]);
 }
 
 #[test]
-fn members_have_a_row_each_with_what_they_answered() {
-    let page = report(&small());
+fn heat_maps_have_a_row_per_node() {
+    let page = report(&small_summary());
     // In two sizes: a slice whose one read was stale, and one whose one operation was never answered.
     assert_eq!(page.matches("<rect class=\"shade s5\"").count(), 2 * 2);
     assert_eq!(page.matches(">replica0</text>").count(), 4, "two maps in two sizes");
-    let page = report(&Summary { members: Vec::new(), ..small() });
+    let page = report(&RunSummary { members: Vec::new(), ..small_summary() });
     assert!(!page.contains("Who answered"), "a summary of before has none");
 }
 
 /// Put 1, through `a`, reaches `b` and not `c`, which get 2 is answered by.
 fn with_a_lost_write() -> History {
     const MS: u64 = 1_000_000;
-    let leg = |replica: &str, asked: u64, served: Option<u64>, heard: Option<u64>| {
+    let span = |replica: &str, asked: u64, served: Option<u64>, heard: Option<u64>| {
         let [served, heard] = [served, heard].map(|at| at.map(|at| at * MS));
         ReplicaSpan {
             replica: replica.to_owned(),
@@ -178,26 +178,26 @@ fn with_a_lost_write() -> History {
             ..ReplicaSpan::default()
         }
     };
-    let operation = |id, at: u64, through, kind, legs| Operation {
+    let operation = |id, at: u64, coordinator, kind, legs| Operation {
         sent: at * MS,
         done: Some((at + 2) * MS),
         legs,
-        ..Operation::new(id, 0, through, kind, ConsistencyLevel::One, "k")
+        ..Operation::new(id, 0, coordinator, kind, ConsistencyLevel::One, "k")
     };
-    let there = leg("b", 100, Some(102), Some(104));
-    let legs = vec![leg("a", 100, Some(100), Some(100)), there, leg("c", 100, None, None)];
+    let remote = span("b", 100, Some(102), Some(104));
+    let legs = vec![span("a", 100, Some(100), Some(100)), remote, span("c", 100, None, None)];
     let mut put = operation(1, 100, "a", OperationKind::Put, legs);
     (put.value, put.dot, put.outcome) = (Some("v1".to_owned()), Some((1, 1).into()), OperationOutcome::Ok);
-    let answer = leg("c", 110, Some(110), Some(110));
-    let legs = vec![answer, leg("b", 110, Some(112), Some(115)), leg("a", 110, None, None)];
+    let local = span("c", 110, Some(110), Some(110));
+    let legs = vec![local, span("b", 110, Some(112), Some(115)), span("a", 110, None, None)];
     let mut get = operation(2, 110, "c", OperationKind::Get, legs);
     (get.replicas, get.outcome) = (vec!["c".to_owned()], OperationOutcome::NotFound);
     History { operations: vec![put, get], ..History::default() }
 }
 
 #[test]
-fn the_worst_reads_are_drawn_with_what_was_lost() {
-    let mut summary = small();
+fn worst_read_diagram_shows_lost_messages() {
+    let mut summary = small_summary();
     summary.worst_reads = worst_stale_reads(&with_a_lost_write(), 1);
     let page = report(&summary);
     tags(&without_style(&page));

@@ -1,70 +1,72 @@
 //! The figures over time: all have the same axis, with the faults in the background and the scenario's steps above.
 
 use super::escape;
-use super::figures::{colour, duration_label, number_label, round_ends, shares};
-use super::plot::{Axis, LETTER_WIDTH, Plot, Size};
+use super::figures::{colour, duration_label, fraction_axis, log_axis_bounds, number_label};
+use super::plot::{Axis, CHAR_WIDTH, Plot, PlotSize};
 use crate::metrics::{Rate, TimelineBucket};
-use crate::summary::Summary;
+use crate::summary::RunSummary;
 
 /// More steps than this are shaded but not numbered: the numbers would cover each other.
-const NUMBERED_MAX: usize = 40;
+const MAX_NUMBERED_STEPS: usize = 40;
 
 /// What is free above a plot for the numbers of steps, in pixels.
-const TOP: f64 = 40.0;
+const TOP_MARGIN: f64 = 40.0;
 
 /// Rows of members take this many pixels each, or less if they would be higher together than the other number.
-const ROW: (f64, f64) = (22.0, 900.0);
+const ROW_HEIGHTS: (f64, f64) = (22.0, 900.0);
 
 /// The letters of a member's name that fit beside its row.
-const NAME_MAX: usize = 8;
+const MAX_NAME_LENGTH: usize = 8;
 
 /// A figure drawn for a wide page and again for a narrow one, so that its letters are legible on both.
-pub(super) fn wide_and_narrow(height: f64, described: &str, draw: impl Fn(Size) -> Plot) -> String {
+pub(super) fn wide_and_narrow(height: f64, description: &str, draw: impl Fn(PlotSize) -> Plot) -> String {
     let sizes = [("wide", 900.0), ("narrow", 380.0)];
-    sizes.map(|(class, width)| draw(Size { width, height, top: TOP }).finish(class, described)).concat()
+    sizes
+        .map(|(class, width)| draw(PlotSize { width, height, top: TOP_MARGIN }).finish(class, description))
+        .concat()
 }
 
 /// A share of what was sent in each slice, by level, with its interval.
 pub(super) fn rates(
-    summary: &Summary,
-    size: Size,
+    summary: &RunSummary,
+    size: PlotSize,
     title: &'static str,
     of: impl Fn(&TimelineBucket) -> Rate + Copy,
 ) -> Plot {
-    let slices = summary.levels.iter().flat_map(|level| &level.timeline);
-    let highest = slices.filter_map(|slice| of(slice).rate).fold(0.0, f64::max);
-    let mut plot = over_time(summary, size, shares(title, highest));
-    let runs = |slices| runs(slices, move |slice: &TimelineBucket| of(slice).n > 0);
-    for (at, level) in summary.levels.iter().enumerate() {
+    let buckets = summary.levels.iter().flat_map(|level| &level.timeline);
+    let highest = buckets.filter_map(|bucket| of(bucket).rate).fold(0.0, f64::max);
+    let mut plot = timeline_plot(summary, size, fraction_axis(title, highest));
+    let runs = |buckets| runs(buckets, move |bucket: &TimelineBucket| of(bucket).n > 0);
+    for (index, level) in summary.levels.iter().enumerate() {
         for run in runs(&level.timeline) {
             let ends = [|rate: Rate| rate.low, |rate: Rate| rate.high]
                 .map(|end| steps(run, summary, |it| end(of(it))));
-            plot.band(&ends[0], &ends[1], &format!("band {}", colour(at)));
+            plot.band(&ends[0], &ends[1], &format!("band {}", colour(index)));
         }
     }
-    for (at, level) in summary.levels.iter().enumerate() {
+    for (index, level) in summary.levels.iter().enumerate() {
         for run in runs(&level.timeline) {
-            let rates = steps(run, summary, |slice| of(slice).rate.unwrap_or(0.0));
-            plot.line(&rates, &format!("curve {}", colour(at)));
+            let rates = steps(run, summary, |bucket| of(bucket).rate.unwrap_or(0.0));
+            plot.line(&rates, &format!("curve {}", colour(index)));
         }
     }
     number_steps(&mut plot, summary);
     plot
 }
 
-pub(super) fn latency(summary: &Summary, size: Size) -> Plot {
-    let slices = || summary.levels.iter().flat_map(|level| &level.timeline);
-    let longest = slices().filter_map(|slice| slice.p99_ms).fold(0.0, f64::max);
-    let shortest = slices().filter_map(|slice| slice.p50_ms).fold(f64::INFINITY, f64::min);
-    let (from, to) = round_ends(shortest, longest);
+pub(super) fn latency(summary: &RunSummary, size: PlotSize) -> Plot {
+    let buckets = || summary.levels.iter().flat_map(|level| &level.timeline);
+    let longest = buckets().filter_map(|bucket| bucket.p99_ms).fold(0.0, f64::max);
+    let shortest = buckets().filter_map(|bucket| bucket.p50_ms).fold(f64::INFINITY, f64::min);
+    let (from, to) = log_axis_bounds(shortest, longest);
     let y = Axis { from, to, logarithmic: true, title: "", label: duration_label };
-    let mut plot = over_time(summary, size, y);
-    for (at, level) in summary.levels.iter().enumerate() {
-        for run in runs(&level.timeline, |slice| slice.p50_ms.is_some()) {
-            let median = steps(run, summary, |slice| slice.p50_ms.unwrap_or(0.0));
-            let tail = steps(run, summary, |slice| slice.p99_ms.unwrap_or(0.0));
-            plot.line(&median, &format!("curve dashed {}", colour(at)));
-            plot.line(&tail, &format!("curve {}", colour(at)));
+    let mut plot = timeline_plot(summary, size, y);
+    for (index, level) in summary.levels.iter().enumerate() {
+        for run in runs(&level.timeline, |bucket| bucket.p50_ms.is_some()) {
+            let median = steps(run, summary, |bucket| bucket.p50_ms.unwrap_or(0.0));
+            let tail = steps(run, summary, |bucket| bucket.p99_ms.unwrap_or(0.0));
+            plot.line(&median, &format!("curve dashed {}", colour(index)));
+            plot.line(&tail, &format!("curve {}", colour(index)));
         }
     }
     number_steps(&mut plot, summary);
@@ -72,20 +74,20 @@ pub(super) fn latency(summary: &Summary, size: Size) -> Plot {
 }
 
 /// The keys whose owners differ, and at the foot a mark where exchanges changed something.
-pub(super) fn divergence(summary: &Summary, size: Size) -> Plot {
+pub(super) fn divergence(summary: &RunSummary, size: PlotSize) -> Plot {
     let samples = &summary.divergence.samples;
     let rates: Vec<(f64, Rate)> = samples
         .iter()
-        .map(|it| (it.at_ms / 1000.0, Rate::new(it.differing, summary.divergence.keys)))
+        .map(|sample| (sample.at_ms / 1000.0, Rate::new(sample.differing, summary.divergence.keys)))
         .collect();
     let highest = rates.iter().filter_map(|(_, rate)| rate.rate).fold(0.0, f64::max);
-    let y = shares("keys that differ (%)", highest);
-    let foot = y.to / 16.0;
-    let mut plot = over_time(summary, size, y);
+    let y = fraction_axis("keys that differ (%)", highest);
+    let mark_height = y.to / 16.0;
+    let mut plot = timeline_plot(summary, size, y);
     let mut marks: Vec<f64> = summary.exchanges.iter().map(|it| it.at as f64 / 1e9).collect();
-    marks.dedup_by(|next, kept| (*next - *kept) * size.width < end(summary));
+    marks.dedup_by(|next, kept| (*next - *kept) * size.width < axis_end_secs(summary));
     for mark in marks {
-        plot.line(&[(mark, 0.0), (mark, foot)], "mark c3");
+        plot.line(&[(mark, 0.0), (mark, mark_height)], "mark c3");
     }
     let line: Vec<_> = rates.iter().map(|(at, rate)| (*at, rate.rate.unwrap_or(0.0))).collect();
     plot.line(&line, "curve c2");
@@ -94,35 +96,35 @@ pub(super) fn divergence(summary: &Summary, size: Size) -> Plot {
 }
 
 /// How high a plot with a row for each member is.
-pub(super) fn height_of_members(summary: &Summary) -> f64 {
+pub(super) fn heat_map_height(summary: &RunSummary) -> f64 {
     let rows = summary.members.len() as f64;
-    TOP + (rows * ROW.0).min(ROW.1) + 44.0
+    TOP_MARGIN + (rows * ROW_HEIGHTS.0).min(ROW_HEIGHTS.1) + 44.0
 }
 
 /// A row for each member, its slices shaded by `shade`: from 0 up, or none where there is nothing to say.
-pub(super) fn members(
-    summary: &Summary,
-    size: Size,
+pub(super) fn heat_map(
+    summary: &RunSummary,
+    size: PlotSize,
     shade: impl Fn(&TimelineBucket) -> Option<usize>,
 ) -> Plot {
     let rows = summary.members.len();
     let y = Axis { from: 0.0, to: rows as f64, logarithmic: false, title: "", label: |_| String::new() };
-    let mut plot = Plot::new(size, time(summary), y);
-    let each = plot.y(0.0) - plot.y(1.0);
-    let mut named_until = f64::NEG_INFINITY;
-    for (member, row) in summary.members.iter().zip((0..rows).rev()) {
+    let mut plot = Plot::new(size, time_axis(summary), y);
+    let row_height = plot.y(0.0) - plot.y(1.0);
+    let mut next_label_y = f64::NEG_INFINITY;
+    for (node, row) in summary.members.iter().zip((0..rows).rev()) {
         let (low, high) = (row as f64, row as f64 + 1.0);
-        for run in member.timeline.chunk_by(|one, next| shade(one) == shade(next)) {
+        for run in node.timeline.chunk_by(|one, next| shade(one) == shade(next)) {
             let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
             let Some(shade) = shade(first) else { continue };
             let span = (first.at_ms / 1000.0, (last.at_ms + summary.bucket_ms) / 1000.0);
             plot.cell(span, (low + 0.06, high - 0.06), &format!("shade s{shade}"));
         }
         let middle = f64::midpoint(plot.y(low), plot.y(high)) + 4.0;
-        if middle >= named_until {
-            let place = plot.x(0.0) - 6.0;
-            plot.text((place, middle), "tick end", &escape(&shortened(&member.member)));
-            named_until = middle + each.max(12.0) - 0.1;
+        if middle >= next_label_y {
+            let x = plot.x(0.0) - 6.0;
+            plot.text((x, middle), "tick end", &escape(&shortened(&node.member)));
+            next_label_y = middle + row_height.max(12.0) - 0.1;
         }
     }
     number_steps(&mut plot, summary);
@@ -131,37 +133,37 @@ pub(super) fn members(
 
 /// The end of a name that is too long: there it differs from others.
 fn shortened(name: &str) -> String {
-    match name.chars().count().checked_sub(NAME_MAX) {
+    match name.chars().count().checked_sub(MAX_NAME_LENGTH) {
         None | Some(0) => name.to_owned(),
         Some(over) => format!("…{}", name.chars().skip(over + 1).collect::<String>()),
     }
 }
 
 /// The time axis: the run, and what it took until the replicas agreed if that was longer.
-fn time(summary: &Summary) -> Axis {
+fn time_axis(summary: &RunSummary) -> Axis {
     let title = "time since the start (s)";
-    Axis { from: 0.0, to: end(summary), logarithmic: false, title, label: number_label }
+    Axis { from: 0.0, to: axis_end_secs(summary), logarithmic: false, title, label: number_label }
 }
 
 /// In seconds; a run without operations has a little all the same.
-fn end(summary: &Summary) -> f64 {
-    let looked = summary.divergence.samples.last().map_or(0.0, |it| it.at_ms);
-    (summary.duration_ms.max(looked) / 1000.0).max(0.001)
+fn axis_end_secs(summary: &RunSummary) -> f64 {
+    let last_sample_ms = summary.divergence.samples.last().map_or(0.0, |it| it.at_ms);
+    (summary.duration_ms.max(last_sample_ms) / 1000.0).max(0.001)
 }
 
 /// An empty plot over time, with the run's faults in the background.
-fn over_time(summary: &Summary, size: Size, y: Axis) -> Plot {
-    let mut plot = Plot::new(size, time(summary), y);
-    for (from, to) in faults(summary) {
+fn timeline_plot(summary: &RunSummary, size: PlotSize, y: Axis) -> Plot {
+    let mut plot = Plot::new(size, time_axis(summary), y);
+    for (from, to) in fault_periods(summary) {
         plot.span(from, to, "fault");
     }
     plot
 }
 
 /// The stretches of time, in seconds, with faults in force.
-fn faults(summary: &Summary) -> Vec<(f64, f64)> {
+fn fault_periods(summary: &RunSummary) -> Vec<(f64, f64)> {
     let mut spans: Vec<(f64, f64)> = Vec::new();
-    let end = end(summary);
+    let end = axis_end_secs(summary);
     let seconds = |at: u64| (at as f64 / 1e9).min(end);
     let ends = summary.events.iter().skip(1).map(|event| seconds(event.at)).chain([end]);
     for (event, until) in summary.events.iter().zip(ends).filter(|(event, _)| event.fault) {
@@ -175,48 +177,48 @@ fn faults(summary: &Summary) -> Vec<(f64, f64)> {
 
 /// A line for each step of the scenario and its number above, on whichever row is free there; and the names of phases that
 /// last long enough to be written out.
-fn number_steps(plot: &mut Plot, summary: &Summary) {
+fn number_steps(plot: &mut Plot, summary: &RunSummary) {
     const ROWS: [f64; 2] = [10.0, 25.0];
     let end = summary.duration_ms / 1000.0;
     let mut free_from = [f64::NEG_INFINITY; ROWS.len()];
-    for (at, event) in summary.events.iter().enumerate().take(NUMBERED_MAX) {
+    for (index, event) in summary.events.iter().enumerate().take(MAX_NUMBERED_STEPS) {
         let seconds = event.at as f64 / 1e9;
         plot.rule(seconds, "step");
-        let number = (at + 1).to_string();
-        let place = plot.x(seconds);
-        let Some(row) = free_from.iter().position(|free| *free <= place - 8.0) else { continue };
-        free_from[row] = place + number.len() as f64 * LETTER_WIDTH + 4.0;
-        plot.text((place, ROWS[row] + 4.0), "number", &number);
-        let begins = at == 0 || summary.events[at - 1].phase != event.phase;
-        let next = summary.events[at + 1..].first().map_or(end, |next| next.at as f64 / 1e9);
-        let (text, room) = (escape(&event.phase), plot.x(next) - place);
-        let width = event.phase.chars().count() as f64 * LETTER_WIDTH;
-        if begins && row == 0 && width + 30.0 < room {
-            plot.text((place + 9.0, ROWS[0] + 4.0), "phase start", &text);
-            free_from[0] = place + width + 20.0;
+        let number = (index + 1).to_string();
+        let x = plot.x(seconds);
+        let Some(row) = free_from.iter().position(|free| *free <= x - 8.0) else { continue };
+        free_from[row] = x + number.len() as f64 * CHAR_WIDTH + 4.0;
+        plot.text((x, ROWS[row] + 4.0), "number", &number);
+        let begins = index == 0 || summary.events[index - 1].phase != event.phase;
+        let next = summary.events[index + 1..].first().map_or(end, |next| next.at as f64 / 1e9);
+        let (text, available) = (escape(&event.phase), plot.x(next) - x);
+        let width = event.phase.chars().count() as f64 * CHAR_WIDTH;
+        if begins && row == 0 && width + 30.0 < available {
+            plot.text((x + 9.0, ROWS[0] + 4.0), "phase start", &text);
+            free_from[0] = x + width + 20.0;
         }
     }
 }
 
 /// The longest runs of slices that have something to show.
 fn runs(
-    slices: &[TimelineBucket],
-    has: impl Fn(&TimelineBucket) -> bool + Copy,
+    buckets: &[TimelineBucket],
+    has_data: impl Fn(&TimelineBucket) -> bool + Copy,
 ) -> impl Iterator<Item = &[TimelineBucket]> {
-    let parts = slices.chunk_by(move |left, right| has(left) && has(right));
+    let parts = buckets.chunk_by(move |left, right| has_data(left) && has_data(right));
     // A slice with nothing to show is a part of its own.
-    parts.filter(move |part| part.iter().all(has))
+    parts.filter(move |part| part.iter().all(has_data))
 }
 
 /// A value per slice as a line of steps, each as wide as its slice.
 fn steps(
     run: &[TimelineBucket],
-    summary: &Summary,
+    summary: &RunSummary,
     value: impl Fn(&TimelineBucket) -> f64,
 ) -> Vec<(f64, f64)> {
-    let corners = run.iter().flat_map(|slice| {
-        let (from, to) = (slice.at_ms / 1000.0, (slice.at_ms + summary.bucket_ms) / 1000.0);
-        [(from, value(slice)), (to, value(slice))]
+    let corners = run.iter().flat_map(|bucket| {
+        let (from, to) = (bucket.at_ms / 1000.0, (bucket.at_ms + summary.bucket_ms) / 1000.0);
+        [(from, value(bucket)), (to, value(bucket))]
     });
     corners.collect()
 }

@@ -1,10 +1,11 @@
 //! What scripts rely on stays where it is.
 
 use super::{
-    About, Convergence, Divergence, DivergenceSample, Exchange, Queue, Repairs, SCHEMA_VERSION, Summary,
+    Convergence, Divergence, DivergenceSample, ExchangeRecord, QueuePeak, RepairTotals, RunDetails,
+    RunSummary, SCHEMA_VERSION,
 };
-use crate::beliefs::Beliefs;
 use crate::compact::CompactHistory;
+use crate::failure_detection::FailureDetectorStats;
 use crate::history::{
     ConsistencyLevel, History, HistoryHeader, Operation, OperationKind, OperationOutcome, ScenarioEvent,
 };
@@ -13,7 +14,7 @@ use crate::pacing::LoadSummary;
 use std::time::Duration;
 
 /// A small run: one fresh read, one stale read, one put of unknown outcome.
-pub(crate) fn small() -> Summary {
+pub(crate) fn small_summary() -> RunSummary {
     let ms = 1_000_000;
     let operation = |kind, id: u64, level| {
         let mut operation = Operation::new(id, 0, "replica0", kind, level, "k<&>\"'");
@@ -48,7 +49,7 @@ pub(crate) fn small() -> Summary {
         events: vec![step(12, "split", true), step(25, "healed", false)],
         ..History::default()
     };
-    let about = About {
+    let details = RunDetails {
         linearizability: None,
         sessions: None,
         leader: None,
@@ -64,8 +65,8 @@ pub(crate) fn small() -> Summary {
         program: "chinwag 0.0.0".to_owned(),
         converged_after_ms: Some(812.5),
         violations: Vec::new(),
-        repairs: Repairs { by_reads: 3, hints_delivered: 2, keys_by_anti_entropy: 1, rounds: 9 },
-        exchanges: vec![Exchange {
+        repairs: RepairTotals { by_reads: 3, hints_delivered: 2, keys_by_anti_entropy: 1, rounds: 9 },
+        exchanges: vec![ExchangeRecord {
             at: 26 * ms,
             member: "replica1".to_owned(),
             with: "replica2".to_owned(),
@@ -79,24 +80,27 @@ pub(crate) fn small() -> Summary {
                 .into(),
         },
         convergence: Convergence::new(8, [300, 812, 300].map(Duration::from_millis).into_iter()),
-        queues: vec![Queue {
+        queues: vec![QueuePeak {
             name: "frames".to_owned(),
             high_water: 3,
             bound: 1024,
             member: "replica2".to_owned(),
         }],
-        beliefs: Beliefs { one_view_after_ms: Some(640.0), ..Beliefs::default() },
+        failure_detector: FailureDetectorStats {
+            one_view_after_ms: Some(640.0),
+            ..FailureDetectorStats::default()
+        },
     };
-    Summary::new(
+    RunSummary::new(
         &history,
         measure(&CompactHistory::from_history(&history), &MetricsSettings::default()),
-        about,
+        details,
     )
 }
 
 #[test]
-fn three_lines_for_scripts() {
-    let json: serde_json::Value = serde_json::from_str(&small().to_json()).unwrap();
+fn json_has_the_fields_that_scripts_rely_on() {
+    let json: serde_json::Value = serde_json::from_str(&small_summary().to_json()).unwrap();
     assert_eq!(json["stale"]["rate"], 0.5);
     assert_eq!(json["stale"]["count"], 1);
     assert!(json["stale"]["low"].as_f64() < Some(0.5) && json["stale"]["high"].as_f64() > Some(0.5));
@@ -106,22 +110,29 @@ fn three_lines_for_scripts() {
     assert_eq!((&json["seed"], &json["configuration"]["n"]), (&7.into(), &3.into()));
     assert_eq!(json["levels"][0]["level"], "one");
 
-    let never = Summary { converged_after_ms: None, ..small() };
+    let never = RunSummary { converged_after_ms: None, ..small_summary() };
     let json: serde_json::Value = serde_json::from_str(&never.to_json()).unwrap();
     assert!(json["converged_after_ms"].is_null());
 }
 
 #[test]
-fn a_summary_is_read_back() {
-    let summary: Summary = serde_json::from_str(&small().to_json()).unwrap();
-    assert_eq!(summary, small());
+fn summary_round_trips_through_json() {
+    let summary: RunSummary = serde_json::from_str(&small_summary().to_json()).unwrap();
+    assert_eq!(summary, small_summary());
 }
 
 #[test]
 fn convergence_counts_keys_by_time() {
-    let convergence = small().convergence;
+    let convergence = small_summary().convergence;
     let steps: Vec<_> = convergence.steps.iter().map(|step| (step.after_ms, step.agreed.count)).collect();
     assert_eq!(steps, [(300.0, 2), (812.0, 3)]);
-    assert_eq!([0.25, 0.3, 0.5].map(|share| convergence.reached(share)), [Some(300.0), Some(812.0), None]);
-    assert_eq!(Convergence::new(0, std::iter::empty()).reached(0.0), None, "there is nothing to agree on");
+    assert_eq!(
+        [0.25, 0.3, 0.5].map(|share| convergence.time_to_reach_ms(share)),
+        [Some(300.0), Some(812.0), None]
+    );
+    assert_eq!(
+        Convergence::new(0, std::iter::empty()).time_to_reach_ms(0.0),
+        None,
+        "there is nothing to agree on"
+    );
 }

@@ -9,15 +9,15 @@ use chinwag_node::membership::N_MAX;
 use serde::de::DeserializeOwned;
 use toml::{Spanned, Value};
 
-use super::{Configuration, KEYS, Sweep};
+use super::{KEYS, Sweep, SweepPoint};
 use crate::history::ConsistencyLevel;
 
 /// Beyond so many members a simulation takes longer than anyone waits for thousands.
-const NODES_MAX: u16 = 50;
+const MAX_NODES: u16 = 50;
 /// More crashes or returns a minute than this are a member that is never up, or never down.
-const PER_MINUTE_MAX: f64 = 60.0;
+const MAX_PER_MINUTE: f64 = 60.0;
 /// Seeds unless told otherwise: fewer leave wide intervals of differences.
-const SEEDS: u32 = 10;
+const DEFAULT_SEEDS: u32 = 10;
 
 /// A sweep file that cannot be used. Nothing was run; correct the line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,12 +26,12 @@ pub struct SweepError {
     /// The line, counted from 1.
     pub line: usize,
     /// What is wrong there.
-    pub problem: Problem,
+    pub problem: SweepErrorKind,
 }
 
 /// What can be wrong with a line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
+pub enum SweepErrorKind {
     /// It is no TOML.
     #[error("{0}")]
     Malformed(String),
@@ -43,7 +43,7 @@ pub enum Problem {
     },
     /// A value that its key cannot have.
     #[error("{key}: {reason}")]
-    Value {
+    InvalidValue {
         /// The key.
         key: &'static str,
         /// What is wrong with the value, and what it could be.
@@ -51,10 +51,10 @@ pub enum Problem {
     },
     /// `level` beside `r` or `w`.
     #[error("level is r and w at once: leave out {0}, or level")]
-    LevelTwice(&'static str),
+    LevelConflict(&'static str),
     /// No combination is left.
     #[error("no combination is possible: n must be at most nodes, and r and w at most n")]
-    NothingPossible,
+    NoValidCombination,
 }
 
 impl Sweep {
@@ -63,55 +63,55 @@ impl Sweep {
     /// # Errors
     /// [`SweepError`] names the first line that is wrong.
     pub fn parse(text: &str) -> Result<Self, SweepError> {
-        let mut file = File::read(text)?;
+        let mut file = SweepParser::read(text)?;
         if file.values.contains_key("level")
             && let Some(key) = ["r", "w"].into_iter().find(|key| file.values.contains_key(*key))
         {
-            return Err(file.error(key, Problem::LevelTwice(key)));
+            return Err(file.error(key, SweepErrorKind::LevelConflict(key)));
         }
-        let seeds = file.take("seeds", whole(2..=1000))?;
+        let seeds = file.take("seeds", integer_in(2..=1000))?;
         let seeds = match seeds.as_slice() {
-            [] => SEEDS,
+            [] => DEFAULT_SEEDS,
             [seeds] => *seeds,
             _ => {
                 let reason = "give one number: all configurations run with the same seeds".to_owned();
-                return Err(file.error("seeds", Problem::Value { key: "seeds", reason }));
+                return Err(file.error("seeds", SweepErrorKind::InvalidValue { key: "seeds", reason }));
             }
         };
-        file.cross("nodes", whole(1..=NODES_MAX), |it, nodes| it.nodes = nodes)?;
-        file.cross("n", whole(1..=N_MAX), |it, n| it.n = n)?;
-        file.cross("r", level, |it, r| it.r = r)?;
-        file.cross("w", level, |it, w| it.w = w)?;
-        file.cross("level", level, |it, level| (it.r, it.w) = (level, level))?;
-        file.cross("clients", whole(1..=1000), |it, clients| it.clients = clients)?;
-        file.cross("pattern", any, |it, pattern| it.pattern = pattern)?;
-        file.cross("delay", any, |it, delay| it.delay = delay)?;
-        file.cross("drop", number(0.0, 0.9), |it, drop| it.drop = drop)?;
-        file.cross("down", number(0.0, PER_MINUTE_MAX), |it, down| it.down = down)?;
-        file.cross("up", number(0.1, PER_MINUTE_MAX), |it, up| it.up = up)?;
-        file.cross("gets", whole(seeds..=10_000_000), |it, gets| it.gets = gets)?;
+        file.cross("nodes", integer_in(1..=MAX_NODES), |point, nodes| point.nodes = nodes)?;
+        file.cross("n", integer_in(1..=N_MAX), |point, n| point.n = n)?;
+        file.cross("r", level, |point, r| point.r = r)?;
+        file.cross("w", level, |point, w| point.w = w)?;
+        file.cross("level", level, |point, level| (point.r, point.w) = (level, level))?;
+        file.cross("clients", integer_in(1..=1000), |point, clients| point.clients = clients)?;
+        file.cross("pattern", deserialize, |point, pattern| point.pattern = pattern)?;
+        file.cross("delay", deserialize, |point, delay| point.delay = delay)?;
+        file.cross("drop", number_in(0.0, 0.9), |point, drop| point.drop = drop)?;
+        file.cross("down", number_in(0.0, MAX_PER_MINUTE), |point, down| point.down = down)?;
+        file.cross("up", number_in(0.1, MAX_PER_MINUTE), |point, up| point.up = up)?;
+        file.cross("gets", integer_in(seeds..=10_000_000), |point, gets| point.gets = gets)?;
         file.finish(seeds)
     }
 }
 
 /// A sweep file as far as it has been read.
-struct File<'a> {
+struct SweepParser<'a> {
     text: &'a str,
     /// What is left of it, and where each value begins.
     values: BTreeMap<String, Spanned<Value>>,
     starts: BTreeMap<String, usize>,
-    configurations: Vec<Configuration>,
+    configurations: Vec<SweepPoint>,
     swept: Vec<&'static str>,
 }
 
-impl<'a> File<'a> {
+impl<'a> SweepParser<'a> {
     fn read(text: &'a str) -> Result<Self, SweepError> {
         let values: BTreeMap<String, Spanned<Value>> = toml::from_str(text).map_err(|error| SweepError {
             line: line(text, error.span().map_or(0, |span| span.start)),
-            problem: Problem::Malformed(error.message().to_owned()),
+            problem: SweepErrorKind::Malformed(error.message().to_owned()),
         })?;
         let starts = values.iter().map(|(key, value)| (key.clone(), value.span().start)).collect();
-        Ok(Self { text, values, starts, configurations: vec![Configuration::default()], swept: Vec::new() })
+        Ok(Self { text, values, starts, configurations: vec![SweepPoint::default()], swept: Vec::new() })
     }
 
     /// The values of a key, none if it is left out.
@@ -125,18 +125,18 @@ impl<'a> File<'a> {
             Some(Value::Array(list)) => list,
             Some(value) => vec![value],
         };
-        let refuse = |reason| self.error(key, Problem::Value { key, reason });
+        let invalid = |reason| self.error(key, SweepErrorKind::InvalidValue { key, reason });
         let mut values = Vec::new();
         for value in given {
             let text = value.to_string();
-            let value = read(value).map_err(refuse)?;
+            let value = read(value).map_err(invalid)?;
             if values.contains(&value) {
-                return Err(refuse(format!("{text} is there twice")));
+                return Err(invalid(format!("{text} is there twice")));
             }
             values.push(value);
         }
         if values.is_empty() {
-            return Err(refuse("the list is empty: give a value, or leave the key out".to_owned()));
+            return Err(invalid("the list is empty: give a value, or leave the key out".to_owned()));
         }
         Ok(values)
     }
@@ -146,7 +146,7 @@ impl<'a> File<'a> {
         &mut self,
         key: &'static str,
         read: impl Fn(Value) -> Result<T, String>,
-        set: impl Fn(&mut Configuration, T),
+        set: impl Fn(&mut SweepPoint, T),
     ) -> Result<(), SweepError> {
         let values = self.take(key, read)?;
         if values.is_empty() {
@@ -155,41 +155,43 @@ impl<'a> File<'a> {
         if values.len() > 1 {
             self.swept.push(key);
         }
-        let with = |configuration: &Configuration, value: &T| {
+        let with = |configuration: &SweepPoint, value: &T| {
             let mut configuration = configuration.clone();
             set(&mut configuration, value.clone());
             configuration
         };
         let crossed =
-            self.configurations.iter().flat_map(|it| values.iter().map(move |value| with(it, value)));
+            self.configurations.iter().flat_map(|point| values.iter().map(move |value| with(point, value)));
         self.configurations = crossed.collect();
         Ok(())
     }
 
     fn finish(self, seeds: u32) -> Result<Sweep, SweepError> {
         if let Some(key) = self.values.keys().next() {
-            return Err(self.error(key, Problem::UnknownKey { key: key.to_owned() }));
+            return Err(self.error(key, SweepErrorKind::UnknownKey { key: key.to_owned() }));
         }
         let all = self.configurations.len();
         let mut configurations = self.configurations;
-        configurations.retain(|it| u16::from(it.n) <= it.nodes);
-        let with_members = configurations.len();
-        configurations.retain(|it| {
-            [it.r, it.w].iter().all(|level| level.required_responses(it.n.into()) <= usize::from(it.n))
+        configurations.retain(|point| u16::from(point.n) <= point.nodes);
+        let with_enough_nodes = configurations.len();
+        configurations.retain(|point| {
+            [point.r, point.w]
+                .iter()
+                .all(|level| level.required_responses(point.n.into()) <= usize::from(point.n))
         });
         if configurations.is_empty() {
-            return Err(SweepError { line: 1, problem: Problem::NothingPossible });
+            return Err(SweepError { line: 1, problem: SweepErrorKind::NoValidCombination });
         }
         Ok(Sweep {
             seeds,
             swept: self.swept,
-            without_members: all - with_members,
-            without_replicas: with_members - configurations.len(),
+            skipped_for_nodes: all - with_enough_nodes,
+            skipped_for_quorum: with_enough_nodes - configurations.len(),
             configurations,
         })
     }
 
-    fn error(&self, key: &str, problem: Problem) -> SweepError {
+    fn error(&self, key: &str, problem: SweepErrorKind) -> SweepError {
         SweepError { line: line(self.text, self.starts.get(key).copied().unwrap_or(0)), problem }
     }
 }
@@ -198,7 +200,7 @@ fn line(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|&byte| byte == b'\n').count()
 }
 
-fn any<T: DeserializeOwned>(value: Value) -> Result<T, String> {
+fn deserialize<T: DeserializeOwned>(value: Value) -> Result<T, String> {
     value.try_into().map_err(|error: toml::de::Error| error.message().to_owned())
 }
 
@@ -208,20 +210,23 @@ fn level(value: Value) -> Result<ConsistencyLevel, String> {
     text.parse().map_err(|error: crate::history::ParseLevelError| error.to_string())
 }
 
-fn whole<T>(range: RangeInclusive<T>) -> impl Fn(Value) -> Result<T, String>
+fn integer_in<T>(range: RangeInclusive<T>) -> impl Fn(Value) -> Result<T, String>
 where
     T: TryFrom<i64> + PartialOrd + Display,
 {
     move |value: Value| {
-        let number = value.as_integer().and_then(|it| T::try_from(it).ok()).filter(|it| range.contains(it));
+        let number = value
+            .as_integer()
+            .and_then(|integer| T::try_from(integer).ok())
+            .filter(|integer| range.contains(integer));
         number.ok_or_else(|| format!("{value} is no whole number from {} to {}", range.start(), range.end()))
     }
 }
 
-fn number(least: f64, most: f64) -> impl Fn(Value) -> Result<f64, String> {
+fn number_in(min: f64, max: f64) -> impl Fn(Value) -> Result<f64, String> {
     move |value: Value| {
         let number = value.as_float().or_else(|| value.as_integer().map(|it| it as f64));
-        let number = number.filter(|it| (least..=most).contains(it));
-        number.ok_or_else(|| format!("{value} is no number from {least} to {most}"))
+        let number = number.filter(|number| (min..=max).contains(number));
+        number.ok_or_else(|| format!("{value} is no number from {min} to {max}"))
     }
 }

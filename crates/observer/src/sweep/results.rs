@@ -1,11 +1,11 @@
 //! Results as text: a line of JSON for each configuration as it ends, and a table of all in CSV. It opens no files.
 
-use super::{KEYS, Outcome, Sweep};
+use super::{KEYS, PointResult, Sweep};
 use crate::metrics::Rate;
 
 /// Results that a sweep cannot go on from. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
-pub enum ResultsError {
+pub enum SweepResultsError {
     /// A line is no result.
     #[error("line {line} is no result of a sweep: {source}")]
     Malformed {
@@ -16,13 +16,13 @@ pub enum ResultsError {
     },
     /// A line is the result of a configuration that the sweep does not have.
     #[error("line {line} is of a configuration that this sweep does not have, or has with other seeds")]
-    Foreign {
+    NotInSweep {
         /// The line, counted from 1.
         line: usize,
     },
 }
 
-impl Outcome {
+impl PointResult {
     /// The result as a line of JSON, ended.
     #[must_use]
     pub fn to_line(&self) -> String {
@@ -33,7 +33,7 @@ impl Outcome {
     /// Stale reads among all that were answered, with the interval that runs of single seeds allow.
     #[must_use]
     pub fn stale(&self) -> Rate {
-        super::sums::stale(&[self])
+        super::statistics::stale_rate(&[self])
     }
 }
 
@@ -41,15 +41,15 @@ impl Outcome {
 ///
 /// # Errors
 /// The first line that is no result of this sweep.
-pub fn read_results(sweep: &Sweep, lines: &str) -> Result<Vec<Outcome>, ResultsError> {
-    let mut outcomes: Vec<Outcome> = Vec::new();
+pub fn read_results(sweep: &Sweep, lines: &str) -> Result<Vec<PointResult>, SweepResultsError> {
+    let mut outcomes: Vec<PointResult> = Vec::new();
     for (line, text) in (1..).zip(lines.lines()) {
-        let outcome: Outcome =
-            serde_json::from_str(text).map_err(|source| ResultsError::Malformed { line, source })?;
+        let outcome: PointResult =
+            serde_json::from_str(text).map_err(|source| SweepResultsError::Malformed { line, source })?;
         if !sweep.configurations.contains(&outcome.configuration)
             || outcome.runs.len() != sweep.seeds as usize
         {
-            return Err(ResultsError::Foreign { line });
+            return Err(SweepResultsError::NotInSweep { line });
         }
         outcomes.push(outcome);
     }
@@ -58,7 +58,7 @@ pub fn read_results(sweep: &Sweep, lines: &str) -> Result<Vec<Outcome>, ResultsE
 
 /// A table with a line for each result, under the names of its columns.
 #[must_use]
-pub fn csv(outcomes: &[Outcome]) -> String {
+pub fn csv(outcomes: &[PointResult]) -> String {
     let settings = || KEYS.into_iter().filter(|key| *key != "level");
     let measured = [
         "reads",
@@ -85,7 +85,7 @@ pub fn csv(outcomes: &[Outcome]) -> String {
             stale.low.to_string(),
             stale.high.to_string(),
             unanswered.to_string(),
-            number(super::sums::round(&[outcome]).map(|it| it.mean)),
+            number(super::statistics::round_latency(&[outcome]).map(|it| it.mean)),
             number(outcome.read.p50_ms),
             number(outcome.read.p99_ms),
             number(outcome.write.p50_ms),

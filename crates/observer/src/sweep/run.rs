@@ -6,39 +6,39 @@ use chinwag_fuzz_net::{LinkFaults, Scenario};
 use chinwag_node::membership::ReplicationFactor;
 use serde::{Deserialize, Serialize};
 
-use super::sums::average;
-use super::{Configuration, Pattern, Sweep};
+use super::statistics::average;
+use super::{KeyPattern, Sweep, SweepPoint};
 use crate::compact::CompactHistory;
-use crate::lab::{ClusterPlan, Experiment, ExperimentError, Shape};
+use crate::lab::{ClusterPlan, ClusterShape, Experiment, ExperimentError};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, latencies, nearest_rank};
-use crate::workload::{Basis, Keys, Workload};
+use crate::workload::{ContextSource, Workload, WorkloadKeys};
 
 /// How many keys the clients share.
-const KEYS: usize = 5;
+const KEY_COUNT: usize = 5;
 /// Keys are looked for among so many names: on each preference list of fifty members there are some.
-const NAMES: usize = 4096;
+const CANDIDATE_KEYS: usize = 4096;
 /// How often a second a client reads a key and writes it back.
 const ROUNDS_PER_SECOND: f64 = 2.0;
 /// What an operation without an answer took at least: the time its client waits.
-const TIME_LIMIT: u64 = 1_000_000_000;
+const TIMEOUT_NS: u64 = 1_000_000_000;
 
 /// What came of one configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct PointResult {
     /// Its settings.
     #[serde(flatten)]
-    pub configuration: Configuration,
+    pub configuration: SweepPoint,
     /// One for each seed, in their order.
-    pub runs: Vec<Run>,
+    pub runs: Vec<SweepRun>,
     /// How long reads took, over all runs.
-    pub read: Took,
+    pub read: LatencyPercentiles,
     /// How long writes took.
-    pub write: Took,
+    pub write: LatencyPercentiles,
 }
 
 /// What clients saw with one seed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Run {
+pub struct SweepRun {
     /// The seed.
     pub seed: u32,
     /// Reads that were answered.
@@ -54,7 +54,7 @@ pub struct Run {
 
 /// Latencies in milliseconds, from when an operation was due; absent if all were refused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Took {
+pub struct LatencyPercentiles {
     /// The median.
     pub p50_ms: Option<f64>,
     /// 99 % took at most this.
@@ -69,50 +69,51 @@ impl Sweep {
     ///
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be made.
-    pub fn run(&self, configuration: &Configuration) -> Result<Outcome, ExperimentError> {
+    pub fn run(&self, configuration: &SweepPoint) -> Result<PointResult, ExperimentError> {
         let keys = configuration.keys();
         let (mut runs, mut reads, mut writes) = (Vec::new(), Vec::new(), Vec::new());
         for seed in 1..=self.seeds {
             // What does not divide evenly falls to the first seeds.
             let gets = configuration.gets / self.seeds + u32::from(seed <= configuration.gets % self.seeds);
-            let history = configuration.experiment(&keys, gets, seed.into())?.trial()?;
-            let seen = Seen::of(&CompactHistory::from_history(&history));
-            runs.push(Run {
+            let history = configuration.experiment(&keys, gets, seed.into())?.simulate_history()?;
+            let measured = RunMeasurements::of(&CompactHistory::from_history(&history));
+            runs.push(SweepRun {
                 seed,
-                reads: seen.reads,
-                stale: seen.stale,
-                unanswered: u64::from(gets).saturating_sub(seen.reads),
-                round_ms: average(&seen.read_times)
-                    .zip(average(&seen.write_times))
+                reads: measured.reads,
+                stale: measured.stale,
+                unanswered: u64::from(gets).saturating_sub(measured.reads),
+                round_ms: average(&measured.read_latencies_ms)
+                    .zip(average(&measured.write_latencies_ms))
                     .map(|(read, write)| read + write),
             });
-            reads.extend(seen.read_times);
-            writes.extend(seen.write_times);
+            reads.extend(measured.read_latencies_ms);
+            writes.extend(measured.write_latencies_ms);
         }
-        let (read, write) = (Took::of(reads), Took::of(writes));
-        Ok(Outcome { configuration: configuration.clone(), runs, read, write })
+        let (read, write) = (LatencyPercentiles::of(reads), LatencyPercentiles::of(writes));
+        Ok(PointResult { configuration: configuration.clone(), runs, read, write })
     }
 }
 
-impl Configuration {
-    fn shape(&self) -> Shape {
+impl SweepPoint {
+    fn shape(&self) -> ClusterShape {
         let n = ReplicationFactor::new(self.n).expect("a sweep has no other n");
-        Shape::Copies { members: self.nodes, named: "node", n }
+        ClusterShape::Custom { nodes: self.nodes, name_prefix: "node", n }
     }
 
     /// The keys of its load, on as many preference lists as its pattern wants.
     fn keys(&self) -> Vec<String> {
-        let names: Vec<String> = (0..NAMES).map(|number| format!("key{number}")).collect();
+        let names: Vec<String> = (0..CANDIDATE_KEYS).map(|number| format!("key{number}")).collect();
         let lists = self.shape().by_preference_list(&names);
         match self.pattern {
-            Pattern::Clustered => {
+            KeyPattern::Clustered => {
                 let fullest = lists.into_iter().max_by_key(Vec::len).unwrap_or_default();
-                fullest.into_iter().take(KEYS).collect()
+                fullest.into_iter().take(KEY_COUNT).collect()
             }
             // Lists that follow each other have their first owner in common: those chosen are far apart.
-            Pattern::Distributed => {
-                let list = |key: usize| if lists.len() < KEYS { key } else { key * lists.len() / KEYS };
-                (0..KEYS).map(|key| lists[list(key) % lists.len()][key / lists.len()].clone()).collect()
+            KeyPattern::Distributed => {
+                let list =
+                    |key: usize| if lists.len() < KEY_COUNT { key } else { key * lists.len() / KEY_COUNT };
+                (0..KEY_COUNT).map(|key| lists[list(key) % lists.len()][key / lists.len()].clone()).collect()
             }
         }
     }
@@ -130,10 +131,10 @@ impl Configuration {
             read_share: 0.0,
             delete_share: 0.0,
             context_share: 1.0,
-            update: Basis::Read,
+            update: ContextSource::Read,
             levels: vec![(self.r, 1.0)],
             write_level: Some(self.w),
-            ..Workload::new(Keys::zipfian(keys.to_vec()).expect("every list has a key"), seed)
+            ..Workload::new(WorkloadKeys::zipfian(keys.to_vec()).expect("every list has a key"), seed)
         };
         let shape = self.shape();
         // It ends when the first operation is due that is one too many.
@@ -141,8 +142,8 @@ impl Configuration {
         let links = LinkFaults { latency: self.delay.clone(), drop: self.drop, ..LinkFaults::default() };
         let mut scenario = Scenario::steady("sweep", end, links);
         if self.down > 0.0 {
-            let away = Duration::from_secs(60).div_f64(self.up);
-            scenario = scenario.with_crashes(self.down * f64::from(self.nodes), away);
+            let mean_downtime = Duration::from_secs(60).div_f64(self.up);
+            scenario = scenario.with_crashes(self.down * f64::from(self.nodes), mean_downtime);
         }
         let names = shape.names();
         Ok(Experiment {
@@ -158,31 +159,33 @@ impl Configuration {
 
 /// What the clients of one run saw.
 #[derive(Debug, Default)]
-struct Seen {
+struct RunMeasurements {
     reads: u64,
     stale: u64,
     /// Milliseconds.
-    read_times: Vec<f64>,
-    write_times: Vec<f64>,
+    read_latencies_ms: Vec<f64>,
+    write_latencies_ms: Vec<f64>,
 }
 
-impl Seen {
-    fn of(ledger: &CompactHistory) -> Self {
-        let (mut seen, from) = (Self::default(), ledger.measured_from_ns());
-        for key in 0..ledger.key_count() {
-            let operations = ledger.operations(key);
+impl RunMeasurements {
+    fn of(history: &CompactHistory) -> Self {
+        let (mut measured, from) = (Self::default(), history.measured_from_ns());
+        for key in 0..history.key_count() {
+            let operations = history.operations(key);
             let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
-            for verdict in StalenessChecker::new(&order).verdicts().iter().filter(|it| it.sent_ns >= from) {
-                seen.reads += 1;
-                seen.stale += u64::from(verdict.acknowledged.missing > 0);
+            for verdict in
+                StalenessChecker::new(&order).verdicts().iter().filter(|verdict| verdict.sent_ns >= from)
+            {
+                measured.reads += 1;
+                measured.stale += u64::from(verdict.acknowledged.missing > 0);
             }
         }
-        [seen.read_times, seen.write_times] = latencies(ledger, from, TIME_LIMIT);
-        seen
+        [measured.read_latencies_ms, measured.write_latencies_ms] = latencies(history, from, TIMEOUT_NS);
+        measured
     }
 }
 
-impl Took {
+impl LatencyPercentiles {
     fn of(mut times: Vec<f64>) -> Self {
         times.sort_unstable_by(f64::total_cmp);
         let quantile = |thousandths| nearest_rank(&times, thousandths).copied();

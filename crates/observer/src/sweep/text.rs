@@ -2,45 +2,45 @@
 
 use std::fmt;
 
-use super::{Choice, Difference, Effect, Sums, Value};
+use super::{PairedDifference, QuorumChoice, SettingEffect, SettingValue, SweepSummary};
 use crate::metrics::Rate;
 use crate::text::{aligned, interval, milliseconds, percent};
 
 /// Every choice of N, R and W, and every setting.
-impl fmt::Display for Sums {
+impl fmt::Display for SweepSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} of {} reads were stale", percent(self.stale.rate), self.stale.n)?;
         if self.choices.len() > 1 {
-            let heads =
+            let headers =
                 ["reads", "stale", "95 % interval", "latency", "no other is better"].map(str::to_owned);
-            let rows = self.choices.iter().map(Choice::row);
-            let lines: Vec<_> = [("choice".to_owned(), heads.to_vec())].into_iter().chain(rows).collect();
+            let rows = self.choices.iter().map(QuorumChoice::row);
+            let lines: Vec<_> = [("choice".to_owned(), headers.to_vec())].into_iter().chain(rows).collect();
             write!(f, "\n{}", aligned(&lines))?;
         }
         self.effects.iter().try_for_each(|effect| write!(f, "\n{effect}"))
     }
 }
 
-impl fmt::Display for Effect {
+impl fmt::Display for SettingEffect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let heads = ["reads", "stale", "95 % interval", "points more", "95 % interval"].map(str::to_owned);
-        let rows = self.values.iter().map(Value::row);
-        let lines: Vec<_> = [(self.key.to_owned(), heads.to_vec())].into_iter().chain(rows).collect();
+        let headers = ["reads", "stale", "95 % interval", "points more", "95 % interval"].map(str::to_owned);
+        let rows = self.values.iter().map(SettingValue::row);
+        let lines: Vec<_> = [(self.key.to_owned(), headers.to_vec())].into_iter().chain(rows).collect();
         f.write_str(&aligned(&lines))
     }
 }
 
-impl Choice {
+impl QuorumChoice {
     fn row(&self) -> (String, Vec<String>) {
-        let best = if self.is_best { "x" } else { "" };
+        let best = if self.is_pareto_optimal { "x" } else { "" };
         let more = [milliseconds(self.round_ms.map(|it| it.mean)), best.to_owned()];
         (self.name.clone(), [cells(&self.stale).as_slice(), &more].concat())
     }
 }
 
-impl Value {
+impl SettingValue {
     fn row(&self) -> (String, Vec<String>) {
-        let more = self.more.map_or_else(|| [String::new(), String::new()], |it| it.cells());
+        let more = self.increase.map_or_else(|| [String::new(), String::new()], |it| it.cells());
         (self.value.clone(), [cells(&self.stale).as_slice(), &more].concat())
     }
 }
@@ -50,7 +50,7 @@ pub(crate) fn cells(rate: &Rate) -> [String; 3] {
     [rate.n.to_string(), percent(rate.rate), interval(rate)]
 }
 
-impl Difference {
+impl PairedDifference {
     /// The mean and its interval in percentage points.
     pub(crate) fn cells(&self) -> [String; 2] {
         let points = |share: f64| format!("{:+.2}", share * 100.0);

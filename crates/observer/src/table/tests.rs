@@ -6,11 +6,11 @@ use crate::invariants::{Invariant, InvariantViolation};
 use crate::metrics::{NodePairStaleness, Rate};
 use crate::pacing::LoadSummary;
 use crate::steady_state::{SteadyStateTest, SteadyStateVerdict};
-use crate::summary::tests::small;
+use crate::summary::tests::small_summary;
 
 #[test]
 fn one_column_per_level() {
-    let text = table(&small());
+    let text = table(&small_summary());
     let rows: Vec<Vec<&str>> = text
         .lines()
         .map(|line| line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect())
@@ -36,8 +36,8 @@ fn one_column_per_level() {
 }
 
 #[test]
-fn it_is_said_what_became_of_the_load() {
-    let mut summary = small();
+fn table_reports_load_pacing() {
+    let mut summary = small_summary();
     let text = table(&summary);
     assert!(text.contains("\n40 operations sent late because their session still waited\n"), "{text}");
     assert!(
@@ -65,14 +65,14 @@ fn it_is_said_what_became_of_the_load() {
 }
 
 #[test]
-fn what_broke_is_said() {
+fn table_reports_violations() {
     let violation = InvariantViolation {
         invariant: Invariant::Converged,
         key: "k".to_owned(),
         operations: Vec::new(),
         what: "a hold v1; b hold nothing".to_owned(),
     };
-    let mut summary = small();
+    let mut summary = small_summary();
     (summary.violations, summary.converged_after_ms) = (vec![violation; 12], None);
     let text = table(&summary);
     assert!(text.contains(
@@ -82,7 +82,7 @@ fn what_broke_is_said() {
 }
 
 #[test]
-fn numbers_have_the_digits_they_need() {
+fn numbers_are_formatted_with_suitable_precision() {
     let shares = [0.0, 0.000_18, 0.0123, 0.5, 1.0].map(|share| percent(Some(share)));
     assert_eq!(shares, ["0 %", "0.018 %", "1.23 %", "50.0 %", "100.0 %"]);
     assert_eq!((percent(None).as_str(), interval(&Rate::new(0, 0)).as_str()), ("-", "-"));
@@ -92,8 +92,8 @@ fn numbers_have_the_digits_they_need() {
 }
 
 #[test]
-fn where_one_server_orders_writes_staleness_is_shown_by_the_servers_asked() {
-    let mut summary = small();
+fn leader_based_store_shows_staleness_by_node() {
+    let mut summary = small_summary();
     assert!(!table(&summary).contains("by the member asked"), "chinwag's members are peers");
     (summary.model, summary.leader) = (DataModel::Register, Some("replica1".to_owned()));
     let after = |member: &str, writer: &str, stale| NodePairStaleness {

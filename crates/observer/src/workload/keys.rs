@@ -1,6 +1,6 @@
 //! Chooses keys: evenly or skewed, over all preference lists or within some of them.
 
-use super::spread::{Chooser, Spread};
+use super::distribution::{KeyDistribution, KeySampler};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -10,23 +10,23 @@ use std::sync::Arc;
 /// Keys and how one is chosen. Built by [`uniform`](Self::uniform), [`zipfian`](Self::zipfian), [`records`](Self::records),
 /// [`distributed`](Self::distributed) and [`clustered`](Self::clustered).
 #[derive(Debug, Clone)]
-pub struct Keys {
+pub struct WorkloadKeys {
     /// One group per preference list in use, or a single one. A group is drawn evenly, then a key within it.
-    groups: Vec<Group>,
+    groups: Vec<KeyGroup>,
     /// What keys are called that are inserted: this and their number.
     prefix: Option<String>,
 }
 
 /// Shared by the plans of many sessions, until one inserts.
 #[derive(Debug, Clone)]
-struct Group {
+struct KeyGroup {
     keys: Arc<Vec<String>>,
-    chooser: Chooser,
+    chooser: KeySampler,
 }
 
 /// Keys that cannot be chosen from. Give other keys.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum KeyError {
+pub enum WorkloadKeysError {
     /// No keys at all, or none on one preference list.
     #[error("there are no keys to choose from in group {group}")]
     NoKeys {
@@ -55,31 +55,35 @@ pub enum KeyError {
     Theta(f64),
 }
 
-impl Keys {
+impl WorkloadKeys {
     /// All keys alike.
     ///
     /// # Errors
     /// No keys.
-    pub fn uniform(keys: Vec<String>) -> Result<Self, KeyError> {
-        Self::distributed(vec![keys], Spread::Uniform)
+    pub fn uniform(keys: Vec<String>) -> Result<Self, WorkloadKeysError> {
+        Self::distributed(vec![keys], KeyDistribution::Uniform)
     }
 
-    /// Few keys popular, most not, as with [YCSB](Spread::Zipfian).
+    /// Few keys popular, most not, as with [YCSB](KeyDistribution::Zipfian).
     ///
     /// # Errors
     /// No keys.
-    pub fn zipfian(keys: Vec<String>) -> Result<Self, KeyError> {
-        Self::distributed(vec![keys], Spread::Zipfian)
+    pub fn zipfian(keys: Vec<String>) -> Result<Self, WorkloadKeysError> {
+        Self::distributed(vec![keys], KeyDistribution::Zipfian)
     }
 
-    /// The keys `prefix0`, `prefix1` and so on, `count` of them, to which more can be inserted. Those are chosen if `spread` is
-    /// [`Latest`](Spread::Latest), [`Exponential`](Spread::Exponential) or [`Zipfian`](Spread::Zipfian).
+    /// The keys `prefix0`, `prefix1` and so on, `count` of them, to which more can be inserted. Those are chosen if `distribution` is
+    /// [`Latest`](KeyDistribution::Latest), [`Exponential`](KeyDistribution::Exponential) or [`Zipfian`](KeyDistribution::Zipfian).
     ///
     /// # Errors
     /// No keys, or an impossible skew.
-    pub fn records(prefix: &str, count: usize, spread: Spread) -> Result<Self, KeyError> {
+    pub fn records(
+        prefix: &str,
+        count: usize,
+        distribution: KeyDistribution,
+    ) -> Result<Self, WorkloadKeysError> {
         let keys = (0..count).map(|number| format!("{prefix}{number}")).collect();
-        Ok(Self { prefix: Some(prefix.to_owned()), ..Self::distributed(vec![keys], spread)? })
+        Ok(Self { prefix: Some(prefix.to_owned()), ..Self::distributed(vec![keys], distribution)? })
     }
 
     /// Keys spread over all preference lists: each list gets the same share of operations, however many keys it has. One
@@ -87,12 +91,15 @@ impl Keys {
     ///
     /// # Errors
     /// No groups, a group without keys, or an impossible skew.
-    pub fn distributed(groups: Vec<Vec<String>>, spread: Spread) -> Result<Self, KeyError> {
+    pub fn distributed(
+        groups: Vec<Vec<String>>,
+        distribution: KeyDistribution,
+    ) -> Result<Self, WorkloadKeysError> {
         if groups.is_empty() {
-            return Err(KeyError::NoGroups);
+            return Err(WorkloadKeysError::NoGroups);
         }
         let numbered = groups.into_iter().enumerate();
-        let groups = numbered.map(|(group, keys)| Group::new(group, keys, spread));
+        let groups = numbered.map(|(group, keys)| KeyGroup::new(group, keys, distribution));
         Ok(Self { groups: groups.collect::<Result<_, _>>()?, prefix: None })
     }
 
@@ -103,18 +110,19 @@ impl Keys {
     pub fn clustered(
         mut groups: Vec<Vec<String>>,
         chosen: &[usize],
-        spread: Spread,
-    ) -> Result<Self, KeyError> {
+        distribution: KeyDistribution,
+    ) -> Result<Self, WorkloadKeysError> {
         let count = groups.len();
         let mut taken = BTreeSet::new();
         let take = |&chosen: &usize| {
-            let group = groups.get_mut(chosen).ok_or(KeyError::NoSuchGroup { chosen, groups: count })?;
+            let group =
+                groups.get_mut(chosen).ok_or(WorkloadKeysError::NoSuchGroup { chosen, groups: count })?;
             if !taken.insert(chosen) {
-                return Err(KeyError::ChosenTwice { chosen });
+                return Err(WorkloadKeysError::ChosenTwice { chosen });
             }
             Ok(std::mem::take(group))
         };
-        Self::distributed(chosen.iter().map(take).collect::<Result<_, _>>()?, spread)
+        Self::distributed(chosen.iter().map(take).collect::<Result<_, _>>()?, distribution)
     }
 
     /// All keys there are now, one group after the other.
@@ -137,8 +145,8 @@ impl Keys {
     }
 
     /// Says how many keys are likely to be inserted.
-    pub(super) fn leave_room(&mut self, inserts: u64) {
-        self.groups.iter_mut().for_each(|group| group.chooser.leave_room(inserts));
+    pub(super) fn expect_inserts(&mut self, inserts: u64) {
+        self.groups.iter_mut().for_each(|group| group.chooser.expect_inserts(inserts));
     }
 
     /// The next number is there: its key may be chosen from now on.
@@ -150,23 +158,27 @@ impl Keys {
     /// Chooses one of the keys there are now.
     pub(super) fn choose(&mut self, rng: &mut StdRng) -> &str {
         let group = rng.random_range(0..self.groups.len());
-        let Group { keys, chooser } = &mut self.groups[group];
+        let KeyGroup { keys, chooser } = &mut self.groups[group];
         &keys[chooser.choose(keys.len(), rng)]
     }
 }
 
-impl Group {
-    fn new(group: usize, mut keys: Vec<String>, spread: Spread) -> Result<Self, KeyError> {
+impl KeyGroup {
+    fn new(
+        group: usize,
+        mut keys: Vec<String>,
+        distribution: KeyDistribution,
+    ) -> Result<Self, WorkloadKeysError> {
         if keys.is_empty() {
-            return Err(KeyError::NoKeys { group });
+            return Err(WorkloadKeysError::NoKeys { group });
         }
-        if let Spread::Zipf { theta, seed } = spread {
+        if let KeyDistribution::Zipf { theta, seed } = distribution {
             if !theta.is_finite() || theta < 0.0 {
-                return Err(KeyError::Theta(theta));
+                return Err(WorkloadKeysError::Theta(theta));
             }
             keys.shuffle(&mut StdRng::seed_from_u64(seed));
         }
-        Ok(Self { chooser: Chooser::new(spread, keys.len()), keys: Arc::new(keys) })
+        Ok(Self { chooser: KeySampler::new(distribution, keys.len()), keys: Arc::new(keys) })
     }
 }
 

@@ -1,7 +1,8 @@
 //! Plans are what they say: reproducible, at their rate, in their shares, on their keys.
 
 use super::{
-    Arrivals, Basis, KeyError, Keys, Plan, PlannedKey, Spread, ValueBytes, Workload, WorkloadError, Ycsb,
+    ArrivalProcess, ContextSource, KeyDistribution, PlannedKey, ValueSize, Workload, WorkloadError,
+    WorkloadKeys, WorkloadKeysError, WorkloadPlan, YcsbWorkload,
 };
 use crate::history::{ConsistencyLevel, OperationKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,12 +20,12 @@ fn workload() -> Workload {
     Workload {
         sessions: 8,
         rate: 1000.0,
-        arrivals: Arrivals::Poisson,
+        arrivals: ArrivalProcess::Poisson,
         read_share: 0.6,
         delete_share: 0.1,
         context_share: 0.5,
         levels: vec![(ConsistencyLevel::One, 3.0), (ConsistencyLevel::Quorum, 1.0)],
-        ..Workload::new(Keys::uniform(numbered(256)).unwrap(), 42)
+        ..Workload::new(WorkloadKeys::uniform(numbered(256)).unwrap(), 42)
     }
 }
 
@@ -36,8 +37,8 @@ fn share(plan: &[PlannedOperation], wanted: impl Fn(&PlannedOperation) -> bool) 
     plan.iter().filter(|op| wanted(op)).count() as f64 / plan.len() as f64
 }
 
-fn near(left: f64, right: f64, within: f64) {
-    assert!((left - right).abs() <= within, "{left} is not {right} within {within}");
+fn near(left: f64, right: f64, tolerance: f64) {
+    assert!((left - right).abs() <= tolerance, "{left} is not {right} within {tolerance}");
 }
 
 /// The key of a plan that inserts none.
@@ -49,7 +50,7 @@ fn name(operation: &PlannedOperation) -> &str {
 }
 
 /// How often each key was drawn, most often first.
-fn popularity(keys: Keys) -> Vec<(usize, String)> {
+fn popularity(keys: WorkloadKeys) -> Vec<(usize, String)> {
     let mut drawn: BTreeMap<String, usize> = BTreeMap::new();
     for operation in planned(Workload { keys, ..workload() }) {
         *drawn.entry(name(&operation).to_owned()).or_default() += 1;
@@ -60,7 +61,7 @@ fn popularity(keys: Keys) -> Vec<(usize, String)> {
 }
 
 #[test]
-fn the_same_seed_plans_the_same() {
+fn same_seed_gives_same_plan() {
     assert_eq!(planned(workload()), planned(workload()));
     assert_ne!(planned(workload())[..10], planned(Workload { seed: 43, ..workload() })[..10]);
 }
@@ -68,7 +69,7 @@ fn the_same_seed_plans_the_same() {
 #[test]
 fn plans_that_differ_in_one_setting_agree_in_the_others() {
     let other = Workload { read_share: 0.1, levels: vec![(ConsistencyLevel::All, 1.0)], ..workload() };
-    let other = Workload { arrivals: Arrivals::Fixed, context_share: 0.0, ..other };
+    let other = Workload { arrivals: ArrivalProcess::Fixed, context_share: 0.0, ..other };
     for (left, right) in planned(workload()).iter().zip(planned(other)) {
         assert_eq!((left.session, &left.key), (right.session, &right.key));
     }
@@ -81,28 +82,28 @@ fn rates_and_shares_are_kept() {
     near(PLANNED as f64 / seconds, 1000.0, 50.0);
     near(share(&plan, |op| op.kind == OperationKind::Get), 0.6, 0.02);
     near(share(&plan, |op| op.kind == OperationKind::Delete), 0.04, 0.01);
-    near(share(&plan, |op| op.kind == OperationKind::Put && op.basis == Basis::Read), 0.18, 0.02);
+    near(share(&plan, |op| op.kind == OperationKind::Put && op.basis == ContextSource::Read), 0.18, 0.02);
     near(share(&plan, |op| op.level == ConsistencyLevel::One), 0.75, 0.02);
     for session in 0..8 {
         near(share(&plan, |op| op.session == session), 0.125, 0.02);
     }
-    assert!(plan.iter().all(|op| op.basis == Basis::Read || op.kind != OperationKind::Delete));
-    assert!(plan.iter().all(|op| op.basis == Basis::Blind || op.kind != OperationKind::Get));
+    assert!(plan.iter().all(|op| op.basis == ContextSource::Read || op.kind != OperationKind::Delete));
+    assert!(plan.iter().all(|op| op.basis == ContextSource::Blind || op.kind != OperationKind::Get));
 }
 
 #[test]
-fn poisson_gaps_vary_as_much_as_they_last_and_fixed_ones_not_at_all() {
+fn poisson_gaps_are_exponential_and_fixed_gaps_are_constant() {
     let gaps = |arrivals| {
         let plan = planned(Workload { arrivals, ..workload() });
         let times: Vec<Duration> = plan.iter().map(|op| op.intended).collect();
         times.windows(2).map(|pair| (pair[1] - pair[0]).as_secs_f64()).collect::<Vec<f64>>()
     };
-    let poisson = gaps(Arrivals::Poisson);
+    let poisson = gaps(ArrivalProcess::Poisson);
     let mean = poisson.iter().sum::<f64>() / poisson.len() as f64;
     let variance = poisson.iter().map(|gap| (gap - mean) * (gap - mean)).sum::<f64>() / poisson.len() as f64;
     near(mean, 0.001, 0.000_05);
     near(variance.sqrt() / mean, 1.0, 0.05);
-    assert!(gaps(Arrivals::Fixed).iter().all(|gap| (gap - 0.001).abs() < 1e-8));
+    assert!(gaps(ArrivalProcess::Fixed).iter().all(|gap| (gap - 0.001).abs() < 1e-8));
 }
 
 #[test]
@@ -117,7 +118,9 @@ fn written_values_are_unique_and_name_their_session() {
 
 #[test]
 fn zipf_keys_are_skewed_and_scrambled() {
-    let zipf = |keys, theta, seed| Keys::distributed(vec![numbered(keys)], Spread::Zipf { theta, seed });
+    let zipf = |keys, theta, seed| {
+        WorkloadKeys::distributed(vec![numbered(keys)], KeyDistribution::Zipf { theta, seed })
+    };
     let drawn = popularity(zipf(1000, 0.99, 1).unwrap());
     // The harmonic number of 1000 at 0.99 is about 7.73: the first key has 12.9 %, the second half of that.
     near(drawn[0].0 as f64 / PLANNED as f64, 0.129, 0.01);
@@ -129,14 +132,14 @@ fn zipf_keys_are_skewed_and_scrambled() {
     assert_ne!(drawn[0].1, other[0].1);
     let even = popularity(zipf(100, 0.0, 1).unwrap());
     assert!(even.len() == 100 && even[0].0 < 270 && even[99].0 > 140, "{even:?}");
-    assert_eq!(zipf(2, -1.0, 0).unwrap_err(), KeyError::Theta(-1.0));
+    assert_eq!(zipf(2, -1.0, 0).unwrap_err(), WorkloadKeysError::Theta(-1.0));
 }
 
 #[test]
-fn distributed_keys_load_all_preference_lists_alike() {
+fn distributed_keys_load_all_preference_lists_equally() {
     // Lists of 1 and 63 keys: each gets half of the operations.
     let groups = vec![numbered(1), numbered(64)[1..].to_vec()];
-    let drawn = popularity(Keys::distributed(groups, Spread::Uniform).unwrap());
+    let drawn = popularity(WorkloadKeys::distributed(groups, KeyDistribution::Uniform).unwrap());
     assert_eq!((drawn.len(), drawn[0].1.as_str()), (64, "0"));
     near(drawn[0].0 as f64 / PLANNED as f64, 0.5, 0.02);
 }
@@ -144,27 +147,29 @@ fn distributed_keys_load_all_preference_lists_alike() {
 #[test]
 fn clustered_keys_stay_on_the_chosen_preference_lists() {
     let groups: Vec<Vec<String>> = numbered(256).chunks(64).map(<[String]>::to_vec).collect();
-    let keys = Keys::clustered(groups.clone(), &[1, 3], Spread::Zipfian).unwrap();
+    let keys = WorkloadKeys::clustered(groups.clone(), &[1, 3], KeyDistribution::Zipfian).unwrap();
     let drawn = popularity(keys);
     let lists: BTreeSet<usize> = drawn.iter().map(|(_, key)| key.parse::<usize>().unwrap() / 64).collect();
     assert_eq!(lists, BTreeSet::from([1, 3]));
 
-    let refused = |chosen: &[usize]| Keys::clustered(groups.clone(), chosen, Spread::Uniform).unwrap_err();
-    assert_eq!(refused(&[]), KeyError::NoGroups);
-    assert_eq!(refused(&[4]).to_string(), "there is no preference list 4; there are 4, counted from 0");
-    assert_eq!(refused(&[2, 2]), KeyError::ChosenTwice { chosen: 2 });
+    let error_of = |chosen: &[usize]| {
+        WorkloadKeys::clustered(groups.clone(), chosen, KeyDistribution::Uniform).unwrap_err()
+    };
+    assert_eq!(error_of(&[]), WorkloadKeysError::NoGroups);
+    assert_eq!(error_of(&[4]).to_string(), "there is no preference list 4; there are 4, counted from 0");
+    assert_eq!(error_of(&[2, 2]), WorkloadKeysError::ChosenTwice { chosen: 2 });
 }
 
 /// A plan of 2000 probes, ten times round the strata, of 8 sessions and 10 keys.
 fn probes() -> Vec<PlannedOperation> {
     let probe = Some(Duration::ZERO..=Duration::from_millis(200));
-    let keys = Keys::uniform(numbered(10)).unwrap();
+    let keys = WorkloadKeys::uniform(numbered(10)).unwrap();
     let workload = Workload { probe, keys, write_level: Some(ConsistencyLevel::All), ..workload() };
     workload.plan().unwrap().take(2000).collect()
 }
 
 #[test]
-fn probes_read_at_times_that_fill_their_span_evenly() {
+fn probe_delays_cover_their_range_evenly() {
     let mut by_millisecond = BTreeMap::new();
     for probe in probes() {
         let after = probe.then_read.unwrap().after;
@@ -179,15 +184,15 @@ fn probes_read_at_times_that_fill_their_span_evenly() {
 }
 
 #[test]
-fn a_probes_key_has_one_writer_and_one_reader() {
+fn probe_key_has_one_writer_and_one_reader() {
     let plan = probes();
-    let sessions = |it: &PlannedOperation| (it.session, it.then_read.unwrap().session);
+    let sessions = |probe: &PlannedOperation| (probe.session, probe.then_read.unwrap().session);
     let mut by_key: BTreeMap<&str, BTreeSet<(u32, u32)>> = BTreeMap::new();
     for probe in &plan {
         by_key.entry(name(probe)).or_default().insert(sessions(probe));
         assert_eq!(
             (probe.kind, probe.basis, probe.write_level),
-            (OperationKind::Put, Basis::Known, ConsistencyLevel::All)
+            (OperationKind::Put, ContextSource::Cached, ConsistencyLevel::All)
         );
     }
     // Four pairs have two keys each; two keys are left over.
@@ -198,17 +203,17 @@ fn a_probes_key_has_one_writer_and_one_reader() {
 }
 
 /// The shares of reads, updates, inserts and read-modify-writes.
-fn shares_of(ycsb: Ycsb) -> [f64; 4] {
-    let keys = Keys::records("key", 100, Spread::Latest).unwrap();
-    let plan = planned(ycsb.of(Workload::new(keys, 3)));
+fn shares_of(ycsb: YcsbWorkload) -> [f64; 4] {
+    let keys = WorkloadKeys::records("key", 100, KeyDistribution::Latest).unwrap();
+    let plan = planned(ycsb.apply_to(Workload::new(keys, 3)));
     let update = |op: &PlannedOperation, basis| {
         op.kind == OperationKind::Put && op.key != PlannedKey::New && op.basis == basis
     };
     [
         share(&plan, |op| op.kind == OperationKind::Get),
-        share(&plan, |op| update(op, Basis::Known)),
+        share(&plan, |op| update(op, ContextSource::Cached)),
         share(&plan, |op| op.key == PlannedKey::New),
-        share(&plan, |op| update(op, Basis::Read)),
+        share(&plan, |op| update(op, ContextSource::Read)),
     ]
 }
 
@@ -217,19 +222,19 @@ fn core_workloads_have_their_mixes() {
     let near = |ycsb, wanted: [f64; 4]| {
         let found = shares_of(ycsb);
         wanted.iter().zip(found).for_each(|(wanted, found)| near(found, *wanted, 0.01));
-        assert!(ycsb.of(workload()).preload);
+        assert!(ycsb.apply_to(workload()).preload);
     };
-    near(Ycsb::A, [0.5, 0.5, 0.0, 0.0]);
-    near(Ycsb::B, [0.95, 0.05, 0.0, 0.0]);
-    near(Ycsb::C, [1.0, 0.0, 0.0, 0.0]);
-    near(Ycsb::D, [0.95, 0.0, 0.05, 0.0]);
-    near(Ycsb::F, [0.5, 0.0, 0.0, 0.5]);
+    near(YcsbWorkload::A, [0.5, 0.5, 0.0, 0.0]);
+    near(YcsbWorkload::B, [0.95, 0.05, 0.0, 0.0]);
+    near(YcsbWorkload::C, [1.0, 0.0, 0.0, 0.0]);
+    near(YcsbWorkload::D, [0.95, 0.0, 0.05, 0.0]);
+    near(YcsbWorkload::F, [0.5, 0.0, 0.0, 0.5]);
 }
 
 #[test]
 fn inserted_keys_are_known_before_the_run() {
-    let keys = Keys::records("key", 100, Spread::Latest).unwrap();
-    let workload = Ycsb::D.of(Workload::new(keys, 3));
+    let keys = WorkloadKeys::records("key", 100, KeyDistribution::Latest).unwrap();
+    let workload = YcsbWorkload::D.apply_to(Workload::new(keys, 3));
     let until = Duration::from_secs(10);
     let inserted = workload.clone().plan().unwrap().inserted(until);
     let records = workload.clone().plan().unwrap().records(until);
@@ -240,8 +245,8 @@ fn inserted_keys_are_known_before_the_run() {
 }
 
 #[test]
-fn a_ramp_lets_the_rate_rise_in_a_straight_line() {
-    for arrivals in [Arrivals::Poisson, Arrivals::Fixed] {
+fn ramp_raises_the_rate_linearly() {
+    for arrivals in [ArrivalProcess::Poisson, ArrivalProcess::Fixed] {
         let ramp = Duration::from_secs(8);
         let plan = planned(Workload { arrivals, ramp, ..workload() });
         let due_in = |second: u64| {
@@ -260,9 +265,9 @@ fn a_ramp_lets_the_rate_rise_in_a_straight_line() {
 
 #[test]
 fn sessions_of_a_closed_loop_have_plans_of_their_own() {
-    let arrivals = Arrivals::Closed { think: Duration::ZERO };
+    let arrivals = ArrivalProcess::Closed { think: Duration::ZERO };
     let plan = Workload { arrivals, ..workload() }.plan().unwrap();
-    let of = |session| plan.of_session(session).take(PLANNED).collect::<Vec<_>>();
+    let of = |session| plan.for_session(session).take(PLANNED).collect::<Vec<_>>();
     assert_eq!(of(3), of(3));
     assert!(of(3).iter().all(|op| op.session == 3 && op.intended == Duration::ZERO));
     near(share(&of(3), |op| op.kind == OperationKind::Get), 0.6, 0.02);
@@ -271,8 +276,8 @@ fn sessions_of_a_closed_loop_have_plans_of_their_own() {
 }
 
 #[test]
-fn sizes_change_nothing_else() {
-    let sized = planned(Workload { value_bytes: ValueBytes::Uniform(10, 20), ..workload() });
+fn value_sizes_do_not_affect_other_draws() {
+    let sized = planned(Workload { value_bytes: ValueSize::Uniform(10, 20), ..workload() });
     let puts = |op: &&PlannedOperation| op.kind == OperationKind::Put;
     assert!(sized.iter().filter(puts).all(|op| (10..=20).contains(&op.value_bytes)));
     let plain = sized.into_iter().map(|op| PlannedOperation { value_bytes: 0, ..op });
@@ -280,32 +285,32 @@ fn sizes_change_nothing_else() {
 }
 
 #[test]
-fn impossible_workloads_are_refused_by_name() {
-    let refusal = |change: fn(&mut Workload)| {
+fn invalid_workloads_are_rejected_with_specific_errors() {
+    let error_of = |change: fn(&mut Workload)| {
         let mut changed = workload();
         change(&mut changed);
-        changed.plan().map(|_: Plan| ()).unwrap_err().to_string()
+        changed.plan().map(|_: WorkloadPlan| ()).unwrap_err().to_string()
     };
-    assert_eq!(refusal(|w| w.sessions = 0), "a workload needs at least one session");
+    assert_eq!(error_of(|w| w.sessions = 0), "a workload needs at least one session");
     fn closed(w: &mut Workload) {
-        w.arrivals = Arrivals::Closed { think: Duration::ZERO };
+        w.arrivals = ArrivalProcess::Closed { think: Duration::ZERO };
     }
     let closed_probe = |w: &mut Workload| (closed(w), w.probe = Some(Duration::ZERO..=Duration::ZERO)).1;
-    assert!(refusal(closed_probe).starts_with("probes are sent open loop"));
+    assert!(error_of(closed_probe).starts_with("probes are sent open loop"));
     let closed_inserts = |w: &mut Workload| (closed(w), w.insert_share = 0.5).1;
-    assert!(refusal(closed_inserts).starts_with("keys can be inserted open loop only"));
-    assert!(refusal(|w| w.insert_share = 0.5).starts_with("these keys are all there are"));
+    assert!(error_of(closed_inserts).starts_with("keys can be inserted open loop only"));
+    assert!(error_of(|w| w.insert_share = 0.5).starts_with("these keys are all there are"));
     let alone = |w: &mut Workload| (w.sessions, w.probe) = (1, Some(Duration::ZERO..=Duration::ZERO));
-    assert_eq!(refusal(alone), "probes need at least two sessions: one writes, the other reads");
-    assert_eq!(refusal(|w| w.rate = 0.0), "the rate must be above 0 operations per second, not 0");
-    assert_eq!(refusal(|w| w.read_share = 1.5), "the share of reads must be between 0 and 1, not 1.5");
+    assert_eq!(error_of(alone), "probes need at least two sessions: one writes, the other reads");
+    assert_eq!(error_of(|w| w.rate = 0.0), "the rate must be above 0 operations per second, not 0");
+    assert_eq!(error_of(|w| w.read_share = 1.5), "the share of reads must be between 0 and 1, not 1.5");
     assert_eq!(
-        refusal(|w| w.delete_share = f64::NAN),
+        error_of(|w| w.delete_share = f64::NAN),
         "the share of deletes must be between 0 and 1, not NaN"
     );
-    assert_eq!(refusal(|w| w.levels.clear()), "a workload needs at least one consistency level");
-    assert_eq!(refusal(|w| w.levels[1].1 = 0.0), "the weight of level quorum must be above 0, not 0");
-    assert_eq!(Keys::uniform(Vec::new()).unwrap_err(), KeyError::NoKeys { group: 0 });
-    let error: WorkloadError = KeyError::NoGroups.into();
+    assert_eq!(error_of(|w| w.levels.clear()), "a workload needs at least one consistency level");
+    assert_eq!(error_of(|w| w.levels[1].1 = 0.0), "the weight of level quorum must be above 0, not 0");
+    assert_eq!(WorkloadKeys::uniform(Vec::new()).unwrap_err(), WorkloadKeysError::NoKeys { group: 0 });
+    let error: WorkloadError = WorkloadKeysError::NoGroups.into();
     assert_eq!(error.to_string(), "there are no preference lists to choose keys from");
 }

@@ -1,11 +1,11 @@
 //! YCSB's core workloads (Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", SoCC 2010, and its
 //! `workloads/workload*` files) as settings of a [`Workload`]. E scans ranges of keys, of which chinwag has none.
 
-use super::{Basis, Workload};
+use super::{ContextSource, Workload};
 
 /// A core workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ycsb {
+pub enum YcsbWorkload {
     /// Half reads, half updates.
     A,
     /// 95 % reads, 5 % updates.
@@ -18,20 +18,20 @@ pub enum Ycsb {
     F,
 }
 
-impl Ycsb {
+impl YcsbWorkload {
     /// The workload with the mix of this one, on records that are loaded first. Keys, rate, levels and the rest stay; D is
-    /// meant for [`Spread::Latest`](super::Spread::Latest), the others for [`Spread::Zipfian`](super::Spread::Zipfian).
+    /// meant for [`KeyDistribution::Latest`](super::KeyDistribution::Latest), the others for [`KeyDistribution::Zipfian`](super::KeyDistribution::Zipfian).
     ///
     /// YCSB's updates overwrite blindly. Blind writes pile up siblings here, so an update supplies the context its session
     /// got last for the key: one request as there, and nothing is read for it.
     #[must_use]
-    pub fn of(self, workload: Workload) -> Workload {
+    pub fn apply_to(self, workload: Workload) -> Workload {
         let (read_share, insert_share, update) = match self {
-            Self::A => (0.5, 0.0, Basis::Known),
-            Self::B => (0.95, 0.0, Basis::Known),
-            Self::C => (1.0, 0.0, Basis::Known),
-            Self::D => (0.95, 1.0, Basis::Known),
-            Self::F => (0.5, 0.0, Basis::Read),
+            Self::A => (0.5, 0.0, ContextSource::Cached),
+            Self::B => (0.95, 0.0, ContextSource::Cached),
+            Self::C => (1.0, 0.0, ContextSource::Cached),
+            Self::D => (0.95, 1.0, ContextSource::Cached),
+            Self::F => (0.5, 0.0, ContextSource::Read),
         };
         Workload {
             read_share,

@@ -7,90 +7,91 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, Consistency, KeySelector, Watch};
 use tokio::time::{Instant, sleep};
 
-use crate::stage::{ALL, Stage};
+use crate::test_cluster::{ALL, ScriptedCluster};
 
 const TTL: Duration = Duration::from_secs(5);
 
-impl Stage {
-    fn sloppy(&self, through: char) -> Client {
-        self.client(through).primaries(false)
+impl ScriptedCluster {
+    fn sloppy(&self, coordinator: char) -> Client {
+        self.client(coordinator).primaries(false)
     }
 
     /// Whether a read with fallbacks allowed succeeds and finds no value.
-    async fn sloppy_read_misses(&self, through: char, level: Consistency) -> bool {
-        self.sloppy(through).get("key").consistency(level).await.unwrap().siblings.is_empty()
+    async fn sloppy_read_misses(&self, coordinator: char, level: Consistency) -> bool {
+        self.sloppy(coordinator).get("key").consistency(level).await.unwrap().siblings.is_empty()
     }
 
     pub(crate) async fn create_bucket(&self, kind: BucketKind, ttl: Option<Duration>) {
         let settings =
             BucketSettings { name: "bucket".to_owned(), kind: Some(kind), ttl, ..Default::default() };
         self.client('1').create_bucket(settings).await.unwrap();
-        self.cut_only("", "").await;
+        self.partition_only("", "").await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn quorum_reads_find_a_write_that_needed_no_fallback() {
-    let s = Stage::new(true).await;
-    s.cut_only("c", ALL).await;
-    s.sloppy('a').put("key", "value").await.unwrap();
-    s.cut_only("adef", ALL).await;
-    assert!(!s.sloppy_read_misses('c', Quorum).await);
+    let cluster = ScriptedCluster::new(true).await;
+    cluster.partition_only("c", ALL).await;
+    cluster.sloppy('a').put("key", "value").await.unwrap();
+    cluster.partition_only("adef", ALL).await;
+    assert!(!cluster.sloppy_read_misses('c', Quorum).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn quorum_reads_miss_a_write_that_counted_a_fallback_until_its_hint_is_delivered() {
-    let s = Stage::new(true).await;
-    s.cut_only("ad", "bcef12345").await;
-    assert!(!s.put('a', Quorum).await, "a strict quorum fails on the minority's side");
-    s.sloppy('a').put("key", "value").await.unwrap();
-    assert!(s.sloppy_read_misses('b', Quorum).await, "although a majority of the replicas responds");
-    assert!(s.misses('b', Quorum).await, "a strict read does not make up for a sloppy write");
-    s.cut_only("a", ALL).await;
-    assert_eq!(s.finds('b', Quorum).await, Some(true));
+    let cluster = ScriptedCluster::new(true).await;
+    cluster.partition_only("ad", "bcef12345").await;
+    assert!(!cluster.put('a', Quorum).await, "a strict quorum fails on the minority's side");
+    cluster.sloppy('a').put("key", "value").await.unwrap();
+    assert!(cluster.sloppy_read_misses('b', Quorum).await, "although a majority of the replicas responds");
+    assert!(cluster.misses('b', Quorum).await, "a strict read does not make up for a sloppy write");
+    cluster.partition_only("a", ALL).await;
+    assert_eq!(cluster.finds('b', Quorum).await, Some(true));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_quorum_read_that_counts_a_fallback_misses_a_strict_write() {
-    let s = Stage::new(true).await;
-    s.cut_only("cf", "abde12345").await;
-    assert!(s.put('a', Quorum).await);
-    assert!(s.sloppy_read_misses('c', Quorum).await);
-    assert_eq!(s.finds('c', Quorum).await, None);
+    let cluster = ScriptedCluster::new(true).await;
+    cluster.partition_only("cf", "abde12345").await;
+    assert!(cluster.put('a', Quorum).await);
+    assert!(cluster.sloppy_read_misses('c', Quorum).await);
+    assert_eq!(cluster.finds('c', Quorum).await, None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_strict_read_at_all_finds_a_write_at_any_level_while_its_disk_survives() {
-    let mut s = Stage::new(false).await;
-    s.cut_only("a", ALL).await;
-    assert!(s.put('a', One).await);
-    assert_eq!(s.finds('b', All).await, None);
+    let mut cluster = ScriptedCluster::new(false).await;
+    cluster.partition_only("a", ALL).await;
+    assert!(cluster.put('a', One).await);
+    assert_eq!(cluster.finds('b', All).await, None);
     // QUIC would otherwise retransmit the write after the heal.
-    s.cut_only("a", ALL).await;
-    s.cut_only("", "").await;
-    assert!(s.misses('b', One).await);
-    assert_eq!(s.finds('b', All).await, Some(true));
-    s.wipe("a").await;
-    assert!(s.misses('b', All).await);
+    cluster.partition_only("a", ALL).await;
+    cluster.partition_only("", "").await;
+    assert!(cluster.misses('b', One).await);
+    assert_eq!(cluster.finds('b', All).await, Some(true));
+    cluster.wipe("a").await;
+    assert!(cluster.misses('b', All).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn strict_quorums_are_not_linearizable() {
-    let s = Stage::new(false).await;
-    s.cut("a", "bc");
-    assert!(!s.put('a', Quorum).await, "its outcome is unknown");
-    s.cut_only("c", ALL).await;
-    assert_eq!(s.finds('a', Quorum).await, Some(true));
-    s.cut_only("a", ALL).await;
-    assert!(s.misses('b', Quorum).await);
+    let cluster = ScriptedCluster::new(false).await;
+    cluster.partition("a", "bc");
+    assert!(!cluster.put('a', Quorum).await, "its outcome is unknown");
+    cluster.partition_only("c", ALL).await;
+    assert_eq!(cluster.finds('a', Quorum).await, Some(true));
+    cluster.partition_only("a", ALL).await;
+    assert!(cluster.misses('b', Quorum).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_later_write_wins_across_a_network_partition_when_clocks_agree() {
-    let s = Stage::new(false).await;
-    s.create_bucket(BucketKind::Lww, None).await;
-    s.cut_only("abc", "abc").await;
-    let nodes = ['a', 'b', 'c'].map(|node| Client::in_process(s.nodes[&node].in_process()).bucket("bucket"));
+    let cluster = ScriptedCluster::new(false).await;
+    cluster.create_bucket(BucketKind::Lww, None).await;
+    cluster.partition_only("abc", "abc").await;
+    let nodes =
+        ['a', 'b', 'c'].map(|node| Client::in_process(cluster.nodes[&node].in_process()).bucket("bucket"));
     let pairs = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
     for (earlier, later) in pairs {
         let key = format!("{earlier}{later}");
@@ -98,7 +99,7 @@ async fn the_later_write_wins_across_a_network_partition_when_clocks_agree() {
         sleep(Duration::from_millis(1)).await;
         nodes[later].put(key, "later").consistency(One).await.unwrap();
     }
-    s.cut_only("", "").await;
+    cluster.partition_only("", "").await;
     for (earlier, later) in pairs {
         let read = nodes[0].get(format!("{earlier}{later}")).consistency(All).await.unwrap();
         assert_eq!(read.siblings[0].value, "later", "{earlier} and then {later}");
@@ -118,10 +119,10 @@ async fn time_when_values_are(watch: &mut Watch, count: usize) -> Instant {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_reports_the_expiry_of_each_sibling_within_two_seconds_while_a_replica_is_down() {
-    let mut s = Stage::new(false).await;
-    s.create_bucket(BucketKind::Siblings, Some(TTL)).await;
-    s.crash("c").await;
-    let client = s.client('a').bucket("bucket");
+    let mut cluster = ScriptedCluster::new(false).await;
+    cluster.create_bucket(BucketKind::Siblings, Some(TTL)).await;
+    cluster.crash("c").await;
+    let client = cluster.client('a').bucket("bucket");
     let mut expiries = Vec::new();
     for value in ["first", "second"] {
         expiries.push(Instant::now() + TTL);
@@ -138,15 +139,15 @@ async fn a_watch_reports_the_expiry_of_each_sibling_within_two_seconds_while_a_r
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_reports_an_expiry_that_happened_while_all_replicas_were_down() {
-    let mut s = Stage::new(false).await;
-    s.create_bucket(BucketKind::Lww, Some(TTL)).await;
-    let client = s.client('1').bucket("bucket");
+    let mut cluster = ScriptedCluster::new(false).await;
+    cluster.create_bucket(BucketKind::Lww, Some(TTL)).await;
+    let client = cluster.client('1').bucket("bucket");
     let mut watch = client.watch(KeySelector::One("key".into()));
     watch.next().await.unwrap();
     client.put("key", "value").await.unwrap();
     time_when_values_are(&mut watch, 1).await;
-    s.crash("abc").await;
-    s.start("abc").await;
+    cluster.crash("abc").await;
+    cluster.start("abc").await;
     time_when_values_are(&mut watch, 0).await;
 }
 
@@ -154,10 +155,10 @@ async fn a_watch_reports_an_expiry_that_happened_while_all_replicas_were_down() 
 async fn a_repair_tries_unreachable_peers_concurrently() {
     let mut durations = Vec::new();
     for unreachable in ["b", "bc"] {
-        let s = Stage::new(false).await;
-        s.cut("a", unreachable);
+        let cluster = ScriptedCluster::new(false).await;
+        cluster.partition("a", unreachable);
         let began = Instant::now();
-        let report = s.client('a').repair().await.unwrap();
+        let report = cluster.client('a').repair().await.unwrap();
         durations.push(began.elapsed());
         assert_eq!(report.failed.len(), unreachable.len(), "{report:?}");
     }

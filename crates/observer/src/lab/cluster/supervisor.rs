@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Cluster, ClusterError};
 
 /// How often the nodes are checked.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause before each attempt to start a node that has exited.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
@@ -20,22 +20,22 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct Supervisor {
     /// The nodes that should be running and are not.
-    exited: BTreeMap<String, Exited>,
+    exited: BTreeMap<String, ExitedNode>,
     /// The nodes whose disks were given a fault that a node may exit on.
-    excused: BTreeSet<String>,
+    allowed_to_exit: BTreeSet<String>,
     /// The exits that no injected fault explains, in words.
     unexpected: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Exited {
+struct ExitedNode {
     reason: String,
     next_start: Instant,
 }
 
 impl Supervisor {
     /// Notes a fault that was injected into a node's disk.
-    pub(super) fn expect(&mut self, node: &str, fault: DiskFault) {
+    pub(super) fn record_fault(&mut self, node: &str, fault: DiskFault) {
         let may_exit = match fault {
             DiskFault::Io { problem: IoFaultKind::WriteErrors | IoFaultKind::SyncErrors, .. } => true,
             DiskFault::Io { problem: IoFaultKind::Stall, lasting } => {
@@ -47,14 +47,14 @@ impl Supervisor {
             | DiskFault::Snapshot
             | DiskFault::Rollback => false,
         };
-        self.excused.extend(may_exit.then(|| node.to_owned()));
+        self.allowed_to_exit.extend(may_exit.then(|| node.to_owned()));
     }
 
     /// The reason why a running node cannot continue, if there is one. Each reason is returned once.
     pub(super) fn check(&mut self, name: &str, node: &Node) -> Option<String> {
         let failure = node.failure().now_or_never()?;
         let is_expected = match failure {
-            NodeFailure::Store(_) => self.excused.contains(name),
+            NodeFailure::Store(_) => self.allowed_to_exit.contains(name),
             NodeFailure::Rejected(_) => return None,
             NodeFailure::Panicked(_) => false,
         };
@@ -65,7 +65,8 @@ impl Supervisor {
     /// Has a node that exited, or did not start, started later.
     pub(super) fn schedule_start(&mut self, node: &str, reason: String) {
         tracing::debug!(node, reason, "a node will be restarted");
-        self.exited.insert(node.to_owned(), Exited { reason, next_start: Instant::now() + RESTART_DELAY });
+        self.exited
+            .insert(node.to_owned(), ExitedNode { reason, next_start: Instant::now() + RESTART_DELAY });
     }
 
     /// Cancels the restart of a node. Returns false if none was scheduled.
@@ -78,9 +79,9 @@ impl Cluster {
     /// Restarts the nodes that exit until `deadline`.
     pub(super) async fn supervise_until(&mut self, deadline: Instant) -> Result<(), ClusterError> {
         while Instant::now() < deadline {
-            sleep_until(deadline.min(Instant::now() + POLL)).await;
+            sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
             for (name, reason) in self.failed_nodes() {
-                self.ground.table().unplug(&name);
+                self.testbed.table().unplug(&name);
                 self.crash(&name).await?;
                 self.supervisor.schedule_start(&name, reason);
             }
@@ -90,7 +91,7 @@ impl Cluster {
                 .extract_if(.., |_, exited| exited.next_start <= Instant::now())
                 .collect();
             for (name, _) in due {
-                self.ground.table().plug(&name);
+                self.testbed.table().plug(&name);
                 self.restart(&name).await?;
             }
         }
@@ -100,13 +101,16 @@ impl Cluster {
     /// The unexpected exits of the run, and the nodes that should be running and are not, in words.
     pub(in crate::lab) fn failures(&mut self) -> Vec<String> {
         self.failed_nodes();
-        let down =
-            self.supervisor.exited.iter().map(|(name, it)| format!("{name} does not start: {}", it.reason));
+        let down = self
+            .supervisor
+            .exited
+            .iter()
+            .map(|(name, exited)| format!("{name} does not start: {}", exited.reason));
         self.supervisor.unexpected.iter().cloned().chain(down).collect()
     }
 
     fn failed_nodes(&mut self) -> Vec<(String, String)> {
-        let running = self.members.iter().filter_map(|(name, member)| Some((name, member.node.as_ref()?)));
+        let running = self.nodes.iter().filter_map(|(name, entry)| Some((name, entry.node.as_ref()?)));
         running.filter_map(|(name, node)| Some((name.clone(), self.supervisor.check(name, node)?))).collect()
     }
 }

@@ -8,36 +8,36 @@ use chinwag_node::membership::Preset;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::{any, proptest};
 
-use super::super::{ClusterPlan, Experiment, Findings, Shape};
+use super::super::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
 use super::shrink;
 use crate::history::ConsistencyLevel;
-use crate::workload::{Keys, Workload};
+use crate::workload::{Workload, WorkloadKeys};
 
-fn left_over(steps: &[usize], left_out: &BTreeSet<usize>) -> Vec<usize> {
-    steps.iter().copied().filter(|step| !left_out.contains(step)).collect()
+fn remaining(steps: &[usize], removed: &BTreeSet<usize>) -> Vec<usize> {
+    steps.iter().copied().filter(|step| !removed.contains(step)).collect()
 }
 
 #[test]
-fn a_pair_that_fails_together_is_all_that_stays() {
+fn only_the_failing_pair_remains() {
     let steps: Vec<usize> = (10..40).collect();
     let mut runs = 0;
-    let left_out = shrink(
+    let removed = shrink(
         &steps,
-        |left_out| {
+        |removed| {
             runs += 1;
-            !left_out.contains(&13) && !left_out.contains(&31)
+            !removed.contains(&13) && !removed.contains(&31)
         },
         usize::MAX,
     );
-    assert_eq!(left_over(&steps, &left_out), [13, 31]);
+    assert_eq!(remaining(&steps, &removed), [13, 31]);
     assert!(runs <= 40, "{runs} runs for a pair among 30");
 }
 
 #[test]
-fn what_fails_without_faults_takes_one_run() {
+fn failure_without_faults_takes_one_run() {
     let steps = [1, 2, 3, 4, 5];
     let mut runs = 0;
-    let left_out = shrink(
+    let removed = shrink(
         &steps,
         |_| {
             runs += 1;
@@ -45,27 +45,27 @@ fn what_fails_without_faults_takes_one_run() {
         },
         40,
     );
-    assert_eq!((left_over(&steps, &left_out), runs), (Vec::new(), 1));
+    assert_eq!((remaining(&steps, &removed), runs), (Vec::new(), 1));
 }
 
 #[test]
-fn what_needs_every_fault_keeps_every_fault() {
+fn failure_that_needs_all_faults_keeps_all() {
     assert_eq!(shrink(&[4, 5, 6], |_| false, 40), BTreeSet::new());
     assert_eq!(shrink(&[], |_| panic!("there is nothing to leave out"), 40), BTreeSet::new());
 }
 
 proptest! {
     #[test]
-    fn culprits_are_found_whatever_they_are(count in 1_usize..40, culprits in btree_set(0_usize..40, 0..5)) {
+    fn any_set_of_culprits_is_found(count in 1_usize..40, culprits in btree_set(0_usize..40, 0..5)) {
         let steps: Vec<usize> = (0..count).collect();
         let culprits: Vec<usize> = culprits.into_iter().filter(|it| *it < count).collect();
-        let fails = |left_out: &BTreeSet<usize>| culprits.iter().all(|it| !left_out.contains(it));
-        let left_out = shrink(&steps, fails, usize::MAX);
-        assert_eq!(left_over(&steps, &left_out), culprits);
+        let fails = |removed: &BTreeSet<usize>| culprits.iter().all(|it| !removed.contains(it));
+        let removed = shrink(&steps, fails, usize::MAX);
+        assert_eq!(remaining(&steps, &removed), culprits);
     }
 
     #[test]
-    fn nothing_is_returned_that_was_not_seen_to_fail(
+    fn result_was_seen_to_fail(
         count in 0_usize..30,
         answers in vec(any::<bool>(), 60),
         budget in 0_usize..60,
@@ -73,11 +73,11 @@ proptest! {
         let steps: Vec<usize> = (0..count).collect();
         let mut failed = BTreeSet::from([BTreeSet::new()]);
         let mut runs = 0;
-        let left_out = shrink(
+        let removed = shrink(
             &steps,
-            |left_out| {
+            |removed| {
                 if answers[runs] {
-                    failed.insert(left_out.clone());
+                    failed.insert(removed.clone());
                 }
                 runs += 1;
                 answers[runs - 1]
@@ -85,7 +85,7 @@ proptest! {
             budget,
         );
         assert!(runs <= budget, "{runs} runs of {budget}");
-        assert!(failed.contains(&left_out), "{left_out:?}");
+        assert!(failed.contains(&removed), "{removed:?}");
     }
 }
 
@@ -122,7 +122,7 @@ fn busy() -> Experiment {
     let keys: Vec<String> = (0..16).map(|key| key.to_string()).collect();
     Experiment {
         cluster: ClusterPlan {
-            shape: Shape::Preset(Preset::FourNode),
+            shape: ClusterShape::Preset(Preset::FourNode),
             anti_entropy: None,
             read_repair: true,
             hinted_handoff: true,
@@ -136,7 +136,7 @@ fn busy() -> Experiment {
             delete_share: 0.0,
             context_share: 1.0,
             levels: vec![(ConsistencyLevel::One, 1.0)],
-            ..Workload::new(Keys::zipfian(keys.clone()).unwrap(), 5)
+            ..Workload::new(WorkloadKeys::zipfian(keys.clone()).unwrap(), 5)
         },
         keys,
         seed: 5,
@@ -145,49 +145,49 @@ fn busy() -> Experiment {
 }
 
 /// Stands in for an invariant that a crash breaks: no member may ever be told to stop.
-fn someone_crashed(findings: &Findings) -> bool {
-    findings.history.events.iter().any(|event| event.what.contains("crash"))
+fn any_node_crashed(results: &ExperimentResults) -> bool {
+    results.history.events.iter().any(|event| event.what.contains("crash"))
 }
 
 #[test]
-fn a_shrunk_scenario_fails_when_it_is_read_from_its_file() {
-    let whole = busy();
-    assert_eq!(whole.scenario.fault_steps().len(), 4);
-    let mut told = Vec::new();
-    let shrunk = whole.shrink(someone_crashed, 30, |runs, smallest| {
-        told.push((runs, smallest.scenario.fault_steps().len()));
+fn shrunk_scenario_still_fails_after_toml_round_trip() {
+    let original = busy();
+    assert_eq!(original.scenario.fault_steps().len(), 4);
+    let mut progress = Vec::new();
+    let shrunk = original.shrink(any_node_crashed, 30, |runs, smallest| {
+        progress.push((runs, smallest.scenario.fault_steps().len()));
     });
 
     let faults = shrunk.scenario.fault_steps();
     let actions: Vec<&ScenarioAction> =
-        faults.iter().map(|&place| shrunk.scenario.steps()[place].action()).collect();
+        faults.iter().map(|&index| shrunk.scenario.steps()[index].action()).collect();
     assert!(matches!(actions[..], [ScenarioAction::Crash { .. }]), "{actions:?}");
-    assert_eq!(told.len(), shrunk.runs);
-    assert_eq!(told.first(), Some(&(0, 4)));
+    assert_eq!(progress.len(), shrunk.runs);
+    assert_eq!(progress.first(), Some(&(0, 4)));
 
     assert_eq!((shrunk.sessions, shrunk.rate), (1, 1.0), "no load is needed for it");
-    assert!(shrunk.scenario.duration() < whole.scenario.duration());
+    assert!(shrunk.scenario.duration() < original.scenario.duration());
 
-    let workload = Workload { sessions: shrunk.sessions, rate: shrunk.rate, ..whole.workload.clone() };
+    let workload = Workload { sessions: shrunk.sessions, rate: shrunk.rate, ..original.workload.clone() };
     let run = |scenario| {
-        let shrunk = Experiment { scenario, workload: workload.clone(), ..whole.clone() };
+        let shrunk = Experiment { scenario, workload: workload.clone(), ..original.clone() };
         shrunk.simulate(&mut |_| {}).unwrap()
     };
     let replayed = run(Scenario::parse(&shrunk.scenario.to_toml()).unwrap());
-    assert!(someone_crashed(&replayed));
+    assert!(any_node_crashed(&replayed));
     assert_eq!(replayed.trace, run(shrunk.scenario).trace);
 }
 
 /// Stands in for an invariant that only several clients can break.
-fn three_sessions_wrote(findings: &Findings) -> bool {
-    let writers = findings.history.operations.iter().filter(|op| op.is_acknowledged_write());
+fn three_sessions_wrote(results: &ExperimentResults) -> bool {
+    let writers = results.history.operations.iter().filter(|op| op.is_acknowledged_write());
     writers.map(|op| op.session).collect::<BTreeSet<_>>().len() >= 3
 }
 
 #[test]
-fn as_much_load_stays_as_it_takes() {
-    let whole = busy();
-    let shrunk = whole.shrink(three_sessions_wrote, 30, |_, _| {});
+fn shrinking_keeps_the_load_that_the_failure_needs() {
+    let original = busy();
+    let shrunk = original.shrink(three_sessions_wrote, 30, |_, _| {});
     assert!(shrunk.scenario.fault_steps().is_empty());
     assert_eq!(shrunk.sessions, 4, "half of them are too few");
     assert!(shrunk.rate < 40.0, "{}", shrunk.rate);

@@ -7,36 +7,39 @@ use std::time::Duration;
 use chinwag_client::{Client, Consistency, Context, RequestError};
 use futures_util::future::join_all;
 
-use super::{Member, StoreError, member_fails};
+use super::{ExternalStoreError, StoreNode, node_error};
 use crate::history::{DataModel, Operation, OperationOutcome, RecordedDot, RecordedVersion};
-use crate::lab::experiment::{Home, homes};
-use crate::lab::target::{Guaranteed, Holdings, Target};
-use crate::workload::name_of;
+use crate::lab::experiment::{KeyPlacement, fetch_placements};
+use crate::lab::target::{ReplicaDump, SessionHandle, Target};
+use crate::workload::value_name;
 
 /// So many keys are looked at together.
-const AT_ONCE: usize = 64;
+const CONCURRENCY: usize = 64;
 
 /// One member. What comes before all keys is no part of their names in a history.
 #[derive(Debug, Clone)]
-pub(super) struct Running {
+pub(super) struct PrefixedClient {
     client: Client,
-    before_keys: String,
+    key_prefix: String,
 }
 
 /// The members by name, each asked by a client of its own.
-pub(super) fn attach(clients: BTreeMap<String, Client>, before_keys: &str) -> BTreeMap<String, Running> {
-    let running = |client| Running { client, before_keys: before_keys.to_owned() };
-    clients.into_iter().map(|(name, client)| (name, running(client))).collect()
+pub(super) fn attach(
+    clients: BTreeMap<String, Client>,
+    key_prefix: &str,
+) -> BTreeMap<String, PrefixedClient> {
+    let wrap = |client| PrefixedClient { client, key_prefix: key_prefix.to_owned() };
+    clients.into_iter().map(|(name, client)| (name, wrap(client))).collect()
 }
 
-impl Running {
+impl PrefixedClient {
     fn key(&self, key: &str) -> String {
-        format!("{}{key}", self.before_keys)
+        format!("{}{key}", self.key_prefix)
     }
 
-    async fn held(&self, key: &str) -> Option<BTreeSet<RecordedVersion>> {
+    async fn local_versions(&self, key: &str) -> Option<BTreeSet<RecordedVersion>> {
         let value = self.client.get(self.key(key)).local(true).include_metadata(true).await.ok()?;
-        let values = value.siblings.iter().map(|it| (it.dot, Some(name_of(&it.value))));
+        let values = value.siblings.iter().map(|sibling| (sibling.dot, Some(value_name(&sibling.value))));
         let deleted = value.metadata.into_iter().flat_map(|it| it.tombstones).map(|dot| (dot, None));
         Some(
             values
@@ -47,44 +50,47 @@ impl Running {
     }
 }
 
-impl Member for Running {
+impl StoreNode for PrefixedClient {
     const IS_CHINWAG: bool = true;
 
     /// Where the last writer wins a read gives no context, not even one of a key that nobody wrote.
-    async fn model(members: &BTreeMap<String, Self>) -> Result<DataModel, StoreError> {
-        let (name, member) = members.iter().next().expect("a store has members");
-        let read = member.client.get(member.key("")).consistency(Consistency::One).await;
-        let read = read.map_err(|error| member_fails(name, format!("answers no read: {error}")))?;
+    async fn model(nodes: &BTreeMap<String, Self>) -> Result<DataModel, ExternalStoreError> {
+        let (name, node) = nodes.iter().next().expect("a store has members");
+        let read = node.client.get(node.key("")).consistency(Consistency::One).await;
+        let read = read.map_err(|error| node_error(name, format!("answers no read: {error}")))?;
         Ok(if read.context.is_empty() { DataModel::Register } else { DataModel::Siblings })
     }
 
-    async fn homes(
-        members: &BTreeMap<String, Self>,
+    async fn placements(
+        nodes: &BTreeMap<String, Self>,
         keys: &[String],
-    ) -> Result<BTreeMap<String, Home>, StoreError> {
-        let (name, member) = members.iter().next().expect("a store has members");
-        let placed: Vec<String> = keys.iter().map(|key| member.key(key)).collect();
-        let found = homes(&member.client, &placed).await;
-        let mut found = found.map_err(|error| member_fails(name, format!("places no keys: {error}")))?;
-        let own = |(key, placed): (&String, &String)| {
-            let mut home = found.remove(placed)?;
+    ) -> Result<BTreeMap<String, KeyPlacement>, ExternalStoreError> {
+        let (name, node) = nodes.iter().next().expect("a store has members");
+        let prefixed_keys: Vec<String> = keys.iter().map(|key| node.key(key)).collect();
+        let found = fetch_placements(&node.client, &prefixed_keys).await;
+        let mut found = found.map_err(|error| node_error(name, format!("places no keys: {error}")))?;
+        let unprefixed = |(key, prefixed): (&String, &String)| {
+            let mut placement = found.remove(prefixed)?;
             // One that is down says nothing of what it holds.
-            home.owners.retain(|owner| members.contains_key(owner));
-            Some((key.clone(), home))
+            placement.owners.retain(|owner| nodes.contains_key(owner));
+            Some((key.clone(), placement))
         };
-        Ok(keys.iter().zip(&placed).filter_map(own).collect())
+        Ok(keys.iter().zip(&prefixed_keys).filter_map(unprefixed).collect())
     }
 
     /// Nothing is there at first: no two experiments have keys that begin alike.
-    async fn prepare(_: &BTreeMap<String, Self>, _: &BTreeMap<String, Home>) -> Result<(), StoreError> {
+    async fn prepare(
+        _: &BTreeMap<String, Self>,
+        _: &BTreeMap<String, KeyPlacement>,
+    ) -> Result<(), ExternalStoreError> {
         Ok(())
     }
 
     async fn clear(
-        members: &BTreeMap<String, Self>,
-        homes: &BTreeMap<String, Home>,
-    ) -> Result<(), StoreError> {
-        let (name, Self { client, .. }) = members.iter().next().expect("a store has members");
+        nodes: &BTreeMap<String, Self>,
+        placements: &BTreeMap<String, KeyPlacement>,
+    ) -> Result<(), ExternalStoreError> {
+        let (name, Self { client, .. }) = nodes.iter().next().expect("a store has members");
         let delete = async |key: String| {
             let value = client.get(key.clone()).await?;
             if !value.siblings.is_empty() {
@@ -92,29 +98,29 @@ impl Member for Running {
             }
             Ok::<_, RequestError>(())
         };
-        for keys in homes.keys().collect::<Vec<_>>().chunks(AT_ONCE) {
-            let deleted = join_all(keys.iter().map(|key| delete(members[name].key(key)))).await;
+        for keys in placements.keys().collect::<Vec<_>>().chunks(CONCURRENCY) {
+            let deleted = join_all(keys.iter().map(|key| delete(nodes[name].key(key)))).await;
             let deleted: Result<(), _> = deleted.into_iter().collect();
-            deleted.map_err(|error| member_fails(name, format!("does not let a key be deleted: {error}")))?;
+            deleted.map_err(|error| node_error(name, format!("does not let a key be deleted: {error}")))?;
         }
         Ok(())
     }
 }
 
-impl Target for Running {
+impl Target for PrefixedClient {
     type Context = Context;
 
     async fn get(
         &self,
         operation: &mut Operation,
         timeout: Duration,
-        session: Option<&mut Guaranteed>,
+        session: Option<&mut SessionHandle>,
     ) -> Result<Context, OperationOutcome> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
-        let got = Target::get(&self.client, operation, timeout, session).await;
+        let result = Target::get(&self.client, operation, timeout, session).await;
         operation.key = key;
-        got
+        result
     }
 
     async fn write(
@@ -123,27 +129,27 @@ impl Target for Running {
         value: Option<Vec<u8>>,
         basis: Option<(u64, Context)>,
         timeout: Duration,
-        session: Option<&mut Guaranteed>,
+        session: Option<&mut SessionHandle>,
     ) -> Result<Context, OperationOutcome> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
-        let written = Target::write(&self.client, operation, value, basis, timeout, session).await;
+        let result = Target::write(&self.client, operation, value, basis, timeout, session).await;
         operation.key = key;
-        written
+        result
     }
 
-    async fn answers(&self) -> bool {
-        self.client.answers().await
+    async fn ping(&self) -> bool {
+        self.client.ping().await
     }
 
-    async fn holdings(&self, keys: &[String]) -> Option<Holdings> {
-        let mut holdings = Holdings::new();
-        for keys in keys.chunks(AT_ONCE) {
-            let held = join_all(keys.iter().map(|key| self.held(key))).await;
-            for (key, held) in keys.iter().zip(held) {
-                holdings.insert(key.clone(), held?);
+    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
+        let mut dump = ReplicaDump::new();
+        for keys in keys.chunks(CONCURRENCY) {
+            let results = join_all(keys.iter().map(|key| self.local_versions(key))).await;
+            for (key, versions) in keys.iter().zip(results) {
+                dump.insert(key.clone(), versions?);
             }
         }
-        Some(holdings)
+        Some(dump)
     }
 }

@@ -16,13 +16,13 @@ use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
-use super::servers::{POLL, Port, START_TIMEOUT, Servers, program};
-use super::{ASIDE_TIMEOUT, Member, PREFIX, Ready, StoreError, member_fails};
+use super::servers::{POLL_INTERVAL, ReservedPort, START_TIMEOUT, ServerProcesses, find_program};
+use super::{CONTROL_TIMEOUT, ExternalStoreError, PREFIX, ReadyStore, StoreNode, node_error};
 use crate::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
-use crate::lab::target::{Guaranteed, Holdings, Target};
-use crate::workload::name_of;
+use crate::lab::target::{ReplicaDump, SessionHandle, Target};
+use crate::workload::value_name;
 
 /// Where members believe each other to be. Nothing is ever sent there: each asks a proxy of its own, and so it is known
 /// which two talk.
@@ -30,13 +30,13 @@ const PEER_PORT: u16 = 2380;
 
 /// One member, as clients ask it.
 #[derive(Debug, Clone)]
-pub(super) struct Etcd {
+pub(super) struct EtcdClient {
     address: String,
     client: Client,
 }
 
 /// Refuses what etcd cannot be asked.
-pub(super) fn check(kind: OperationKind, level: ConsistencyLevel) -> Result<(), StoreError> {
+pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Result<(), ExternalStoreError> {
     let instead = match kind {
         OperationKind::Get => "a read is serializable (`one`) or linearizable (`quorum`)",
         OperationKind::Put | OperationKind::Delete => {
@@ -46,34 +46,36 @@ pub(super) fn check(kind: OperationKind, level: ConsistencyLevel) -> Result<(), 
     match level {
         ConsistencyLevel::One | ConsistencyLevel::Quorum => Ok(()),
         ConsistencyLevel::All | ConsistencyLevel::Count(_) => {
-            Err(StoreError::Level { store: "etcd", kind, level, instead })
+            Err(ExternalStoreError::UnsupportedLevel { store: "etcd", kind, level, instead })
         }
     }
 }
 
 /// Members that run already, asked as the user that `login` names, `USER:PASSWORD`.
-pub(super) async fn attach(login: Option<&str>, addresses: &[String]) -> Result<Ready<Etcd>, StoreError> {
+pub(super) async fn attach(
+    login: Option<&str>,
+    addresses: &[String],
+) -> Result<ReadyStore<EtcdClient>, ExternalStoreError> {
     let mut client = client(HeaderMap::new());
     if let Some(login) = login {
-        let token = token(&Etcd::new(&addresses[0], &client), login).await;
-        let token =
-            token.map_err(|reason| member_fails(&addresses[0], format!("lets nobody in: {reason}")))?;
+        let token = authenticate(&EtcdClient::new(&addresses[0], &client), login).await;
+        let token = token.map_err(|reason| node_error(&addresses[0], format!("lets nobody in: {reason}")))?;
         client = self::client([(AUTHORIZATION, token)].into_iter().collect());
     }
-    let members = addresses.iter().map(|address| (address.clone(), Etcd::new(address, &client)));
-    let members = members.collect();
-    led(&members, ASIDE_TIMEOUT).await?;
-    Ok(Ready::running(members))
+    let nodes = addresses.iter().map(|address| (address.clone(), EtcdClient::new(address, &client)));
+    let nodes = nodes.collect();
+    wait_for_leader(&nodes, CONTROL_TIMEOUT).await?;
+    Ok(ReadyStore::running(nodes))
 }
 
 /// What requests show once a member has been told who asks.
-async fn token(member: &Etcd, login: &str) -> Result<HeaderValue, String> {
+async fn authenticate(node: &EtcdClient, login: &str) -> Result<HeaderValue, String> {
     let (user, password) = login.split_once(':').ok_or("give USER:PASSWORD before the @")?;
-    let plain = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    let request = json!({ "name": plain(user), "password": plain(password) });
-    let answer = member.ask("auth/authenticate", request, ASIDE_TIMEOUT).await;
-    let answer = answer.map_err(|outcome| outcome.reason().to_owned())?;
-    let token = answer["token"].as_str().and_then(|token| HeaderValue::from_str(token).ok());
+    let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let request = json!({ "name": decode(user), "password": decode(password) });
+    let response = node.call("auth/authenticate", request, CONTROL_TIMEOUT).await;
+    let response = response.map_err(|outcome| outcome.reason().to_owned())?;
+    let token = response["token"].as_str().and_then(|token| HeaderValue::from_str(token).ok());
     let mut token = token.ok_or("it gave no token")?;
     token.set_sensitive(true);
     Ok(token)
@@ -84,50 +86,58 @@ pub(super) async fn start(
     names: &[String],
     directory: &Path,
     table: &FaultTable,
-) -> Result<Ready<Etcd>, StoreError> {
-    program(&[PROGRAM])?;
-    let (mut servers, mut relays, mut members) = (Servers::default(), Vec::new(), BTreeMap::new());
-    let mut places = Vec::new();
+) -> Result<ReadyStore<EtcdClient>, ExternalStoreError> {
+    find_program(&[PROGRAM])?;
+    let (mut servers, mut relays, mut nodes) = (ServerProcesses::default(), Vec::new(), BTreeMap::new());
+    let mut endpoints = Vec::new();
     for (number, name) in (1..).zip(names) {
-        let room = |source| StoreError::Room { member: name.clone(), source };
-        let known_as = SocketAddr::from((Ipv4Addr::from(0x0a00_0000 + number), PEER_PORT));
-        places.push((name.clone(), known_as, Port::keep().map_err(room)?, Port::keep().map_err(room)?));
+        let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
+        let advertised = SocketAddr::from((Ipv4Addr::from(0x0a00_0000 + number), PEER_PORT));
+        endpoints.push((
+            name.clone(),
+            advertised,
+            ReservedPort::reserve().map_err(setup_error)?,
+            ReservedPort::reserve().map_err(setup_error)?,
+        ));
     }
     let peers: Vec<_> =
-        places.iter().map(|(name, at, peers, _)| (name.clone(), *at, peers.address)).collect();
+        endpoints.iter().map(|(name, at, peers, _)| (name.clone(), *at, peers.address)).collect();
     let cluster: Vec<String> = peers.iter().map(|(name, at, _)| format!("{name}=http://{at}")).collect();
     let (client, cluster) = (client(HeaderMap::new()), cluster.join(","));
-    for (name, known_as, peer_port, port) in places {
-        let room = |source| StoreError::Room { member: name.clone(), source };
-        let proxy = TcpRelay::proxy(table, &name, peers.clone()).await.map_err(room)?;
+    for (name, advertised, peer_port, port) in endpoints {
+        let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
+        let proxy = TcpRelay::proxy(table, &name, peers.clone()).await.map_err(setup_error)?;
         let (peer, own) = (peer_port.address, port.address);
         let command = format!(
             "env HTTP_PROXY=socks5://{} {PROGRAM} --name {name} --data-dir . --initial-cluster {cluster} \
-             --initial-advertise-peer-urls http://{known_as} --listen-peer-urls http://{peer} \
+             --initial-advertise-peer-urls http://{advertised} --listen-peer-urls http://{peer} \
              --advertise-client-urls http://{own} --listen-client-urls http://{own} --log-level error",
             proxy.address()
         );
         relays.push(proxy);
         let command = command.split(' ').map(str::to_owned).collect();
-        members.insert(name.clone(), Etcd::new(&own.to_string(), &client));
+        nodes.insert(name.clone(), EtcdClient::new(&own.to_string(), &client));
         servers.start(&name, command, [port, peer_port].into(), directory)?;
     }
-    servers.ready().await?;
-    led(&members, START_TIMEOUT).await?;
-    Ok(Ready { members, servers, relays })
+    servers.wait_until_ready().await?;
+    wait_for_leader(&nodes, START_TIMEOUT).await?;
+    Ok(ReadyStore { nodes, servers, relays })
 }
 
 /// Waits until every member answers a linearizable read, and so follows a leader.
-async fn led(members: &BTreeMap<String, Etcd>, patience: Duration) -> Result<(), StoreError> {
-    let deadline = Instant::now() + patience;
-    for (name, member) in members {
-        while let Err(outcome) = member.ask("kv/range", json!({ "key": key("0") }), ASIDE_TIMEOUT).await {
+async fn wait_for_leader(
+    nodes: &BTreeMap<String, EtcdClient>,
+    timeout: Duration,
+) -> Result<(), ExternalStoreError> {
+    let deadline = Instant::now() + timeout;
+    for (name, node) in nodes {
+        while let Err(outcome) = node.call("kv/range", json!({ "key": key("0") }), CONTROL_TIMEOUT).await {
             if Instant::now() > deadline {
-                let (time, reason) = (patience.as_secs(), outcome.reason());
+                let (time, reason) = (timeout.as_secs(), outcome.reason());
                 let what = format!("has answered no linearizable read within {time} s: {reason}");
-                return Err(member_fails(name, what));
+                return Err(node_error(name, what));
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
@@ -142,45 +152,45 @@ fn client(headers: HeaderMap) -> Client {
     client.build().expect("a client without TLS needs nothing from the system")
 }
 
-impl Etcd {
+impl EtcdClient {
     fn new(address: &str, client: &Client) -> Self {
         Self { address: address.to_owned(), client: client.clone() }
     }
 
-    async fn ask(&self, what: &str, request: Json, timeout: Duration) -> Result<Json, OperationOutcome> {
-        let url = format!("http://{}/v3/{what}", self.address);
+    async fn call(&self, path: &str, request: Json, timeout: Duration) -> Result<Json, OperationOutcome> {
+        let url = format!("http://{}/v3/{path}", self.address);
         let unknown = |reason: String| OperationOutcome::Unknown { reason };
-        let answer = self.client.post(url).json(&request).timeout(timeout).send().await;
-        let answer = answer.map_err(|error| match error.is_connect() {
+        let response = self.client.post(url).json(&request).timeout(timeout).send().await;
+        let response = response.map_err(|error| match error.is_connect() {
             true => OperationOutcome::Refused { reason: error.to_string() },
             false => unknown(error.to_string()),
         })?;
-        let status = answer.status();
-        let answer: Json = answer.json().await.map_err(|error| unknown(error.to_string()))?;
-        if status.is_success() { Ok(answer) } else { Err(unknown(answer["error"].to_string())) }
+        let status = response.status();
+        let response: Json = response.json().await.map_err(|error| unknown(error.to_string()))?;
+        if status.is_success() { Ok(response) } else { Err(unknown(response["error"].to_string())) }
     }
 }
 
-impl Member for Etcd {
-    async fn leads(&self) -> bool {
-        let status = self.ask("maintenance/status", json!({}), ASIDE_TIMEOUT).await.unwrap_or_default();
+impl StoreNode for EtcdClient {
+    async fn is_leader(&self) -> bool {
+        let status = self.call("maintenance/status", json!({}), CONTROL_TIMEOUT).await.unwrap_or_default();
         status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
     }
 }
 
-impl Target for Etcd {
+impl Target for EtcdClient {
     type Context = ();
 
     async fn get(
         &self,
         operation: &mut Operation,
         timeout: Duration,
-        _: Option<&mut Guaranteed>,
+        _: Option<&mut SessionHandle>,
     ) -> Result<(), OperationOutcome> {
         let request =
             json!({ "key": key(&operation.key), "serializable": operation.level == ConsistencyLevel::One });
-        let answer = self.ask("kv/range", request, timeout).await?;
-        operation.returned = versions(&answer).map(|(_, version)| version).collect();
+        let response = self.call("kv/range", request, timeout).await?;
+        operation.returned = versions(&response).map(|(_, version)| version).collect();
         operation.outcome =
             if operation.returned.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
         Ok(())
@@ -192,31 +202,31 @@ impl Target for Etcd {
         value: Option<Vec<u8>>,
         _basis: Option<(u64, ())>,
         timeout: Duration,
-        _: Option<&mut Guaranteed>,
+        _: Option<&mut SessionHandle>,
     ) -> Result<(), OperationOutcome> {
         let key = key(&operation.key);
         match value {
             Some(value) => {
                 let request = json!({ "key": key, "value": BASE64_STANDARD.encode(value) });
-                let answer = self.ask("kv/put", request, timeout).await?;
-                operation.dot = revision(&answer["header"]["revision"]);
+                let response = self.call("kv/put", request, timeout).await?;
+                operation.dot = revision(&response["header"]["revision"]);
             }
-            None => drop(self.ask("kv/deleterange", json!({ "key": key }), timeout).await?),
+            None => drop(self.call("kv/deleterange", json!({ "key": key }), timeout).await?),
         }
         operation.outcome = OperationOutcome::Ok;
         Ok(())
     }
 
-    async fn answers(&self) -> bool {
-        self.ask("kv/range", json!({ "key": key("0"), "serializable": true }), ASIDE_TIMEOUT).await.is_ok()
+    async fn ping(&self) -> bool {
+        self.call("kv/range", json!({ "key": key("0"), "serializable": true }), CONTROL_TIMEOUT).await.is_ok()
     }
 
-    async fn holdings(&self, _all_of_them: &[String]) -> Option<Holdings> {
+    async fn dump(&self, _keys: &[String]) -> Option<ReplicaDump> {
         // All that begins so: up to what comes next in the order of bytes.
         let end = PREFIX.replace(':', ";");
         let range = json!({ "key": key(""), "range_end": BASE64_STANDARD.encode(end), "serializable": true });
-        let answer = self.ask("kv/range", range, ASIDE_TIMEOUT).await.ok()?;
-        Some(versions(&answer).map(|(key, version)| (key, [version].into())).collect())
+        let response = self.call("kv/range", range, CONTROL_TIMEOUT).await.ok()?;
+        Some(versions(&response).map(|(key, version)| (key, [version].into())).collect())
     }
 }
 
@@ -225,13 +235,13 @@ fn key(key: &str) -> String {
 }
 
 /// The keys and versions of an answer. Its revisions are in the order of writes.
-fn versions(answer: &Json) -> impl Iterator<Item = (String, RecordedVersion)> {
-    let held = answer["kvs"].as_array().into_iter().flatten();
-    held.filter_map(|held| {
-        let bytes = |field: &str| BASE64_STANDARD.decode(held[field].as_str().unwrap_or_default()).ok();
+fn versions(response: &Json) -> impl Iterator<Item = (String, RecordedVersion)> {
+    let entries = response["kvs"].as_array().into_iter().flatten();
+    entries.filter_map(|entry| {
+        let bytes = |field: &str| BASE64_STANDARD.decode(entry[field].as_str().unwrap_or_default()).ok();
         let key = String::from_utf8(bytes("key")?).ok()?.strip_prefix(PREFIX)?.to_owned();
-        let dot = revision(&held["mod_revision"])?;
-        Some((key, RecordedVersion { value: Some(name_of(&bytes("value")?)), dot }))
+        let dot = revision(&entry["mod_revision"])?;
+        Some((key, RecordedVersion { value: Some(value_name(&bytes("value")?)), dot }))
     })
 }
 

@@ -14,13 +14,13 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, ErrorKind, FromRedisValue, Pipeline, RedisError, pipe};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::servers::{Port, Servers, program};
-use super::{ASIDE_TIMEOUT, Member, PREFIX, Ready, StoreError, member_fails};
+use super::servers::{ReservedPort, ServerProcesses, find_program};
+use super::{CONTROL_TIMEOUT, ExternalStoreError, PREFIX, ReadyStore, StoreNode, node_error};
 use crate::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
-use crate::lab::target::{Guaranteed, Holdings, Target};
-use crate::workload::name_of;
+use crate::lab::target::{ReplicaDump, SessionHandle, Target};
+use crate::workload::value_name;
 
 /// Either will do; they take the same settings.
 const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
@@ -41,26 +41,31 @@ const SETTINGS: [&str; 10] = [
 /// What a started primary's replicas have to catch up.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often that is looked at.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One member, as clients ask it.
 #[derive(Debug, Clone)]
-pub(super) struct Redis {
-    here: Arc<Door>,
-    primary: Arc<Door>,
+pub(super) struct RedisClient {
+    local: Arc<RedisPool>,
+    primary: Arc<RedisPool>,
     /// How many members there are.
-    members: usize,
+    node_count: usize,
 }
 
 /// Refuses what Redis cannot be asked.
-pub(super) fn check(kind: OperationKind, level: ConsistencyLevel, members: usize) -> Result<(), StoreError> {
-    let refused = |instead| Err(StoreError::Level { store: "redis", kind, level, instead });
+pub(super) fn check_level(
+    kind: OperationKind,
+    level: ConsistencyLevel,
+    node_count: usize,
+) -> Result<(), ExternalStoreError> {
+    let unsupported =
+        |instead| Err(ExternalStoreError::UnsupportedLevel { store: "redis", kind, level, instead });
     match (kind, level) {
         (_, ConsistencyLevel::One | ConsistencyLevel::Quorum) => Ok(()),
-        (OperationKind::Get, _) => refused(
+        (OperationKind::Get, _) => unsupported(
             "one member answers a read, that of its session (`one`) or the primary (`quorum`); --write-level is for writes",
         ),
-        _ if level.required_responses(members) > members => refused("there are fewer members"),
+        _ if level.required_responses(node_count) > node_count => unsupported("there are fewer members"),
         _ => Ok(()),
     }
 }
@@ -70,11 +75,11 @@ pub(super) fn attach(
     scheme: &str,
     login: Option<&str>,
     addresses: &[String],
-) -> Result<Ready<Redis>, StoreError> {
+) -> Result<ReadyStore<RedisClient>, ExternalStoreError> {
     let login = login.map(|login| format!("{login}@")).unwrap_or_default();
-    let door = |address: &String| Door::new(address, format!("{scheme}://{login}{address}"));
-    let doors = addresses.iter().map(door).collect::<Result<_, _>>()?;
-    Ok(Ready::running(members(doors)))
+    let pool = |address: &String| RedisPool::new(address, format!("{scheme}://{login}{address}"));
+    let pools = addresses.iter().map(pool).collect::<Result<_, _>>()?;
+    Ok(ReadyStore::running(clients(pools)))
 }
 
 /// Starts a primary by the first name and replicas by the others, and waits until these follow it. What they keep survives a
@@ -83,73 +88,73 @@ pub(super) async fn start(
     names: &[String],
     directory: &Path,
     table: &FaultTable,
-) -> Result<Ready<Redis>, StoreError> {
-    let program = program(&PROGRAMS)?;
-    let (mut servers, mut relays, mut doors) = (Servers::default(), Vec::new(), Vec::new());
+) -> Result<ReadyStore<RedisClient>, ExternalStoreError> {
+    let program = find_program(&PROGRAMS)?;
+    let (mut servers, mut relays, mut pools) = (ServerProcesses::default(), Vec::new(), Vec::new());
     let mut primary: Option<(&String, SocketAddr)> = None;
     for name in names {
-        let room = |source| StoreError::Room { member: name.clone(), source };
-        let port = Port::keep().map_err(room)?;
+        let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
+        let port = ReservedPort::reserve().map_err(setup_error)?;
         let address = port.address;
         let mut command = vec![program.to_owned(), "--port".to_owned(), address.port().to_string()];
         command.extend(SETTINGS.map(str::to_owned));
         if let Some((primary, at)) = primary {
-            let relay = TcpRelay::start(table, name, primary, at).await.map_err(room)?;
+            let relay = TcpRelay::start(table, name, primary, at).await.map_err(setup_error)?;
             let port = relay.address().port().to_string();
             command.extend(["--replicaof".to_owned(), "127.0.0.1".to_owned(), port]);
             relays.push(relay);
         }
         servers.start(name, command, [port].into(), directory)?;
-        servers.ready().await?;
-        doors.push(Door::new(name, format!("redis://{address}"))?);
+        servers.wait_until_ready().await?;
+        pools.push(RedisPool::new(name, format!("redis://{address}"))?);
         primary = primary.or(Some((name, address)));
     }
-    wait_for_replicas(&doors[0], names.len() - 1).await?;
-    Ok(Ready { members: members(doors), servers, relays })
+    wait_for_replicas(&pools[0], names.len() - 1).await?;
+    Ok(ReadyStore { nodes: clients(pools), servers, relays })
 }
 
-async fn wait_for_replicas(primary: &Door, replicas: usize) -> Result<(), StoreError> {
+async fn wait_for_replicas(primary: &RedisPool, replicas: usize) -> Result<(), ExternalStoreError> {
     let deadline = Instant::now() + SYNC_TIMEOUT;
     loop {
         // Those that follow, as nothing was written on this connection that they could lack.
-        let following = primary.ask(pipe().cmd("WAIT").arg(replicas).arg(1), ASIDE_TIMEOUT).await;
+        let following = primary.query(pipe().cmd("WAIT").arg(replicas).arg(1), CONTROL_TIMEOUT).await;
         if following == Ok((replicas,)) {
             return Ok(());
         }
         if Instant::now() > deadline {
             let what = format!("is not followed by {replicas} replicas after {} s", SYNC_TIMEOUT.as_secs());
-            return Err(member_fails(&primary.name, what));
+            return Err(node_error(&primary.name, what));
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn members(doors: Vec<Door>) -> BTreeMap<String, Redis> {
-    let doors: Vec<Arc<Door>> = doors.into_iter().map(Arc::new).collect();
-    let member = |here: &Arc<Door>| {
-        let member = Redis { here: here.clone(), primary: doors[0].clone(), members: doors.len() };
-        (here.name.clone(), member)
+fn clients(pools: Vec<RedisPool>) -> BTreeMap<String, RedisClient> {
+    let pools: Vec<Arc<RedisPool>> = pools.into_iter().map(Arc::new).collect();
+    let entry = |local: &Arc<RedisPool>| {
+        let client = RedisClient { local: local.clone(), primary: pools[0].clone(), node_count: pools.len() };
+        (local.name.clone(), client)
     };
-    doors.iter().map(member).collect()
+    pools.iter().map(entry).collect()
 }
 
 /// The way to one member. Each request has a connection to itself for as long as it takes: `WAIT` holds up whatever comes
 /// after it, and an answer that comes too late is nobody else's.
 #[derive(Debug)]
-struct Door {
+struct RedisPool {
     name: String,
     client: Client,
     idle: Mutex<Vec<MultiplexedConnection>>,
 }
 
-impl Door {
-    fn new(name: &str, url: String) -> Result<Self, StoreError> {
+impl RedisPool {
+    fn new(name: &str, url: String) -> Result<Self, ExternalStoreError> {
         let client = Client::open(url);
-        let client = client.map_err(|error| member_fails(name, format!("cannot be asked: {error}")))?;
+        let client = client.map_err(|error| node_error(name, format!("cannot be asked: {error}")))?;
         Ok(Self { name: name.to_owned(), client, idle: Mutex::default() })
     }
 
-    async fn ask<V: FromRedisValue>(
+    async fn query<V: FromRedisValue>(
         &self,
         request: &Pipeline,
         timeout: Duration,
@@ -170,9 +175,9 @@ impl Door {
             }
         };
         match timeout_at(deadline, request.query_async(&mut connection)).await {
-            Ok(Ok(answer)) => {
+            Ok(Ok(response)) => {
                 self.idle().push(connection);
-                Ok(answer)
+                Ok(response)
             }
             Ok(Err(error)) => {
                 // The others are as old, and will have ended, too.
@@ -197,28 +202,28 @@ fn outcome(error: &RedisError) -> OperationOutcome {
     }
 }
 
-impl Member for Redis {
-    async fn leads(&self) -> bool {
-        Arc::ptr_eq(&self.here, &self.primary)
+impl StoreNode for RedisClient {
+    async fn is_leader(&self) -> bool {
+        Arc::ptr_eq(&self.local, &self.primary)
     }
 }
 
-impl Target for Redis {
+impl Target for RedisClient {
     type Context = ();
 
     async fn get(
         &self,
         operation: &mut Operation,
         timeout: Duration,
-        _: Option<&mut Guaranteed>,
+        _: Option<&mut SessionHandle>,
     ) -> Result<(), OperationOutcome> {
-        let door = if operation.level == ConsistencyLevel::One { &self.here } else { &self.primary };
-        door.name.clone_into(&mut operation.node);
+        let pool = if operation.level == ConsistencyLevel::One { &self.local } else { &self.primary };
+        pool.name.clone_into(&mut operation.node);
         let (value,): (Option<Vec<u8>>,) =
-            door.ask(pipe().cmd("GET").arg(key(&operation.key)), timeout).await?;
+            pool.query(pipe().cmd("GET").arg(key(&operation.key)), timeout).await?;
         operation.outcome = if value.is_none() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
         operation.returned = value.iter().map(|value| version(value)).collect();
-        operation.replicas = vec![door.name.clone()];
+        operation.replicas = vec![pool.name.clone()];
         Ok(())
     }
 
@@ -228,7 +233,7 @@ impl Target for Redis {
         value: Option<Vec<u8>>,
         _basis: Option<(u64, ())>,
         timeout: Duration,
-        _: Option<&mut Guaranteed>,
+        _: Option<&mut SessionHandle>,
     ) -> Result<(), OperationOutcome> {
         self.primary.name.clone_into(&mut operation.node);
         let mut write = pipe();
@@ -242,29 +247,29 @@ impl Target for Redis {
                 write.cmd("DEL").arg(&key).ignore().cmd("EXEC").ignore()
             }
         };
-        let replicas = operation.level.required_responses(self.members) - 1;
+        let replicas = operation.level.required_responses(self.node_count) - 1;
         if replicas > 0 {
             // For as long as the client does.
             write.cmd("WAIT").arg(replicas).arg(0).ignore();
         }
-        let () = self.primary.ask(&write, timeout).await?;
+        let () = self.primary.query(&write, timeout).await?;
         operation.outcome = OperationOutcome::Ok;
         Ok(())
     }
 
-    async fn answers(&self) -> bool {
-        self.here.ask::<(String,)>(pipe().cmd("PING"), ASIDE_TIMEOUT).await.is_ok()
+    async fn ping(&self) -> bool {
+        self.local.query::<(String,)>(pipe().cmd("PING"), CONTROL_TIMEOUT).await.is_ok()
     }
 
-    async fn holdings(&self, keys: &[String]) -> Option<Holdings> {
+    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
         if keys.is_empty() {
-            return Some(Holdings::new());
+            return Some(ReplicaDump::new());
         }
-        let names: Vec<String> = keys.iter().map(|it| key(it)).collect();
+        let names: Vec<String> = keys.iter().map(|name| key(name)).collect();
         let (values,): (Vec<Option<Vec<u8>>>,) =
-            self.here.ask(pipe().cmd("MGET").arg(names), ASIDE_TIMEOUT).await.ok()?;
-        let held = keys.iter().zip(values);
-        Some(held.filter_map(|(key, value)| Some((key.clone(), [version(&value?)].into()))).collect())
+            self.local.query(pipe().cmd("MGET").arg(names), CONTROL_TIMEOUT).await.ok()?;
+        let entries = keys.iter().zip(values);
+        Some(entries.filter_map(|(key, value)| Some((key.clone(), [version(&value?)].into()))).collect())
     }
 }
 
@@ -273,5 +278,5 @@ fn key(key: &str) -> String {
 }
 
 fn version(value: &[u8]) -> RecordedVersion {
-    RecordedVersion { value: Some(name_of(value)), dot: RecordedDot::NONE }
+    RecordedVersion { value: Some(value_name(value)), dot: RecordedDot::NONE }
 }

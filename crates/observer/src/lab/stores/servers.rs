@@ -16,18 +16,18 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep};
 
-use super::StoreError;
+use super::ExternalStoreError;
 
 /// A process that takes no connection by then never will.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a condition is looked at.
-pub(super) const POLL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// So much of the end of a log is told.
 const LOG_LINES: usize = 5;
 
 /// Runs the program it is given and sends it the signals it reads, until there is no more to read: then it kills the
 /// program. So nothing outlives whoever holds the other end of the pipe, however that ends.
-const KEEPER: &str = r#"
+const WRAPPER_SCRIPT: &str = r#"
 "$@" < /dev/null &
 while read -r signal; do kill -s "$signal" $!; done
 kill -s KILL $!
@@ -36,7 +36,7 @@ wait
 
 /// Processes by the names of their members.
 #[derive(Debug, Default)]
-pub(super) struct Servers {
+pub(super) struct ServerProcesses {
     servers: BTreeMap<String, Server>,
 }
 
@@ -45,13 +45,13 @@ struct Server {
     command: Vec<String>,
     directory: PathBuf,
     /// `None` while it is crashed.
-    running: Option<Running>,
+    running: Option<RunningServer>,
     /// The first is where it takes clients.
-    ports: Vec<Port>,
+    ports: Vec<ReservedPort>,
 }
 
 /// The first of these programs that can be run.
-pub(super) fn program(programs: &[&'static str]) -> Result<&'static str, StoreError> {
+pub(super) fn find_program(programs: &[&'static str]) -> Result<&'static str, ExternalStoreError> {
     let mut reason = io::Error::from(io::ErrorKind::NotFound);
     for program in programs {
         match Command::new(program).arg("--version").output() {
@@ -59,19 +59,19 @@ pub(super) fn program(programs: &[&'static str]) -> Result<&'static str, StoreEr
             Err(error) => reason = error,
         }
     }
-    Err(StoreError::Program { program: programs.join(" or "), source: reason })
+    Err(ExternalStoreError::Program { program: programs.join(" or "), source: reason })
 }
 
 /// A port of 127.0.0.1 that is kept for a process, whether or not it runs.
 #[derive(Debug)]
-pub(super) struct Port {
+pub(super) struct ReservedPort {
     pub(super) address: SocketAddr,
     /// Bound and never listening: the system gives the port to nobody else, and lets the process listen there.
     _socket: TcpSocket,
 }
 
-impl Port {
-    pub(super) fn keep() -> io::Result<Self> {
+impl ReservedPort {
+    pub(super) fn reserve() -> io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
         socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
@@ -79,70 +79,71 @@ impl Port {
     }
 }
 
-impl Servers {
+impl ServerProcesses {
     /// Starts a member that takes clients at the first of `ports` by its command line, in a directory of its name below `parent`.
     pub(super) fn start(
         &mut self,
-        member: &str,
+        node: &str,
         command: Vec<String>,
-        ports: Vec<Port>,
+        ports: Vec<ReservedPort>,
         parent: &Path,
-    ) -> Result<(), StoreError> {
-        let server = Server { command, directory: parent.join(member), running: None, ports };
-        self.servers.entry(member.to_owned()).or_insert(server).run(member)
+    ) -> Result<(), ExternalStoreError> {
+        let server = Server { command, directory: parent.join(node), running: None, ports };
+        self.servers.entry(node.to_owned()).or_insert(server).run(node)
     }
 
     /// Waits until all take clients.
-    pub(super) async fn ready(&self) -> Result<(), StoreError> {
+    pub(super) async fn wait_until_ready(&self) -> Result<(), ExternalStoreError> {
         let deadline = Instant::now() + START_TIMEOUT;
-        for (member, server) in &self.servers {
+        for (node, server) in &self.servers {
             let address = server.ports[0].address;
             while TcpStream::connect(address).await.is_err() {
                 if Instant::now() > deadline {
-                    let (time, log) = (START_TIMEOUT.as_secs(), server.last_words());
+                    let (time, log) = (START_TIMEOUT.as_secs(), server.log_tail());
                     let what = format!("takes no connection after {time} s; it last wrote:\n{log}");
-                    return Err(StoreError::Member { member: member.clone(), what });
+                    return Err(ExternalStoreError::Node { member: node.clone(), what });
                 }
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    fn server(&mut self, member: &str) -> Result<&mut Server, StoreError> {
-        let unknown = || StoreError::Member { member: member.to_owned(), what: "is not run here".to_owned() };
-        self.servers.get_mut(member).ok_or_else(unknown)
+    fn server(&mut self, node: &str) -> Result<&mut Server, ExternalStoreError> {
+        let unknown =
+            || ExternalStoreError::Node { member: node.to_owned(), what: "is not run here".to_owned() };
+        self.servers.get_mut(node).ok_or_else(unknown)
     }
 }
 
 impl Server {
-    fn log(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.directory.join("log")
     }
 
-    fn run(&mut self, member: &str) -> Result<(), StoreError> {
+    fn run(&mut self, node: &str) -> Result<(), ExternalStoreError> {
         let running = self.spawn();
         self.running =
-            Some(running.map_err(|source| StoreError::Room { member: member.to_owned(), source })?);
+            Some(running.map_err(|source| ExternalStoreError::Setup { member: node.to_owned(), source })?);
         Ok(())
     }
 
-    fn spawn(&self) -> io::Result<Running> {
+    fn spawn(&self) -> io::Result<RunningServer> {
         fs::create_dir_all(&self.directory)?;
-        let log = File::options().create(true).append(true).open(self.log())?;
-        let mut keeper = Command::new("sh");
-        keeper.args(["-c", KEEPER, "sh"]).args(&self.command).current_dir(&self.directory);
-        keeper.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
+        let log = File::options().create(true).append(true).open(self.log_path())?;
+        let mut wrapper = Command::new("sh");
+        wrapper.args(["-c", WRAPPER_SCRIPT, "sh"]).args(&self.command).current_dir(&self.directory);
+        wrapper.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         // Ctrl-C is for us to act upon.
-        let mut process = keeper.process_group(0).spawn()?;
+        let mut process = wrapper.process_group(0).spawn()?;
         let pipe = process.stdin.take().expect("it was asked for");
-        let orders = Orders { pipe, paused_until: Instant::now() };
-        Ok(Running { process, orders: Some(Arc::new(Mutex::new(orders))) })
+        let control = ControlPipe { pipe, paused_until: Instant::now() };
+        Ok(RunningServer { process, control: Some(Arc::new(Mutex::new(control))) })
     }
 
     /// The end of what it wrote.
-    fn last_words(&self) -> String {
-        let log = fs::read(self.log()).unwrap_or_default();
+    fn log_tail(&self) -> String {
+        let log = fs::read(self.log_path()).unwrap_or_default();
         let log = String::from_utf8_lossy(&log).into_owned();
         let lines: Vec<&str> = log.lines().rev().take(LOG_LINES).collect();
         lines.into_iter().rev().collect::<Vec<_>>().join("\n")
@@ -151,19 +152,19 @@ impl Server {
 
 /// A process with its keeper. Dropped, it is killed and waited for.
 #[derive(Debug)]
-struct Running {
+struct RunningServer {
     process: Child,
     /// `None` once it is being killed.
-    orders: Option<Arc<Mutex<Orders>>>,
+    control: Option<Arc<Mutex<ControlPipe>>>,
 }
 
 #[derive(Debug)]
-struct Orders {
+struct ControlPipe {
     pipe: ChildStdin,
     paused_until: Instant,
 }
 
-impl Orders {
+impl ControlPipe {
     fn signal(&mut self, name: &str) {
         if let Err(error) = writeln!(self.pipe, "{name}") {
             tracing::debug!(%error, name, "a signal was not sent");
@@ -171,56 +172,56 @@ impl Orders {
     }
 }
 
-fn lock(orders: &Mutex<Orders>) -> MutexGuard<'_, Orders> {
-    orders.lock()
+fn lock(control: &Mutex<ControlPipe>) -> MutexGuard<'_, ControlPipe> {
+    control.lock()
 }
 
-impl Running {
+impl RunningServer {
     fn pause(&self, lasting: Duration) {
-        let Some(orders) = &self.orders else { return };
+        let Some(control) = &self.control else { return };
         let until = Instant::now() + lasting;
         {
-            let mut orders = lock(orders);
-            orders.paused_until = orders.paused_until.max(until);
-            orders.signal("STOP");
+            let mut control = lock(control);
+            control.paused_until = control.paused_until.max(until);
+            control.signal("STOP");
         }
-        let orders = Arc::downgrade(orders);
+        let control = Arc::downgrade(control);
         tokio::spawn(async move {
             sleep(lasting).await;
-            let Some(orders) = orders.upgrade() else { return };
-            let mut orders = lock(&orders);
-            if orders.paused_until <= until {
-                orders.signal("CONT");
+            let Some(control) = control.upgrade() else { return };
+            let mut control = lock(&control);
+            if control.paused_until <= until {
+                control.signal("CONT");
             }
         });
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningServer {
     fn drop(&mut self) {
-        self.orders = None;
+        self.control = None;
         if let Err(error) = self.process.wait() {
             tracing::debug!(%error, "a process cannot be waited for");
         }
     }
 }
 
-impl NodeSupervisor for Servers {
-    type Error = StoreError;
+impl NodeSupervisor for ServerProcesses {
+    type Error = ExternalStoreError;
 
-    async fn crash(&mut self, node: &str) -> Result<(), StoreError> {
+    async fn crash(&mut self, node: &str) -> Result<(), ExternalStoreError> {
         self.server(node)?.running = None;
         Ok(())
     }
 
-    async fn lose_disk(&mut self, node: &str) -> Result<(), StoreError> {
+    async fn lose_disk(&mut self, node: &str) -> Result<(), ExternalStoreError> {
         let lost = fs::remove_dir_all(&self.server(node)?.directory);
-        lost.map_err(|source| StoreError::Room { member: node.to_owned(), source })
+        lost.map_err(|source| ExternalStoreError::Setup { member: node.to_owned(), source })
     }
 
-    async fn set_clock(&mut self, node: &str, _offset: ClockOffset) -> Result<(), StoreError> {
+    async fn set_clock(&mut self, node: &str, _offset: ClockOffset) -> Result<(), ExternalStoreError> {
         let what = "has the machine's clock".to_owned();
-        Err(StoreError::Member { member: node.to_owned(), what })
+        Err(ExternalStoreError::Node { member: node.to_owned(), what })
     }
 
     fn pause(&mut self, node: &str, lasting: Duration) {
@@ -229,7 +230,7 @@ impl NodeSupervisor for Servers {
         }
     }
 
-    async fn restart(&mut self, node: &str) -> Result<(), StoreError> {
+    async fn restart(&mut self, node: &str) -> Result<(), ExternalStoreError> {
         self.server(node)?.run(node)
     }
 }

@@ -5,8 +5,8 @@ use super::*;
 const DISK_FAULTS: &str = include_str!("../../../../../scenarios/disk-faults.toml");
 const DISK_OUTAGE: &str = include_str!("../../../../../scenarios/disk-outage.toml");
 
-fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> Findings {
-    let shape = Shape::Members(5);
+fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> ExperimentResults {
+    let shape = ClusterShape::Nodes(5);
     let names = shape.names().into_iter().map(|name| name.to_string());
     let scenario = Scenario::parse(scenario).unwrap().with_nemesis(seed, names);
     let keys: Vec<String> = (0..60).map(|index| format!("key{index}")).collect();
@@ -16,7 +16,7 @@ fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> Findings {
         delete_share: 0.2,
         primaries: true,
         levels: vec![(ConsistencyLevel::Quorum, 1.0)],
-        ..Workload::new(Keys::uniform(keys.clone()).unwrap(), seed)
+        ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), seed)
     };
     let cluster = ClusterPlan { kind, ..ClusterPlan::new(shape) };
     let configuration = serde_json::Value::Null;
@@ -25,13 +25,12 @@ fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> Findings {
 
 fn assert_survived(scenario: &str) {
     for (seed, kind) in (1..).zip([BucketKind::Siblings, BucketKind::Lww, BucketKind::Register]) {
-        let findings = simulate_disks(scenario, kind, seed);
-        assert_eq!(findings.violations, [], "{kind}");
-        let disk_faults =
-            findings.history.events.iter().filter(|event| event.what.starts_with("the disk of"));
+        let results = simulate_disks(scenario, kind, seed);
+        assert_eq!(results.violations, [], "{kind}");
+        let disk_faults = results.history.events.iter().filter(|event| event.what.starts_with("the disk of"));
         assert!(disk_faults.count() >= 5, "{kind}");
         assert!(
-            findings.history.operations.iter().filter(|it| it.is_acknowledged_write()).count() > 50,
+            results.history.operations.iter().filter(|it| it.is_acknowledged_write()).count() > 50,
             "{kind}"
         );
     }
@@ -43,7 +42,7 @@ fn one_faulty_disk_breaks_no_invariant_in_any_bucket_kind() {
 }
 
 #[test]
-fn damage_on_every_node_breaks_no_invariant_in_any_bucket_kind() {
+fn corruption_on_every_node_breaks_no_invariant_in_any_bucket_kind() {
     assert_survived(DISK_OUTAGE);
 }
 

@@ -13,16 +13,16 @@ use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_node::{Environment, WallClock};
 
-use super::super::cluster::{ClusterPlan, Shape};
-use super::super::experiment::{Experiment, Findings, virtual_time};
-use super::super::ground::{Ground, Tamper};
-use super::super::recorder::Keep;
+use super::super::cluster::{ClusterPlan, ClusterShape};
+use super::super::experiment::{Experiment, ExperimentResults, virtual_time_runtime};
+use super::super::recorder::HistoryStorage;
+use super::super::testbed::{EnvironmentHook, Testbed};
 use crate::history::ConsistencyLevel;
 use crate::invariants::Invariant;
-use crate::workload::{Keys, Workload};
+use crate::workload::{Workload, WorkloadKeys};
 use engine::{
-    AddsAStranger, CommitsLate, DropsASibling, DropsWrites, HidesHints, KeepsOverwritten, LeaksTasks, Lie,
-    Lying, WritesAnotherPast,
+    AltersContext, CommitsLate, Defect, DefectiveEngine, DropsSibling, DropsWrites, HidesHints,
+    InventsValues, KeepsSuperseded, LeaksTasks,
 };
 
 /// Written to for four seconds. What is found broken after the restart is what the engine made of the records: until then
@@ -38,13 +38,13 @@ at = "4500ms"
 restart = "node0"
 "#;
 
-const CALM: &str = "name = 'calm'\nduration = '5s'\n[links]\nlatency = '2ms'";
+const NO_FAULTS: &str = "name = 'calm'\nduration = '5s'\n[links]\nlatency = '2ms'";
 
-fn experiment(members: u16, scenario: &str) -> Experiment {
+fn experiment(nodes: u16, scenario: &str) -> Experiment {
     let keys: Vec<String> = (0..8).map(|key| format!("key{key}")).collect();
     Experiment {
         cluster: ClusterPlan {
-            shape: Shape::Members(members),
+            shape: ClusterShape::Nodes(nodes),
             anti_entropy: Some(Duration::from_secs(1)),
             read_repair: true,
             hinted_handoff: true,
@@ -58,7 +58,7 @@ fn experiment(members: u16, scenario: &str) -> Experiment {
             delete_share: 0.0,
             context_share: 0.6,
             levels: vec![(ConsistencyLevel::One, 1.0)],
-            ..Workload::new(Keys::uniform(keys.clone()).unwrap(), 7)
+            ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
         },
         keys,
         seed: 7,
@@ -66,153 +66,167 @@ fn experiment(members: u16, scenario: &str) -> Experiment {
     }
 }
 
-/// What a run finds whose members are handed what `tamper` makes of their parts.
+/// What a run finds whose members are handed what `hook` makes of their parts.
 fn simulate(
     experiment: Experiment,
-    tamper: impl Fn(&str, Environment) -> Environment + Send + Sync + 'static,
-) -> Findings {
-    virtual_time().block_on(async {
+    hook: impl Fn(&str, Environment) -> Environment + Send + Sync + 'static,
+) -> ExperimentResults {
+    virtual_time_runtime().block_on(async {
         let table = FaultTable::new(experiment.seed);
-        let mut ground = Ground::simulated(table.clone());
-        ground.tamper = Tamper(Box::new(tamper));
-        Box::pin(experiment.run_on(ground, table, &Keep::Memory, &mut |_| {})).await.unwrap()
+        let mut testbed = Testbed::simulated(table.clone());
+        testbed.environment_hook = EnvironmentHook(Box::new(hook));
+        Box::pin(experiment.run_on(testbed, table, &HistoryStorage::Memory, &mut |_| {})).await.unwrap()
     })
 }
 
-/// Lets the engine of this member tell `lie`.
-fn liar(
-    whom: &'static str,
-    lie: impl Lie + Clone + 'static,
+/// Lets the engine of this member tell `defect`.
+fn with_defect(
+    target: &'static str,
+    defect: impl Defect + Clone + 'static,
 ) -> impl Fn(&str, Environment) -> Environment + Send + Sync {
-    move |member, parts| match member == whom {
+    move |node, environment| match node == target {
         true => Environment {
-            engine: Arc::new(Lying { honest: parts.engine.clone(), lie: lie.clone() }),
-            ..parts
+            engine: Arc::new(DefectiveEngine { inner: environment.engine.clone(), defect: defect.clone() }),
+            ..environment
         },
-        false => parts,
+        false => environment,
     }
 }
 
 /// A write that is answered only after the restart stands in the tree as the store wrote it and on the disk as the engine
 /// did: whether one is depends on chance.
-fn trees_aside(mut findings: Findings) -> Findings {
-    findings.violations.retain(|it| it.invariant != Invariant::TreesHonest);
-    findings
+fn without_merkle_violations(mut results: ExperimentResults) -> ExperimentResults {
+    results.violations.retain(|it| it.invariant != Invariant::TreesHonest);
+    results
 }
 
 #[track_caller]
-fn assert_breaks<const N: usize>(findings: &Findings, invariants: [Invariant; N]) {
-    let violations = &findings.violations;
-    assert_eq!(findings.broken(), BTreeSet::from(invariants), "{violations:#?}");
-    assert!(violations.iter().map(|it| it.invariant).collect::<BTreeSet<_>>() == findings.broken());
+fn assert_violates<const N: usize>(results: &ExperimentResults, invariants: [Invariant; N]) {
+    let violations = &results.violations;
+    assert_eq!(results.violated_invariants(), BTreeSet::from(invariants), "{violations:#?}");
+    assert!(
+        violations.iter().map(|it| it.invariant).collect::<BTreeSet<_>>() == results.violated_invariants()
+    );
 }
 
 /// The same experiments break nothing if nobody lies.
 #[test]
-fn honest_parts_break_nothing() {
-    for (members, scenario) in [(1, RESTARTED), (4, CALM), (4, socket::MUTE_AFTER_WRITING)] {
-        let findings = simulate(experiment(members, scenario), |_, parts| parts);
-        assert_breaks(&findings, []);
-        assert!(findings.history.operations.iter().any(|op| op.returned.len() > 1), "siblings were read");
-        assert!(findings.queues.iter().any(|queue| queue.high_water > 0), "{:?}", findings.queues);
+fn correct_components_violate_nothing() {
+    for (nodes, scenario) in [(1, RESTARTED), (4, NO_FAULTS), (4, socket::MUTE_AFTER_WRITING)] {
+        let results = simulate(experiment(nodes, scenario), |_, environment| environment);
+        assert_violates(&results, []);
+        assert!(results.history.operations.iter().any(|op| op.returned.len() > 1), "siblings were read");
+        assert!(results.queues.iter().any(|queue| queue.high_water > 0), "{:?}", results.queues);
     }
 }
 
 /// What a dropped write had overwritten is there again, so this breaks two rules at once.
 #[test]
-fn a_replica_that_drops_writes_loses_what_it_acknowledged() {
-    let findings = simulate(experiment(1, RESTARTED), liar("node0", DropsWrites::default()));
-    assert_breaks(&findings, [Invariant::AcknowledgedWriteKept, Invariant::OverwrittenStaysGone]);
+fn dropped_writes_are_detected() {
+    let results = simulate(experiment(1, RESTARTED), with_defect("node0", DropsWrites::default()));
+    assert_violates(&results, [Invariant::AcknowledgedWriteKept, Invariant::OverwrittenStaysGone]);
 }
 
 #[test]
-fn a_replica_that_invents_a_value_is_found() {
-    let findings = simulate(experiment(1, RESTARTED), liar("node0", AddsAStranger::default()));
-    assert_breaks(&trees_aside(findings), [Invariant::ValueWritten]);
+fn invented_value_is_detected() {
+    let results = simulate(experiment(1, RESTARTED), with_defect("node0", InventsValues::default()));
+    assert_violates(&without_merkle_violations(results), [Invariant::ValueWritten]);
 }
 
 #[test]
-fn a_replica_that_keeps_what_was_overwritten_is_found() {
-    let findings = simulate(experiment(1, RESTARTED), liar("node0", KeepsOverwritten));
-    assert_breaks(&trees_aside(findings), [Invariant::FalseConcurrency, Invariant::OverwrittenStaysGone]);
+fn retained_superseded_version_is_detected() {
+    let results = simulate(experiment(1, RESTARTED), with_defect("node0", KeepsSuperseded));
+    assert_violates(
+        &without_merkle_violations(results),
+        [Invariant::FalseConcurrency, Invariant::OverwrittenStaysGone],
+    );
 }
 
 /// A sibling that nobody overwrote is a write that is lost, so this breaks two rules at once.
 #[test]
-fn a_replica_that_drops_a_sibling_it_vouches_for_is_found() {
-    let findings = simulate(experiment(1, RESTARTED), liar("node0", DropsASibling));
-    assert_breaks(&trees_aside(findings), [Invariant::AcknowledgedWriteKept, Invariant::FalseDominance]);
+fn dropped_sibling_is_detected() {
+    let results = simulate(experiment(1, RESTARTED), with_defect("node0", DropsSibling));
+    assert_violates(
+        &without_merkle_violations(results),
+        [Invariant::AcknowledgedWriteKept, Invariant::FalseDominance],
+    );
 }
 
 /// The same seed at the same time draws the same actor, which counts from one again on an empty disk. (Nobody is there who
 /// could tell it that it did so before; blind puts alone, as a context would tell it too.)
 #[test]
-fn a_coordinator_that_reuses_dots_is_found() {
+fn dot_reuse_is_detected() {
     #[derive(Debug)]
-    struct Stopped;
-    impl WallClock for Stopped {
+    struct StoppedClock;
+    impl WallClock for StoppedClock {
         fn now(&self) -> Duration {
             Duration::from_secs(1_800_000_000)
         }
     }
-    let forgets =
+    let loses_disk =
         RESTARTED.replace("\"node0\"\n[[step]]", "{ node = \"node0\", lose_disk = true }\n[[step]]");
     // Writing goes on until the last pause is over.
-    let forgets = forgets + "[[step]]\nat = '5500ms'\npause = { node = 'node0', for = '1ms' }";
-    let mut experiment = experiment(1, &forgets);
+    let loses_disk = loses_disk + "[[step]]\nat = '5500ms'\npause = { node = 'node0', for = '1ms' }";
+    let mut experiment = experiment(1, &loses_disk);
     (experiment.workload.read_share, experiment.workload.context_share) = (0.0, 0.0);
-    let again = |_: &str, parts| Environment { seed: [7; 32], clock: Arc::new(Stopped), ..parts };
-    assert_breaks(&simulate(experiment, again), [Invariant::DotUnique]);
+    let same_seed_and_time =
+        |_: &str, environment| Environment { seed: [7; 32], clock: Arc::new(StoppedClock), ..environment };
+    assert_violates(&simulate(experiment, same_seed_and_time), [Invariant::DotUnique]);
 }
 
 #[test]
-fn hints_that_are_never_found_again_are_missed() {
-    let crash =
-        CALM.to_owned() + "\n[[step]]\nat = '1s'\ncrash = 'node2'\n[[step]]\nat = '3s'\nrestart = 'node2'";
-    let findings = simulate(experiment(4, &crash), liar("node1", HidesHints));
-    assert_breaks(&findings, [Invariant::HintsDrained]);
+fn undelivered_hints_are_detected() {
+    let crash = NO_FAULTS.to_owned()
+        + "\n[[step]]\nat = '1s'\ncrash = 'node2'\n[[step]]\nat = '3s'\nrestart = 'node2'";
+    let results = simulate(experiment(4, &crash), with_defect("node1", HidesHints));
+    assert_violates(&results, [Invariant::HintsDrained]);
 }
 
 #[test]
-fn a_tree_that_says_something_else_than_the_records_is_found() {
-    let findings = simulate(experiment(4, CALM), liar("node1", WritesAnotherPast));
-    assert_breaks(&findings, [Invariant::TreesHonest]);
-    assert!(findings.violations.iter().all(|it| it.what.contains("node1")), "{:?}", findings.violations);
+fn merkle_tree_mismatch_is_detected() {
+    let results = simulate(experiment(4, NO_FAULTS), with_defect("node1", AltersContext));
+    assert_violates(&results, [Invariant::TreesHonest]);
+    assert!(results.violations.iter().all(|it| it.what.contains("node1")), "{:?}", results.violations);
 }
 
 #[test]
-fn a_member_that_the_others_no_longer_hear_is_missed() {
-    let findings = simulate(experiment(4, socket::MUTE_AFTER_WRITING), socket::mute("node1"));
-    assert_breaks(&findings, [Invariant::ViewComplete]);
+fn incomplete_membership_view_is_detected() {
+    let results = simulate(experiment(4, socket::MUTE_AFTER_WRITING), socket::mute("node1"));
+    assert_violates(&results, [Invariant::ViewComplete]);
 }
 
 #[test]
-fn tasks_that_a_member_cannot_end_are_found() {
-    let crash =
-        CALM.to_owned() + "\n[[step]]\nat = '2s'\ncrash = 'node1'\n[[step]]\nat = '3s'\nrestart = 'node1'";
-    let findings = simulate(experiment(4, &crash), |member, parts| match member {
-        "node1" => Environment { runtime: Arc::new(runtime::Hoarding(parts.runtime)), ..parts },
-        _ => parts,
+fn leaked_node_tasks_are_detected() {
+    let crash = NO_FAULTS.to_owned()
+        + "\n[[step]]\nat = '2s'\ncrash = 'node1'\n[[step]]\nat = '3s'\nrestart = 'node1'";
+    let results = simulate(experiment(4, &crash), |node, environment| match node {
+        "node1" => {
+            Environment { runtime: Arc::new(runtime::LeakyRuntime(environment.runtime)), ..environment }
+        }
+        _ => environment,
     });
-    assert_breaks(&findings, [Invariant::TasksEnded]);
-    let told: Vec<&str> = findings.violations.iter().map(|it| it.what.as_str()).collect();
-    assert!(told.iter().any(|it| it.ends_with("of node1 ran on after it had crashed")), "{told:?}");
-    assert!(told.iter().any(|it| it.ends_with("of node1 ran on after all members had stopped")), "{told:?}");
+    assert_violates(&results, [Invariant::TasksEnded]);
+    let messages: Vec<&str> = results.violations.iter().map(|it| it.what.as_str()).collect();
+    assert!(messages.iter().any(|it| it.ends_with("of node1 ran on after it had crashed")), "{messages:?}");
+    assert!(
+        messages.iter().any(|it| it.ends_with("of node1 ran on after all members had stopped")),
+        "{messages:?}"
+    );
 }
 
 #[test]
-fn tasks_that_nobody_counted_are_found() {
-    let findings = simulate(experiment(4, CALM), liar("node1", LeaksTasks));
-    assert_breaks(&findings, [Invariant::TasksEnded]);
-    assert!(findings.violations[0].what.contains(" of nobody "), "{:?}", findings.violations);
+fn leaked_unowned_tasks_are_detected() {
+    let results = simulate(experiment(4, NO_FAULTS), with_defect("node1", LeaksTasks));
+    assert_violates(&results, [Invariant::TasksEnded]);
+    assert!(results.violations[0].what.contains(" of nobody "), "{:?}", results.violations);
 }
 
 #[test]
-fn a_queue_that_fills_up_is_found() {
-    let mut experiment = experiment(1, CALM);
+fn full_queue_is_detected() {
+    let mut experiment = experiment(1, NO_FAULTS);
     let Workload { sessions, rate, read_share, context_share, .. } = &mut experiment.workload;
     (*sessions, *rate, *read_share, *context_share) = (1000, 1000.0, 0.0, 1.0);
-    let findings = simulate(experiment, liar("node0", CommitsLate));
-    assert_breaks(&findings, [Invariant::QueuesBounded]);
-    assert!(findings.violations[0].what.starts_with("requests under way"), "{:?}", findings.violations);
+    let results = simulate(experiment, with_defect("node0", CommitsLate));
+    assert_violates(&results, [Invariant::QueuesBounded]);
+    assert!(results.violations[0].what.starts_with("requests under way"), "{:?}", results.violations);
 }

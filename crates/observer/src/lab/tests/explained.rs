@@ -6,7 +6,7 @@ use super::run_on;
 use crate::compact::CompactHistory;
 use crate::explain::{CauseKind, StaleReadExplanation, WritePropagation, explain};
 use crate::history::{History, RepairMechanism};
-use crate::lab::{ClusterPlan, Shape};
+use crate::lab::{ClusterPlan, ClusterShape};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
 use chinwag_node::ConflictPolicy as BucketKind;
 
@@ -15,27 +15,33 @@ fn simulate(step: &str) -> History {
         "name = 'planted'\nduration = '20s'\n[links]\nlatency = '2ms'\n[[step]]\nat = '2s'\nphase = 'planted'\n{step}"
     );
     let cluster = ClusterPlan {
-        shape: Shape::Members(3),
+        shape: ClusterShape::Nodes(3),
         anti_entropy: Some(Duration::from_secs(2)),
         read_repair: true,
         hinted_handoff: true,
         kind: BucketKind::Siblings,
     };
-    let findings = run_on(cluster, &scenario);
-    assert_eq!(findings.violations, []);
-    findings.history
+    let results = run_on(cluster, &scenario);
+    assert_eq!(results.violations, []);
+    results.history
 }
 
 /// The stale reads with something to blame.
-fn blamed(history: &History) -> Vec<StaleReadExplanation> {
-    let ledger = CompactHistory::from_history(history);
-    let stale = (0..ledger.key_count()).flat_map(|key| {
-        let operations = ledger.operations(key);
+fn fault_explanations(history: &History) -> Vec<StaleReadExplanation> {
+    let compact_history = CompactHistory::from_history(history);
+    let stale = (0..compact_history.key_count()).flat_map(|key| {
+        let operations = compact_history.operations(key);
         let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
         let verdicts = StalenessChecker::new(&order).verdicts().into_iter();
-        verdicts.filter(|it| it.acknowledged.missing > 0).map(|it| it.operation).collect::<Vec<_>>()
+        verdicts
+            .filter(|verdict| verdict.acknowledged.missing > 0)
+            .map(|verdict| verdict.operation)
+            .collect::<Vec<_>>()
     });
-    stale.map(|id| explain(history, id).unwrap()).filter(|it| it.cause.why != CauseKind::OnItsWay).collect()
+    stale
+        .map(|id| explain(history, id).unwrap())
+        .filter(|explanation| explanation.cause.why != CauseKind::OnItsWay)
+        .collect()
 }
 
 fn link(from: &str, to: &str) -> Option<(String, String)> {
@@ -43,43 +49,43 @@ fn link(from: &str, to: &str) -> Option<(String, String)> {
 }
 
 #[test]
-fn a_slow_link_is_named_with_the_message_it_delayed() {
+fn explanation_names_slow_link_and_delayed_message() {
     let history = simulate("links = { from = ['node0'], to = ['node2'], latency = '300ms' }");
-    let blamed = blamed(&history);
-    assert!(blamed.len() >= 5, "{}", blamed.len());
-    for StaleReadExplanation { cause, write, replicas, .. } in &blamed {
+    let explanations = fault_explanations(&history);
+    assert!(explanations.len() >= 5, "{}", explanations.len());
+    for StaleReadExplanation { cause, write, replicas, .. } in &explanations {
         assert_eq!((cause.why, &cause.link), (CauseKind::Late, &link("node0", "node2")), "{cause:?}");
         assert_eq!((&*write.coordinator, &*cause.replica), ("node0", "node2"));
-        let leg = replicas.iter().find(|it| it.name == "node2").and_then(|it| it.write.as_ref()).unwrap();
-        assert!(leg.served.unwrap() - leg.asked >= 300_000_000, "{leg:?}");
-        assert_eq!(leg.there.map(|it| it.slowest / 1_000_000), Some(300), "{leg:?}");
+        let span = replicas.iter().find(|it| it.name == "node2").and_then(|it| it.write.as_ref()).unwrap();
+        assert!(span.served.unwrap() - span.asked >= 300_000_000, "{span:?}");
+        assert_eq!(span.there.map(|it| it.slowest / 1_000_000), Some(300), "{span:?}");
         assert!(cause.text.contains("in the phase \"planted\""), "{}", cause.text);
     }
 }
 
 #[test]
-fn a_link_that_is_cut_one_way_is_named() {
+fn explanation_names_one_way_blocked_link() {
     let heal = "\n[[step]]\nat = '12s'\nheal = true";
     let history = simulate(&format!("block = {{ from = ['node0'], to = ['node2'] }}{heal}"));
-    let blamed = blamed(&history);
-    assert!(blamed.len() >= 5, "{}", blamed.len());
-    for StaleReadExplanation { cause, .. } in &blamed {
+    let explanations = fault_explanations(&history);
+    assert!(explanations.len() >= 5, "{}", explanations.len());
+    for StaleReadExplanation { cause, .. } in &explanations {
         assert_eq!((cause.why, &cause.link), (CauseKind::Cut, &link("node0", "node2")), "{cause:?}");
     }
 }
 
 /// Of every read that one replica answered it is known from elsewhere what that replica had.
 #[test]
-fn who_had_what_is_what_replicas_answered() {
+fn inferred_replica_state_matches_read_responses() {
     let restart = "\n[[step]]\nat = '8s'\nrestart = 'node1'\n";
-    let cut = "[[step]]\nat = '10s'\npartition = [['node0'], ['node1', 'node2']]\n[[step]]\nat = '14s'\nheal = true";
-    let mut history = simulate(&format!("crash = 'node1'{restart}{cut}"));
+    let partition = "[[step]]\nat = '10s'\npartition = [['node0'], ['node1', 'node2']]\n[[step]]\nat = '14s'\nheal = true";
+    let mut history = simulate(&format!("crash = 'node1'{restart}{partition}"));
     assert!(history.repairs.iter().any(|it| it.by == RepairMechanism::Hint));
     assert!(history.repairs.iter().any(|it| matches!(it.by, RepairMechanism::Operation(_))));
     let reads = history.operations.iter_mut().filter(|it| it.is_answered_read());
     // What is to be found out is not told.
-    let told: Vec<(u64, String)> =
-        reads.filter_map(|it| Some((it.id, std::mem::take(&mut it.replicas).pop()?))).collect();
+    let responders: Vec<(u64, String)> =
+        reads.filter_map(|read| Some((read.id, std::mem::take(&mut read.replicas).pop()?))).collect();
     let (mut with, mut without) = (0, 0);
     for key in (0..8).map(|key| format!("key{key}")) {
         let order = WriteOrder::new(
@@ -89,9 +95,9 @@ fn who_had_what_is_what_replicas_answered() {
         let holders = WritePropagation::new(&history, &order, &key);
         let all: Vec<_> = order.writes().map(|(slot, _)| holders.deliveries_of(slot)).collect();
         for (at, read) in order.operations().iter().enumerate() {
-            let Some((_, replica)) = told.iter().find(|(id, _)| *id == read.id) else { continue };
+            let Some((_, replica)) = responders.iter().find(|(id, _)| *id == read.id) else { continue };
             let served =
-                read.legs.iter().find(|leg| leg.replica == *replica).and_then(|leg| leg.served).unwrap();
+                read.legs.iter().find(|span| span.replica == *replica).and_then(|span| span.served).unwrap();
             for (slot, write) in order.writes().filter(|(_, write)| write.is_acknowledged_write()) {
                 let had = all[slot as usize].get(&**replica).map(|had| had.at);
                 // In the same millisecond either may have come first.

@@ -3,24 +3,32 @@
 use chinwag_client::Guarantees;
 
 use super::*;
-use crate::sessions::Fared;
+use crate::sessions::GuaranteeOutcome;
 
-fn roaming(kind: BucketKind, guarantees: Option<Guarantees>) -> Findings {
-    run_under(ClusterPlan { kind, ..ClusterPlan::new(Shape::Members(4)) }, CUT_IN_TWO, |it| {
-        (it.sessions_at, it.guarantees, it.delete_share) = (SessionsAt::Roaming, guarantees, 0.2);
-    })
+fn roaming(kind: BucketKind, guarantees: Option<Guarantees>) -> ExperimentResults {
+    run_with_workload(
+        ClusterPlan { kind, ..ClusterPlan::new(ClusterShape::Nodes(4)) },
+        SPLIT_IN_TWO,
+        |workload| {
+            (workload.sessions_at, workload.guarantees, workload.delete_share) =
+                (SessionRouting::Roaming, guarantees, 0.2);
+        },
+    )
 }
 
 #[test]
-fn each_guarantee_is_broken_without_it_and_holds_with_it() {
+fn each_guarantee_holds_only_when_requested() {
     for kind in [BucketKind::Siblings, BucketKind::Lww] {
         let plain = roaming(kind, None);
         for guarantee in Guarantees::CAUSAL.names().map(|it| it.parse().unwrap()) {
-            assert!(Fared::of(&plain.ledger, guarantee).violations > 0, "{guarantee}, {kind:?}");
-            let Findings { violations, sessions, .. } = roaming(kind, Some(guarantee));
+            assert!(
+                GuaranteeOutcome::of(&plain.compact_history, guarantee).violations > 0,
+                "{guarantee}, {kind:?}"
+            );
+            let ExperimentResults { violations, sessions, .. } = roaming(kind, Some(guarantee));
             assert_eq!(violations, [], "{guarantee}, {kind:?}");
-            let told = sessions.unwrap().told;
-            assert!(told.not_met > 0 && told.reads > told.not_met, "{guarantee}, {kind:?}: {told:?}");
+            let counts = sessions.unwrap().told;
+            assert!(counts.not_met > 0 && counts.reads > counts.not_met, "{guarantee}, {kind:?}: {counts:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Every operation on a node's data, tested against every kind of state that a node stores.
 //!
-//! Each test runs one [`Operation`] on a cluster with simulated disks, and then checks each [`State`]. Both are matched
+//! Each test runs one [`NodeOperation`] on a cluster with simulated disks, and then checks each [`StoredState`]. Both are matched
 //! exhaustively, and [`state_of`] ties the states to the engine's tables, so a new table or bucket kind does not compile
 //! until it has a check here.
 
@@ -20,10 +20,10 @@ use chinwag_node::storage::{BackupPage, BackupWriter, ColumnFamily, restore_back
 use chinwag_protocol::codec;
 use tokio::time::{Instant, sleep};
 
-use crate::lab::cluster::{Cluster, ClusterPlan, Shape};
+use crate::lab::cluster::{Cluster, ClusterPlan, ClusterShape};
 use crate::lab::disks::Disks;
-use crate::lab::experiment::virtual_time;
-use crate::lab::ground::Ground;
+use crate::lab::experiment::virtual_time_runtime;
+use crate::lab::testbed::Testbed;
 
 /// The node that the operation is applied to.
 const SUBJECT: &str = "node1";
@@ -37,7 +37,7 @@ const KINDS: [BucketKind; 3] = [BucketKind::Siblings, BucketKind::Lww, BucketKin
 const DEADLINE: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy)]
-enum Operation {
+enum NodeOperation {
     Salvage(DiskFile),
     BackupAndRestore,
     Handoff,
@@ -49,7 +49,7 @@ enum Operation {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum State {
+enum StoredState {
     /// The keys of the bucket kinds `siblings` and `lww`, with their replica clocks and Merkle trees.
     Keys,
     Hints,
@@ -61,16 +61,16 @@ enum State {
     ChangeLog,
 }
 
-const fn state_of(table: ColumnFamily) -> State {
+const fn state_of(table: ColumnFamily) -> StoredState {
     match table {
         ColumnFamily::Keys | ColumnFamily::Clocks | ColumnFamily::LeafDigests | ColumnFamily::DirtyLeaves => {
-            State::Keys
+            StoredState::Keys
         }
-        ColumnFamily::Hints => State::Hints,
-        ColumnFamily::Registers | ColumnFamily::RegisterTombstones => State::Registers,
-        ColumnFamily::Meta => State::Configuration,
-        ColumnFamily::Index => State::Index,
-        ColumnFamily::ChangeLog => State::ChangeLog,
+        ColumnFamily::Hints => StoredState::Hints,
+        ColumnFamily::Registers | ColumnFamily::RegisterTombstones => StoredState::Registers,
+        ColumnFamily::Meta => StoredState::Configuration,
+        ColumnFamily::Index => StoredState::Index,
+        ColumnFamily::ChangeLog => StoredState::ChangeLog,
     }
 }
 
@@ -99,10 +99,13 @@ impl Fixture {
     async fn new() -> Self {
         let mut disks = Disks::new(Some(DiskSettings::default()), 1).unwrap();
         let data = disks.data_directory(SUBJECT);
-        let plan =
-            ClusterPlan { anti_entropy: None, read_repair: false, ..ClusterPlan::new(Shape::Members(5)) };
+        let plan = ClusterPlan {
+            anti_entropy: None,
+            read_repair: false,
+            ..ClusterPlan::new(ClusterShape::Nodes(5))
+        };
         let cluster =
-            Cluster::start(plan, Ground::simulated_with(FaultTable::new(1), disks), 1).await.unwrap();
+            Cluster::start(plan, Testbed::simulated_with(FaultTable::new(1), disks), 1).await.unwrap();
         Self { cluster, data, watches: Vec::new() }
     }
 
@@ -150,7 +153,8 @@ impl Fixture {
         self.fault(DiskFault::Snapshot);
         self.stop(ABSENT).await;
         self.write_all(SUBJECT, "new").await;
-        self.until("the subject keeps hints", async |it| it.hints(Some(SUBJECT)).await > 0).await;
+        self.wait_for("the subject keeps hints", async |fixture| fixture.hints(Some(SUBJECT)).await > 0)
+            .await;
     }
 
     fn fault(&mut self, fault: DiskFault) {
@@ -161,18 +165,18 @@ impl Fixture {
     async fn stop(&mut self, node: &str) {
         self.cluster.crash(node).await.unwrap();
         let is_gone = |state| matches!(state, MemberState::Down | MemberState::Left);
-        let is_down = async |it: &Self| {
-            let members = it.admin().members().await.unwrap();
+        let is_down = async |fixture: &Self| {
+            let members = fixture.admin().members().await.unwrap();
             members.iter().all(|member| member.name != node || is_gone(member.state))
         };
-        self.until("the crash is noticed", is_down).await;
+        self.wait_for("the crash is noticed", is_down).await;
     }
 
     async fn start(&mut self, node: &str) {
         self.cluster.restart(node).await.unwrap();
     }
 
-    async fn until(&self, what: &str, is_true: impl AsyncFn(&Self) -> bool) {
+    async fn wait_for(&self, what: &str, is_true: impl AsyncFn(&Self) -> bool) {
         let deadline = Instant::now() + DEADLINE;
         while !is_true(self).await {
             assert!(Instant::now() < deadline, "not in time: {what}; {:#?}", self.admin().status().await);
@@ -181,83 +185,101 @@ impl Fixture {
     }
 
     async fn settle(&self) {
-        let is_settled = async |it: &Self| {
-            let is_whole =
-                it.admin().status().await.is_ok_and(|it| it.under_way.is_empty() && it.under_replicated == 0);
-            is_whole && it.cluster.replicas().unsettled().is_empty() && it.cluster.doubts().is_empty()
+        let is_settled = async |fixture: &Self| {
+            let is_fully_replicated = fixture
+                .admin()
+                .status()
+                .await
+                .is_ok_and(|status| status.under_way.is_empty() && status.under_replicated == 0);
+            is_fully_replicated
+                && fixture.cluster.replicas().unsettled().is_empty()
+                && fixture.cluster.not_seen_alive().is_empty()
         };
-        self.until("the cluster settles", is_settled).await;
+        self.wait_for("the cluster settles", is_settled).await;
     }
 
     /// The number of hints on one node, or on all.
     async fn hints(&self, node: Option<&str>) -> u64 {
         let members = self.admin().status().await.unwrap().members;
         let members = members.iter().filter(|member| node.is_none_or(|node| node == member.name));
-        members.filter_map(|member| member.holds).map(|holds| holds.hints).sum()
+        members.filter_map(|member| member.holds).map(|usage| usage.hints).sum()
     }
 
     async fn change_ring(&self, change: AdminChange) {
         self.admin().change_ring(change).await.unwrap();
     }
 
-    async fn apply(&mut self, operation: Operation) {
+    async fn apply(&mut self, operation: NodeOperation) {
         let subject = || vec![SUBJECT.to_owned()];
         match operation {
-            Operation::Salvage(file) => {
+            NodeOperation::Salvage(file) => {
                 self.start(ABSENT).await;
                 self.stop(SUBJECT).await;
                 self.fault(DiskFault::Damage { damage: FileCorruption::Delete, file, distinct: false });
                 self.start(SUBJECT).await;
-                let is_reported = async |it: &Self| {
-                    let obstacles = it.admin().status().await.unwrap().obstacles;
+                let is_reported = async |fixture: &Self| {
+                    let obstacles = fixture.admin().status().await.unwrap().obstacles;
                     obstacles.iter().any(|obstacle| obstacle.starts_with("node1 found corrupt data"))
                 };
-                self.until("status reports the corruption", is_reported).await;
+                self.wait_for("status reports the corruption", is_reported).await;
             }
-            Operation::BackupAndRestore => {
+            NodeOperation::BackupAndRestore => {
                 let backup = self.back_up().await;
                 self.stop(SUBJECT).await;
                 self.cluster.lose_disk(SUBJECT).await.unwrap();
                 restore_backup(&backup[..], &self.data).unwrap();
                 self.start(SUBJECT).await;
-                self.until("the hints are restored", async |it| it.hints(Some(SUBJECT)).await > 0).await;
+                self.wait_for("the hints are restored", async |fixture| {
+                    fixture.hints(Some(SUBJECT)).await > 0
+                })
+                .await;
                 self.start(ABSENT).await;
             }
-            Operation::Handoff | Operation::Decommission => {
+            NodeOperation::Handoff | NodeOperation::Decommission => {
                 self.change_ring(AdminChange { leave: subject(), ..AdminChange::default() }).await;
-                assert!(!self.cluster.is_dismissed(SUBJECT), "it has hints and partitions to hand over");
+                assert!(!self.cluster.is_decommissioned(SUBJECT), "it has hints and partitions to hand over");
                 self.start(ABSENT).await;
-                self.until("the subject may stop", async |it| it.cluster.is_dismissed(SUBJECT)).await;
-                if matches!(operation, Operation::Handoff) {
+                self.wait_for("the subject may stop", async |fixture| {
+                    fixture.cluster.is_decommissioned(SUBJECT)
+                })
+                .await;
+                if matches!(operation, NodeOperation::Handoff) {
                     self.join_again().await;
                 } else {
                     self.stop(SUBJECT).await;
                 }
             }
-            Operation::Removal | Operation::ReturnAfterRemoval => {
+            NodeOperation::Removal | NodeOperation::ReturnAfterRemoval => {
                 self.stop(SUBJECT).await;
                 self.start(ABSENT).await;
                 let removal = AdminChange { remove: subject(), ..AdminChange::default() };
-                let is_removed = async |it: &Self| it.admin().change_ring(removal.clone()).await.is_ok();
-                self.until("the removal is accepted once the absent node votes again", is_removed).await;
-                if matches!(operation, Operation::ReturnAfterRemoval) {
+                let is_removed =
+                    async |fixture: &Self| fixture.admin().change_ring(removal.clone()).await.is_ok();
+                self.wait_for("the removal is accepted once the absent node votes again", is_removed).await;
+                if matches!(operation, NodeOperation::ReturnAfterRemoval) {
                     self.start(SUBJECT).await;
-                    self.until("the subject may stop", async |it| it.cluster.is_dismissed(SUBJECT)).await;
+                    self.wait_for("the subject may stop", async |fixture| {
+                        fixture.cluster.is_decommissioned(SUBJECT)
+                    })
+                    .await;
                     self.stop(SUBJECT).await;
                 }
             }
-            Operation::Rollback => {
+            NodeOperation::Rollback => {
                 self.start(ABSENT).await;
                 self.stop(SUBJECT).await;
                 self.fault(DiskFault::Rollback);
                 self.start(SUBJECT).await;
             }
-            Operation::FullDisk => {
+            NodeOperation::FullDisk => {
                 let lasting = Duration::from_secs(20);
                 let ends = Instant::now() + lasting;
                 self.start(ABSENT).await;
                 self.fault(DiskFault::Io { problem: IoFaultKind::Full, lasting });
-                self.until("the absent node is back", async |it| it.cluster.doubts().is_empty()).await;
+                self.wait_for("the absent node is back", async |fixture| {
+                    fixture.cluster.not_seen_alive().is_empty()
+                })
+                .await;
                 self.write_all(COORDINATOR, "new").await;
                 self.cluster.wait_until(ends).await.unwrap();
             }
@@ -268,11 +290,11 @@ impl Fixture {
     async fn join_again(&mut self) {
         let change = RingAction { join: vec![SUBJECT.to_owned()], ..RingAction::default() };
         self.cluster.change_ring(&change).await.unwrap();
-        let is_member = async |it: &Self| it.standing().await == Some(NodeStatus::Member);
-        self.until("the subject owns partitions again", is_member).await;
+        let is_member = async |fixture: &Self| fixture.subject_status().await == Some(NodeStatus::Member);
+        self.wait_for("the subject owns partitions again", is_member).await;
     }
 
-    async fn standing(&self) -> Option<NodeStatus> {
+    async fn subject_status(&self) -> Option<NodeStatus> {
         let members = self.admin().status().await.ok()?.members;
         members.into_iter().find(|member| member.name == SUBJECT).map(|member| member.standing)
     }
@@ -291,30 +313,36 @@ impl Fixture {
     }
 
     /// The number of nodes that store the value "new", and no other, for each key.
-    async fn copies(&self) -> BTreeMap<(String, Bytes), usize> {
-        let mut copies = BTreeMap::new();
-        for (node, _) in self.cluster.replicas().members().into_iter().filter(|(_, is_running)| *is_running) {
+    async fn replica_counts(&self) -> BTreeMap<(String, Bytes), usize> {
+        let mut counts = BTreeMap::new();
+        for (node, _) in self.cluster.replicas().nodes().into_iter().filter(|(_, is_running)| *is_running) {
             let page = self.cluster.clients()[&node].dump(None).await.unwrap();
             for entry in page.entries.into_iter().filter(|entry| entry.hint_for.is_none()) {
                 let is_new = entry.versions.iter().map(|(_, value)| value.as_deref()).eq([Some(&b"new"[..])]);
-                *copies.entry((entry.bucket, entry.key)).or_default() += usize::from(is_new);
+                *counts.entry((entry.bucket, entry.key)).or_default() += usize::from(is_new);
             }
         }
-        copies
+        counts
     }
 
-    async fn check(&mut self, state: State, operation: Operation) {
+    async fn check(&mut self, state: StoredState, operation: NodeOperation) {
         match state {
-            State::Keys => {
+            StoredState::Keys => {
                 // A node that dies or loses its WAL takes its hints with it. Anti-entropy delivers those writes.
-                if matches!(operation, Operation::Salvage(_) | Operation::Rollback | Operation::Removal) {
+                if matches!(
+                    operation,
+                    NodeOperation::Salvage(_) | NodeOperation::Rollback | NodeOperation::Removal
+                ) {
                     self.cluster.clients()[ABSENT].repair().await.unwrap();
                 }
-                let is_replicated = async |it: &Self| it.copies().await.into_values().eq([3; 2 * KEYS]);
-                self.until("every key has three copies", is_replicated).await;
+                let is_replicated =
+                    async |fixture: &Self| fixture.replica_counts().await.into_values().eq([3; 2 * KEYS]);
+                self.wait_for("every key has three copies", is_replicated).await;
             }
-            State::Hints => self.until("all hints are delivered", async |it| it.hints(None).await == 0).await,
-            State::Registers => {
+            StoredState::Hints => {
+                self.wait_for("all hints are delivered", async |fixture| fixture.hints(None).await == 0).await
+            }
+            StoredState::Registers => {
                 // Without this node, the subject or its successor is needed for the majority of some registers.
                 self.stop("node3").await;
                 for index in 0..KEYS {
@@ -325,7 +353,7 @@ impl Fixture {
                 self.start("node3").await;
                 self.settle().await;
             }
-            State::Configuration => {
+            StoredState::Configuration => {
                 let status = self.admin().status().await.unwrap();
                 let voters: Vec<_> =
                     status.members.into_iter().filter(|it| it.is_voter).map(|it| it.name).collect();
@@ -341,7 +369,7 @@ impl Fixture {
                 self.settle().await;
                 assert_eq!(self.admin().buckets().await.unwrap().len(), KINDS.len() + 1);
             }
-            State::Index => {
+            StoredState::Index => {
                 for kind in KINDS {
                     let page = self.client(COORDINATOR, kind).list("").await.unwrap();
                     assert_eq!(
@@ -351,7 +379,7 @@ impl Fixture {
                     );
                 }
             }
-            State::ChangeLog => {
+            StoredState::ChangeLog => {
                 for (watch, mirror) in &mut self.watches {
                     while !mirror.values().eq([&vec![Bytes::from("new")]; KEYS]) {
                         let changes = watch.poll(DEADLINE).await.unwrap();
@@ -368,8 +396,8 @@ impl Fixture {
     }
 }
 
-fn keeps_all_state(operation: Operation) {
-    virtual_time().block_on(async {
+fn keeps_all_state(operation: NodeOperation) {
+    virtual_time_runtime().block_on(async {
         let mut fixture = Fixture::new().await;
         fixture.fill().await;
         fixture.apply(operation).await;
@@ -382,52 +410,52 @@ fn keeps_all_state(operation: Operation) {
 
 #[test]
 fn salvage_of_an_sstable_keeps_all_state() {
-    keeps_all_state(Operation::Salvage(DiskFile::Sstable));
+    keeps_all_state(NodeOperation::Salvage(DiskFile::Sstable));
 }
 
 #[test]
 fn recovery_of_a_lost_wal_keeps_all_state() {
-    keeps_all_state(Operation::Salvage(DiskFile::Wal));
+    keeps_all_state(NodeOperation::Salvage(DiskFile::Wal));
 }
 
 #[test]
 fn backup_and_restore_keep_all_state() {
-    keeps_all_state(Operation::BackupAndRestore);
+    keeps_all_state(NodeOperation::BackupAndRestore);
 }
 
 #[test]
 fn handoff_keeps_all_state() {
-    keeps_all_state(Operation::Handoff);
+    keeps_all_state(NodeOperation::Handoff);
 }
 
 #[test]
 fn decommissioning_keeps_all_state() {
-    keeps_all_state(Operation::Decommission);
+    keeps_all_state(NodeOperation::Decommission);
 }
 
 #[test]
 fn removal_needs_no_flag_and_keeps_all_state() {
-    keeps_all_state(Operation::Removal);
+    keeps_all_state(NodeOperation::Removal);
 }
 
 #[test]
 fn the_return_of_a_removed_node_keeps_all_state() {
-    keeps_all_state(Operation::ReturnAfterRemoval);
+    keeps_all_state(NodeOperation::ReturnAfterRemoval);
 }
 
 #[test]
 fn a_rollback_keeps_all_state() {
-    keeps_all_state(Operation::Rollback);
+    keeps_all_state(NodeOperation::Rollback);
 }
 
 #[test]
 fn a_full_disk_keeps_all_state() {
-    keeps_all_state(Operation::FullDisk);
+    keeps_all_state(NodeOperation::FullDisk);
 }
 
 #[test]
-fn a_removed_node_with_the_last_copy_of_a_register_does_not_say_that_it_can_be_deleted() {
-    virtual_time().block_on(async {
+fn removed_node_with_last_register_replica_is_not_reported_deletable() {
+    virtual_time_runtime().block_on(async {
         let mut fixture = Fixture::new().await;
         fixture.create_bucket(bucket_of(BucketKind::Register), BucketKind::Register, Some(1)).await;
         fixture.settle().await;
@@ -440,16 +468,18 @@ fn a_removed_node_with_the_last_copy_of_a_register_does_not_say_that_it_can_be_d
         fixture.change_ring(AdminChange { data_is_lost: true, ..removal }).await;
         fixture.start(SUBJECT).await;
         fixture.cluster.wait_until(Instant::now() + DEADLINE).await.unwrap();
-        assert!(!fixture.cluster.is_dismissed(SUBJECT));
+        assert!(!fixture.cluster.is_decommissioned(SUBJECT));
 
         fixture.admin().salvage_registers(false).await.unwrap();
-        fixture.until("the loss is accepted", async |it| it.cluster.is_dismissed(SUBJECT)).await;
+        fixture
+            .wait_for("the loss is accepted", async |fixture| fixture.cluster.is_decommissioned(SUBJECT))
+            .await;
     });
 }
 
 #[test]
-fn a_listing_does_not_count_a_node_that_has_lost_votes() {
-    virtual_time().block_on(async {
+fn listing_does_not_count_a_node_that_lost_acceptor_state() {
+    virtual_time_runtime().block_on(async {
         let mut fixture = Fixture::new().await;
         fixture.create_bucket(bucket_of(BucketKind::Register), BucketKind::Register, Some(1)).await;
         fixture.settle().await;
@@ -471,13 +501,13 @@ fn a_listing_does_not_count_a_node_that_has_lost_votes() {
 }
 
 #[test]
-fn a_voter_that_was_rolled_back_takes_a_new_identity_although_there_are_no_registers() {
-    virtual_time().block_on(async {
+fn rolled_back_voter_takes_new_storage_id_without_registers() {
+    virtual_time_runtime().block_on(async {
         let mut fixture = Fixture::new().await;
         fixture.fault(DiskFault::Snapshot);
         fixture.create_bucket("voted-on", BucketKind::Lww, None).await;
         fixture.cluster.wait_until(Instant::now() + Duration::from_secs(3)).await.unwrap();
-        let epoch = async |it: &Fixture| it.admin().status().await.unwrap().epoch;
+        let epoch = async |fixture: &Fixture| fixture.admin().status().await.unwrap().epoch;
         let before = epoch(&fixture).await;
         fixture.stop(SUBJECT).await;
         fixture.start(SUBJECT).await;
@@ -487,7 +517,7 @@ fn a_voter_that_was_rolled_back_takes_a_new_identity_although_there_are_no_regis
         fixture.stop(SUBJECT).await;
         fixture.fault(DiskFault::Rollback);
         fixture.start(SUBJECT).await;
-        fixture.until("the new identity is decided", async |it| epoch(it).await > before).await;
+        fixture.wait_for("the new identity is decided", async |fixture| epoch(fixture).await > before).await;
         fixture.settle().await;
     });
 }

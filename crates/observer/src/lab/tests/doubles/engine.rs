@@ -13,9 +13,9 @@ use chinwag_node::storage::{
 };
 
 /// What an engine does otherwise than it should; nothing, unless it is said.
-pub(super) trait Lie: Debug + Send + Sync {
+pub(super) trait Defect: Debug + Send + Sync {
     /// The record to write at a key's place in place of `record`; `None` leaves what is there.
-    fn rewrite(&self, _honest: &dyn Engine, _place: &Bytes, record: &Bytes) -> Option<Bytes> {
+    fn rewrite(&self, _inner: &dyn Engine, _raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         Some(record.clone())
     }
 
@@ -30,16 +30,16 @@ pub(super) trait Lie: Debug + Send + Sync {
     }
 }
 
-/// An engine that tells `lie`.
+/// An engine that tells `defect`.
 #[derive(Debug)]
-pub(super) struct Lying<L> {
-    pub(super) honest: Arc<dyn Engine>,
-    pub(super) lie: L,
+pub(super) struct DefectiveEngine<L> {
+    pub(super) inner: Arc<dyn Engine>,
+    pub(super) defect: L,
 }
 
-impl<L: Lie> Engine for Lying<L> {
+impl<L: Defect> Engine for DefectiveEngine<L> {
     fn get(&self, table: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.honest.get(table, key)
+        self.inner.get(table, key)
     }
 
     fn scan(
@@ -49,39 +49,39 @@ impl<L: Lie> Engine for Lying<L> {
         to: Option<&[u8]>,
         limit: usize,
     ) -> Result<RecordPage, ReadError> {
-        if self.lie.hides(table) { Ok(RecordPage::new()) } else { self.honest.scan(table, from, to, limit) }
+        if self.defect.hides(table) { Ok(RecordPage::new()) } else { self.inner.scan(table, from, to, limit) }
     }
 
     fn admit(&self) -> Result<(), AdmissionError> {
-        self.honest.admit()
+        self.inner.admit()
     }
 
     fn commit(&self, batch: WriteBatch) -> Commit {
-        let mut told = WriteBatch::default();
+        let mut altered = WriteBatch::default();
         for (table, key, record) in batch.changes() {
             match record {
                 Some(record) if table == ColumnFamily::Keys => {
                     if let Some(record) =
-                        self.lie.rewrite(&*self.honest, &Bytes::copy_from_slice(key), record)
+                        self.defect.rewrite(&*self.inner, &Bytes::copy_from_slice(key), record)
                     {
-                        told.put(table, key, record);
+                        altered.put(table, key, record);
                     }
                 }
-                Some(record) => told.put(table, key, record.clone()),
-                None => told.remove(table, key),
+                Some(record) => altered.put(table, key, record.clone()),
+                None => altered.remove(table, key),
             }
         }
         let writes_keys = batch.changes().any(|(table, ..)| table == ColumnFamily::Keys);
-        let commit = self.honest.commit(told);
-        if writes_keys { self.lie.commit(commit) } else { commit }
+        let commit = self.inner.commit(altered);
+        if writes_keys { self.defect.commit(commit) } else { commit }
     }
 
     fn health(&self) -> EngineHealth {
-        self.honest.health()
+        self.inner.health()
     }
 
     fn close(&self) -> Result<(), CloseError> {
-        self.honest.close()
+        self.inner.close()
     }
 }
 
@@ -89,7 +89,7 @@ impl<L: Lie> Engine for Lying<L> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct DropsWrites(Arc<AtomicU64>);
 
-impl Lie for DropsWrites {
+impl Defect for DropsWrites {
     fn rewrite(&self, _: &dyn Engine, _: &Bytes, record: &Bytes) -> Option<Bytes> {
         (self.0.fetch_add(1, Relaxed) % 5 != 4).then(|| record.clone())
     }
@@ -97,77 +97,77 @@ impl Lie for DropsWrites {
 
 /// Beside what is written stands a value that nobody wrote.
 #[derive(Debug, Clone, Default)]
-pub(super) struct AddsAStranger(Arc<AtomicU64>);
+pub(super) struct InventsValues(Arc<AtomicU64>);
 
-impl Lie for AddsAStranger {
-    fn rewrite(&self, _: &dyn Engine, place: &Bytes, record: &Bytes) -> Option<Bytes> {
-        let (key, mut state) = opened(place, record);
+impl Defect for InventsValues {
+    fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
+        let (key, mut state) = decode_record(raw_key, record);
         let dot = Dot::new(Actor(1), 1 + self.0.fetch_add(1, Relaxed));
         state.put(&DotSet::default(), dot, Content::Value("nobody's".into()), 0);
-        Some(sealed(&key, place, &state))
+        Some(encode_record(&key, raw_key, &state))
     }
 }
 
 /// What a write overwrites stays beside it.
 #[derive(Debug, Clone)]
-pub(super) struct KeepsOverwritten;
+pub(super) struct KeepsSuperseded;
 
-impl Lie for KeepsOverwritten {
-    fn rewrite(&self, honest: &dyn Engine, place: &Bytes, record: &Bytes) -> Option<Bytes> {
-        let (key, state) = opened(place, record);
-        let old = honest
-            .get(ColumnFamily::Keys, place)
+impl Defect for KeepsSuperseded {
+    fn rewrite(&self, inner: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
+        let (key, state) = decode_record(raw_key, record);
+        let old = inner
+            .get(ColumnFamily::Keys, raw_key)
             .unwrap()
-            .map(|old| opened(place, &old).1)
+            .map(|old| decode_record(raw_key, &old).1)
             .unwrap_or_default();
         let mut all = [old.siblings(), state.siblings()].concat();
         all.sort_unstable();
         all.dedup();
-        Some(sealed(&key, place, &beside_each_other(&all)))
+        Some(encode_record(&key, raw_key, &concurrent_state(&all)))
     }
 }
 
 /// Of several siblings the first is gone, and the context covers it as if it had been overwritten.
 #[derive(Debug, Clone)]
-pub(super) struct DropsASibling;
+pub(super) struct DropsSibling;
 
-impl Lie for DropsASibling {
-    fn rewrite(&self, _: &dyn Engine, place: &Bytes, record: &Bytes) -> Option<Bytes> {
-        let (key, state) = opened(place, record);
+impl Defect for DropsSibling {
+    fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
+        let (key, state) = decode_record(raw_key, record);
         let [first, rest @ ..] = state.siblings() else { return Some(record.clone()) };
         if rest.is_empty() {
             return Some(record.clone());
         }
-        let mut gone = DotSet::default();
-        gone.insert(first.dot);
-        let mut left = beside_each_other(std::slice::from_ref(first));
+        let mut dropped = DotSet::default();
+        dropped.insert(first.dot);
+        let mut remaining = concurrent_state(std::slice::from_ref(first));
         for sibling in rest {
-            left.put(&gone, sibling.dot, sibling.content.clone(), sibling.written.millis());
+            remaining.put(&dropped, sibling.dot, sibling.content.clone(), sibling.written.millis());
         }
-        Some(sealed(&key, place, &left))
+        Some(encode_record(&key, raw_key, &remaining))
     }
 }
 
 /// The values are right, and what they are said to have overwritten is not: clients see no difference, hashes do.
 #[derive(Debug, Clone)]
-pub(super) struct WritesAnotherPast;
+pub(super) struct AltersContext;
 
-impl Lie for WritesAnotherPast {
-    fn rewrite(&self, _: &dyn Engine, place: &Bytes, record: &Bytes) -> Option<Bytes> {
-        let (key, mut state) = opened(place, record);
+impl Defect for AltersContext {
+    fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
+        let (key, mut state) = decode_record(raw_key, record);
         let [one, other] = [1, 2].map(|actor| Dot::new(Actor(actor), 1));
         // Either has overwritten the other: together they are a past without a present.
         let overwriting = |dot: Dot, seen: Dot| {
-            let mut past = DotSet::default();
-            past.insert(seen);
+            let mut context = DotSet::default();
+            context.insert(seen);
             let mut state = KeyState::default();
-            state.put(&past, dot, Content::Tombstone, 0);
+            state.put(&context, dot, Content::Tombstone, 0);
             state
         };
-        let mut past = overwriting(one, other);
-        past.merge(&overwriting(other, one));
-        state.merge(&past);
-        Some(sealed(&key, place, &state))
+        let mut context_only = overwriting(one, other);
+        context_only.merge(&overwriting(other, one));
+        state.merge(&context_only);
+        Some(encode_record(&key, raw_key, &state))
     }
 }
 
@@ -175,7 +175,7 @@ impl Lie for WritesAnotherPast {
 #[derive(Debug, Clone)]
 pub(super) struct HidesHints;
 
-impl Lie for HidesHints {
+impl Defect for HidesHints {
     fn hides(&self, table: ColumnFamily) -> bool {
         table == ColumnFamily::Hints
     }
@@ -185,13 +185,13 @@ impl Lie for HidesHints {
 #[derive(Debug, Clone)]
 pub(super) struct CommitsLate;
 
-impl Lie for CommitsLate {
+impl Defect for CommitsLate {
     fn commit(&self, commit: Commit) -> Commit {
-        let (settle, late) = Commit::pending();
+        let (complete, late) = Commit::pending();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(3)).await;
             commit.await.unwrap();
-            settle();
+            complete();
         });
         late
     }
@@ -201,7 +201,7 @@ impl Lie for CommitsLate {
 #[derive(Debug, Clone)]
 pub(super) struct LeaksTasks;
 
-impl Lie for LeaksTasks {
+impl Defect for LeaksTasks {
     fn commit(&self, commit: Commit) -> Commit {
         tokio::spawn(std::future::pending::<()>());
         commit
@@ -209,7 +209,7 @@ impl Lie for LeaksTasks {
 }
 
 /// Versions none of which knew another, in order.
-fn beside_each_other(siblings: &[StoredSibling]) -> KeyState {
+fn concurrent_state(siblings: &[StoredSibling]) -> KeyState {
     let mut state = KeyState::default();
     for sibling in siblings {
         state.put(&DotSet::default(), sibling.dot, sibling.content.clone(), sibling.written.millis());
@@ -218,20 +218,20 @@ fn beside_each_other(siblings: &[StoredSibling]) -> KeyState {
 }
 
 /// What a record at a place in the table of keys says. Stores read and write records, so this asks one.
-fn opened(place: &Bytes, record: &Bytes) -> (StoreKey, KeyState) {
+fn decode_record(raw_key: &Bytes, record: &Bytes) -> (StoreKey, KeyState) {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::default();
-    batch.put(ColumnFamily::Keys, place.clone(), record.clone());
+    batch.put(ColumnFamily::Keys, raw_key.clone(), record.clone());
     engine.commit(batch).wait().unwrap();
     let (key, state) = store_on(Arc::new(engine)).scan(None, 1).unwrap().states.remove(0);
     (key, Arc::unwrap_or_clone(state))
 }
 
 /// The record that says `state` of `key`.
-fn sealed(key: &StoreKey, place: &Bytes, state: &KeyState) -> Bytes {
+fn encode_record(key: &StoreKey, raw_key: &Bytes, state: &KeyState) -> Bytes {
     let engine = Arc::new(MemoryEngine::new());
     store_on(engine.clone()).merge(key, state).unwrap().commit.wait().unwrap();
-    engine.get(ColumnFamily::Keys, place).unwrap().unwrap()
+    engine.get(ColumnFamily::Keys, raw_key).unwrap().unwrap()
 }
 
 fn store_on(engine: Arc<dyn Engine>) -> Store {

@@ -10,9 +10,9 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 
 /// Runs every task to its end, and then holds on to it.
 #[derive(Debug)]
-pub(super) struct Hoarding(pub(super) Arc<dyn Runtime>);
+pub(super) struct LeakyRuntime(pub(super) Arc<dyn Runtime>);
 
-impl Runtime for Hoarding {
+impl Runtime for LeakyRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         self.0.new_timer(at)
     }

@@ -25,39 +25,41 @@ pause = { node = "node3", for = "10ms" }
 "#;
 
 /// How long after its start a socket falls silent.
-const SPEAKS: Duration = Duration::from_secs(10);
+const MUTE_AFTER: Duration = Duration::from_secs(10);
 /// Where the clients of a simulation are.
-const CLIENTS: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
+const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
 
 /// Gives this member sockets that fall silent.
-pub(super) fn mute(whom: &'static str) -> impl Fn(&str, Environment) -> Environment + Send + Sync {
-    move |member, parts| match member == whom {
-        true => Environment { sockets: Arc::new(Muted(parts.sockets.clone())), ..parts },
-        false => parts,
+pub(super) fn mute(target: &'static str) -> impl Fn(&str, Environment) -> Environment + Send + Sync {
+    move |node, environment| match node == target {
+        true => {
+            Environment { sockets: Arc::new(MutedSocketFactory(environment.sockets.clone())), ..environment }
+        }
+        false => environment,
     }
 }
 
 #[derive(Debug)]
-struct Muted(Arc<dyn SocketFactory>);
+struct MutedSocketFactory(Arc<dyn SocketFactory>);
 
-impl SocketFactory for Muted {
+impl SocketFactory for MutedSocketFactory {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(Mute { socket: self.0.bind(address)?, from: Instant::now() + SPEAKS }))
+        Ok(Arc::new(MutedSocket { socket: self.0.bind(address)?, mute_at: Instant::now() + MUTE_AFTER }))
     }
 }
 
-struct Mute {
+struct MutedSocket {
     socket: Arc<dyn AsyncUdpSocket>,
-    from: Instant,
+    mute_at: Instant,
 }
 
-impl AsyncUdpSocket for Mute {
+impl AsyncUdpSocket for MutedSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         self.socket.clone().create_io_poller()
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if Instant::now() >= self.from && transmit.destination.ip() != CLIENTS {
+        if Instant::now() >= self.mute_at && transmit.destination.ip() != CLIENT_ADDRESS {
             return Ok(());
         }
         self.socket.try_send(transmit)
@@ -85,7 +87,7 @@ impl AsyncUdpSocket for Mute {
     }
 }
 
-impl fmt::Debug for Mute {
+impl fmt::Debug for MutedSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Mute").field(&self.socket).finish()
     }

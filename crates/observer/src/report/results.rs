@@ -1,11 +1,11 @@
 //! What was measured, level by level: the table, how soon writes were visible beside what was predicted, latency, and how
 //! much reads missed and returned.
 
-use super::{figure, figures, grouped, legend, table, typeset};
+use super::{figure, figures, group_digits, legend, table, typeset};
 use crate::metrics::{LatencyDistribution, LevelMetrics, VisibilityCurve};
 use crate::predict::FreshnessComparison;
-use crate::summary::Summary;
-use crate::table::{INTERVAL, ROWS, Row, at_least, quantile_within};
+use crate::summary::RunSummary;
+use crate::table::{INTERVAL_ROW, MetricRow, ROWS, format_quantile, quantile_interval};
 use crate::text::{interval, milliseconds, percent};
 
 /// The quantiles of latency that are written out, and their names.
@@ -13,14 +13,14 @@ const QUANTILES: [(f64, &str); 5] =
     [(0.5, "median"), (0.9, "90 %"), (0.99, "99 %"), (0.999, "99.9 %"), (0.9999, "99.99 %")];
 
 /// The table by level, each number with its interval beside it.
-pub(super) fn levels(summary: &Summary) -> String {
-    let head =
+pub(super) fn levels(summary: &RunSummary) -> String {
+    let header =
         summary.levels.iter().map(|level| format!("<th scope=\"col\">{}<small></small></th>", level.level));
-    let row = |Row { name, cell, within }: &Row| {
+    let row = |MetricRow { name, cell, within }: &MetricRow| {
         let sub = if name.starts_with(' ') { " class=\"sub\"" } else { "" };
         let cells = summary.levels.iter().map(|level| {
             let [text, within] =
-                [cell, within].map(|it| it.map(|it| typeset(&it(level))).unwrap_or_default());
+                [cell, within].map(|format| format.map(|format| typeset(&format(level))).unwrap_or_default());
             format!("<td>{text}<small>{within}</small></td>")
         });
         format!("<tr{sub}><th scope=\"row\">{}</th>{}</tr>\n", name.trim(), cells.collect::<String>())
@@ -29,13 +29,13 @@ pub(super) fn levels(summary: &Summary) -> String {
         "<section>\n<h2>By consistency level</h2>\n<p>Smaller, with each number, its 95 % interval.</p>\n\
          <div class=\"scroll\">\n<table class=\"levels\">\n<thead><tr><td></td>{}</tr></thead>\n<tbody>\n{}</tbody>\n</table>\n</div>\n\
          </section>\n",
-        head.collect::<String>(),
-        ROWS.iter().filter(|row| row.name != INTERVAL).map(row).collect::<String>(),
+        header.collect::<String>(),
+        ROWS.iter().filter(|row| row.name != INTERVAL_ROW).map(row).collect::<String>(),
     )
 }
 
 /// The checker's verdict, if keys were registers.
-pub(super) fn registers(summary: &Summary) -> String {
+pub(super) fn registers(summary: &RunSummary) -> String {
     let section = |verdict| {
         format!(
             "<section>\n<h2>Whether registers were linearizable</h2>\n<p>Verdict: {verdict}.</p>\n</section>\n"
@@ -45,20 +45,20 @@ pub(super) fn registers(summary: &Summary) -> String {
 }
 
 /// What a guarantee did and cost, if sessions had one.
-pub(super) fn sessions(summary: &Summary) -> String {
+pub(super) fn sessions(summary: &RunSummary) -> String {
     let Some(sessions) = &summary.sessions else { return String::new() };
-    let (heads, rows) = sessions.cells();
+    let (headers, rows) = sessions.cells();
     format!(
         "<section>\n<h2>What sessions were promised</h2>\n<p>{}.</p>\n{}</section>\n",
-        typeset(&sessions.in_words()),
-        table("", &heads, rows.into_iter())
+        typeset(&sessions.describe()),
+        table("", &headers, rows.into_iter())
     )
 }
 
-pub(super) fn visibility(summary: &Summary) -> String {
+pub(super) fn visibility(summary: &RunSummary) -> String {
     let kinds = [("line points", "measured"), ("swatch band", "95 % interval"), ("line", "monotone fit")];
     let plot = |caption: &str, of: fn(&LevelMetrics) -> &VisibilityCurve| {
-        let reads = |at: usize| of(&summary.levels[at]).bins.iter().map(|bin| bin.fresh.n).sum();
+        let reads = |index: usize| of(&summary.levels[index]).bins.iter().map(|bin| bin.fresh.n).sum();
         figure(caption, &legend(summary, reads, &kinds), &figures::visibility(summary, of))
     };
     format!(
@@ -74,21 +74,21 @@ pub(super) fn visibility(summary: &Summary) -> String {
 }
 
 /// Predicted beside measured, if the delays inside the cluster are known.
-fn predictions(summary: &Summary) -> String {
+fn predictions(summary: &RunSummary) -> String {
     let predictions = &summary.predictions;
     if predictions.reads.is_empty() {
         return String::new();
     }
     let kinds = [("line points", "measured"), ("swatch band", "95 % interval"), ("line dashed", "predicted")];
     let plot = |caption: &str, faults: bool| {
-        let reads = |at: usize| {
-            let level = summary.levels[at].level;
-            let found = predictions.reads.iter().find(|it| it.faults == faults && it.level == level);
+        let reads = |index: usize| {
+            let level = summary.levels[index].level;
+            let found = predictions.reads.iter().find(|entry| entry.faults == faults && entry.level == level);
             found.map_or(0, |it| it.fresh.n)
         };
         figure(caption, &legend(summary, reads, &kinds), &figures::predicted(summary, faults))
     };
-    let heads = ["reads", "fresh", "95 % interval", "predicted", "RMSE", "noise floor"];
+    let headers = ["reads", "fresh", "95 % interval", "predicted", "RMSE", "noise floor"];
     let row = |reads: &FreshnessComparison| {
         let faults = if reads.faults { ", during faults" } else { "" };
         let cells = [
@@ -99,9 +99,9 @@ fn predictions(summary: &Summary) -> String {
             percent(reads.noise_floor),
         ];
         let cells = cells.map(|cell| typeset(&cell));
-        (format!("{}{faults}", reads.level), [grouped(reads.fresh.n)].into_iter().chain(cells).collect())
+        (format!("{}{faults}", reads.level), [group_digits(reads.fresh.n)].into_iter().chain(cells).collect())
     };
-    let left = &predictions.left_out;
+    let excluded = &predictions.left_out;
     format!(
         "<h3>Beside what the delays predict</h3>\n<p>The model, probabilistically bounded staleness, is told how long the \
          messages of this run took, and nothing of crashes, cuts and repairs. Where measured and predicted part, those are \
@@ -110,26 +110,26 @@ fn predictions(summary: &Summary) -> String {
          were not followed.</p>\n",
         plot("<b>Without faults</b> in force.", false),
         plot("<b>During faults.</b>", true),
-        table("reads at", &heads, predictions.reads.iter().map(row)),
-        grouped(left.contended),
-        grouped(left.before_any_write),
-        grouped(left.not_followed),
+        table("reads at", &headers, predictions.reads.iter().map(row)),
+        group_digits(excluded.contended),
+        group_digits(excluded.before_any_write),
+        group_digits(excluded.not_followed),
     )
 }
 
 /// Latency by quantile, reads and writes apart.
-pub(super) fn latency(summary: &Summary) -> String {
+pub(super) fn latency(summary: &RunSummary) -> String {
     let kinds = [("swatch band", "95 % interval")];
     let plot = |caption: &str, of: fn(&LevelMetrics) -> &LatencyDistribution| {
-        let operations = |at: usize| of(&summary.levels[at]).n;
+        let operations = |index: usize| of(&summary.levels[index]).n;
         figure(caption, &legend(summary, operations, &kinds), &figures::spectrum(summary, of))
     };
-    let heads = QUANTILES.map(|(_, name)| name).into_iter().chain(["longest"]).collect::<Vec<_>>();
+    let headers = QUANTILES.map(|(_, name)| name).into_iter().chain(["longest"]).collect::<Vec<_>>();
     let rows = summary.levels.iter().flat_map(|level| {
         [("reads", &level.latency.reads), ("writes", &level.latency.writes)].map(|(kind, latency)| {
             let cells = QUANTILES.map(|(quantile, _)| quantile_cell(latency, quantile));
             let longest = typeset(&milliseconds(latency.max_ms));
-            let name = format!("{kind} at {} ({})", level.level, grouped(latency.n));
+            let name = format!("{kind} at {} ({})", level.level, group_digits(latency.n));
             (name, cells.into_iter().chain([longest]).collect())
         })
     });
@@ -139,25 +139,25 @@ pub(super) fn latency(summary: &Summary) -> String {
          are higher (≥).</p>\n<div class=\"pair\">\n{}{}</div>\n{}</section>\n",
         plot("<b>Reads</b>", |level| &level.latency.reads),
         plot("<b>Writes</b>", |level| &level.latency.writes),
-        table("", &heads, rows),
+        table("", &headers, rows),
     )
 }
 
 /// A quantile above its interval.
 fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> String {
     let Some(found) = latency.at(quantile) else { return typeset("-") };
-    let value = typeset(&at_least(latency, Some(found.ms), 1.0 - quantile));
-    format!("{value}<small>{}</small>", typeset(&quantile_within(latency, quantile)))
+    let value = typeset(&format_quantile(latency, Some(found.ms), 1.0 - quantile));
+    format!("{value}<small>{}</small>", typeset(&quantile_interval(latency, quantile)))
 }
 
-pub(super) fn distributions(summary: &Summary) -> String {
-    let legend = legend(summary, |at| summary.levels[at].reads, &[("whisker", "95 % interval")]);
+pub(super) fn distributions(summary: &RunSummary) -> String {
+    let legend = legend(summary, |index| summary.levels[index].reads, &[("whisker", "95 % interval")]);
     format!(
         "<section>\n<h2>How much was missed, how much was returned</h2>\n<div class=\"pair\">\n{}{}</div>\n</section>\n",
         figure(
             "Reads that missed more than so many acknowledged writes.",
             &legend,
-            &figures::missed(summary)
+            &figures::missed_writes(summary)
         ),
         figure(
             "Reads by the values they returned; two or more are siblings.",

@@ -19,18 +19,18 @@ fn change(at: u64, kind: MemberChangeKind, name: &str, generation: u64) -> (Dura
     (seconds(at), change)
 }
 
-fn life(member: &str, from: u64, until: Option<u64>, generation: u64) -> Life {
+fn node_run(node: &str, from: u64, until: Option<u64>, generation: u64) -> NodeRun {
     let (from, until) = (seconds(from), until.map(seconds));
-    Life { member: member.to_owned(), from, until, generation, changes: Vec::new() }
+    NodeRun { node: node.to_owned(), from, until, generation, changes: Vec::new() }
 }
 
 /// Three members that know each other from the start.
-fn acquainted() -> [Life; 3] {
-    ["a", "b", "c"].map(|member| {
-        let mut life = life(member, 0, None, 1);
-        let others = ["a", "b", "c"].into_iter().filter(|it| *it != member);
-        life.changes.extend(others.map(|other| change(0, MemberChangeKind::Up, other, 1)));
-        life
+fn three_nodes() -> [NodeRun; 3] {
+    ["a", "b", "c"].map(|node| {
+        let mut run = node_run(node, 0, None, 1);
+        let others = ["a", "b", "c"].into_iter().filter(|name| *name != node);
+        run.changes.extend(others.map(|other| change(0, MemberChangeKind::Up, other, 1)));
+        run
     })
 }
 
@@ -38,7 +38,7 @@ fn scenario(steps: &str) -> Scenario {
     Scenario::parse(&format!("name = \"made up\"\nduration = \"60s\"\n{steps}")).unwrap()
 }
 
-const CUT: &str = r#"
+const NETWORK_PARTITION: &str = r#"
 [[step]]
 at = "10s"
 partition = [["a"], ["b", "c"]]
@@ -47,55 +47,60 @@ at = "20s"
 heal = true
 "#;
 
-fn pairs(beliefs: &Beliefs) -> Vec<(&str, &str)> {
-    beliefs.wrongly_down.iter().map(|it| (it.who.as_str(), it.whom.as_str())).collect()
+fn pairs(stats: &FailureDetectorStats) -> Vec<(&str, &str)> {
+    stats.wrongly_down.iter().map(|positive| (positive.who.as_str(), positive.whom.as_str())).collect()
 }
 
 #[test]
-fn who_is_cut_off_may_be_believed_down_and_nobody_else() {
-    let [mut a, mut b, mut c] = acquainted();
+fn partitioned_node_is_not_a_false_positive() {
+    let [mut a, mut b, mut c] = three_nodes();
     a.changes.push(change(15, MemberChangeKind::Down, "b", 1));
     // Just healed.
     b.changes.push(change(22, MemberChangeKind::Down, "a", 1));
-    assert_eq!(pairs(&Beliefs::new(&[a.clone(), b.clone(), c.clone()], &scenario(CUT))), []);
+    assert_eq!(
+        pairs(&FailureDetectorStats::new(&[a.clone(), b.clone(), c.clone()], &scenario(NETWORK_PARTITION))),
+        []
+    );
     c.changes.push(change(16, MemberChangeKind::Down, "b", 1));
     b.changes.push(change(40, MemberChangeKind::Down, "a", 1));
-    let beliefs = Beliefs::new(&[a, b, c], &scenario(CUT));
-    assert_eq!(pairs(&beliefs), [("b", "a"), ("c", "b")]);
+    let stats = FailureDetectorStats::new(&[a, b, c], &scenario(NETWORK_PARTITION));
+    assert_eq!(pairs(&stats), [("b", "a"), ("c", "b")]);
 }
 
 #[test]
-fn a_block_excuses_both_ends_and_a_pause_the_paused() {
-    let [mut a, mut b, c] = acquainted();
+fn blocked_links_and_pauses_are_not_false_positives() {
+    let [mut a, mut b, c] = three_nodes();
     a.changes.push(change(12, MemberChangeKind::Down, "b", 1));
     b.changes.push(change(12, MemberChangeKind::Down, "a", 1));
     b.changes.push(change(12, MemberChangeKind::Down, "c", 1));
-    let lives = [a, b, c];
+    let runs = [a, b, c];
     let block = "[[step]]\nat = \"5s\"\nblock = { from = \"a\", to = \"b\" }\n";
-    assert_eq!(pairs(&Beliefs::new(&lives, &scenario(block))), [("b", "c")]);
+    assert_eq!(pairs(&FailureDetectorStats::new(&runs, &scenario(block))), [("b", "c")]);
     let pause = "[[step]]\nat = \"5s\"\npause = { node = \"b\", for = \"4s\" }\n";
-    assert_eq!(pairs(&Beliefs::new(&lives, &scenario(pause))), []);
+    assert_eq!(pairs(&FailureDetectorStats::new(&runs, &scenario(pause))), []);
     let long_ago = "[[step]]\nat = \"1s\"\npause = { node = \"b\", for = \"1s\" }\n";
-    assert_eq!(pairs(&Beliefs::new(&lives, &scenario(long_ago))).len(), 3);
+    assert_eq!(pairs(&FailureDetectorStats::new(&runs, &scenario(long_ago))).len(), 3);
 }
 
 #[test]
-fn one_that_crashed_is_down_and_a_former_life_is_not_the_present_one() {
-    let [mut a, mut b, c] = acquainted();
+fn crashed_node_and_old_generation_are_not_false_positives() {
+    let [mut a, mut b, c] = three_nodes();
     b.until = Some(seconds(10));
     a.changes.push(change(15, MemberChangeKind::Down, "b", 1));
-    let again = life("b", 20, None, 2);
+    let restarted = node_run("b", 20, None, 2);
     a.changes.push(change(21, MemberChangeKind::Down, "b", 1));
-    let beliefs = Beliefs::new(&[a.clone(), b.clone(), c.clone(), again.clone()], &scenario(""));
-    assert_eq!(pairs(&beliefs), []);
+    let stats =
+        FailureDetectorStats::new(&[a.clone(), b.clone(), c.clone(), restarted.clone()], &scenario(""));
+    assert_eq!(pairs(&stats), []);
     a.changes.push(change(22, MemberChangeKind::Down, "b", 2));
-    assert_eq!(pairs(&Beliefs::new(&[a, b, c, again], &scenario(""))), [("a", "b")]);
+    assert_eq!(pairs(&FailureDetectorStats::new(&[a, b, c, restarted], &scenario(""))), [("a", "b")]);
 }
 
 #[test]
-fn one_view_is_when_the_last_believes_the_last_alive() {
-    let [mut a, b, mut c] = acquainted();
-    let after = |lives: &[Life]| Beliefs::new(lives, &scenario(CUT)).one_view_after_ms;
+fn views_converge_when_all_nodes_see_each_other_alive() {
+    let [mut a, b, mut c] = three_nodes();
+    let after =
+        |runs: &[NodeRun]| FailureDetectorStats::new(runs, &scenario(NETWORK_PARTITION)).one_view_after_ms;
     assert_eq!(after(&[a.clone(), b.clone(), c.clone()]), Some(0.0), "nobody noticed the cut");
     a.changes.push(change(15, MemberChangeKind::Down, "b", 1));
     assert_eq!(after(&[a.clone(), b.clone(), c.clone()]), None);
@@ -106,17 +111,18 @@ fn one_view_is_when_the_last_believes_the_last_alive() {
 }
 
 #[test]
-fn a_restart_is_known_when_everyone_has_heard_of_the_new_life() {
-    let [mut a, mut b, mut c] = acquainted();
+fn restart_is_detected_when_all_peers_see_the_new_generation() {
+    let [mut a, mut b, mut c] = three_nodes();
     b.until = Some(seconds(10));
-    let mut again = life("b", 20, None, 2);
-    again.changes = vec![change(21, MemberChangeKind::Up, "a", 1), change(21, MemberChangeKind::Up, "c", 1)];
+    let mut restarted = node_run("b", 20, None, 2);
+    restarted.changes =
+        vec![change(21, MemberChangeKind::Up, "a", 1), change(21, MemberChangeKind::Up, "c", 1)];
     // Of the former life, too late.
     a.changes.push(change(20, MemberChangeKind::Refuted, "b", 1));
     a.changes.push(change(21, MemberChangeKind::Up, "b", 2));
     c.changes.push(change(24, MemberChangeKind::Up, "b", 2));
     let steps = "[[step]]\nat = \"10s\"\ncrash = \"b\"\n[[step]]\nat = \"20s\"\nrestart = \"b\"\n";
-    let beliefs = Beliefs::new(&[a, b, c, again], &scenario(steps));
-    assert_eq!(beliefs.restart_known_after_ms, Some(4000.0));
-    assert_eq!(beliefs.one_view_after_ms, Some(4000.0));
+    let stats = FailureDetectorStats::new(&[a, b, c, restarted], &scenario(steps));
+    assert_eq!(stats.restart_known_after_ms, Some(4000.0));
+    assert_eq!(stats.one_view_after_ms, Some(4000.0));
 }

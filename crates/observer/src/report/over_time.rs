@@ -1,32 +1,32 @@
 //! What the run did, and when: the scenario's steps, the plots over time, each member's part, and how replicas came together.
 
 use super::page::cards;
-use super::{LISTED_MAX, and_more, escape, figure, figures, grouped, legend, table, timeline, typeset};
+use super::{MAX_LISTED, and_more, escape, figure, figures, group_digits, legend, table, timeline, typeset};
 use crate::history::ScenarioEvent;
 use crate::metrics::{CoordinatorMetrics, Rate, TimelineBucket};
-use crate::summary::Summary;
+use crate::summary::RunSummary;
 use crate::text::{interval, milliseconds, percent};
 
 /// More steps than this are folded away, so that the plots stay in sight.
-const UNFOLDED_MAX: usize = 12;
+const MAX_EXPANDED_STEPS: usize = 12;
 
 /// The height of a plot over time, in pixels.
 const HEIGHT: f64 = 290.0;
 
 /// From which share of stale reads on a slice has which shade; without any it has the first.
-const STALE_FROM: [f64; 5] = [f64::MIN_POSITIVE, 0.01, 0.05, 0.2, 0.5];
+const STALE_THRESHOLDS: [f64; 5] = [f64::MIN_POSITIVE, 0.01, 0.05, 0.2, 0.5];
 const STALE_SHADES: [&str; 6] = ["0 %", "below 1 %", "1–5 %", "5–20 %", "20–50 %", "50 % or more"];
 
 /// From which latency on, in milliseconds.
-const SLOW_FROM: [f64; 5] = [10.0, 30.0, 100.0, 300.0, 1000.0];
-const SLOW_SHADES: [&str; 6] =
+const LATENCY_THRESHOLDS_MS: [f64; 5] = [10.0, 30.0, 100.0, 300.0, 1000.0];
+const LATENCY_SHADES: [&str; 6] =
     ["below 10 ms", "10–30 ms", "30–100 ms", "100–300 ms", "0.3–1 s", "1 s or more"];
 
-pub(super) fn over_time(summary: &Summary) -> String {
+pub(super) fn timeline_section(summary: &RunSummary) -> String {
     let width = milliseconds(Some(summary.bucket_ms));
     let band = [("swatch band", "95 % interval"), ("swatch fault", "faults in force")];
-    let reads = |at: usize| summary.levels[at].reads;
-    let operations = |at: usize| summary.levels[at].operations;
+    let reads = |index: usize| summary.levels[index].reads;
+    let operations = |index: usize| summary.levels[index].operations;
     format!(
         "<section>\n<h2>What happened</h2>\n{steps}{stale}{unanswered}{latency}{divergence}</section>\n",
         steps = steps(summary),
@@ -58,14 +58,14 @@ pub(super) fn over_time(summary: &Summary) -> String {
 }
 
 /// What the scenario did; the plots have its numbers.
-fn steps(summary: &Summary) -> String {
+fn steps(summary: &RunSummary) -> String {
     if summary.events.is_empty() {
         return "<p>No faults were injected.</p>\n".to_owned();
     }
-    let steps = summary.events.iter().take(LISTED_MAX).map(step).collect::<String>();
+    let steps = summary.events.iter().take(MAX_LISTED).map(step).collect::<String>();
     let list = format!("<ol class=\"steps\">\n{steps}</ol>\n{}", and_more(summary.events.len()));
     match summary.events.len() {
-        ..=UNFOLDED_MAX => list,
+        ..=MAX_EXPANDED_STEPS => list,
         many => format!("<details>\n<summary>The {many} steps of the scenario</summary>\n{list}</details>\n"),
     }
 }
@@ -80,7 +80,7 @@ fn step(event: &ScenarioEvent) -> String {
 }
 
 /// How far replicas were apart, if that was looked at.
-fn divergence(summary: &Summary) -> String {
+fn divergence(summary: &RunSummary) -> String {
     if summary.divergence.samples.is_empty() {
         return String::new();
     }
@@ -88,13 +88,13 @@ fn divergence(summary: &Summary) -> String {
     let caption = format!(
         "<b>Replicas apart</b>: keys whose owners did not hold the same versions, of all {}. A member that is down holds \
          what it had when it crashed.",
-        grouped(summary.divergence.keys),
+        group_digits(summary.divergence.keys),
     );
     let legend = format!(
         "<ul class=\"legend\"><li><i class=\"swatch c2\"></i>keys that differ</li>\
          <li><i class=\"swatch c3\"></i>exchanges of anti-entropy that changed something ({}, {} key states in all)</li></ul>\n",
-        grouped(summary.exchanges.len() as u64),
-        grouped(keys),
+        group_digits(summary.exchanges.len() as u64),
+        group_digits(keys),
     );
     let plot = timeline::wide_and_narrow(HEIGHT, "Keys that differ over time", |size| {
         timeline::divergence(summary, size)
@@ -103,59 +103,62 @@ fn divergence(summary: &Summary) -> String {
 }
 
 /// Which members answered stale or slowly, and when.
-pub(super) fn members(summary: &Summary) -> String {
+pub(super) fn coordinators_section(summary: &RunSummary) -> String {
     if summary.members.is_empty() {
         return String::new();
     }
-    let map = |described, shade: &dyn Fn(&TimelineBucket) -> Option<usize>| {
-        let height = timeline::height_of_members(summary);
-        timeline::wide_and_narrow(height, described, |size| timeline::members(summary, size, shade))
+    let heat_map = |description, shade: &dyn Fn(&TimelineBucket) -> Option<usize>| {
+        let height = timeline::heat_map_height(summary);
+        timeline::wide_and_narrow(height, description, |size| timeline::heat_map(summary, size, shade))
     };
     let shade = |value: f64, from: &[f64]| from.partition_point(|from| *from <= value);
-    let stale = |slice: &TimelineBucket| slice.stale.rate.map(|rate| shade(rate, &STALE_FROM));
-    let slow = |slice: &TimelineBucket| slice.p99_ms.map(|latency| shade(latency, &SLOW_FROM));
-    let heads = ["operations", "refused", "unknown", "reads answered", "stale", "95 % interval"];
-    let row = |member: &CoordinatorMetrics| {
-        let counts = [member.operations, member.errors, member.unknown, member.stale.n].map(grouped);
-        let rate = [percent(member.stale.rate), interval(&member.stale)].map(|cell| typeset(&cell));
-        (escape(&member.member), counts.into_iter().chain(rate).collect())
+    let stale = |slice: &TimelineBucket| slice.stale.rate.map(|rate| shade(rate, &STALE_THRESHOLDS));
+    let slow = |slice: &TimelineBucket| slice.p99_ms.map(|latency| shade(latency, &LATENCY_THRESHOLDS_MS));
+    let headers = ["operations", "refused", "unknown", "reads answered", "stale", "95 % interval"];
+    let row = |node: &CoordinatorMetrics| {
+        let counts = [node.operations, node.errors, node.unknown, node.stale.n].map(group_digits);
+        let rate = [percent(node.stale.rate), interval(&node.stale)].map(|cell| typeset(&cell));
+        (escape(&node.member), counts.into_iter().chain(rate).collect())
     };
-    let rows = summary.members.iter().take(LISTED_MAX).map(row);
+    let rows = summary.members.iter().take(MAX_LISTED).map(row);
     format!(
         "<section>\n<h2>Who answered</h2>\n{}{}{}{}</section>\n",
         figure(
             "<b>Stale reads</b> by the member that coordinated them. Blank: it answered no read.",
             &shades(&STALE_SHADES),
-            &map("Stale reads by member and time", &stale),
+            &heat_map("Stale reads by member and time", &stale),
         ),
         figure(
             "<b>Latency</b>, 99 % quantile, by the member that coordinated. Blank: it took no operation.",
-            &shades(&SLOW_SHADES),
-            &map("Latency by member and time", &slow),
+            &shades(&LATENCY_SHADES),
+            &heat_map("Latency by member and time", &slow),
         ),
-        table("coordinated by", &heads, rows),
+        table("coordinated by", &headers, rows),
         and_more(summary.members.len()),
     )
 }
 
 fn shades(names: &[&str]) -> String {
     let names = names.iter().enumerate();
-    let names = names.map(|(at, name)| format!("<li><i class=\"swatch shade s{at}\"></i>{name}</li>"));
+    let names = names.map(|(index, name)| format!("<li><i class=\"swatch shade s{index}\"></i>{name}</li>"));
     format!("<ul class=\"legend\">{}</ul>\n", names.collect::<String>())
 }
 
 /// How replicas came together, and what members believed of each other.
-pub(super) fn recovery(summary: &Summary) -> String {
-    let (repairs, beliefs) = (summary.repairs, &summary.beliefs);
-    let known = |time: Option<f64>, what| time.map(|time| (milliseconds(Some(time)), what));
+pub(super) fn recovery_section(summary: &RunSummary) -> String {
+    let (repairs, detector) = (summary.repairs, &summary.beliefs);
+    let if_measured = |time: Option<f64>, what| time.map(|time| (milliseconds(Some(time)), what));
     let facts = [
-        Some((grouped(repairs.by_reads), "states given to replicas that a read found lagging")),
-        Some((grouped(repairs.hints_delivered), "hints delivered to members that had been away")),
-        Some((grouped(repairs.keys_by_anti_entropy), "key states changed by anti-entropy")),
-        known(beliefs.one_view_after_ms, "from the last heal until every member believed every other alive"),
-        known(beliefs.restart_known_after_ms, "from a restart until all knew of it, at most"),
+        Some((group_digits(repairs.by_reads), "states given to replicas that a read found lagging")),
+        Some((group_digits(repairs.hints_delivered), "hints delivered to members that had been away")),
+        Some((group_digits(repairs.keys_by_anti_entropy), "key states changed by anti-entropy")),
+        if_measured(
+            detector.one_view_after_ms,
+            "from the last heal until every member believed every other alive",
+        ),
+        if_measured(detector.restart_known_after_ms, "from a restart until all knew of it, at most"),
         Some((
-            grouped(beliefs.wrongly_down.len() as u64),
+            group_digits(detector.wrongly_down.len() as u64),
             "times a member was believed down that could be reached",
         )),
     ];
@@ -168,16 +171,16 @@ pub(super) fn recovery(summary: &Summary) -> String {
 }
 
 /// How soon the owners of keys agreed, if that was looked at.
-fn convergence(summary: &Summary) -> String {
+fn convergence(summary: &RunSummary) -> String {
     let convergence = &summary.convergence;
     let Some(last) = convergence.steps.last() else { return String::new() };
     let never = match convergence.keys - last.agreed.count {
         0 => "all of them in the end".to_owned(),
-        never => format!("{} never were", grouped(never)),
+        never => format!("{} never were", group_digits(never)),
     };
     let caption = format!(
         "<b>Keys agreed on for good</b> by the time since the last heal, of {} ({never}). From then on nothing is written.",
-        grouped(convergence.keys)
+        group_digits(convergence.keys)
     );
     let legend = "<ul class=\"legend\"><li><i class=\"swatch c2\"></i>keys agreed on</li>\
                   <li><i class=\"swatch band\"></i>95 % interval</li></ul>\n";

@@ -28,35 +28,35 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) const ALL: &str = "abcdef12345";
 const VOTERS: &str = "12345";
-const START: Duration = Duration::from_secs(1_800_000_000);
+const START_TIME: Duration = Duration::from_secs(1_800_000_000);
 /// Virtual time in which all happens that can, a member's being found down included.
-const LONG: Duration = Duration::from_secs(30);
+const SETTLE_TIME: Duration = Duration::from_secs(30);
 
-pub(crate) struct Stage {
+pub(crate) struct ScriptedCluster {
     table: FaultTable,
     net: SimNet,
     runtime: SimRuntime,
     began: Instant,
     rng: StdRng,
     hinted_handoff: bool,
-    pub(crate) disks: BTreeMap<char, Arc<Disk>>,
+    pub(crate) disks: BTreeMap<char, Arc<TestDisk>>,
     endpoint: quinn::Endpoint,
     pub(crate) nodes: BTreeMap<char, Node>,
 }
 
-fn address(member: char) -> SocketAddr {
-    ([10, 0, 0, u8::try_from(member).unwrap()], 7000).into()
+fn address(node: char) -> SocketAddr {
+    ([10, 0, 0, u8::try_from(node).unwrap()], 7000).into()
 }
 
 fn secret() -> ClusterSecret {
     ClusterSecret::from_bytes([1; 32])
 }
 
-fn names(members: &str) -> Vec<String> {
-    members.chars().map(String::from).collect()
+fn names(nodes: &str) -> Vec<String> {
+    nodes.chars().map(String::from).collect()
 }
 
-impl Stage {
+impl ScriptedCluster {
     /// All members, settled. They repair nothing by themselves, so that a write stays where it was put.
     pub(crate) async fn new(hinted_handoff: bool) -> Self {
         let (table, runtime) = (FaultTable::new(1), SimRuntime::new());
@@ -68,89 +68,88 @@ impl Stage {
                 .unwrap();
         let (began, rng, disks, nodes) =
             (Instant::now(), StdRng::seed_from_u64(1), BTreeMap::new(), BTreeMap::new());
-        let mut stage = Self { table, net, runtime, began, rng, hinted_handoff, disks, endpoint, nodes };
-        stage.start(ALL).await;
+        let mut cluster = Self { table, net, runtime, began, rng, hinted_handoff, disks, endpoint, nodes };
+        cluster.start(ALL).await;
         let voters: String =
-            stage.status().await.members.into_iter().filter(|it| it.is_voter).map(|it| it.name).collect();
+            cluster.status().await.members.into_iter().filter(|it| it.is_voter).map(|it| it.name).collect();
         assert_eq!(voters, VOTERS);
-        stage
+        cluster
     }
 
-    pub(crate) async fn start(&mut self, members: &str) {
-        let name = |member: char| Name::new(member.to_string()).unwrap();
-        for member in members.chars().rev() {
-            let mut config = Config::new(name(member), address(member));
+    pub(crate) async fn start(&mut self, nodes: &str) {
+        let name = |node: char| Name::new(node.to_string()).unwrap();
+        for node in nodes.chars().rev() {
+            let mut config = Config::new(name(node), address(node));
             config.parameters.partitions = Partitions::new(1).unwrap();
             config.initial_members = (0..)
                 .zip(ALL.chars())
-                .map(|(at, it)| (name(it), Tokens::Explicit(vec![Position(at)])))
+                .map(|(position, owner)| (name(owner), Tokens::Explicit(vec![Position(position)])))
                 .collect();
             config.seeds = VOTERS.chars().map(address).collect();
             config.gossip_listen = Some(SocketAddr::new(config.listen.ip(), 7100));
             config.repair =
                 RepairConfig { read_repair: false, hinted_handoff: self.hinted_handoff, anti_entropy: None };
-            let records = self.disks.get(&member).map_or_else(MemoryEngine::new, |it| it.records.reopen());
-            let disk = Disk::new(records);
-            self.disks.insert(member, disk.clone());
-            let machine = Arc::new(Machine { member, net: self.net.clone(), began: self.began });
+            let records = self.disks.get(&node).map_or_else(MemoryEngine::new, |it| it.records.reopen());
+            let disk = TestDisk::new(records);
+            self.disks.insert(node, disk.clone());
+            let host = Arc::new(SimulatedHost { node, net: self.net.clone(), began: self.began });
             let runtime = self.runtime.for_node(config.name.as_str());
-            let parts = Environment {
-                sockets: machine.clone(),
+            let environment = Environment {
+                sockets: host.clone(),
                 gossip_runtime: runtime.clone(),
                 runtime,
-                clock: machine,
-                tls: pinned::tls(self.rng.random(), START),
+                clock: host,
+                tls: pinned::tls(self.rng.random(), START_TIME),
                 engine: disk,
                 seed: self.rng.random(),
                 tracer: None,
             };
-            self.nodes.insert(member, Node::start(config, &secret(), parts).await.unwrap());
+            self.nodes.insert(node, Node::start(config, &secret(), environment).await.unwrap());
         }
-        sleep(LONG).await;
+        sleep(SETTLE_TIME).await;
     }
 
-    pub(crate) async fn crash(&mut self, members: &str) {
-        for member in members.chars() {
-            self.nodes.remove(&member).unwrap().crash().await;
-            self.runtime.kill(&member.to_string());
-            self.net.close_sockets(&member.to_string());
+    pub(crate) async fn crash(&mut self, nodes: &str) {
+        for node in nodes.chars() {
+            self.nodes.remove(&node).unwrap().crash().await;
+            self.runtime.kill(&node.to_string());
+            self.net.close_sockets(&node.to_string());
         }
-        sleep(LONG).await;
+        sleep(SETTLE_TIME).await;
     }
 
     /// Has members come back with an empty disk.
-    pub(crate) async fn wipe(&mut self, members: &str) {
-        self.crash(members).await;
-        self.disks.retain(|it, _| !members.contains(*it));
-        self.start(members).await;
+    pub(crate) async fn wipe(&mut self, nodes: &str) {
+        self.crash(nodes).await;
+        self.disks.retain(|node, _| !nodes.contains(*node));
+        self.start(nodes).await;
     }
 
     /// Has the disks of these members, and of no others, take nothing: they learn no configuration, however much they hear.
-    pub(crate) fn keep_ignorant(&self, members: &str) {
-        self.disks
-            .iter()
-            .for_each(|(member, disk)| disk.rejects_all.store(members.contains(*member), Relaxed));
+    pub(crate) fn freeze_disks(&self, nodes: &str) {
+        self.disks.iter().for_each(|(node, disk)| disk.rejects_all.store(nodes.contains(*node), Relaxed));
     }
 
     /// Cuts all links between these and those, besides what is cut already.
-    pub(crate) fn cut(&self, these: &str, those: &str) {
-        let [these, those] = [these, those].map(|it| NodeSelector::nodes(names(it)));
-        self.table.block(&these, &those);
-        self.table.block(&those, &these);
+    pub(crate) fn partition(&self, left: &str, right: &str) {
+        let [left, right] = [left, right].map(|side| NodeSelector::nodes(names(side)));
+        self.table.block(&left, &right);
+        self.table.block(&right, &left);
     }
 
     /// Mends all links but those between these and those.
-    pub(crate) async fn cut_only(&self, these: &str, those: &str) {
+    pub(crate) async fn partition_only(&self, left: &str, right: &str) {
         self.table.heal();
-        self.cut(these, those);
-        sleep(LONG).await;
+        self.partition(left, right);
+        sleep(SETTLE_TIME).await;
     }
 
-    pub(crate) fn client(&self, member: char) -> Client {
-        let credential = Credential::mint(&secret(), Role::Client, [2; 32], START).unwrap();
+    pub(crate) fn client(&self, node: char) -> Client {
+        let credential = Credential::mint(&secret(), Role::Client, [2; 32], START_TIME).unwrap();
         let config =
-            quic_config(&credential.with_tls(pinned::tls(StdRng::seed_from_u64(2).random(), START))).unwrap();
-        Client::with_quic(self.endpoint.clone(), config, &[address(member)]).unwrap().primaries(true)
+            quic_config(&credential.with_tls(pinned::tls(StdRng::seed_from_u64(2).random(), START_TIME)))
+                .unwrap();
+        Client::with_quic(self.endpoint.clone(), config, &[address(node)]).unwrap().primaries(true)
     }
 
     pub(crate) async fn status(&self) -> chinwag_client::admin::ClusterStatus {
@@ -164,60 +163,65 @@ impl Stage {
             .change_ring(RingChange { join, leave, remove, data_is_lost: true, dry_run: false })
             .await
             .unwrap();
-        sleep(LONG).await;
+        sleep(SETTLE_TIME).await;
     }
 
-    pub(crate) async fn leave(&self, members: &str) {
-        self.change("", members, "").await;
+    pub(crate) async fn leave(&self, nodes: &str) {
+        self.change("", nodes, "").await;
     }
 
     /// The same, but the voters are cut from each other before reads can turn.
-    pub(crate) async fn begin_to_leave(&self, members: &str) {
-        let cutting = async {
+    pub(crate) async fn begin_to_leave(&self, nodes: &str) {
+        let partitioning = async {
             while self.nodes[&'1'].configuration().phase() == MovePhase::Stable {
                 sleep(Duration::from_millis(1)).await;
             }
-            self.cut(VOTERS, VOTERS);
+            self.partition(VOTERS, VOTERS);
         };
-        tokio::join!(self.leave(members), cutting);
+        tokio::join!(self.leave(nodes), partitioning);
     }
 
     /// Whether a put through a member is acknowledged.
-    pub(crate) async fn put(&self, through: char, level: Consistency) -> bool {
-        self.client(through).put("key", "value").consistency(level).await.is_ok()
+    pub(crate) async fn put(&self, coordinator: char, level: Consistency) -> bool {
+        self.client(coordinator).put("key", "value").consistency(level).await.is_ok()
     }
 
     /// Whether a get through a member finds a value; `None` if it is refused.
-    pub(crate) async fn finds(&self, through: char, level: Consistency) -> Option<bool> {
-        self.client(through).get("key").consistency(level).await.ok().map(|it| !it.siblings.is_empty())
+    pub(crate) async fn finds(&self, coordinator: char, level: Consistency) -> Option<bool> {
+        self.client(coordinator)
+            .get("key")
+            .consistency(level)
+            .await
+            .ok()
+            .map(|result| !result.siblings.is_empty())
     }
 
-    pub(crate) async fn misses(&self, through: char, level: Consistency) -> bool {
-        self.finds(through, level).await == Some(false)
+    pub(crate) async fn misses(&self, coordinator: char, level: Consistency) -> bool {
+        self.finds(coordinator, level).await == Some(false)
     }
 }
 
 #[derive(Debug)]
-struct Machine {
-    member: char,
+struct SimulatedHost {
+    node: char,
     net: SimNet,
     began: Instant,
 }
 
-impl SocketFactory for Machine {
+impl SocketFactory for SimulatedHost {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
-        Ok(self.net.bind(address, &self.member.to_string())?)
+        Ok(self.net.bind(address, &self.node.to_string())?)
     }
 }
 
-impl WallClock for Machine {
+impl WallClock for SimulatedHost {
     fn now(&self) -> Duration {
-        START + self.began.elapsed()
+        START_TIME + self.began.elapsed()
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Disk {
+pub(crate) struct TestDisk {
     records: MemoryEngine,
     rejects_all: AtomicBool,
     /// The sync of a record whose place ends so never returns, nor does anything after it.
@@ -225,7 +229,7 @@ pub(crate) struct Disk {
     is_stalled: AtomicBool,
 }
 
-impl Disk {
+impl TestDisk {
     fn new(records: MemoryEngine) -> Arc<Self> {
         Arc::new(Self {
             records,
@@ -242,14 +246,14 @@ impl Disk {
     pub(crate) fn snapshot(&self) -> Arc<Self> {
         let (copy, mut batch) = (Self::new(MemoryEngine::new()), WriteBatch::default());
         for table in ColumnFamily::ALL {
-            self.all(table).into_iter().for_each(|(place, record)| batch.put(table, place, record));
+            self.all(table).into_iter().for_each(|(raw_key, record)| batch.put(table, raw_key, record));
         }
         copy.commit(batch).wait().unwrap();
         copy
     }
 }
 
-impl Engine for Disk {
+impl Engine for TestDisk {
     fn get(&self, table: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.records.get(table, key)
     }
@@ -269,7 +273,7 @@ impl Engine for Disk {
     }
 
     fn commit(&self, batch: WriteBatch) -> Commit {
-        let is_at = |end: &str| batch.changes().any(|(_, place, _)| place.ends_with(end.as_bytes()));
+        let is_at = |end: &str| batch.changes().any(|(_, raw_key, _)| raw_key.ends_with(end.as_bytes()));
         self.is_stalled.fetch_or(batch.is_synced() && self.stalls_at.lock().is_some_and(is_at), Relaxed);
         let commit = self.records.commit(batch);
         if self.is_stalled.load(Relaxed) { Commit::pending().1 } else { commit }

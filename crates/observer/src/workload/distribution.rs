@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// How records are chosen.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Spread {
+pub enum KeyDistribution {
     /// All alike.
     Uniform,
     /// YCSB's: Zipf's law over ten thousand million ranks, each of which falls on one of the records by a hash. So even the
@@ -48,75 +48,77 @@ const HOT_DRAWS: f64 = 0.8;
 /// YCSB's `exponential.percentile` and `exponential.frac`.
 const EXPONENTIAL: (f64, f64) = (0.95, 0.857_142_857_1);
 
-/// Chooses among records as a [`Spread`] says.
+/// Chooses among records as a [`KeyDistribution`] says.
 #[derive(Debug, Clone)]
-pub(super) enum Chooser {
+pub(super) enum KeySampler {
     Uniform {
-        first: usize,
+        initial_count: usize,
     },
     Zipfian {
-        ranks: Ranks,
-        folds: u64,
+        ranks: ZipfRanks,
+        modulus: u64,
     },
     /// The sum of the weights of each record and those before it.
     Zipf {
         sums: Arc<Vec<f64>>,
     },
     Latest {
-        ranks: Ranks,
+        ranks: ZipfRanks,
     },
     Hotspot {
-        first: usize,
+        initial_count: usize,
     },
     Exponential {
         gamma: f64,
     },
     Sequential {
-        first: usize,
-        taken: usize,
+        initial_count: usize,
+        draws: usize,
     },
 }
 
-impl Chooser {
-    /// Chooses among `first` records, at least one, to which others may come.
-    pub(super) fn new(spread: Spread, first: usize) -> Self {
-        match spread {
-            Spread::Uniform => Self::Uniform { first },
-            Spread::Zipfian => Self::Zipfian { ranks: Ranks::new(RANKS + 1, ZETA), folds: first as u64 + 1 },
-            Spread::Zipf { theta, .. } => {
+impl KeySampler {
+    /// Chooses among `initial_count` records, at least one, to which others may come.
+    pub(super) fn new(distribution: KeyDistribution, initial_count: usize) -> Self {
+        match distribution {
+            KeyDistribution::Uniform => Self::Uniform { initial_count },
+            KeyDistribution::Zipfian => {
+                Self::Zipfian { ranks: ZipfRanks::new(RANKS + 1, ZETA), modulus: initial_count as u64 + 1 }
+            }
+            KeyDistribution::Zipf { theta, .. } => {
                 let mut sum = 0.0;
-                let sums = (0..first).map(|rank| {
+                let sums = (0..initial_count).map(|rank| {
                     sum += libm::pow((rank + 1) as f64, -theta);
                     sum
                 });
                 Self::Zipf { sums: Arc::new(sums.collect()) }
             }
-            Spread::Latest => Self::Latest { ranks: Ranks::before(first) },
-            Spread::Hotspot => Self::Hotspot { first },
-            Spread::Exponential => {
+            KeyDistribution::Latest => Self::Latest { ranks: ZipfRanks::for_latest(initial_count) },
+            KeyDistribution::Hotspot => Self::Hotspot { initial_count },
+            KeyDistribution::Exponential => {
                 let (percentile, within) = EXPONENTIAL;
-                Self::Exponential { gamma: -libm::log(1.0 - percentile) / (first as f64 * within) }
+                Self::Exponential { gamma: -libm::log(1.0 - percentile) / (initial_count as f64 * within) }
             }
-            Spread::Sequential => Self::Sequential { first, taken: 0 },
+            KeyDistribution::Sequential => Self::Sequential { initial_count, draws: 0 },
         }
     }
 
     /// Says how many records are likely to be inserted. `Zipfian` leaves room for twice as many: so which ones are popular
     /// does not change as they come.
-    pub(super) fn leave_room(&mut self, inserts: u64) {
-        if let Self::Zipfian { folds, .. } = self {
-            *folds += 2 * inserts;
+    pub(super) fn expect_inserts(&mut self, inserts: u64) {
+        if let Self::Zipfian { modulus, .. } = self {
+            *modulus += 2 * inserts;
         }
     }
 
-    /// The place of one of the first `there` records: all that there were at first, and those inserted since.
-    pub(super) fn choose(&mut self, there: usize, rng: &mut StdRng) -> usize {
+    /// The place of one of the first `count` records: all that there were at first, and those inserted since.
+    pub(super) fn choose(&mut self, count: usize, rng: &mut StdRng) -> usize {
         match self {
-            Self::Uniform { first } => rng.random_range(0..*first),
-            Self::Zipfian { ranks, folds } => loop {
-                let place = hash(ranks.draw(rng)) % *folds;
-                if let Some(place) = usize::try_from(place).ok().filter(|place| *place < there) {
-                    return place;
+            Self::Uniform { initial_count } => rng.random_range(0..*initial_count),
+            Self::Zipfian { ranks, modulus } => loop {
+                let index = hash(ranks.draw(rng)) % *modulus;
+                if let Some(index) = usize::try_from(index).ok().filter(|index| *index < count) {
+                    return index;
                 }
             },
             Self::Zipf { sums } => {
@@ -125,25 +127,25 @@ impl Chooser {
                 sums.partition_point(|&sum| sum <= at).min(sums.len() - 1)
             }
             Self::Latest { ranks } => {
-                ranks.grow(there);
+                ranks.grow(count);
                 let back = usize::try_from(ranks.draw(rng)).unwrap_or(usize::MAX);
-                (there - 1).saturating_sub(back)
+                (count - 1).saturating_sub(back)
             }
-            Self::Hotspot { first } => {
-                let hot = (*first / HOT_KEYS).max(1);
-                let is_hot = rng.random::<f64>() < HOT_DRAWS || hot == *first;
-                if is_hot { rng.random_range(0..hot) } else { rng.random_range(hot..*first) }
+            Self::Hotspot { initial_count } => {
+                let hot = (*initial_count / HOT_KEYS).max(1);
+                let is_hot = rng.random::<f64>() < HOT_DRAWS || hot == *initial_count;
+                if is_hot { rng.random_range(0..hot) } else { rng.random_range(hot..*initial_count) }
             }
             Self::Exponential { gamma } => {
                 // What would lie before the first record is never drawn.
-                let all = libm::expm1(-*gamma * there as f64);
-                let back = whole(-libm::log1p(rng.random::<f64>() * all) / *gamma);
-                (there - 1).saturating_sub(usize::try_from(back).unwrap_or(usize::MAX))
+                let all = libm::expm1(-*gamma * count as f64);
+                let back = truncate(-libm::log1p(rng.random::<f64>() * all) / *gamma);
+                (count - 1).saturating_sub(usize::try_from(back).unwrap_or(usize::MAX))
             }
-            Self::Sequential { first, taken } => {
-                let place = *taken % *first;
-                *taken += 1;
-                place
+            Self::Sequential { initial_count, draws } => {
+                let index = *draws % *initial_count;
+                *draws += 1;
+                index
             }
         }
     }
@@ -152,33 +154,33 @@ impl Chooser {
 /// Draws ranks nearly by Zipf's law without a table (Gray et al., "Quickly Generating Billion-Record Synthetic Databases",
 /// SIGMOD 1994): the first two have their exact shares, the third one too much.
 #[derive(Debug, Clone)]
-pub(super) struct Ranks {
+pub(super) struct ZipfRanks {
     count: u64,
     /// The sum of `i^-0.99` over all ranks.
     zeta: f64,
     /// How many there were at first.
-    first: u64,
+    initial_count: u64,
     /// Such that the ranks from the third on begin where the first two end. It is YCSB's, which computes it with the number
     /// there was at first: with k times as many ranks, those from the third to the 2k-th are never drawn.
     eta: f64,
 }
 
 /// The weights of the first two ranks.
-const TWO: f64 = 1.503_477_775_028_359_4;
+const ZETA_2: f64 = 1.503_477_775_028_359_4;
 
-impl Ranks {
+impl ZipfRanks {
     fn new(count: u64, zeta: f64) -> Self {
-        let mut ranks = Self { count, zeta, first: count, eta: 0.0 };
-        ranks.fit();
+        let mut ranks = Self { count, zeta, initial_count: count, eta: 0.0 };
+        ranks.update_eta();
         ranks
     }
 
     /// As many ranks as there are records before the last one: YCSB's `latest` never asks for the very first.
-    fn before(records: usize) -> Self {
+    fn for_latest(records: usize) -> Self {
         let mut ranks = Self::new(0, 0.0);
         ranks.grow(records);
-        ranks.first = ranks.count;
-        ranks.fit();
+        ranks.initial_count = ranks.count;
+        ranks.update_eta();
         ranks
     }
 
@@ -187,12 +189,13 @@ impl Ranks {
         if count > self.count {
             self.zeta += (self.count..count).map(|rank| libm::pow((rank + 1) as f64, -THETA)).sum::<f64>();
             self.count = count;
-            self.fit();
+            self.update_eta();
         }
     }
 
-    fn fit(&mut self) {
-        self.eta = (1.0 - libm::pow(2.0 / self.first as f64, 1.0 - THETA)) / (1.0 - TWO / self.zeta);
+    fn update_eta(&mut self) {
+        self.eta =
+            (1.0 - libm::pow(2.0 / self.initial_count as f64, 1.0 - THETA)) / (1.0 - ZETA_2 / self.zeta);
     }
 
     fn draw(&self, rng: &mut StdRng) -> u64 {
@@ -200,11 +203,11 @@ impl Ranks {
         let at = draw * self.zeta;
         if at < 1.0 {
             0
-        } else if at < TWO {
+        } else if at < ZETA_2 {
             1
         } else {
             let share = libm::pow(self.eta * draw - self.eta + 1.0, 1.0 / (1.0 - THETA));
-            whole(self.count as f64 * share)
+            truncate(self.count as f64 * share)
         }
     }
 }
@@ -214,7 +217,7 @@ impl Ranks {
     clippy::cast_sign_loss,
     reason = "the whole part, and 0 of no number"
 )]
-fn whole(number: f64) -> u64 {
+fn truncate(number: f64) -> u64 {
     number as u64
 }
 

@@ -12,29 +12,29 @@ use chinwag_node::{MergeSource, RequestTracer, TraceEvent};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::course::nanos;
+use super::runner::nanos;
 use crate::history::{
     self, LOST_THRESHOLD_NS, LinkChange, Operation, RecordedLinkState, RepairEvent, RepairMechanism,
     ReplicaSpan, SpanPacketStats,
 };
 
 /// Of messages that take no longer, and of packets that do not, nothing is told: their times say enough.
-const LATE: Duration = Duration::from_nanos(history::LATE_THRESHOLD_NS);
+const LATE_THRESHOLD: Duration = Duration::from_nanos(history::LATE_THRESHOLD_NS);
 
 /// Everything seen so far.
 #[derive(Debug, Default)]
-pub(super) struct Legs(Mutex<Noted>);
+pub(super) struct TraceCollector(Mutex<CollectedTraces>);
 
 #[derive(Debug, Default)]
-struct Noted {
-    by_operation: BTreeMap<u64, Vec<Seen>>,
-    taken: Vec<Taken>,
+struct CollectedTraces {
+    by_operation: BTreeMap<u64, Vec<RawSpan>>,
+    merges: Vec<MergeEvent>,
 }
 
 /// What is seen, in the words of a history whose time zero is known.
 #[derive(Debug)]
-pub(super) struct Followed {
-    pub(super) legs: Arc<Legs>,
+pub(super) struct TraceResolver {
+    pub(super) collector: Arc<TraceCollector>,
     pub(super) zero: Instant,
     pub(super) names: BTreeMap<NodeId, Name>,
     /// How clients spell the keys.
@@ -45,16 +45,16 @@ pub(super) struct Followed {
 
 /// One replica's part in one operation.
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct RawSpan {
     replica: NodeId,
-    asked: Option<Instant>,
-    served: Option<Instant>,
-    heard: Option<Instant>,
+    sent_at: Option<Instant>,
+    served_at: Option<Instant>,
+    answered_at: Option<Instant>,
 }
 
 /// Versions that a replica took in, and no leg tells of it.
 #[derive(Debug)]
-struct Taken {
+struct MergeEvent {
     at: Instant,
     replica: NodeId,
     key: Vec<u8>,
@@ -62,24 +62,25 @@ struct Taken {
     by: RepairMechanism,
 }
 
-impl Followed {
+impl TraceResolver {
     /// Gives an operation its legs, once.
-    pub(super) fn tell(&self, operation: &mut Operation) {
-        let legs = self.legs.0.lock().by_operation.remove(&operation.id).unwrap_or_default();
-        let leg = |it: Seen| {
+    pub(super) fn attach_spans(&self, operation: &mut Operation) {
+        let spans = self.collector.0.lock().by_operation.remove(&operation.id).unwrap_or_default();
+        let span = |raw: RawSpan| {
             Some(ReplicaSpan {
-                replica: self.names.get(&it.replica)?.to_string(),
-                asked: self.nanos(it.asked?),
-                served: it.served.map(|at| self.nanos(at)),
-                heard: it.heard.map(|at| self.nanos(at)),
+                replica: self.names.get(&raw.replica)?.to_string(),
+                asked: self.nanos(raw.sent_at?),
+                served: raw.served_at.map(|at| self.nanos(at)),
+                heard: raw.answered_at.map(|at| self.nanos(at)),
                 ..ReplicaSpan::default()
             })
         };
-        operation.legs = legs.into_iter().filter_map(leg).collect();
+        operation.legs = spans.into_iter().filter_map(span).collect();
         let Some(coordinator) = operation.coordinator().map(str::to_owned) else { return };
-        for leg in operation.legs.iter_mut().filter(|leg| leg.replica != coordinator) {
-            leg.there = self.packets(&coordinator, &leg.replica, leg.asked, leg.served);
-            leg.back = leg.served.and_then(|at| self.packets(&leg.replica, &coordinator, at, leg.heard));
+        for span in operation.legs.iter_mut().filter(|span| span.replica != coordinator) {
+            span.there = self.packet_stats(&coordinator, &span.replica, span.asked, span.served);
+            span.back =
+                span.served.and_then(|at| self.packet_stats(&span.replica, &coordinator, at, span.heard));
         }
     }
 
@@ -99,8 +100,8 @@ impl Followed {
 
     /// What replicas were given since the last call, beside the operations' own messages.
     pub(super) fn repairs(&self) -> Vec<RepairEvent> {
-        let taken = std::mem::take(&mut self.legs.0.lock().taken);
-        let repair = |Taken { at, replica, key, versions, by }| {
+        let merges = std::mem::take(&mut self.collector.0.lock().merges);
+        let repair = |MergeEvent { at, replica, key, versions, by }| {
             let versions = versions.into_iter().map(Into::into).collect();
             Some(RepairEvent {
                 at: self.nanos(at),
@@ -110,19 +111,19 @@ impl Followed {
                 versions,
             })
         };
-        taken.into_iter().filter_map(repair).collect()
+        merges.into_iter().filter_map(repair).collect()
     }
 
     /// What befell the packets of a link while a message was under way, if that is worth a word.
-    fn packets(&self, from: &str, to: &str, sent: u64, arrived: Option<u64>) -> Option<SpanPacketStats> {
+    fn packet_stats(&self, from: &str, to: &str, sent: u64, arrived: Option<u64>) -> Option<SpanPacketStats> {
         let at = |nanos| self.zero + Duration::from_nanos(nanos);
-        let during = at(sent)..arrived.map_or_else(|| at(sent) + Duration::from_nanos(LOST_THRESHOLD_NS), at);
-        if during.end - during.start <= LATE {
+        let window = at(sent)..arrived.map_or_else(|| at(sent) + Duration::from_nanos(LOST_THRESHOLD_NS), at);
+        if window.end - window.start <= LATE_THRESHOLD {
             return None;
         }
         let LinkWindowStats { lost, blocked: cut, max_delay: slowest } =
-            self.table.window_stats(from, to, during)?;
-        let slowest = if slowest <= LATE { 0 } else { nanos(slowest) };
+            self.table.window_stats(from, to, window)?;
+        let slowest = if slowest <= LATE_THRESHOLD { 0 } else { nanos(slowest) };
         let packets = SpanPacketStats { lost: lost.into(), cut: cut.into(), slowest };
         (packets != SpanPacketStats::default()).then_some(packets)
     }
@@ -132,38 +133,38 @@ impl Followed {
     }
 }
 
-impl RequestTracer for Legs {
-    fn on_message(&self, trace: u64, replica: NodeId, moment: TraceEvent) {
+impl RequestTracer for TraceCollector {
+    fn on_message(&self, trace: u64, replica: NodeId, event: TraceEvent) {
         let now = Instant::now();
-        let mut noted = self.0.lock();
-        let legs = noted.by_operation.entry(trace).or_default();
-        let at = legs.iter().position(|it| it.replica == replica).unwrap_or_else(|| {
-            legs.push(Seen { replica, asked: None, served: None, heard: None });
-            legs.len() - 1
+        let mut collected = self.0.lock();
+        let spans = collected.by_operation.entry(trace).or_default();
+        let index = spans.iter().position(|span| span.replica == replica).unwrap_or_else(|| {
+            spans.push(RawSpan { replica, sent_at: None, served_at: None, answered_at: None });
+            spans.len() - 1
         });
-        let leg = &mut legs[at];
-        match moment {
-            TraceEvent::RequestSent => leg.asked = leg.asked.or(Some(now)),
-            TraceEvent::Served => leg.served = leg.served.or(Some(now)),
-            TraceEvent::ResponseReceived if leg.heard.is_some() => {}
+        let span = &mut spans[index];
+        match event {
+            TraceEvent::RequestSent => span.sent_at = span.sent_at.or(Some(now)),
+            TraceEvent::Served => span.served_at = span.served_at.or(Some(now)),
+            TraceEvent::ResponseReceived if span.answered_at.is_some() => {}
             TraceEvent::ResponseReceived => {
-                leg.heard = Some(now);
+                span.answered_at = Some(now);
                 // Those that were heard first stand first, in the order in which they were.
-                let heard = legs[..at].iter().take_while(|it| it.heard.is_some()).count();
-                legs[heard..=at].rotate_right(1);
+                let answered = spans[..index].iter().take_while(|it| it.answered_at.is_some()).count();
+                spans[answered..=index].rotate_right(1);
             }
         }
     }
 
     fn on_merge(&self, replica: NodeId, key: &[u8], versions: Vec<(u64, u64)>, source: MergeSource) {
         let at = Instant::now();
-        let mut noted = self.0.lock();
+        let mut collected = self.0.lock();
         let by = match source {
             MergeSource::Request(trace) => {
                 // What a write brings first is what its leg tells of.
-                let legs = noted.by_operation.get(&trace);
-                let leg = legs.and_then(|legs| legs.iter().find(|it| it.replica == replica));
-                if leg.is_some_and(|leg| leg.served.is_none()) {
+                let spans = collected.by_operation.get(&trace);
+                let span = spans.and_then(|spans| spans.iter().find(|span| span.replica == replica));
+                if span.is_some_and(|span| span.served_at.is_none()) {
                     return;
                 }
                 RepairMechanism::Operation(trace)
@@ -171,7 +172,7 @@ impl RequestTracer for Legs {
             MergeSource::Hint => RepairMechanism::Hint,
             MergeSource::Exchange => RepairMechanism::Exchange,
         };
-        noted.taken.push(Taken { at, replica, key: key.to_vec(), versions, by });
+        collected.merges.push(MergeEvent { at, replica, key: key.to_vec(), versions, by });
     }
 }
 
@@ -183,11 +184,11 @@ mod tests {
     use crate::history::{ConsistencyLevel, OperationKind};
 
     #[tokio::test(start_paused = true)]
-    async fn legs_are_told_in_the_order_heard_and_what_was_lost_is_absent() {
+    async fn spans_are_ordered_by_response_and_omit_lost_messages() {
         let names = ["a", "b", "c", "d"].map(|name| Name::new(name).unwrap());
         let [a, b, c, d] = [0, 1, 2, 3].map(|at: usize| names[at].id());
-        let (start, legs) = (Instant::now(), Legs::default());
-        let told = [
+        let (start, collector) = (Instant::now(), TraceCollector::default());
+        let events = [
             (a, TraceEvent::RequestSent),
             (b, TraceEvent::RequestSent),
             (c, TraceEvent::RequestSent),
@@ -198,18 +199,23 @@ mod tests {
             (d, TraceEvent::ResponseReceived),
             (b, TraceEvent::ResponseReceived),
         ];
-        for (replica, moment) in told {
-            legs.on_message(7, replica, moment);
+        for (replica, event) in events {
+            collector.on_message(7, replica, event);
             tokio::time::advance(Duration::from_nanos(10)).await;
         }
         let mut operations =
             [6, 7].map(|id| Operation::new(id, 0, "a", OperationKind::Get, ConsistencyLevel::One, "k"));
         let names = names.into_iter().map(|name| (name.id(), name)).collect();
         let table = FaultTable::new(1);
-        let followed =
-            Followed { legs: Arc::new(legs), zero: start, names, key_space: KeySpace::Bytes, table };
-        operations.iter_mut().for_each(|it| followed.tell(it));
-        let leg = |replica: &str, asked, served, heard| ReplicaSpan {
+        let resolver = TraceResolver {
+            collector: Arc::new(collector),
+            zero: start,
+            names,
+            key_space: KeySpace::Bytes,
+            table,
+        };
+        operations.iter_mut().for_each(|operation| resolver.attach_spans(operation));
+        let span = |replica: &str, asked, served, heard| ReplicaSpan {
             replica: replica.into(),
             asked,
             served,
@@ -217,26 +223,26 @@ mod tests {
             ..ReplicaSpan::default()
         };
         let expected = [
-            leg("d", 30, Some(50), Some(70)),
-            leg("b", 10, Some(60), Some(80)),
-            leg("a", 0, None, None),
-            leg("c", 20, Some(40), None),
+            span("d", 30, Some(50), Some(70)),
+            span("b", 10, Some(60), Some(80)),
+            span("a", 0, None, None),
+            span("c", 20, Some(40), None),
         ];
         assert_eq!(operations[0].legs, []);
         assert_eq!(operations[1].legs, expected);
-        followed.tell(&mut operations[1]);
+        resolver.attach_spans(&mut operations[1]);
         assert_eq!(operations[1].legs, [], "they are handed over once");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_repair_names_its_key_as_operations_do() {
+    async fn repair_formats_its_key_like_operations() {
         let name = Name::new("a").unwrap();
-        let (legs, replica) = (Legs::default(), name.id());
-        legs.on_merge(replica, b"U", vec![(7, 1)], MergeSource::Hint);
+        let (collector, replica) = (TraceCollector::default(), name.id());
+        collector.on_merge(replica, b"U", vec![(7, 1)], MergeSource::Hint);
         let names = [(replica, name)].into_iter().collect();
         let (zero, key_space, table) = (Instant::now(), KeySpace::Integers, FaultTable::new(1));
-        let followed = Followed { legs: Arc::new(legs), zero, names, key_space, table };
-        let keys: Vec<String> = followed.repairs().into_iter().map(|it| it.key).collect();
+        let resolver = TraceResolver { collector: Arc::new(collector), zero, names, key_space, table };
+        let keys: Vec<String> = resolver.repairs().into_iter().map(|it| it.key).collect();
         assert_eq!(keys, ["85"]);
     }
 }

@@ -9,14 +9,14 @@ use chinwag_fuzz_net::Scenario;
 use serde::{Deserialize, Serialize};
 
 /// A member that was cut off may be believed down for this long after: the news of its return needs a moment.
-const AFTERMATH: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// One life of a member: from a start to the crash that ended it, and what it learned of the others. Times count from the
 /// start of the run; what happened before it happened at zero.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Life {
+pub struct NodeRun {
     /// The member's name.
-    pub member: String,
+    pub node: String,
     /// When it was started.
     pub from: Duration,
     /// When it crashed, if it did.
@@ -29,7 +29,7 @@ pub struct Life {
 
 /// A member believed another down that ran and could be reached.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct WronglyDown {
+pub struct FalsePositive {
     /// Who believed it.
     pub who: String,
     /// Of whom.
@@ -42,9 +42,9 @@ pub struct WronglyDown {
 
 /// What the members believed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Beliefs {
+pub struct FailureDetectorStats {
     /// Healthy members that were believed down by others which no cut and no pause kept from them.
-    pub wrongly_down: Vec<WronglyDown>,
+    pub wrongly_down: Vec<FalsePositive>,
     /// Milliseconds from the last heal to when every member first believed every other alive; none if that never came, or
     /// nothing was healed.
     pub one_view_after_ms: Option<f64>,
@@ -52,17 +52,18 @@ pub struct Beliefs {
     pub restart_known_after_ms: Option<f64>,
 }
 
-impl Beliefs {
+impl FailureDetectorStats {
     /// Holds what members learned in all their lives against what the scenario did to them.
     #[must_use]
-    pub fn new(lives: &[Life], scenario: &Scenario) -> Self {
-        let after = |heal| one_view(lives, heal).map(|at| milliseconds(at.saturating_sub(heal)));
+    pub fn new(runs: &[NodeRun], scenario: &Scenario) -> Self {
+        let time_to_converge =
+            |heal| views_converged_at(runs, heal).map(|at| milliseconds(at.saturating_sub(heal)));
         Self {
-            wrongly_down: wrongly_down(lives, scenario),
-            one_view_after_ms: scenario.last_heal().and_then(after),
-            restart_known_after_ms: lives
+            wrongly_down: false_positives(runs, scenario),
+            one_view_after_ms: scenario.last_heal().and_then(time_to_converge),
+            restart_known_after_ms: runs
                 .iter()
-                .filter_map(|life| known_after(life, lives))
+                .filter_map(|run| restart_detection_time(run, runs))
                 .max()
                 .map(milliseconds),
         }
@@ -81,77 +82,87 @@ fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
-impl Life {
-    fn is_at(&self, at: Duration) -> bool {
+impl NodeRun {
+    fn is_running_at(&self, at: Duration) -> bool {
         self.from <= at && self.until.is_none_or(|until| at < until)
     }
 }
 
-fn wrongly_down(lives: &[Life], scenario: &Scenario) -> Vec<WronglyDown> {
-    let mut wrong = Vec::new();
-    for life in lives {
-        for (at, change) in life.changes.iter().filter(|(_, change)| change.kind == MemberChangeKind::Down) {
-            let healthy =
-                |it: &&Life| it.member == change.name && it.is_at(*at) && it.generation <= change.generation;
-            let apart =
-                || scenario.were_separated(&life.member, &change.name, at.saturating_sub(AFTERMATH)..=*at);
-            if lives.iter().any(|it| healthy(&it)) && !apart() {
-                wrong.push(WronglyDown {
-                    who: life.member.clone(),
+fn false_positives(runs: &[NodeRun], scenario: &Scenario) -> Vec<FalsePositive> {
+    let mut positives = Vec::new();
+    for run in runs {
+        for (at, change) in run.changes.iter().filter(|(_, change)| change.kind == MemberChangeKind::Down) {
+            let is_healthy = |peer: &&NodeRun| {
+                peer.node == change.name && peer.is_running_at(*at) && peer.generation <= change.generation
+            };
+            let is_unreachable =
+                || scenario.were_separated(&run.node, &change.name, at.saturating_sub(GRACE_PERIOD)..=*at);
+            if runs.iter().any(|peer| is_healthy(&peer)) && !is_unreachable() {
+                positives.push(FalsePositive {
+                    who: run.node.clone(),
                     whom: change.name.clone(),
                     at_ms: milliseconds(*at),
-                    own: change.by.as_ref() == Some(&life.member),
+                    own: change.by.as_ref() == Some(&run.node),
                 });
             }
         }
     }
-    wrong
+    positives
 }
 
 /// The first moment from `heal` on at which every running member believes every other alive.
-fn one_view(lives: &[Life], heal: Duration) -> Option<Duration> {
+fn views_converged_at(runs: &[NodeRun], heal: Duration) -> Option<Duration> {
     // At one moment a life ends before another begins, and a member starts before it learns.
-    let mut moments: BTreeSet<(Duration, u8, usize, usize)> = BTreeSet::new();
-    for (index, life) in lives.iter().enumerate() {
-        moments.extend(life.until.map(|until| (until, 0, index, 0)));
-        moments.insert((life.from, 1, index, 0));
-        moments.extend(life.changes.iter().enumerate().map(|(which, (at, _))| (*at, 2, index, which)));
+    let mut events: BTreeSet<(Duration, u8, usize, usize)> = BTreeSet::new();
+    for (index, run) in runs.iter().enumerate() {
+        events.extend(run.until.map(|until| (until, 0, index, 0)));
+        events.insert((run.from, 1, index, 0));
+        events.extend(
+            run.changes.iter().enumerate().map(|(change_index, (at, _))| (*at, 2, index, change_index)),
+        );
     }
-    let mut running: BTreeMap<&str, &Life> = BTreeMap::new();
+    let mut running: BTreeMap<&str, &NodeRun> = BTreeMap::new();
     let mut alive: BTreeMap<(&str, &str), u64> = BTreeMap::new();
-    let agree = |running: &BTreeMap<&str, &Life>, alive: &BTreeMap<(&str, &str), u64>| {
-        let knows = |who: &str, whom: &str, generation: u64| {
-            who == whom || alive.get(&(who, whom)).is_some_and(|&it| it >= generation)
+    let views_agree = |running: &BTreeMap<&str, &NodeRun>, alive: &BTreeMap<(&str, &str), u64>| {
+        let sees_alive = |observer: &str, peer: &str, generation: u64| {
+            observer == peer
+                || alive.get(&(observer, peer)).is_some_and(|&seen_generation| seen_generation >= generation)
         };
-        running.keys().all(|who| running.iter().all(|(whom, life)| knows(who, whom, life.generation)))
+        running
+            .keys()
+            .all(|observer| running.iter().all(|(peer, run)| sees_alive(observer, peer, run.generation)))
     };
     let mut healed = false;
-    for (at, what, index, which) in moments {
+    for (at, event_kind, index, change_index) in events {
         if at > heal && !healed {
             healed = true;
-            if agree(&running, &alive) {
+            if views_agree(&running, &alive) {
                 return Some(heal);
             }
         }
-        let life = &lives[index];
-        let who = life.member.as_str();
-        match what {
-            0 => drop(running.remove(who)),
+        let run = &runs[index];
+        let observer = run.node.as_str();
+        match event_kind {
+            0 => drop(running.remove(observer)),
             1 => {
-                running.insert(who, life);
-                alive.retain(|(it, _), _| *it != who);
+                running.insert(observer, run);
+                alive.retain(|(name, _), _| *name != observer);
             }
-            _ => learn(&mut alive, who, &life.changes[which].1),
+            _ => apply_change(&mut alive, observer, &run.changes[change_index].1),
         }
-        if healed && agree(&running, &alive) {
+        if healed && views_agree(&running, &alive) {
             return Some(at);
         }
     }
-    (!healed && agree(&running, &alive)).then_some(heal)
+    (!healed && views_agree(&running, &alive)).then_some(heal)
 }
 
-fn learn<'a>(alive: &mut BTreeMap<(&'a str, &'a str), u64>, who: &'a str, change: &'a MemberChange) {
-    let pair = (who, change.name.as_str());
+fn apply_change<'a>(
+    alive: &mut BTreeMap<(&'a str, &'a str), u64>,
+    observer: &'a str,
+    change: &'a MemberChange,
+) {
+    let pair = (observer, change.name.as_str());
     match change.kind {
         MemberChangeKind::Up | MemberChangeKind::Refuted => drop(alive.insert(pair, change.generation)),
         MemberChangeKind::Suspect | MemberChangeKind::Down | MemberChangeKind::Left => {
@@ -162,19 +173,19 @@ fn learn<'a>(alive: &mut BTreeMap<(&'a str, &'a str), u64>, who: &'a str, change
 }
 
 /// From a restart to when all others knew of it, those left out that crashed before; `None` for a first start.
-fn known_after(life: &Life, lives: &[Life]) -> Option<Duration> {
-    lives.iter().find(|it| it.member == life.member && it.from < life.from)?;
-    let others = lives.iter().filter(|it| it.member != life.member && it.is_at(life.from));
-    let known = |other: &Life| {
-        let news = other.changes.iter().find(|(at, change)| {
-            *at >= life.from
+fn restart_detection_time(run: &NodeRun, runs: &[NodeRun]) -> Option<Duration> {
+    runs.iter().find(|earlier| earlier.node == run.node && earlier.from < run.from)?;
+    let peers = runs.iter().filter(|peer| peer.node != run.node && peer.is_running_at(run.from));
+    let detection_time = |other: &NodeRun| {
+        let up_event = other.changes.iter().find(|(at, change)| {
+            *at >= run.from
                 && change.kind == MemberChangeKind::Up
-                && change.name == life.member
-                && change.generation >= life.generation
+                && change.name == run.node
+                && change.generation >= run.generation
         });
-        news.map(|(at, _)| *at - life.from)
+        up_event.map(|(at, _)| *at - run.from)
     };
-    others.filter_map(known).max()
+    peers.filter_map(detection_time).max()
 }
 
 #[cfg(test)]
