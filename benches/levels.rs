@@ -40,12 +40,12 @@ const THINK_MAX: Duration = Duration::from_millis(60);
 /// The share of reads that are followed by a write of their key.
 const WRITE_SHARE: f64 = 0.4;
 
-type Failed = Box<dyn Error>;
-type Level = (&'static str, Consistency, Option<Guarantees>);
+type BenchError = Box<dyn Error>;
+type LevelCase = (&'static str, Consistency, Option<Guarantees>);
 
-const PLAIN: Level = ("one", One, None);
-const CAUSAL: Level = ("one, causal", One, Some(Guarantees::CAUSAL));
-const LEVELS: [Level; 9] = [
+const PLAIN: LevelCase = ("one", One, None);
+const CAUSAL: LevelCase = ("one, causal", One, Some(Guarantees::CAUSAL));
+const LEVELS: [LevelCase; 9] = [
     PLAIN,
     ("one, read-your-writes", One, Some(Guarantees::READ_YOUR_WRITES)),
     ("one, monotonic-reads", One, Some(Guarantees::MONOTONIC_READS)),
@@ -69,28 +69,29 @@ struct Arguments {
 
 /// What the clients of one level saw.
 #[derive(Debug, Default, Clone)]
-struct Seen {
+struct LevelSamples {
     reads: Vec<Duration>,
     writes: Vec<Duration>,
     waited: usize,
-    tokens: Vec<usize>,
+    token_sizes: Vec<usize>,
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Failed> {
+async fn main() -> Result<(), BenchError> {
     let (time, mut out) = (Duration::from_secs(Arguments::parse().seconds), io::stdout());
     for writes in [One, Quorum] {
-        let mut seen = measure(3, &LEVELS, writes, time).await?;
+        let mut samples = measure(3, &LEVELS, writes, time).await?;
         let ms = |times: &mut [Duration]| quantiles(times).map(|it| it.as_secs_f64() * 1000.0);
-        let plain = ms(&mut seen[0].reads);
+        let plain = ms(&mut samples[0].reads);
         writeln!(
             out,
             "{:<24}  reads  p50 ms          p99 ms          waited  write p50 ms",
             format!("writes at {writes}")
         )?;
-        for ((name, ..), it) in LEVELS.iter().zip(&mut seen) {
-            let ([p50, p99], [write, _], reads) = (ms(&mut it.reads), ms(&mut it.writes), it.reads.len());
-            let (times_p50, times_p99, waited) = (p50 / plain[0], p99 / plain[1], it.waited);
+        for ((name, ..), level) in LEVELS.iter().zip(&mut samples) {
+            let ([p50, p99], [write, _], reads) =
+                (ms(&mut level.reads), ms(&mut level.writes), level.reads.len());
+            let (times_p50, times_p99, waited) = (p50 / plain[0], p99 / plain[1], level.waited);
             writeln!(
                 out,
                 "{name:<24} {reads:>6}  {p50:>6.3} {times_p50:>5.2} x  {p99:>6.3} {times_p99:>5.2} x  {waited:>6}  {write:>12.3}"
@@ -102,8 +103,8 @@ async fn main() -> Result<(), Failed> {
         "goal of \"one, causal\": 1.15 x and 1.3 x\n\nbytes of a causal token, 256 partitions\nowners  median     p99  worst case"
     )?;
     for n in [3, 5, 7] {
-        let [median, p99] = quantiles(&mut measure(n, &[CAUSAL], One, time / 5).await?[0].tokens);
-        writeln!(out, "{n:>6}  {median:>6}  {p99:>6}  {:>10}", worst_token(n))?;
+        let [median, p99] = quantiles(&mut measure(n, &[CAUSAL], One, time / 5).await?[0].token_sizes);
+        writeln!(out, "{n:>6}  {median:>6}  {p99:>6}  {:>10}", worst_token_bytes(n))?;
     }
     Ok(())
 }
@@ -115,73 +116,78 @@ fn quantiles<T: Ord + Copy + Default>(all: &mut [T]) -> [T; 2] {
 }
 
 /// Of a session that has seen a million versions of each owner in each partition, none of which all owners have.
-fn worst_token(n: u8) -> usize {
-    let mut floors = Dependencies::default();
+fn worst_token_bytes(n: u8) -> usize {
+    let mut dependencies = Dependencies::default();
     for (partition, owner) in (0..256).flat_map(|partition| (0..n).map(move |owner| (partition, owner))) {
         for seq in [1_000_000, 2_000_000] {
-            floors.insert(TreeId { partition, n }, Dot::new(Actor(owner.into()), seq));
+            dependencies.insert(TreeId { partition, n }, Dot::new(Actor(owner.into()), seq));
         }
     }
-    let past = SessionState {
+    let state = SessionState {
         cluster: Some(u64::MAX),
-        read_dependencies: floors.clone(),
-        write_dependencies: floors,
+        read_dependencies: dependencies.clone(),
+        write_dependencies: dependencies,
     };
-    ContextKey::new([0; 16]).seal_session(&past, Guarantees::CAUSAL.into(), true).len()
+    ContextKey::new([0; 16]).seal_session(&state, Guarantees::CAUSAL.into(), true).len()
 }
 
 /// Runs the clients of all `levels` on a new cluster of `n` members that own all keys.
-async fn measure(n: u8, levels: &[Level], writes: Consistency, time: Duration) -> Result<Vec<Seen>, Failed> {
+async fn measure(
+    n: u8,
+    levels: &[LevelCase],
+    writes: Consistency,
+    time: Duration,
+) -> Result<Vec<LevelSamples>, BenchError> {
     let names = &["a", "b", "c", "d", "e", "f", "g"][..n.into()];
     let cluster = TestCluster::start(names, &["--n", &n.to_string()]).await;
-    let members: Vec<Client> = names.iter().map(|it| cluster.client(&[it])).collect();
-    load::fill(&members[0], KEYS).await?;
+    let nodes: Vec<Client> = names.iter().map(|name| cluster.client(&[name])).collect();
+    load::preload(&nodes[0], KEYS).await?;
     let (mut clients, until) = (JoinSet::new(), Instant::now() + time);
-    for (seed, (at, &level)) in (0..).zip((0..CLIENTS).flat_map(|_| levels.iter().enumerate())) {
-        let members = members.clone();
-        clients.spawn(async move { (at, client(&members, level, writes, seed, until).await) });
+    for (seed, (index, &level)) in (0..).zip((0..CLIENTS).flat_map(|_| levels.iter().enumerate())) {
+        let nodes = nodes.clone();
+        clients.spawn(async move { (index, run_client(&nodes, level, writes, seed, until).await) });
     }
-    let mut all = vec![Seen::default(); levels.len()];
-    for (at, seen) in clients.join_all().await {
-        let (all, seen) = (&mut all[at], seen?);
-        all.reads.extend(seen.reads);
-        all.writes.extend(seen.writes);
-        all.tokens.extend(seen.tokens);
-        all.waited += seen.waited;
+    let mut all = vec![LevelSamples::default(); levels.len()];
+    for (index, samples) in clients.join_all().await {
+        let (all, samples) = (&mut all[index], samples?);
+        all.reads.extend(samples.reads);
+        all.writes.extend(samples.writes);
+        all.token_sizes.extend(samples.token_sizes);
+        all.waited += samples.waited;
     }
     Ok(all)
 }
 
-async fn client(
-    members: &[Client],
-    (_, reads, guarantees): Level,
+async fn run_client(
+    nodes: &[Client],
+    (_, reads, guarantees): LevelCase,
     writes: Consistency,
     seed: u64,
     until: Instant,
-) -> Result<Seen, RequestError> {
-    let (mut seen, mut rng) = (Seen::default(), StdRng::seed_from_u64(seed));
-    let mut token = guarantees.map(|it| members[0].session(it).token());
-    for member in members.iter().cycle().take_while(|_| Instant::now() < until) {
+) -> Result<LevelSamples, RequestError> {
+    let (mut samples, mut rng) = (LevelSamples::default(), StdRng::seed_from_u64(seed));
+    let mut token = guarantees.map(|guarantees| nodes[0].session(guarantees).token());
+    for node in nodes.iter().cycle().take_while(|_| Instant::now() < until) {
         tokio::time::sleep(THINK_MAX.mul_f64(rng.random())).await;
-        let (key, mut session) = (load::key(rng.random_range(0..KEYS)), token.map(|it| member.resume(it)));
-        let get = session.as_mut().map_or_else(|| member.get(key.clone()), |it| it.get(key.clone()));
+        let (key, mut session) = (load::key(rng.random_range(0..KEYS)), token.map(|it| node.resume(it)));
+        let get = session.as_mut().map_or_else(|| node.get(key.clone()), |it| it.get(key.clone()));
         let sent = Instant::now();
         // What is traced goes to this very member.
-        let got = get.consistency(reads).trace(seed).await?;
-        seen.reads.push(sent.elapsed());
-        seen.waited += usize::from(got.waited.is_some());
+        let result = get.consistency(reads).trace(seed).await?;
+        samples.reads.push(sent.elapsed());
+        samples.waited += usize::from(result.waited.is_some());
         if rng.random_bool(WRITE_SHARE) {
             let value = load::value(seed);
             let put = match &mut session {
                 Some(session) => session.put(key, value),
-                None => member.put(key, value),
+                None => node.put(key, value),
             };
             let sent = Instant::now();
-            put.context(got.context).consistency(writes).trace(seed).await?;
-            seen.writes.push(sent.elapsed());
+            put.context(result.context).consistency(writes).trace(seed).await?;
+            samples.writes.push(sent.elapsed());
         }
         token = session.map(|it| it.token());
-        seen.tokens.extend(token.as_ref().map(SessionToken::size));
+        samples.token_sizes.extend(token.as_ref().map(SessionToken::size));
     }
-    Ok(seen)
+    Ok(samples)
 }

@@ -33,7 +33,7 @@ mod process;
 #[expect(clippy::unwrap_used, reason = "shared with the tests")]
 mod turnover;
 
-type Failed = Box<dyn Error>;
+type BenchError = Box<dyn Error>;
 
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -48,11 +48,15 @@ struct Arguments {
     bench: bool,
 }
 
-fn main() -> Result<(), Failed> {
+fn main() -> Result<(), BenchError> {
     let Arguments { rounds, keys, bench: _ } = Arguments::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if rounds > 0 {
-        writeln!(io::stdout(), "{}", tell(rounds, &runtime.block_on(replace_all_nodes(rounds))))?;
+        writeln!(
+            io::stdout(),
+            "{}",
+            describe_turnover(rounds, &runtime.block_on(replace_all_nodes(rounds)))
+        )?;
     }
     if keys > 0 {
         writeln!(io::stdout(), "{}", runtime.block_on(replace(keys))?)?;
@@ -60,61 +64,62 @@ fn main() -> Result<(), Failed> {
     Ok(())
 }
 
-fn tell(rounds: usize, seen: &TurnoverResults) -> String {
+fn describe_turnover(rounds: usize, results: &TurnoverResults) -> String {
     let p99 = |times: &[Range<SystemTime>]| {
-        let during = seen.latencies.iter().filter(|(sent, _)| times.iter().any(|it| it.contains(sent)));
+        let during = results.latencies.iter().filter(|(sent, _)| times.iter().any(|it| it.contains(sent)));
         let mut took: Vec<Duration> = during.map(|(_, took)| *took).collect();
         took.sort_unstable();
         (took.get(took.len() * 99 / 100).map_or(f64::NAN, |it| it.as_secs_f64() * 1000.0), took.len())
     };
-    let ((before, quiet), (during, moving)) = (p99(&seen.quiet), p99(&seen.moving));
+    let ((before, quiet), (during, moving)) = (p99(&results.quiet), p99(&results.moving));
     format!(
         "{rounds} machines replaced, {KEYS} keys, {} requests at one and quorum: {} missing, {} refused, {} without an answer\n\
          p99 {before:.2} ms before ({quiet} requests), {during:.2} ms while partitions move ({moving}): {:.2} x (goal 1.25)",
-        seen.latencies.len(),
-        seen.missing,
-        seen.rejected.len(),
-        seen.unknown,
+        results.latencies.len(),
+        results.missing,
+        results.rejected.len(),
+        results.unknown,
         during / before,
     )
 }
 
 /// Has `d` take the place of `a`, which holds all keys.
-async fn replace(keys: usize) -> Result<String, Failed> {
+async fn replace(keys: usize) -> Result<String, BenchError> {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     let client = cluster.client(&["b"]);
-    load::fill(&client, keys).await?;
+    load::preload(&client, keys).await?;
     cluster.add("d", &["--seed", &cluster.address("b").to_string(), "--join", "manual"]).await;
     cluster.wait_until_all_alive().await;
-    let (began, before, mut filled) = (Instant::now(), loopback_bytes()?, None);
+    let (start, before, mut streamed_after) = (Instant::now(), loopback_bytes()?, None);
     client
         .change_ring(RingChange { join: vec!["d".into()], leave: vec!["a".into()], ..RingChange::default() })
         .await?;
     let status = loop {
         let status = client.status().await?;
-        filled = filled.or_else(|| (status.moved == status.moving).then(|| began.elapsed()));
+        streamed_after = streamed_after.or_else(|| (status.moved == status.moving).then(|| start.elapsed()));
         if status.under_way.is_empty() {
             break status;
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
     };
-    let held = status.members.last().and_then(|it| it.holds).map_or(0, |it| it.keys);
+    let keys_moved = status.members.last().and_then(|it| it.holds).map_or(0, |it| it.keys);
     let sent = (loopback_bytes()? - before) as f64;
-    let least = (0..keys).map(|it| load::key(it).len() + load::value(0).len()).sum::<usize>() as f64;
-    let at_best = least / chinwag_node::NodeLimits::default().repair_bandwidth as f64;
+    let payload_bytes =
+        (0..keys).map(|index| load::key(index).len() + load::value(0).len()).sum::<usize>() as f64;
+    let at_best = payload_bytes / chinwag_node::NodeLimits::default().repair_bandwidth as f64;
     Ok(format!(
-        "{held} of {keys} keys moved in {:.1} s, and deleted where they were after {:.1} s; \
+        "{keys_moved} of {keys} keys moved in {:.1} s, and deleted where they were after {:.1} s; \
          one member's --repair-bandwidth allows {at_best:.1} s\n\
          {:.1} MB in all packets, for {:.1} MB of keys and values: {:.2} x (goal 1.3)",
-        filled.unwrap_or_default().as_secs_f64(),
-        began.elapsed().as_secs_f64(),
+        streamed_after.unwrap_or_default().as_secs_f64(),
+        start.elapsed().as_secs_f64(),
         sent / 1e6,
-        least / 1e6,
-        sent / least,
+        payload_bytes / 1e6,
+        sent / payload_bytes,
     ))
 }
 
 /// What all processes of this machine have sent to each other, as Linux counts it.
-fn loopback_bytes() -> Result<u64, Failed> {
+fn loopback_bytes() -> Result<u64, BenchError> {
     Ok(std::fs::read_to_string("/sys/class/net/lo/statistics/tx_bytes")?.trim().parse()?)
 }

@@ -7,28 +7,28 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 
-use crate::cli::failure::{Exit, Failure};
-use crate::cli::log::{Log, LogFormat};
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::log::{LogFormat, Logger};
 use crate::cli::{Cli, Command, output};
 
 fn main() -> ExitCode {
-    match run(Cli::read().command) {
+    match run(Cli::parse_or_exit().command) {
         Ok(exit) => exit.into(),
         Err(error) => report(&error).into(),
     }
 }
 
 fn run(command: Command) -> anyhow::Result<Exit> {
-    if let Some(default) = command.log_default() {
-        Log::start(std::env::var("CHINWAG_LOG").as_deref().unwrap_or(default), LogFormat::Text, None)
-            .map_err(Failure::from)?;
+    if let Some(default) = command.default_log_filter() {
+        Logger::start(std::env::var("CHINWAG_LOG").as_deref().unwrap_or(default), LogFormat::Text, None)
+            .map_err(CliError::from)?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("cannot start the asynchronous runtime")?;
     // One type for all, or the runtime's loop is compiled for each.
-    let finish = |running: Pin<Box<dyn Future<Output = Result<Exit, Failure>>>>| runtime.block_on(running);
+    let finish = |running: Pin<Box<dyn Future<Output = Result<Exit, CliError>>>>| runtime.block_on(running);
     Ok(match command {
         Command::Secret(command) => command.run()?,
         Command::Get(command) => finish(Box::pin(command.run()))?,
@@ -96,13 +96,13 @@ fn with_sources(error: &dyn std::error::Error) -> String {
 
 /// Says why the command failed, and gives its exit code.
 fn report(error: &anyhow::Error) -> Exit {
-    let Some(failure) = error.downcast_ref::<Failure>() else {
-        output::report(&format!("{error:#}"), None);
+    let Some(failure) = error.downcast_ref::<CliError>() else {
+        output::print_error(&format!("{error:#}"), None);
         return Exit::Failed;
     };
-    if failure.is_reader_gone() {
-        return Exit::Done;
+    if failure.is_broken_pipe() {
+        return Exit::Success;
     }
-    output::report(&with_sources(failure), failure.hint().as_deref());
+    output::print_error(&with_sources(failure), failure.hint().as_deref());
     failure.exit()
 }

@@ -25,12 +25,12 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::TestCluster;
 use crate::process::CommandOutput;
 
-const MEMBERS: [&str; 5] = ["a", "b", "c", "d", "e"];
+const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const KEYS: u32 = 12;
 /// The pause between two operations of a client.
-const THINK: Duration = Duration::from_millis(50);
+const THINK_TIME: Duration = Duration::from_millis(50);
 /// Set for the process that has its own network.
-const INSIDE: &str = "CHINWAG_BENCH_INSIDE";
+const IN_NAMESPACE_VAR: &str = "CHINWAG_BENCH_INSIDE";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
@@ -40,39 +40,39 @@ enum Fault {
 }
 
 /// A fault with the calm after it; times are nanoseconds.
-struct Episode {
+struct FaultEpisode {
     fault: Fault,
     victims: Vec<&'static str>,
-    began: u64,
-    healed: u64,
-    ended: u64,
+    began_ns: u64,
+    healed_ns: u64,
+    ended_ns: u64,
 }
 
 pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
-    if std::env::var_os(INSIDE).is_none() {
+    if std::env::var_os(IN_NAMESPACE_VAR).is_none() {
         let error = Command::new("unshare")
             .args(["--map-root-user", "--net"])
             .args(std::env::args_os())
-            .env(INSIDE, "")
+            .env(IN_NAMESPACE_VAR, "")
             .exec();
         return Err(error).context("cannot run unshare");
     }
     shell("ip link set lo up && nft 'add table ip bench; add chain ip bench cuts { type filter hook input priority 0; }'").await;
     let mut cluster = start().await;
-    let (zero, duration, mut owners, mut sessions) =
+    let (run_start, duration, mut owners, mut sessions) =
         (Instant::now(), Duration::from_mins(minutes), BTreeMap::new(), JoinSet::new());
     for session in 0..2 * KEYS {
-        let (key, mut contacts) = (format!("key{}", session % KEYS), MEMBERS);
-        contacts.rotate_left(session as usize % MEMBERS.len());
+        let (key, mut contacts) = (format!("key{}", session % KEYS), NODES);
+        contacts.rotate_left(session as usize % NODES.len());
         let client = cluster.client(&contacts).bucket(if session % 2 == 0 { "3" } else { "5" });
         owners.insert(key.clone(), client.locate(key.clone()).await?.owners);
-        sessions.spawn(ask(RegisterClient(client), session, key, zero, duration));
+        sessions.spawn(run_client(RegisterClient(client), session, key, run_start, duration));
     }
     let (rng, mut episodes) = (&mut StdRng::seed_from_u64(seed), Vec::new());
-    while zero.elapsed() + Duration::from_secs(20) < duration {
-        episodes.push(inflict(&mut cluster, rng, zero).await);
+    while run_start.elapsed() + Duration::from_secs(20) < duration {
+        episodes.push(inject_fault(&mut cluster, rng, run_start).await);
         if episodes.len() % 20 == 0 {
-            writeln!(stdout(), "{} faults after {} s", episodes.len(), zero.elapsed().as_secs())?;
+            writeln!(stdout(), "{} faults after {} s", episodes.len(), run_start.elapsed().as_secs())?;
         }
     }
     let operations = sessions.join_all().await.concat();
@@ -93,7 +93,7 @@ pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
 async fn start() -> TestCluster {
     let (mut cluster, address) =
         (TestCluster::empty().await, |host| SocketAddr::from(([127, 0, 0, host], 7001)));
-    for (host, name) in (2..).zip(MEMBERS) {
+    for (host, name) in (2..).zip(NODES) {
         cluster.add_at(name, address(host), &["--seed", &address(2).to_string()]).await;
     }
     cluster.wait_until_stable().await;
@@ -103,50 +103,59 @@ async fn start() -> TestCluster {
     cluster
 }
 
-async fn ask(
+async fn run_client(
     client: RegisterClient,
     session: u32,
     key: String,
-    zero: Instant,
+    run_start: Instant,
     duration: Duration,
 ) -> Vec<Operation> {
     let (mut operations, mut basis) = (Vec::new(), None);
-    while zero.elapsed() < duration {
+    while run_start.elapsed() < duration {
         let id = u64::from(session) << u32::BITS | operations.len() as u64;
         let mut operation = Operation {
-            sent: since(zero),
+            sent: elapsed_ns(run_start),
             ..Operation::new(id, session, "", OperationKind::Get, ConsistencyLevel::Quorum, &key)
         };
-        let answer = if basis.is_none() || id.is_multiple_of(4) {
+        let result = if basis.is_none() || id.is_multiple_of(4) {
             client.get(&mut operation, TIMEOUT_DEFAULT, None).await
         } else {
             (operation.kind, operation.value) = (OperationKind::Put, Some(id.to_string()));
             client.write(&mut operation, Some(id.to_string().into()), basis, TIMEOUT_DEFAULT, None).await
         };
-        operation.done = Some(since(zero));
-        basis = answer.map(|it| (id, it)).map_err(|outcome| operation.outcome = outcome).ok();
+        operation.done = Some(elapsed_ns(run_start));
+        basis = result.map(|observed| (id, observed)).map_err(|outcome| operation.outcome = outcome).ok();
         if !operation.is_answered_read() {
-            sleep(THINK).await;
+            sleep(THINK_TIME).await;
         }
         operations.push(operation);
     }
     operations
 }
 
-async fn inflict(cluster: &mut TestCluster, rng: &mut StdRng, zero: Instant) -> Episode {
+async fn inject_fault(cluster: &mut TestCluster, rng: &mut StdRng, run_start: Instant) -> FaultEpisode {
     let (fault, count) =
         ([Fault::Kill, Fault::Stop, Fault::Cut][rng.random_range(0..3)], rng.random_range(1..=2));
-    let (victims, began): (Vec<_>, _) = (MEMBERS.sample(rng, count).copied().collect(), since(zero));
-    let pids = victims.iter().map(|it| cluster.pid(it).to_string()).collect::<Vec<_>>().join(" ");
-    let [these, those] = [true, false].map(|side| {
-        let members = MEMBERS.iter().filter(|it| victims.contains(it) == side);
-        members.map(|it| cluster.address(it).ip().to_string()).collect::<Vec<_>>().join(",")
+    let (victims, began_ns): (Vec<_>, _) =
+        (NODES.sample(rng, count).copied().collect(), elapsed_ns(run_start));
+    let pids = victims.iter().map(|victim| cluster.pid(victim).to_string()).collect::<Vec<_>>().join(" ");
+    let [victim_ips, other_ips] = [true, false].map(|side| {
+        let nodes = NODES.iter().filter(|node| victims.contains(node) == side);
+        nodes.map(|node| cluster.address(node).ip().to_string()).collect::<Vec<_>>().join(",")
     });
-    let cut = |from, to| format!("add rule ip bench cuts ip saddr {{ {from} }} ip daddr {{ {to} }} drop");
+    let drop_rule =
+        |from, to| format!("add rule ip bench cuts ip saddr {{ {from} }} ip daddr {{ {to} }} drop");
     match fault {
-        Fault::Kill => victims.iter().for_each(|it| cluster.kill(it)),
+        Fault::Kill => victims.iter().for_each(|victim| cluster.kill(victim)),
         Fault::Stop => shell(&format!("kill -STOP {pids}")).await,
-        Fault::Cut => shell(&format!("nft '{}; {}'", cut(&these, &those), cut(&those, &these))).await,
+        Fault::Cut => {
+            shell(&format!(
+                "nft '{}; {}'",
+                drop_rule(&victim_ips, &other_ips),
+                drop_rule(&other_ips, &victim_ips)
+            ))
+            .await
+        }
     }
     sleep(Duration::from_millis(rng.random_range(3000..9000))).await;
     match fault {
@@ -154,18 +163,18 @@ async fn inflict(cluster: &mut TestCluster, rng: &mut StdRng, zero: Instant) -> 
         Fault::Stop => shell(&format!("kill -CONT {pids}")).await,
         Fault::Cut => shell("nft flush chain ip bench cuts").await,
     }
-    let healed = since(zero);
+    let healed_ns = elapsed_ns(run_start);
     sleep(Duration::from_millis(rng.random_range(3000..5000))).await;
-    Episode { fault, victims, began, healed, ended: since(zero) }
+    FaultEpisode { fault, victims, began_ns, healed_ns, ended_ns: elapsed_ns(run_start) }
 }
 
 /// For each fault the longest time in which some register took no write although a majority of its owners was well.
 fn print_pauses(
     operations: &[Operation],
     owners: &BTreeMap<String, Vec<String>>,
-    episodes: &[Episode],
+    episodes: &[FaultEpisode],
 ) -> Result<()> {
-    let mut written: BTreeMap<&String, Vec<u64>> = owners.keys().map(|it| (it, Vec::new())).collect();
+    let mut written: BTreeMap<&String, Vec<u64>> = owners.keys().map(|key| (key, Vec::new())).collect();
     for write in operations.iter().filter(|it| it.is_acknowledged_write()) {
         written.entry(&write.key).or_default().extend(write.done);
     }
@@ -175,29 +184,29 @@ fn print_pauses(
         let mut longest = BTreeMap::new();
         for (key, times) in &written {
             let has_majority =
-                2 * owners[*key].iter().filter(|it| episode.victims.contains(&it.as_str())).count()
+                2 * owners[*key].iter().filter(|owner| episode.victims.contains(&owner.as_str())).count()
                     < owners[*key].len();
-            let (which, from) = if has_majority {
-                ("a majority lives", episode.began)
+            let (situation, from) = if has_majority {
+                ("a majority lives", episode.began_ns)
             } else {
-                ("a majority is back", episode.healed)
+                ("a majority is back", episode.healed_ns)
             };
-            let within = times.iter().copied().filter(|it| (from..episode.ended).contains(it));
-            let times: Vec<u64> = [from].into_iter().chain(within).chain([episode.ended]).collect();
-            let pause = longest.entry((which, episode.fault)).or_default();
+            let within = times.iter().copied().filter(|time| (from..episode.ended_ns).contains(time));
+            let times: Vec<u64> = [from].into_iter().chain(within).chain([episode.ended_ns]).collect();
+            let pause = longest.entry((situation, episode.fault)).or_default();
             *pause = times.array_windows().map(|[one, next]| next - one).fold(*pause, u64::max);
         }
         longest
             .into_iter()
-            .for_each(|(which, pause)| pauses.entry(which).or_default().push(pause / 1_000_000));
+            .for_each(|(situation, pause)| pauses.entry(situation).or_default().push(pause / 1_000_000));
     }
     writeln!(stdout(), "longest pause in writes    faults  median ms  worst ms")?;
-    for ((which, fault), mut all) in pauses.into_iter().rev() {
+    for ((situation, fault), mut all) in pauses.into_iter().rev() {
         all.sort_unstable();
         writeln!(
             stdout(),
             "{:<26} {:>6} {:>10} {:>9}",
-            format!("{fault:?}, {which}"),
+            format!("{fault:?}, {situation}"),
             all.len(),
             all[all.len() / 2],
             all[all.len() - 1]
@@ -210,6 +219,6 @@ async fn shell(line: &str) {
     CommandOutput::run(Command::new("sh").args(["-c", line]), b"").await.text();
 }
 
-fn since(zero: Instant) -> u64 {
-    zero.elapsed().as_nanos().try_into().unwrap_or(u64::MAX)
+fn elapsed_ns(run_start: Instant) -> u64 {
+    run_start.elapsed().as_nanos().try_into().unwrap_or(u64::MAX)
 }

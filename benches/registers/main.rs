@@ -21,14 +21,14 @@ use clap::{Parser, Subcommand};
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
-    run: Option<Run>,
+    run: Option<BenchCommand>,
     /// Given by cargo
     #[arg(long, hide = true, global = true)]
     bench: bool,
 }
 
 #[derive(Debug, Subcommand)]
-enum Run {
+enum BenchCommand {
     /// Five members are killed, stopped and cut off under compare-and-sets. Needs Linux with `unshare`, `ip` and `nft`
     Faults {
         #[arg(long, default_value_t = 30)]
@@ -46,8 +46,8 @@ enum Run {
 
 fn main() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    match Arguments::parse().run.unwrap_or(Run::Deletes { keys: 100_000 }) {
-        Run::Faults { minutes, seed } => runtime.block_on(faults::run(minutes, seed)),
-        Run::Deletes { keys } => runtime.block_on(deletes::run(keys)),
+    match Arguments::parse().run.unwrap_or(BenchCommand::Deletes { keys: 100_000 }) {
+        BenchCommand::Faults { minutes, seed } => runtime.block_on(faults::run(minutes, seed)),
+        BenchCommand::Deletes { keys } => runtime.block_on(deletes::run(keys)),
     }
 }

@@ -13,35 +13,35 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 /// Puts under way while the keys are written.
-const FILLERS: usize = 64;
+const LOADERS: usize = 64;
 /// How often it is looked whether requests are answered.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Covers what is held of each key, so that a put replaces it.
 type Contexts = Vec<Option<Context>>;
 
 /// Requests that go on until they are stopped.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub(crate) struct BackgroundLoad {
     stop: CancellationToken,
-    driving: JoinHandle<()>,
-    log: Arc<Mutex<Log>>,
+    driver: JoinHandle<()>,
+    log: Arc<Mutex<RequestLog>>,
 }
 
 #[derive(Debug, Default)]
-struct Log {
-    answers: Vec<Answer>,
+struct RequestLog {
+    results: Vec<RequestResult>,
     /// When requests were due that have no answer yet.
-    under_way: BTreeMap<u64, Instant>,
+    in_flight: BTreeMap<u64, Instant>,
     contexts: Contexts,
 }
 
 /// What became of a request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Answer {
+pub(crate) struct RequestResult {
     due: Instant,
     /// From when it was due.
-    pub(crate) took: Duration,
+    pub(crate) latency: Duration,
     pub(crate) failed: bool,
 }
 
@@ -55,13 +55,13 @@ pub(crate) fn value(seed: u64) -> Vec<u8> {
 }
 
 /// Writes so many keys at all of their owners.
-pub(crate) async fn fill(client: &Client, keys: usize) -> Result<Contexts, RequestError> {
+pub(crate) async fn preload(client: &Client, keys: usize) -> Result<Contexts, RequestError> {
     let mut writing = JoinSet::new();
-    for filler in 0..FILLERS {
+    for loader in 0..LOADERS {
         let client = client.clone();
         writing.spawn(async move {
             let mut written = Vec::new();
-            for number in (filler..keys).step_by(FILLERS) {
+            for number in (loader..keys).step_by(LOADERS) {
                 let put = client.put(key(number), value(number as u64)).consistency(Consistency::All);
                 written.push((number, put.await?.context));
             }
@@ -77,34 +77,34 @@ pub(crate) async fn fill(client: &Client, keys: usize) -> Result<Contexts, Reque
     Ok(contexts)
 }
 
-impl Load {
+impl BackgroundLoad {
     /// Sends gets and puts of keys drawn at random, each to one of `clients`, `rate` a second on average.
     pub(crate) fn start(clients: Vec<Client>, contexts: Contexts, rate: f64, seed: u64) -> Self {
-        let log = Arc::new(Mutex::new(Log { contexts, ..Log::default() }));
+        let log = Arc::new(Mutex::new(RequestLog { contexts, ..RequestLog::default() }));
         let stop = CancellationToken::new();
-        let driving =
+        let driver =
             tokio::spawn(drive(clients, log.clone(), rate, StdRng::seed_from_u64(seed), stop.clone()));
-        Self { stop, driving, log }
+        Self { stop, driver, log }
     }
 
     /// What became of the requests that were due in this time, once all of them are answered.
-    pub(crate) async fn between(&self, from: Instant, to: Instant) -> Vec<Answer> {
-        while self.log.lock().under_way.values().any(|due| *due < to) {
-            sleep(POLL).await;
+    pub(crate) async fn between(&self, from: Instant, to: Instant) -> Vec<RequestResult> {
+        while self.log.lock().in_flight.values().any(|due| *due < to) {
+            sleep(POLL_INTERVAL).await;
         }
-        self.log.lock().answers.iter().copied().filter(|it| (from..to).contains(&it.due)).collect()
+        self.log.lock().results.iter().copied().filter(|result| (from..to).contains(&result.due)).collect()
     }
 
     /// Stops; what is under way is answered first.
     pub(crate) async fn end(self) {
         self.stop.cancel();
-        self.driving.await.expect("the load does not panic");
+        self.driver.await.expect("the load does not panic");
     }
 }
 
 async fn drive(
     clients: Vec<Client>,
-    log: Arc<Mutex<Log>>,
+    log: Arc<Mutex<RequestLog>>,
     rate: f64,
     mut rng: StdRng,
     stop: CancellationToken,
@@ -120,32 +120,32 @@ async fn drive(
             () = sleep_until(due) => {}
         }
         let (number, is_put) = (rng.random_range(0..keys), rng.random::<bool>());
-        log.lock().under_way.insert(id, due);
+        log.lock().in_flight.insert(id, due);
         let (client, log) = (client.clone(), log.clone());
         requests.spawn(async move {
-            let failed = ask(&client, &log, number, is_put.then(|| value(id))).await.is_err();
+            let failed = send_request(&client, &log, number, is_put.then(|| value(id))).await.is_err();
             let mut log = log.lock();
-            log.under_way.remove(&id);
-            log.answers.push(Answer { due, took: due.elapsed(), failed });
+            log.in_flight.remove(&id);
+            log.results.push(RequestResult { due, latency: due.elapsed(), failed });
         });
         while requests.try_join_next().is_some() {}
     }
     requests.join_all().await;
 }
 
-async fn ask(
+async fn send_request(
     client: &Client,
-    log: &Mutex<Log>,
+    log: &Mutex<RequestLog>,
     number: usize,
     value: Option<Vec<u8>>,
 ) -> Result<(), RequestError> {
     let Some(value) = value else { return client.get(key(number)).await.map(drop) };
     let context = log.lock().contexts[number].clone();
     let put = client.put(key(number), value);
-    let receipt = match context {
+    let put_result = match context {
         Some(context) => put.context(context).await?,
         None => put.await?,
     };
-    log.lock().contexts[number] = Some(receipt.context);
+    log.lock().contexts[number] = Some(put_result.context);
     Ok(())
 }

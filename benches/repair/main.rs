@@ -16,8 +16,8 @@ use clap::Parser;
 use tokio::time::{Instant, sleep};
 
 use cluster::TestCluster;
-use load::Load;
-use measure::{Moved, Phase, Window};
+use load::BackgroundLoad;
+use measure::{ExchangeTraffic, MeasurementWindow, PhaseStats};
 
 #[path = "../../tests/it/cluster.rs"]
 #[expect(
@@ -35,20 +35,20 @@ mod measure;
 mod process;
 
 /// Who is asked, and who loses its disk.
-const ASKED: [&str; 3] = ["a", "b", "c"];
-const LOSER: &str = "d";
-const MEMBERS: [&str; 4] = ["a", "b", "c", LOSER];
+const COORDINATORS: [&str; 3] = ["a", "b", "c"];
+const WIPED_NODE: &str = "d";
+const NODES: [&str; 4] = ["a", "b", "c", WIPED_NODE];
 const FLAGS: [&str; 6] = ["--read-repair", "off", "--hinted-handoff", "off", "--anti-entropy", "1s"];
 /// Members compare what they held up to ten seconds ago: the keys are to be in it.
-const SETTLE: Duration = Duration::from_secs(15);
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 /// How often the member is asked how far it is.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that is not whole by then never will be.
-const LIMIT: Duration = Duration::from_secs(300);
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
 /// The goal: p99 grows by less while a member is filled.
 const GOAL: f64 = 1.25;
 
-type Failed = Box<dyn Error>;
+type BenchError = Box<dyn Error>;
 
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -72,51 +72,51 @@ struct Arguments {
     bench: bool,
 }
 
-fn main() -> Result<(), Failed> {
+fn main() -> Result<(), BenchError> {
     let arguments = Arguments::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(run(&arguments))
 }
 
-async fn run(arguments: &Arguments) -> Result<(), Failed> {
+async fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let &Arguments { keys, rate, seconds, rounds, seed, bench: _ } = arguments;
-    let cluster = TestCluster::start(&MEMBERS, &FLAGS).await;
-    let contexts = load::fill(&cluster.client(&ASKED), keys).await?;
-    let clients = ASKED.map(|name| cluster.client(&[name])).into();
-    let load = Load::start(clients, contexts, rate, seed);
-    let mut bench = Bench { cluster, load };
-    sleep(SETTLE).await;
-    say(&format!("{keys} keys of 100 bytes; {rate} requests a second, half of them puts"))?;
-    say(Phase::HEADINGS)?;
-    let (mut before, mut refilled, mut control) = (Vec::new(), Vec::new(), Vec::new());
+    let cluster = TestCluster::start(&NODES, &FLAGS).await;
+    let contexts = load::preload(&cluster.client(&COORDINATORS), keys).await?;
+    let clients = COORDINATORS.map(|name| cluster.client(&[name])).into();
+    let load = BackgroundLoad::start(clients, contexts, rate, seed);
+    let mut bench = RepairBench { cluster, load };
+    sleep(SETTLE_TIME).await;
+    print_line(&format!("{keys} keys of 100 bytes; {rate} requests a second, half of them puts"))?;
+    print_line(PhaseStats::HEADINGS)?;
+    let (mut before, mut rebuilds, mut control) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds.get() {
         let quiet = bench.quiet(Duration::from_secs(seconds)).await;
-        let (refill, told) = bench.refill().await?;
-        say(&format!("{:<12}{quiet}\n{:<12}{refill}\n{told}", "before", "refilled"))?;
+        let (rebuild, description) = bench.rebuild().await?;
+        print_line(&format!("{:<12}{quiet}\n{:<12}{rebuild}\n{description}", "before", "refilled"))?;
         let again = bench.quiet(Duration::from_secs(seconds)).await;
-        let restart = bench.restart(refill.length).await;
-        say(&format!("{:<12}{again}\n{:<12}{restart}", "before", "restarted"))?;
+        let restart = bench.restart(rebuild.length).await;
+        print_line(&format!("{:<12}{again}\n{:<12}{restart}", "before", "restarted"))?;
         before.extend([quiet, again]);
-        refilled.push(refill);
+        rebuilds.push(rebuild);
         control.push(restart);
     }
     bench.load.end().await;
-    say(&format!("median of each: {}", compared(&before, &refilled, &control)))
+    print_line(&format!("median of each: {}", describe_ratios(&before, &rebuilds, &control)))
 }
 
 /// What filling a member does to latencies. Medians: a machine that has other things to do now and then stops for longer
 /// than any request takes.
-fn compared(before: &[Phase], refilled: &[Phase], control: &[Phase]) -> String {
-    let ratios = |quantile: fn(&Phase) -> f64| {
-        let median = |phases: &[Phase]| {
+fn describe_ratios(before: &[PhaseStats], rebuilds: &[PhaseStats], control: &[PhaseStats]) -> String {
+    let ratios = |quantile: fn(&PhaseStats) -> f64| {
+        let median = |phases: &[PhaseStats]| {
             let mut quantiles: Vec<f64> = phases.iter().map(quantile).collect();
             quantiles.sort_by(f64::total_cmp);
             let middle = [(quantiles.len() - 1) / 2, quantiles.len() / 2];
             f64::midpoint(quantiles[middle[0]], quantiles[middle[1]])
         };
-        [before, control].map(|other| median(refilled) / median(other))
+        [before, control].map(|other| median(rebuilds) / median(other))
     };
-    let ([p50, p50_restart], [p99, p99_restart]) = (ratios(Phase::p50), ratios(Phase::p99));
+    let ([p50, p50_restart], [p99, p99_restart]) = (ratios(PhaseStats::p50), ratios(PhaseStats::p99));
     format!(
         "while refilled p50 is {p50:.2} and p99 {p99:.2} of before (goal: p99 below {GOAL}), \
          {p50_restart:.2} and {p99_restart:.2} of a restart that lost nothing"
@@ -124,88 +124,88 @@ fn compared(before: &[Phase], refilled: &[Phase], control: &[Phase]) -> String {
 }
 
 /// Measurements are printed as they are made: a run takes minutes.
-fn say(text: &str) -> Result<(), Failed> {
+fn print_line(text: &str) -> Result<(), BenchError> {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}")?;
     Ok(out.flush()?)
 }
 
 /// Waits a little for something that began at `started`, and not for ever.
-async fn pause(started: Instant) -> Result<(), Failed> {
-    if started.elapsed() > LIMIT {
-        return Err(format!("{LOSER} is not whole after {LIMIT:?}").into());
+async fn sleep_or_time_out(started: Instant) -> Result<(), BenchError> {
+    if started.elapsed() > REBUILD_TIMEOUT {
+        return Err(format!("{WIPED_NODE} is not whole after {REBUILD_TIMEOUT:?}").into());
     }
-    sleep(POLL).await;
+    sleep(POLL_INTERVAL).await;
     Ok(())
 }
 
 /// The members, under load.
-struct Bench {
+struct RepairBench {
     cluster: TestCluster,
-    load: Load,
+    load: BackgroundLoad,
 }
 
-impl Bench {
+impl RepairBench {
     /// Measures while nothing happens.
-    async fn quiet(&self, length: Duration) -> Phase {
-        let window = Window::open(&self.cluster, &MEMBERS);
+    async fn quiet(&self, length: Duration) -> PhaseStats {
+        let window = MeasurementWindow::open(&self.cluster, &NODES);
         sleep(length).await;
         window.close(&self.cluster, &self.load).await
     }
 
     /// Takes the member's disk away, and measures from its start until it holds as many keys as before; then waits until
     /// it was found equal to all others again. Says what that took.
-    async fn refill(&mut self) -> Result<(Phase, String), Failed> {
-        let loser = self.cluster.client(&[LOSER]);
-        let (held, pairs) = (keys(&loser).await?, equal_pairs(&loser).await?);
-        loser.close().await;
-        let before = Moved::until_now(&self.cluster, &ASKED).await?;
-        self.cluster.interrupt(LOSER).await;
-        std::fs::remove_dir_all(self.cluster.data_dir(LOSER))?;
-        let window = Window::open(&self.cluster, &ASKED);
+    async fn rebuild(&mut self) -> Result<(PhaseStats, String), BenchError> {
+        let wiped_client = self.cluster.client(&[WIPED_NODE]);
+        let (key_count, pairs) = (stored_keys(&wiped_client).await?, equal_pairs(&wiped_client).await?);
+        wiped_client.close().await;
+        let before = ExchangeTraffic::until_now(&self.cluster, &COORDINATORS).await?;
+        self.cluster.interrupt(WIPED_NODE).await;
+        std::fs::remove_dir_all(self.cluster.data_dir(WIPED_NODE))?;
+        let window = MeasurementWindow::open(&self.cluster, &COORDINATORS);
         let started = Instant::now();
-        self.cluster.restart(&[LOSER]).await;
+        self.cluster.restart(&[WIPED_NODE]).await;
         // One connection for all questions: whoever opens one is busy for longer than a request takes, and so is the load.
-        let loser = self.cluster.client(&[LOSER]);
-        while keys(&loser).await? < held {
-            pause(started).await?;
+        let wiped_client = self.cluster.client(&[WIPED_NODE]);
+        while stored_keys(&wiped_client).await? < key_count {
+            sleep_or_time_out(started).await?;
         }
-        let filled = Moved::until_now(&self.cluster, &MEMBERS).await?.since(&before);
+        let filled = ExchangeTraffic::until_now(&self.cluster, &NODES).await?.since(&before);
         let phase = window.close(&self.cluster, &self.load).await;
-        while !pairs.is_subset(&equal_pairs(&loser).await?) {
-            pause(started).await?;
+        while !pairs.is_subset(&equal_pairs(&wiped_client).await?) {
+            sleep_or_time_out(started).await?;
         }
-        loser.close().await;
-        let equal = Moved::until_now(&self.cluster, &MEMBERS).await?.since(&before);
-        let (after, in_all) = (phase.length.as_secs_f64(), started.elapsed().as_secs_f64());
-        let told = format!(
-            "  {held} keys again after {after:.1} s ({filled}), found equal to the others after {in_all:.1} s ({equal})"
+        wiped_client.close().await;
+        let equal = ExchangeTraffic::until_now(&self.cluster, &NODES).await?.since(&before);
+        let (after, total) = (phase.length.as_secs_f64(), started.elapsed().as_secs_f64());
+        let description = format!(
+            "  {key_count} keys again after {after:.1} s ({filled}), found equal to the others after {total:.1} s ({equal})"
         );
-        Ok((phase, told))
+        Ok((phase, description))
     }
 
     /// Stops the member and measures from its start on the directory it left, for as long as a loss was measured.
-    async fn restart(&mut self, length: Duration) -> Phase {
-        self.cluster.interrupt(LOSER).await;
-        let window = Window::open(&self.cluster, &ASKED);
+    async fn restart(&mut self, length: Duration) -> PhaseStats {
+        self.cluster.interrupt(WIPED_NODE).await;
+        let window = MeasurementWindow::open(&self.cluster, &COORDINATORS);
         let started = Instant::now();
-        self.cluster.restart(&[LOSER]).await;
+        self.cluster.restart(&[WIPED_NODE]).await;
         sleep(length.saturating_sub(started.elapsed())).await;
         window.close(&self.cluster, &self.load).await
     }
 }
 
 /// How many keys a member holds.
-async fn keys(member: &Client) -> Result<u64, Failed> {
-    let metrics = member.metrics().await?;
-    let held = metrics.into_iter().find(|it| it.name == "chinwag_storage_keys");
-    let held = held.and_then(|it| it.samples.first().map(|it| it.value));
-    held.ok_or_else(|| "a member does not say how many keys it holds".into())
+async fn stored_keys(node: &Client) -> Result<u64, BenchError> {
+    let metrics = node.metrics().await?;
+    let metric = metrics.into_iter().find(|it| it.name == "chinwag_storage_keys");
+    let value = metric.and_then(|it| it.samples.first().map(|it| it.value));
+    value.ok_or_else(|| "a member does not say how many keys it holds".into())
 }
 
 /// The partitions of a member, each with another that it was found equal to since its start.
-async fn equal_pairs(member: &Client) -> Result<BTreeSet<(u16, String)>, Failed> {
-    let pairs = member.anti_entropy(None).await?;
+async fn equal_pairs(node: &Client) -> Result<BTreeSet<(u16, String)>, BenchError> {
+    let pairs = node.anti_entropy(None).await?;
     let equal = pairs.into_iter().filter(|it| it.clean_ago_ms.is_some());
-    Ok(equal.map(|it| (it.partition, it.member)).collect())
+    Ok(equal.map(|pair| (pair.partition, pair.member)).collect())
 }

@@ -8,47 +8,48 @@ use chinwag_client::wire::AntiEntropyStatus;
 use tokio::time::Instant;
 
 use super::cluster::TestCluster;
-use super::load::{Answer, Load};
-use super::{Failed, LOSER, MEMBERS};
+use super::load::{BackgroundLoad, RequestResult};
+use super::{BenchError, NODES, WIPED_NODE};
 
 /// What Linux counts the CPU time of a process in, for everybody.
 const CPU_TICK: Duration = Duration::from_millis(10);
 
 /// A stretch of time that is being measured.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct MeasurementWindow {
     from: Instant,
-    cpu: [Duration; MEMBERS.len()],
+    cpu: [Duration; NODES.len()],
 }
 
 /// What was measured in one stretch of time.
 #[derive(Debug)]
-pub(crate) struct Phase {
+pub(crate) struct PhaseStats {
     pub(crate) length: Duration,
     /// In order.
-    took: Vec<Duration>,
+    latencies: Vec<Duration>,
     failed: usize,
-    cpu: [Duration; MEMBERS.len()],
+    cpu: [Duration; NODES.len()],
 }
 
-impl Window {
+impl MeasurementWindow {
     /// Begins with the `running` members; those that are not among them are yet to be started.
     pub(crate) fn open(cluster: &TestCluster, running: &[&str]) -> Self {
-        let cpu = MEMBERS
-            .map(|name| if running.contains(&name) { cpu_time(cluster, name) } else { Duration::ZERO });
+        let cpu =
+            NODES.map(|name| if running.contains(&name) { cpu_time(cluster, name) } else { Duration::ZERO });
         Self { from: Instant::now(), cpu }
     }
 
     /// Ends, with all members running, and waits for the answers to what was asked.
-    pub(crate) async fn close(self, cluster: &TestCluster, load: &Load) -> Phase {
+    pub(crate) async fn close(self, cluster: &TestCluster, load: &BackgroundLoad) -> PhaseStats {
         let to = Instant::now();
-        let mut cpu = MEMBERS.map(|name| cpu_time(cluster, name));
+        let mut cpu = NODES.map(|name| cpu_time(cluster, name));
         cpu.iter_mut().zip(self.cpu).for_each(|(until, before)| *until = until.saturating_sub(before));
-        let answers = load.between(self.from, to).await;
-        let (failed, answered): (Vec<Answer>, Vec<Answer>) = answers.into_iter().partition(|it| it.failed);
-        let mut took: Vec<Duration> = answered.into_iter().map(|it| it.took).collect();
-        took.sort_unstable();
-        Phase { length: to - self.from, took, failed: failed.len(), cpu }
+        let results = load.between(self.from, to).await;
+        let (failed, answered): (Vec<RequestResult>, Vec<RequestResult>) =
+            results.into_iter().partition(|it| it.failed);
+        let mut latencies: Vec<Duration> = answered.into_iter().map(|it| it.latency).collect();
+        latencies.sort_unstable();
+        PhaseStats { length: to - self.from, latencies, failed: failed.len(), cpu }
     }
 }
 
@@ -61,7 +62,7 @@ fn cpu_time(cluster: &TestCluster, name: &str) -> Duration {
     CPU_TICK * ticks
 }
 
-impl Phase {
+impl PhaseStats {
     pub(crate) const HEADINGS: &str =
         "                 s  requests  failed    p50 ms    p99 ms   ms of CPU a second: a, b, c, d";
 
@@ -75,17 +76,17 @@ impl Phase {
         self.quantile(0.99)
     }
 
-    fn quantile(&self, share: f64) -> f64 {
-        let rank = self.took.len() as f64 * share;
-        let above = self.took.iter().zip(1..).find(|(_, at)| f64::from(*at) >= rank);
-        above.map_or(f64::NAN, |(took, _)| took.as_secs_f64() * 1000.0)
+    fn quantile(&self, fraction: f64) -> f64 {
+        let rank = self.latencies.len() as f64 * fraction;
+        let above = self.latencies.iter().zip(1..).find(|(_, at)| f64::from(*at) >= rank);
+        above.map_or(f64::NAN, |(latency, _)| latency.as_secs_f64() * 1000.0)
     }
 }
 
-impl fmt::Display for Phase {
+impl fmt::Display for PhaseStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.length.as_secs_f64();
-        let (answered, failed) = (self.took.len(), self.failed);
+        let (answered, failed) = (self.latencies.len(), self.failed);
         let (p50, p99) = (self.p50(), self.p99());
         write!(f, "{seconds:>6.1}  {answered:>8}  {failed:>6}  {p50:>8.2}  {p99:>8.2}  ")?;
         self.cpu.iter().try_for_each(|cpu| write!(f, "{:>6.0}", cpu.as_secs_f64() * 1000.0 / seconds))
@@ -94,26 +95,26 @@ impl fmt::Display for Phase {
 
 /// What exchanges between one member and the others took, whoever opened them.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Moved {
+pub(crate) struct ExchangeTraffic {
     exchanges: u64,
     bytes: u64,
     /// Key states that went to the member.
     keys: u64,
 }
 
-impl Moved {
-    /// Since the start of each of the `members`.
-    pub(crate) async fn until_now(cluster: &TestCluster, members: &[&str]) -> Result<Self, Failed> {
+impl ExchangeTraffic {
+    /// Since the start of each of the `nodes`.
+    pub(crate) async fn until_now(cluster: &TestCluster, nodes: &[&str]) -> Result<Self, BenchError> {
         let mut moved = Self::default();
-        for &member in members {
-            let client = cluster.client(&[member]);
+        for &node in nodes {
+            let client = cluster.client(&[node]);
             let pairs = client.anti_entropy(None).await;
             client.close().await;
-            for pair in pairs?.iter().filter(|it| member == LOSER || it.member == LOSER) {
+            for pair in pairs?.iter().filter(|pair| node == WIPED_NODE || pair.member == WIPED_NODE) {
                 let AntiEntropyStatus { exchanges, bytes, keys_sent, keys_received, .. } = pair;
                 moved.exchanges += exchanges;
                 moved.bytes += bytes;
-                moved.keys += if member == LOSER { keys_received } else { keys_sent };
+                moved.keys += if node == WIPED_NODE { keys_received } else { keys_sent };
             }
         }
         Ok(moved)
@@ -128,7 +129,7 @@ impl Moved {
     }
 }
 
-impl fmt::Display for Moved {
+impl fmt::Display for ExchangeTraffic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { exchanges, bytes, keys } = self;
         let megabytes = *bytes as f64 / 1e6;

@@ -11,18 +11,18 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::check::{CheckError, read_history};
-use super::connection::Output;
-use super::cores::{off_runtime, on_all_cores};
-use super::experiment::LabError;
-use super::failure::{Exit, Explained, Failure};
+use super::connection::OutputArgs;
+use super::experiment::ExperimentCommandError;
+use super::failure::{CliError, Diagnostic, Exit};
 use super::output;
-use super::progress::Progress;
-use super::runs::{RUNS, RunFile, locate};
+use super::parallel::{parallel_map, run_outside_runtime};
+use super::progress::ProgressReporter;
+use super::runs::{DEFAULT_RUNS_DIRECTORY, RunFile, locate};
 use super::scenario;
 use super::table::{Align, table};
 
 /// How many members there are if neither the command nor the scenario says it.
-const MEMBERS: u16 = 5;
+const DEFAULT_CLUSTER_SIZE: u16 = 5;
 
 /// Find the cheapest N, R and W with which reads are fresh soon enough after a write
 ///
@@ -33,7 +33,7 @@ const MEMBERS: u16 = 5;
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdviseCommand {
     /// The share of reads that must be fresh, e.g. 99.9%
-    #[arg(long, value_name = "SHARE", value_parser = parse_share)]
+    #[arg(long, value_name = "SHARE", value_parser = parse_fraction)]
     fresh: f64,
 
     /// How long after a write's acknowledgement they must be, e.g. 10ms
@@ -43,7 +43,7 @@ pub(crate) struct AdviseCommand {
     /// What the cluster suffers: a scenario (.toml, or the name of a shipped one), which is played, or a run, whose delays are
     /// taken: its directory or its history.jsonl, the latest run if nothing follows [default: delays published for a data
     /// centre with SSDs]
-    #[arg(long, value_name = "SCENARIO|RUN", num_args = 0..=1, default_missing_value = RUNS)]
+    #[arg(long, value_name = "SCENARIO|RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
     from: Option<PathBuf>,
 
     /// How many members the cluster has [default: the scenario's `members`, else 5]
@@ -64,24 +64,24 @@ pub(crate) struct AdviseCommand {
     only: Option<[u8; 3]>,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-fn parse_share(text: &str) -> Result<f64, String> {
+fn parse_fraction(text: &str) -> Result<f64, String> {
     let share = match text.strip_suffix('%') {
         Some(percent) => percent.trim().parse::<f64>().map(|it| it / 100.0),
         None => text.parse(),
     };
-    let share = share.ok().filter(|it| (0.5..=0.999_999).contains(it));
+    let share = share.ok().filter(|share| (0.5..=0.999_999).contains(share));
     share.ok_or_else(|| "give a share from 50% to 99.9999%, such as 99.9%".to_owned())
 }
 
 fn parse_choice(text: &str) -> Result<[u8; 3], String> {
-    let numbers: Option<Vec<u8>> = text.split(',').map(|it| it.trim().parse().ok()).collect();
-    let choice = numbers.and_then(|it| <[u8; 3]>::try_from(it).ok());
-    let overlap_at_most = |&[n, r, w]: &[u8; 3]| r.min(w) > 0 && r.max(w) <= n && r + w <= n + 1;
-    let possible = choice.filter(|it| (1..=7).contains(&it[0]) && overlap_at_most(it));
-    possible.ok_or_else(|| {
+    let numbers: Option<Vec<u8>> = text.split(',').map(|number| number.trim().parse().ok()).collect();
+    let choice = numbers.and_then(|numbers| <[u8; 3]>::try_from(numbers).ok());
+    let is_useful = |&[n, r, w]: &[u8; 3]| r.min(w) > 0 && r.max(w) <= n && r + w <= n + 1;
+    let valid = choice.filter(|choice| (1..=7).contains(&choice[0]) && is_useful(choice));
+    valid.ok_or_else(|| {
         "give N, R and W, such as 3,1,2: N is at most 7, and R + W at most N + 1, as more add nothing"
             .to_owned()
     })
@@ -89,7 +89,7 @@ fn parse_choice(text: &str) -> Result<[u8; 3], String> {
 
 /// A choice that was tried.
 #[derive(Debug, Serialize)]
-struct Tried {
+struct TrialResult {
     #[serde(flatten)]
     candidate: QuorumCandidate,
     /// The share of reads that were fresh.
@@ -113,7 +113,7 @@ struct Tried {
 enum AdviseError {
     /// A cluster of so few members cannot have so many copies.
     #[error("{members} members cannot hold {copies} copies of a key: raise --members")]
-    TooManyCopies { copies: u8, members: u16 },
+    ReplicationFactorTooHigh { copies: u8, members: u16 },
     /// A history does not tell what passed between members.
     #[error(
         "this history has no delays to predict from: they are seen where members share a process, as in demo and observe"
@@ -121,136 +121,148 @@ enum AdviseError {
     NoDelays,
 }
 
-impl Explained for AdviseError {}
+impl Diagnostic for AdviseError {}
 
 impl AdviseCommand {
-    pub(crate) fn run(mut self) -> Result<Exit, Failure> {
+    pub(crate) fn run(mut self) -> Result<Exit, CliError> {
         let copies = self.only.map_or(self.copies, |[n, ..]| n);
-        let scenario = self.from.as_deref().filter(|from| scenario::is_meant(from)).map(scenario::load);
+        let scenario = self.from.as_deref().filter(|from| scenario::is_scenario(from)).map(scenario::load);
         let scenario = scenario.transpose()?;
-        let wanted = scenario.as_ref().and_then(Scenario::members);
-        let members = self.members.or(wanted).unwrap_or(MEMBERS);
+        let scenario_members = scenario.as_ref().and_then(Scenario::members);
+        let members = self.members.or(scenario_members).unwrap_or(DEFAULT_CLUSTER_SIZE);
         if u16::from(copies) > members {
-            return Err(AdviseError::TooManyCopies { copies, members }.into());
+            return Err(AdviseError::ReplicationFactorTooHigh { copies, members }.into());
         }
         if scenario.is_none() {
             // The command to try it again names the run, not the latest.
             let from = self.from.as_deref().map(|from| locate(from, RunFile::History)).transpose();
             self.from = from.map_err(CheckError::from)?;
         }
-        let (question, seen) = self.question(scenario, members, copies)?;
-        let mut candidates = question.candidates(&seen)?;
+        let (question, delays) = self.build_query(scenario, members, copies)?;
+        let mut candidates = question.candidates(&delays)?;
         if let Some(only) = self.only {
-            candidates.retain(|it| [it.n, it.r, it.w] == only);
+            candidates.retain(|candidate| [candidate.n, candidate.r, candidate.w] == only);
         }
         let (probes, runs) = (question.probes(), question.runs());
-        let progress = Progress::new(candidates.len() as u64);
-        let mut tried: Vec<Tried> = Vec::new();
+        let progress = ProgressReporter::new(candidates.len() as u64);
+        let mut trials: Vec<TrialResult> = Vec::new();
         for candidate in candidates {
             let QuorumCandidate { n, r, w, .. } = candidate;
-            progress.show(tried.len() as u64, &format!("trying N={n} R={r} W={w} with {probes} reads"));
-            let histories = on_all_cores(1..=runs, |seed| question.run([n, r, w], seed));
+            progress.show(trials.len() as u64, &format!("trying N={n} R={r} W={w} with {probes} reads"));
+            let histories = parallel_map(1..=runs, |seed| question.run([n, r, w], seed));
             let mut probed = ProbeResults::default();
             for history in histories {
-                probed.add(&history.map_err(LabError::from)?, self.sessions_guarantee.is_some());
+                probed
+                    .add(&history.map_err(ExperimentCommandError::from)?, self.sessions_guarantee.is_some());
             }
-            tried.push(Tried::new(candidate, &probed, self.fresh));
-            if tried.last().is_some_and(|it| it.meets) {
+            trials.push(TrialResult::new(candidate, &probed, self.fresh));
+            if trials.last().is_some_and(|it| it.meets) {
                 break;
             }
         }
         progress.clear();
-        let command = tried.last().filter(|it| it.meets).map(|it| self.command(members, &it.candidate));
+        let command = trials
+            .last()
+            .filter(|trial| trial.meets)
+            .map(|trial| self.replay_command(members, &trial.candidate));
         if self.output.json {
-            output::print_json(&json!({ "tried": tried, "meets": command.is_some(), "command": command }))?;
+            output::print_json(&json!({ "tried": trials, "meets": command.is_some(), "command": command }))?;
         } else {
-            output::print(&self.describe(&tried, command.as_deref()))?;
+            output::print(&self.describe(&trials, command.as_deref()))?;
         }
-        Ok(if command.is_some() { Exit::Done } else { Exit::Broken })
+        Ok(if command.is_some() { Exit::Success } else { Exit::Violation })
     }
 
     /// What to find out, and the delays to predict from.
-    fn question(
+    fn build_query(
         &self,
         scenario: Option<Scenario>,
         members: u16,
         copies_min: u8,
-    ) -> Result<(AdviceQuery, DelaySamples), Failure> {
-        let question = |scenario, named| AdviceQuery {
+    ) -> Result<(AdviceQuery, DelaySamples), CliError> {
+        let question = |scenario, name_prefix| AdviceQuery {
             target_freshness: self.fresh,
             read_delay: self.within,
             guarantees: self.sessions_guarantee,
             nodes: members,
-            name_prefix: named,
+            name_prefix,
             min_replication_factor: copies_min,
             scenario,
         };
-        let (played, seen) = match (scenario, &self.from) {
+        let (simulated, delays) = match (scenario, &self.from) {
             (Some(scenario), _) => {
-                let named = if fits(&scenario, members, "replica").is_ok() { "replica" } else { "node" };
-                fits(&scenario, members, named).map_err(LabError::from)?;
+                let name_prefix =
+                    if check_node_names(&scenario, members, "replica").is_ok() { "replica" } else { "node" };
+                check_node_names(&scenario, members, name_prefix).map_err(ExperimentCommandError::from)?;
                 // Delays are seen where a key has several copies, whatever is considered later.
-                let copies = if members == 2 { 2 } else { 3 };
-                let question = question(scenario.clone(), named);
-                let history = off_runtime(|| question.run([copies, 1, 1], 1)).map_err(LabError::from)?;
-                (Some((scenario, named)), DelaySamples::from_operations(&history.operations))
+                let replication_factor = if members == 2 { 2 } else { 3 };
+                let question = question(scenario.clone(), name_prefix);
+                let history = run_outside_runtime(|| question.run([replication_factor, 1, 1], 1))
+                    .map_err(ExperimentCommandError::from)?;
+                (Some((scenario, name_prefix)), DelaySamples::from_operations(&history.operations))
             }
             (None, Some(path)) => (None, DelaySamples::from_operations(&read_history(path)?.operations)),
             (None, None) => (None, DelaySamples::from_fit(&LatencyFit::published()[0], 1)),
         };
-        if seen.is_empty() {
+        if delays.is_empty() {
             return Err(AdviseError::NoDelays.into());
         }
-        let (scenario, named) = played.unwrap_or_else(|| (AdviceQuery::fitted_scenario(&seen), "node"));
-        Ok((question(scenario, named), seen))
+        let (scenario, name_prefix) =
+            simulated.unwrap_or_else(|| (AdviceQuery::fitted_scenario(&delays), "node"));
+        Ok((question(scenario, name_prefix), delays))
     }
 
     /// What is asked for in percent, as it was given.
-    fn percent(&self) -> f64 {
+    fn target_percent(&self) -> f64 {
         (self.fresh * 1e8).round() / 1e6
     }
 
     /// The command that tries a choice again.
-    fn command(&self, members: u16, QuorumCandidate { n, r, w, .. }: &QuorumCandidate) -> String {
+    fn replay_command(&self, members: u16, QuorumCandidate { n, r, w, .. }: &QuorumCandidate) -> String {
         let within = humantime::format_duration(self.within).to_string().replace(' ', "");
         let from = self.from.as_ref().map(|it| format!(" --from {}", it.display())).unwrap_or_default();
-        let session =
-            self.sessions_guarantee.map(|it| format!(" --sessions-guarantee {it}")).unwrap_or_default();
+        let session = self
+            .sessions_guarantee
+            .map(|guarantees| format!(" --sessions-guarantee {guarantees}"))
+            .unwrap_or_default();
         format!(
             "chinwag advise --fresh {}% --within {within}{from}{session} --members {members} --only {n},{r},{w}",
-            self.percent()
+            self.target_percent()
         )
     }
 
-    fn describe(&self, tried: &[Tried], command: Option<&str>) -> String {
+    fn describe(&self, trials: &[TrialResult], command: Option<&str>) -> String {
         let headings =
             ["N", "R", "W", "latency", "predicted", "fresh", "95 % interval", "reads", "unanswered", ""];
-        let rows: Vec<Vec<String>> = tried.iter().map(Tried::row).collect();
+        let rows: Vec<Vec<String>> = trials.iter().map(TrialResult::row).collect();
         let text = table(&headings.map(|heading| (heading, Align::Right)), &rows);
-        let wanted = format!(
+        let target = format!(
             "{} % of reads fresh {} after a write",
-            self.percent(),
+            self.target_percent(),
             humantime::format_duration(self.within)
         );
-        match (tried.last(), command) {
-            (Some(Tried { candidate: QuorumCandidate { n, r, w, .. }, read_p99_ms, .. }), Some(command)) => {
-                let session = self.sessions_guarantee.zip(*read_p99_ms).map(|(it, took)| format!(" and {it} sessions, in which 99 % of reads took at most {took:.1} ms (the predictions are without)"));
+        match (trials.last(), command) {
+            (
+                Some(TrialResult { candidate: QuorumCandidate { n, r, w, .. }, read_p99_ms, .. }),
+                Some(command),
+            ) => {
+                let session = self.sessions_guarantee.zip(*read_p99_ms).map(|(guarantees, p99_ms)| format!(" and {guarantees} sessions, in which 99 % of reads took at most {p99_ms:.1} ms (the predictions are without)"));
                 let session = session.unwrap_or_default();
                 format!(
-                    "{text}\n{wanted}: N={n} R={r} W={w}, with --primaries{session}\nto try it again: {command}\n"
+                    "{text}\n{target}: N={n} R={r} W={w}, with --primaries{session}\nto try it again: {command}\n"
                 )
             }
-            _ => format!("{text}\n{wanted}: none of these choices\n"),
+            _ => format!("{text}\n{target}: none of these choices\n"),
         }
     }
 }
 
 /// Whether the scenario's members are those of a cluster of this size whose names begin so.
-fn fits(scenario: &Scenario, members: u16, named: &str) -> Result<(), ScenarioError> {
-    scenario.check_nodes((0..members).map(|number| format!("{named}{number}")))
+fn check_node_names(scenario: &Scenario, members: u16, name_prefix: &str) -> Result<(), ScenarioError> {
+    scenario.check_nodes((0..members).map(|number| format!("{name_prefix}{number}")))
 }
 
-impl Tried {
+impl TrialResult {
     fn new(candidate: QuorumCandidate, probed: &ProbeResults, wanted: f64) -> Self {
         let fresh = probed.fresh();
         Self {
@@ -273,9 +285,9 @@ impl Tried {
             r.to_string(),
             w.to_string(),
             format!("{latency_ms:.1} ms"),
-            percent(predicted),
-            self.fresh.map_or_else(|| "-".to_owned(), percent),
-            format!("{} - {}", percent(self.low), percent(self.high)),
+            format_percent(predicted),
+            self.fresh.map_or_else(|| "-".to_owned(), format_percent),
+            format!("{} - {}", format_percent(self.low), format_percent(self.high)),
             self.reads.to_string(),
             self.unanswered.to_string(),
             match () {
@@ -288,6 +300,6 @@ impl Tried {
     }
 }
 
-fn percent(share: f64) -> String {
-    format!("{:.3} %", share * 100.0)
+fn format_percent(fraction: f64) -> String {
+    format!("{:.3} %", fraction * 100.0)
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use chinwag_client::wire::AntiEntropyStatus;
 use serde_json::{Value as Json, json};
 
-use super::connection::{Connection, Output};
-use super::failure::{Exit, Failure};
+use super::connection::{ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit};
 use super::output;
 use super::request::read_failed;
 use super::table::{Align, table};
@@ -20,11 +20,11 @@ pub(crate) enum AntiEntropyCommand {
     /// A line for each member that owns partitions together with the one that is asked, or was compared with it since its
     /// start: how many partitions they have in common, how long ago the one was equal that has not been for the longest
     /// time ("never" if one was not yet), and what exchanges over those that differed have cost.
-    Status(StatusCommand),
+    Status(AntiEntropyStatusCommand),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct StatusCommand {
+pub(crate) struct AntiEntropyStatusCommand {
     /// A line for each member and this partition
     #[arg(long, value_name = "NUMBER", conflicts_with = "all")]
     partition: Option<u16>,
@@ -34,31 +34,31 @@ pub(crate) struct StatusCommand {
     all: bool,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl AntiEntropyCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let Self::Status(command) = self;
-        let client = command.connection.client_of_first()?;
-        let answer = client.anti_entropy(command.partition).await;
+        let client = command.connection.first_node_client()?;
+        let response = client.anti_entropy(command.partition).await;
         client.close().await;
-        let pairs = answer.map_err(read_failed)?;
+        let pairs = response.map_err(read_failed)?;
         if command.output.json {
-            output::print_json(&Json::Array(pairs.iter().map(json).collect()))?;
+            output::print_json(&Json::Array(pairs.iter().map(to_json).collect()))?;
         } else if command.all || command.partition.is_some() {
-            output::print(&each(&pairs))?;
+            output::print(&render_pairs(&pairs))?;
         } else {
-            output::print(&summary(&pairs))?;
+            output::print(&render_summary(&pairs))?;
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
-const COSTS: [(&str, Align); 5] = [
+const COST_COLUMNS: [(&str, Align); 5] = [
     ("exchanges", Align::Right),
     ("round trips", Align::Right),
     ("bytes", Align::Right),
@@ -66,7 +66,7 @@ const COSTS: [(&str, Align); 5] = [
     ("keys received", Align::Right),
 ];
 
-fn each(pairs: &[AntiEntropyStatus]) -> String {
+fn render_pairs(pairs: &[AntiEntropyStatus]) -> String {
     let headings = [
         ("partition", Align::Right),
         ("n", Align::Right),
@@ -76,22 +76,22 @@ fn each(pairs: &[AntiEntropyStatus]) -> String {
     ];
     let rows: Vec<_> = pairs
         .iter()
-        .map(|it| {
+        .map(|pair| {
             let mut row = vec![
-                it.partition.to_string(),
-                it.n.to_string(),
-                it.member.clone(),
-                ago(it.compared_ago_ms),
-                ago(it.clean_ago_ms),
+                pair.partition.to_string(),
+                pair.n.to_string(),
+                pair.member.clone(),
+                format_age(pair.compared_ago_ms),
+                format_age(pair.clean_ago_ms),
             ];
-            row.extend(costs(it));
+            row.extend(cost_cells(pair));
             row
         })
         .collect();
-    table(&[&headings[..], &COSTS].concat(), &rows)
+    table(&[&headings[..], &COST_COLUMNS].concat(), &rows)
 }
 
-fn summary(pairs: &[AntiEntropyStatus]) -> String {
+fn render_summary(pairs: &[AntiEntropyStatus]) -> String {
     let mut members: BTreeMap<&str, (usize, AntiEntropyStatus)> = BTreeMap::new();
     for pair in pairs {
         match members.get_mut(pair.member.as_str()) {
@@ -113,25 +113,25 @@ fn summary(pairs: &[AntiEntropyStatus]) -> String {
     let rows: Vec<_> = members
         .into_iter()
         .map(|(member, (count, sum))| {
-            let mut row = vec![member.to_owned(), count.to_string(), ago(sum.clean_ago_ms)];
-            row.extend(costs(&sum));
+            let mut row = vec![member.to_owned(), count.to_string(), format_age(sum.clean_ago_ms)];
+            row.extend(cost_cells(&sum));
             row
         })
         .collect();
-    table(&[&headings[..], &COSTS].concat(), &rows)
+    table(&[&headings[..], &COST_COLUMNS].concat(), &rows)
 }
 
-fn costs(pair: &AntiEntropyStatus) -> [String; 5] {
+fn cost_cells(pair: &AntiEntropyStatus) -> [String; 5] {
     [pair.exchanges, pair.round_trips, pair.bytes, pair.keys_sent, pair.keys_received]
         .map(|it| it.to_string())
 }
 
-fn ago(millis: Option<u64>) -> String {
+fn format_age(millis: Option<u64>) -> String {
     let rounded = |millis: u64| Duration::from_millis(millis / 100 * 100);
-    millis.map_or_else(|| "never".to_owned(), |it| format!("{:?}", rounded(it)))
+    millis.map_or_else(|| "never".to_owned(), |millis| format!("{:?}", rounded(millis)))
 }
 
-fn json(pair: &AntiEntropyStatus) -> Json {
+fn to_json(pair: &AntiEntropyStatus) -> Json {
     json!({
         "partition": pair.partition,
         "n": pair.n,
@@ -166,22 +166,22 @@ mod tests {
     }
 
     #[test]
-    fn members_are_summed_up() {
+    fn summary_aggregates_per_peer() {
         assert_eq!(
-            summary(&[pair(1, Some(1234)), pair(2, Some(61_250))]),
+            render_summary(&[pair(1, Some(1234)), pair(2, Some(61_250))]),
             "member  partitions  all equal within  exchanges  round trips  bytes  keys sent  keys received\n\
              b                2             61.2s          4           10   3000          6              2\n"
         );
-        assert!(summary(&[pair(1, Some(1234)), pair(2, None)]).contains("never"), "one never was");
+        assert!(render_summary(&[pair(1, Some(1234)), pair(2, None)]).contains("never"), "one never was");
     }
 
     #[test]
-    fn each_pair_has_a_line() {
+    fn each_pair_has_a_row() {
         assert_eq!(
-            each(&[pair(7, None)]),
+            render_pairs(&[pair(7, None)]),
             "partition  n  member  compared  equal  exchanges  round trips  bytes  keys sent  keys received\n        \
              7  3  b           1.2s  never          2            5   1500          3              1\n"
         );
-        assert_eq!(json(&pair(7, None))["equal_ago_ms"], Json::Null);
+        assert_eq!(to_json(&pair(7, None))["equal_ago_ms"], Json::Null);
     }
 }

@@ -13,19 +13,19 @@ use chinwag_node::storage::{
 use chinwag_protocol::codec;
 use serde_json::json;
 
-use super::connection::{Output, client_at};
-use super::failure::{Exit, Explained, Failure};
+use super::connection::{OutputArgs, client_at};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::request::read_failed;
-use super::store::Bar;
+use super::store::ScanProgress;
 use super::{output, text};
 
 /// What an operator does with a restored directory, before he thinks of the next.
-const WHAT_NEXT: &str = "\
+const RESTORE_HINT: &str = "\
 hint: it holds nothing that was written since the backup was made. Start its member there, and run `chinwag repair` with
       --connect and its address, before you restore or stop another one";
 
 /// The file in a data directory that says where its member takes clients.
-const ADDRESS: &str = "address";
+const ADDRESS_FILE: &str = "address";
 /// A member reads a page in milliseconds; its disk may be busy.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -47,7 +47,7 @@ pub(crate) struct BackupCommand {
     secret: PathBuf,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 /// Make a data directory of a backup
@@ -67,12 +67,12 @@ pub(crate) struct RestoreCommand {
     data: PathBuf,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 /// A backup could not be made or restored. Whatever was begun is removed; the data directory was not changed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupFailure {
+pub(crate) enum BackupCommandError {
     /// The data directory cannot be read.
     #[error(transparent)]
     Open(#[from] EngineOpenError),
@@ -102,69 +102,69 @@ pub(crate) enum BackupFailure {
     Restore { path: PathBuf, source: RestoreError },
 }
 
-impl Explained for BackupFailure {}
+impl Diagnostic for BackupCommandError {}
 
 /// Says in a member's directory where it takes clients, for those who find the directory in use.
-pub(crate) fn note_address(data: &Path, address: SocketAddr) {
-    if let Err(error) = fs::write(data.join(ADDRESS), format!("{address}\n")) {
+pub(crate) fn persist_client_address(data: &Path, address: SocketAddr) {
+    if let Err(error) = fs::write(data.join(ADDRESS_FILE), format!("{address}\n")) {
         tracing::warn!(%error, "the address could not be noted: `chinwag backup` will not find this member");
     }
 }
 
 impl BackupCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let partial = partial(&self.out)?;
-        let file = |source| BackupFailure::File { path: partial.clone(), source };
-        let out = File::create(&partial).map_err(file)?;
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let partial = partial_path(&self.out)?;
+        let file_error = |source| BackupCommandError::File { path: partial.clone(), source };
+        let out = File::create(&partial).map_err(file_error)?;
         let written = self.write(BufWriter::new(out), &partial).await;
         if written.is_err() {
             // Nothing is left of what did not come to an end; if that fails, the name says what it is.
             fs::remove_file(&partial).ok();
         }
         let summary = written?;
-        fs::rename(&partial, &self.out).map_err(file)?;
-        sync_directory(&self.out)?;
-        self.show(summary)
+        fs::rename(&partial, &self.out).map_err(file_error)?;
+        sync_parent_directory(&self.out)?;
+        self.report(summary)
     }
 
-    fn show(&self, summary: BackupSummary) -> Result<Exit, Failure> {
+    fn report(&self, summary: BackupSummary) -> Result<Exit, CliError> {
         print_summary(&self.output, &self.out, summary, "in")?;
         if summary.corrupt == 0 {
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
-        output::note("hint: `chinwag store check` says what is damaged; the other members have it");
-        Ok(Exit::Broken)
+        output::print_stderr("hint: `chinwag store check` says what is damaged; the other members have it");
+        Ok(Exit::Violation)
     }
 
-    async fn write(&self, out: BufWriter<File>, path: &Path) -> Result<BackupSummary, Failure> {
-        let failed = |source| BackupFailure::File { path: path.to_owned(), source };
-        let mut writer = BackupWriter::new(out).map_err(failed)?;
-        let scratch = tempfile::tempdir().map_err(BackupFailure::Scratch)?;
+    async fn write(&self, out: BufWriter<File>, path: &Path) -> Result<BackupSummary, CliError> {
+        let file_error = |source| BackupCommandError::File { path: path.to_owned(), source };
+        let mut writer = BackupWriter::new(out).map_err(file_error)?;
+        let scratch = tempfile::tempdir().map_err(BackupCommandError::Scratch)?;
         match DiskEngine::open_stopped(&self.data, scratch.path()) {
-            Ok(engine) => read_stopped(&engine, |page| writer.add(page).map_err(failed))?,
+            Ok(engine) => read_from_stopped_node(&engine, |page| writer.add(page).map_err(file_error))?,
             Err(EngineOpenError::InUse { .. }) => {
-                self.ask_member(|page| writer.add(page).map_err(failed)).await?;
+                self.read_from_running_node(|page| writer.add(page).map_err(file_error)).await?;
             }
-            Err(error) => return Err(BackupFailure::from(error).into()),
+            Err(error) => return Err(BackupCommandError::from(error).into()),
         }
-        let (out, summary) = writer.finish().map_err(failed)?;
-        let out = out.into_inner().map_err(|error| failed(error.into_error()))?;
-        out.sync_all().map_err(failed)?;
+        let (out, summary) = writer.finish().map_err(file_error)?;
+        let out = out.into_inner().map_err(|error| file_error(error.into_error()))?;
+        out.sync_all().map_err(file_error)?;
         Ok(summary)
     }
 
-    async fn ask_member(
+    async fn read_from_running_node(
         &self,
-        mut add: impl FnMut(BackupPage) -> Result<(), BackupFailure>,
-    ) -> Result<(), Failure> {
+        mut add: impl FnMut(BackupPage) -> Result<(), BackupCommandError>,
+    ) -> Result<(), CliError> {
         let client = client_at(&self.secret, &[read_address(&self.data)?], PAGE_TIMEOUT)?;
-        let bar = Bar::new(0);
+        let bar = ScanProgress::new(0);
         let (mut after, mut records) = (None, 0);
         loop {
             let (page, next) = client.backup(after).await.map_err(read_failed)?;
-            let page: BackupPage = codec::decode(&page).map_err(BackupFailure::from)?;
+            let page: BackupPage = codec::decode(&page).map_err(BackupCommandError::from)?;
             records += page.records.len() as u64;
-            bar.at(records);
+            bar.set_position(records);
             add(page)?;
             if next.is_none() {
                 client.close().await;
@@ -176,11 +176,11 @@ impl BackupCommand {
     }
 }
 
-fn read_stopped(
+fn read_from_stopped_node(
     engine: &DiskEngine,
-    mut add: impl FnMut(BackupPage) -> Result<(), BackupFailure>,
-) -> Result<(), BackupFailure> {
-    let bar = Bar::new(engine.approximate_len().unwrap_or_default() as u64);
+    mut add: impl FnMut(BackupPage) -> Result<(), BackupCommandError>,
+) -> Result<(), BackupCommandError> {
+    let bar = ScanProgress::new(engine.approximate_len().unwrap_or_default() as u64);
     let (mut cursor, mut records) = (None, 0);
     // A restore drops the replica clocks if anything is counted here. Damage that lost no record is not counted.
     let losses = engine.take_losses();
@@ -190,7 +190,7 @@ fn read_stopped(
         let mut page = backup_page(engine, cursor.as_ref())?;
         page.corrupt += std::mem::take(&mut lost);
         records += page.records.len() as u64;
-        bar.at(records);
+        bar.set_position(records);
         cursor.clone_from(&page.next);
         add(page)?;
         if cursor.is_none() {
@@ -200,43 +200,43 @@ fn read_stopped(
     }
 }
 
-fn read_address(data: &Path) -> Result<SocketAddr, BackupFailure> {
-    let read = fs::read_to_string(data.join(ADDRESS));
+fn read_address(data: &Path) -> Result<SocketAddr, BackupCommandError> {
+    let read = fs::read_to_string(data.join(ADDRESS_FILE));
     let address = read.and_then(|text| text.trim().parse().map_err(io::Error::other));
-    address.map_err(|source| BackupFailure::Address { path: data.to_owned(), source })
+    address.map_err(|source| BackupCommandError::Address { path: data.to_owned(), source })
 }
 
 impl RestoreCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
-        let refused = |source| BackupFailure::Backup { path: self.from.clone(), source };
-        let file = |path: &Path| {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        let invalid_backup = |source| BackupCommandError::Backup { path: self.from.clone(), source };
+        let file_error = |path: &Path| {
             let path = path.to_owned();
-            move |source| BackupFailure::File { path, source }
+            move |source| BackupCommandError::File { path, source }
         };
-        let open = || File::open(&self.from).map(BufReader::new).map_err(file(&self.from));
-        verify_backup(open()?).map_err(refused)?;
-        if self.data.try_exists().map_err(file(&self.data))?
-            && fs::read_dir(&self.data).map_err(file(&self.data))?.next().is_some()
+        let open = || File::open(&self.from).map(BufReader::new).map_err(file_error(&self.from));
+        verify_backup(open()?).map_err(invalid_backup)?;
+        if self.data.try_exists().map_err(file_error(&self.data))?
+            && fs::read_dir(&self.data).map_err(file_error(&self.data))?.next().is_some()
         {
-            return Err(BackupFailure::Exists(self.data).into());
+            return Err(BackupCommandError::Exists(self.data).into());
         }
         // Filled under another name, so that no member is ever started on half a store.
-        let partial = partial(&self.data)?;
+        let partial = partial_path(&self.data)?;
         let restored = restore_backup(open()?, &partial);
         let summary = restored.map_err(|source| {
             fs::remove_dir_all(&partial).ok();
-            BackupFailure::Restore { path: partial.clone(), source }
+            BackupCommandError::Restore { path: partial.clone(), source }
         })?;
-        fs::rename(&partial, &self.data).map_err(file(&self.data))?;
-        sync_directory(&self.data)?;
+        fs::rename(&partial, &self.data).map_err(file_error(&self.data))?;
+        sync_parent_directory(&self.data)?;
         print_summary(&self.output, &self.data, summary, "restored to")?;
-        output::note(WHAT_NEXT);
-        Ok(Exit::Done)
+        output::print_stderr(RESTORE_HINT);
+        Ok(Exit::Success)
     }
 }
 
 /// The name that something has until it is whole. There must be nothing of either name, an empty directory excepted.
-fn partial(path: &Path) -> Result<PathBuf, BackupFailure> {
+fn partial_path(path: &Path) -> Result<PathBuf, BackupCommandError> {
     let mut name = path.as_os_str().to_owned();
     name.push(".partial");
     let partial = PathBuf::from(name);
@@ -244,25 +244,26 @@ fn partial(path: &Path) -> Result<PathBuf, BackupFailure> {
         // Whatever else it is, a device or a link, would be replaced.
         let found = path.symlink_metadata();
         if found.is_ok_and(|found| path == partial || !found.is_dir()) {
-            return Err(BackupFailure::Exists(path.to_owned()));
+            return Err(BackupCommandError::Exists(path.to_owned()));
         }
     }
     Ok(partial)
 }
 
 /// Makes a new name in a directory survive a loss of power.
-fn sync_directory(path: &Path) -> Result<(), BackupFailure> {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+fn sync_parent_directory(path: &Path) -> Result<(), BackupCommandError> {
+    let parent =
+        path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     let synced = File::open(parent).and_then(|directory| directory.sync_all());
-    synced.map_err(|source| BackupFailure::File { path: parent.to_owned(), source })
+    synced.map_err(|source| BackupCommandError::File { path: parent.to_owned(), source })
 }
 
 fn print_summary(
-    format: &Output,
+    format: &OutputArgs,
     path: &Path,
     summary: BackupSummary,
     relation: &str,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let BackupSummary { records, corrupt: damaged } = summary;
     if format.json {
         let path = path.display().to_string();

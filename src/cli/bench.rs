@@ -16,12 +16,12 @@ use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep_until};
 
-use super::connection::{Connection, InBucket, Level, Output};
-use super::failure::{Exit, Failure, NoRandomness, NoSignals};
+use super::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
+use super::failure::{CliError, Exit, RandomnessError, SignalError};
 use super::output;
-use super::progress::Progress;
+use super::progress::ProgressReporter;
 use super::request::{read_failed, write_failed};
-use super::signals::asked_to_end;
+use super::signals::shutdown_signal;
 use super::table::{Align, table};
 
 /// Measure how many operations a cluster answers, and how fast
@@ -33,7 +33,7 @@ use super::table::{Align, table};
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchCommand {
     #[command(flatten)]
-    load: Load,
+    load: BenchLoad,
 
     /// How long to measure; Ctrl-C ends it sooner, with what was measured until then
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "10s")]
@@ -44,22 +44,22 @@ pub(crate) struct BenchCommand {
     connections: u16,
 
     #[command(flatten)]
-    level: Level,
+    level: ConsistencyArgs,
 
     #[command(flatten)]
-    bucket: InBucket,
+    bucket: BucketArgs,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// What is asked, and how often.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Load")]
-struct Load {
+struct BenchLoad {
     /// Operations per second, over all sessions [default: as many as are answered]
     ///
     /// Latency then counts from when an operation was due, even if its session still waited for an answer (open loop). Without
@@ -86,23 +86,29 @@ struct Load {
 }
 
 impl BenchCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let mut seed = [0; 32];
-        getrandom::fill(&mut seed).map_err(NoRandomness)?;
+        getrandom::fill(&mut seed).map_err(RandomnessError)?;
         let mut clients = Vec::new();
         for _ in 0..self.connections {
-            clients.extend(self.connection.client_of_each().await?.into_iter().map(|it| self.bucket.of(it)));
+            clients.extend(
+                self.connection
+                    .client_per_live_node()
+                    .await?
+                    .into_iter()
+                    .map(|client| self.bucket.apply_to(client)),
+            );
         }
-        let Level { consistency, primaries } = self.level;
+        let ConsistencyArgs { consistency, primaries } = self.level;
         let clients = clients.into_iter().map(|it| it.primaries(primaries)).collect();
-        let bench = Arc::new(Bench::new(self.load, consistency, clients, StdRng::from_seed(seed)));
+        let bench = Arc::new(Benchmark::new(self.load, consistency, clients, StdRng::from_seed(seed)));
         let mut measuring = pin!(measure(&bench, self.duration));
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
-            ended = &mut measuring => ended,
-            interrupted = asked_to_end() => {
-                interrupted.map_err(NoSignals)?;
-                bench.is_over.store(true, Relaxed);
+            result = &mut measuring => result,
+            interrupted = shutdown_signal() => {
+                interrupted.map_err(SignalError)?;
+                bench.is_cancelled.store(true, Relaxed);
                 measuring.await
             }
         };
@@ -110,48 +116,48 @@ impl BenchCommand {
         for client in &bench.clients {
             client.close().await;
         }
-        ended?;
+        result?;
         let results = bench.results.lock();
         let [gets, puts] = &*results;
-        for (what, Results { error, .. }) in [("get", gets), ("put", puts)] {
+        for (operation, OperationStats { error, .. }) in [("get", gets), ("put", puts)] {
             if let Some(error) = error {
-                output::note(&format!("the first {what} that failed: {error}"));
+                output::print_stderr(&format!("the first {operation} that failed: {error}"));
             }
         }
         if self.output.json {
             output::print_json(&json!({
                 "seconds": elapsed.as_secs_f64(),
-                "get": gets.json(elapsed),
-                "put": puts.json(elapsed),
+                "get": gets.to_json(elapsed),
+                "put": puts.to_json(elapsed),
             }))?;
         } else {
             output::print(&render(&results, elapsed))?;
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
 /// A load under way.
-struct Bench {
-    load: Load,
+struct Benchmark {
+    load: BenchLoad,
     consistency: Consistency,
     clients: Vec<Client>,
     /// The context last seen of each key.
     contexts: Vec<Mutex<Option<Context>>>,
     /// Twice as long as a value; each is a part of it.
-    noise: Bytes,
+    random_bytes: Bytes,
     rng: Mutex<StdRng>,
     /// When measuring began.
     started: Mutex<Option<Instant>>,
-    is_over: AtomicBool,
-    done: AtomicU64,
+    is_cancelled: AtomicBool,
+    completed: AtomicU64,
     /// Of gets and of puts.
-    results: Mutex<[Results; 2]>,
+    results: Mutex<[OperationStats; 2]>,
 }
 
 /// What came of operations of one kind.
 #[derive(Debug, Clone)]
-struct Results {
+struct OperationStats {
     /// Of those that were answered, in microseconds.
     latencies: Histogram<u64>,
     failed: u64,
@@ -160,17 +166,17 @@ struct Results {
 }
 
 /// Latencies keep this many digits.
-const DIGITS: u8 = 3;
+const SIGNIFICANT_DIGITS: u8 = 3;
 
-impl Default for Results {
+impl Default for OperationStats {
     fn default() -> Self {
-        let latencies = Histogram::new(DIGITS).expect("a histogram may keep three digits");
+        let latencies = Histogram::new(SIGNIFICANT_DIGITS).expect("a histogram may keep three digits");
         Self { latencies, failed: 0, error: None }
     }
 }
 
-impl Results {
-    fn take(&mut self, latency: Duration, error: Option<Failure>) {
+impl OperationStats {
+    fn record(&mut self, latency: Duration, error: Option<CliError>) {
         match error {
             None => {
                 let latency = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
@@ -195,67 +201,67 @@ impl Results {
     }
 
     /// The latency that this share of operations kept to, in milliseconds.
-    fn within(&self, share: f64) -> f64 {
-        self.latencies.value_at_quantile(share) as f64 / 1000.0
+    fn latency_ms_at(&self, quantile: f64) -> f64 {
+        self.latencies.value_at_quantile(quantile) as f64 / 1000.0
     }
 
-    fn json(&self, elapsed: Duration) -> Json {
+    fn to_json(&self, elapsed: Duration) -> Json {
         json!({
             "answered": self.latencies.len(),
             "failed": self.failed,
             "per_second": self.per_second(elapsed),
-            "p50_ms": self.within(0.5),
-            "p99_ms": self.within(0.99),
-            "p999_ms": self.within(0.999),
-            "max_ms": self.within(1.0),
+            "p50_ms": self.latency_ms_at(0.5),
+            "p99_ms": self.latency_ms_at(0.99),
+            "p999_ms": self.latency_ms_at(0.999),
+            "max_ms": self.latency_ms_at(1.0),
         })
     }
 }
 
-impl Bench {
-    fn new(load: Load, consistency: Consistency, clients: Vec<Client>, mut rng: StdRng) -> Self {
-        let mut noise = vec![0; 2 * load.value_bytes as usize];
-        rng.fill(&mut noise[..]);
+impl Benchmark {
+    fn new(load: BenchLoad, consistency: Consistency, clients: Vec<Client>, mut rng: StdRng) -> Self {
+        let mut random_bytes = vec![0; 2 * load.value_bytes as usize];
+        rng.fill(&mut random_bytes[..]);
         Self {
             contexts: (0..load.records).map(|_| Mutex::default()).collect(),
             load,
             consistency,
             clients,
-            noise: noise.into(),
+            random_bytes: random_bytes.into(),
             rng: Mutex::new(rng),
             started: Mutex::default(),
-            is_over: AtomicBool::new(false),
-            done: AtomicU64::new(0),
+            is_cancelled: AtomicBool::new(false),
+            completed: AtomicU64::new(0),
             results: Mutex::default(),
         }
     }
 
-    fn value(&self, rng: &mut StdRng) -> Bytes {
-        let (from, length) = (rng.random_range(..=self.noise.len() / 2), self.noise.len() / 2);
-        self.noise.slice(from..from + length)
+    fn random_value(&self, rng: &mut StdRng) -> Bytes {
+        let (from, length) = (rng.random_range(..=self.random_bytes.len() / 2), self.random_bytes.len() / 2);
+        self.random_bytes.slice(from..from + length)
     }
 
     /// Whether the key has one value, of the size that is asked for.
     async fn get(&self, client: &Client, key: usize) -> Result<bool, RequestError> {
-        let value = client.get(name(key)).consistency(self.consistency).await?;
+        let value = client.get(key_name(key)).consistency(self.consistency).await?;
         *self.contexts[key].lock() = Some(value.context);
-        Ok(matches!(&value.siblings[..], [only] if only.value.len() == self.noise.len() / 2))
+        Ok(matches!(&value.siblings[..], [only] if only.value.len() == self.random_bytes.len() / 2))
     }
 
     /// Sessions that put one key at the same time leave siblings. Where these are too much for it, it reconciles, as it is told to.
     async fn put(&self, client: &Client, key: usize, value: Bytes) -> Result<(), RequestError> {
         loop {
-            let mut put = client.put(name(key), value.clone()).consistency(self.consistency);
+            let mut put = client.put(key_name(key), value.clone()).consistency(self.consistency);
             let context = self.contexts[key].lock().clone();
             // Where the last writer wins there is none.
             if let Some(context) = context.clone().filter(|it| !it.is_empty()) {
                 put = put.context(context);
             }
             match put.await {
-                Err(refused @ RequestError::Invalid(_)) => {
+                Err(error @ RequestError::Invalid(_)) => {
                     self.get(client, key).await?;
                     if *self.contexts[key].lock() == context {
-                        return Err(refused);
+                        return Err(error);
                     }
                 }
                 written => {
@@ -267,28 +273,28 @@ impl Bench {
     }
 
     /// Puts every key that has no such value yet, and learns the contexts of the others.
-    async fn fill(&self, session: usize, next: &AtomicUsize) -> Result<(), Failure> {
+    async fn preload(&self, session: usize, next: &AtomicUsize) -> Result<(), CliError> {
         let (client, mut rng) = (&self.clients[session % self.clients.len()], self.rng.lock().fork());
-        while !self.is_over.load(Relaxed) {
+        while !self.is_cancelled.load(Relaxed) {
             let key = next.fetch_add(1, Relaxed);
             if key >= self.contexts.len() {
                 break;
             }
             if !self.get(client, key).await.map_err(read_failed)? {
-                self.put(client, key, self.value(&mut rng)).await.map_err(write_failed)?;
+                self.put(client, key, self.random_value(&mut rng)).await.map_err(write_failed)?;
             }
-            self.done.fetch_add(1, Relaxed);
+            self.completed.fetch_add(1, Relaxed);
         }
         Ok(())
     }
 
     /// One session, until the end.
-    async fn ask(&self, session: usize, due: &AtomicU64, started: Instant, end: Instant) {
+    async fn run_session(&self, session: usize, due: &AtomicU64, started: Instant, end: Instant) {
         let (client, mut rng) = (&self.clients[session % self.clients.len()], self.rng.lock().fork());
-        let mut results = <[Results; 2]>::default();
-        let mut free = started;
-        while !self.is_over.load(Relaxed) {
-            let mut begun = Instant::now();
+        let mut results = <[OperationStats; 2]>::default();
+        let mut idle_since = started;
+        while !self.is_cancelled.load(Relaxed) {
+            let mut start = Instant::now();
             if let Some(rate) = self.load.rate {
                 let due = due.fetch_add(1, Relaxed) as f64 / f64::from(rate);
                 let due = started + Duration::from_secs_f64(due);
@@ -297,8 +303,8 @@ impl Bench {
                 }
                 sleep_until(due).await;
                 // That a timer is late is not the cluster's fault; that the session was not free is.
-                begun = if due < free { due } else { Instant::now() };
-            } else if begun >= end {
+                start = if due < idle_since { due } else { Instant::now() };
+            } else if start >= end {
                 break;
             }
             let key = rng.random_range(..self.contexts.len());
@@ -306,34 +312,34 @@ impl Bench {
             let error = if is_get {
                 self.get(client, key).await.err().map(read_failed)
             } else {
-                self.put(client, key, self.value(&mut rng)).await.err().map(write_failed)
+                self.put(client, key, self.random_value(&mut rng)).await.err().map(write_failed)
             };
-            free = Instant::now();
-            results[usize::from(!is_get)].take(free - begun, error);
-            self.done.fetch_add(1, Relaxed);
+            idle_since = Instant::now();
+            results[usize::from(!is_get)].record(idle_since - start, error);
+            self.completed.fetch_add(1, Relaxed);
         }
-        for (all, of_session) in self.results.lock().iter_mut().zip(results) {
-            all.add(of_session);
+        for (total, session_stats) in self.results.lock().iter_mut().zip(results) {
+            total.add(session_stats);
         }
     }
 
     /// Shows how far it is until `sessions` have ended; what the first of them failed with, if any did.
-    async fn watch(
+    async fn wait_with_progress(
         &self,
-        mut sessions: JoinSet<Result<(), Failure>>,
-        whole: u64,
-        told: impl Fn(u64) -> (u64, String),
-    ) -> Result<(), Failure> {
-        let progress = Progress::new(whole);
+        mut sessions: JoinSet<Result<(), CliError>>,
+        total: u64,
+        describe_progress: impl Fn(u64) -> (u64, String),
+    ) -> Result<(), CliError> {
+        let progress = ProgressReporter::new(total);
         let mut ticks = interval(Duration::from_millis(250));
-        let ended = loop {
+        let result = loop {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    let (done, text) = told(self.done.load(Relaxed));
+                    let (done, text) = describe_progress(self.completed.load(Relaxed));
                     progress.show(done, &text);
                 }
-                ended = sessions.join_next() => match ended {
+                joined = sessions.join_next() => match joined {
                     None => break Ok(()),
                     Some(Ok(Ok(()))) => {}
                     Some(Ok(Err(error))) => break Err(error),
@@ -342,40 +348,42 @@ impl Bench {
             }
         };
         progress.clear();
-        ended
+        result
     }
 }
 
-async fn measure(bench: &Arc<Bench>, duration: Duration) -> Result<(), Failure> {
-    let each = || 0..bench.load.sessions as usize;
+async fn measure(bench: &Arc<Benchmark>, duration: Duration) -> Result<(), CliError> {
+    let session_ids = || 0..bench.load.sessions as usize;
     let (next, mut sessions) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
-    for session in each() {
+    for session in session_ids() {
         let (bench, next) = (bench.clone(), next.clone());
-        sessions.spawn(async move { bench.fill(session, &next).await });
+        sessions.spawn(async move { bench.preload(session, &next).await });
     }
     let records = u64::from(bench.load.records);
-    bench.watch(sessions, records, |done| (done, format!("{done} of {records} keys are there"))).await?;
-    bench.done.store(0, Relaxed);
+    bench
+        .wait_with_progress(sessions, records, |done| (done, format!("{done} of {records} keys are there")))
+        .await?;
+    bench.completed.store(0, Relaxed);
 
     let (due, started) = (Arc::new(AtomicU64::new(0)), Instant::now());
     *bench.started.lock() = Some(started);
     let mut sessions = JoinSet::new();
-    for session in each() {
+    for session in session_ids() {
         let (bench, due) = (bench.clone(), due.clone());
         sessions.spawn(async move {
-            bench.ask(session, &due, started, started + duration).await;
+            bench.run_session(session, &due, started, started + duration).await;
             Ok(())
         });
     }
-    let told = |done| (started.elapsed().as_secs(), format!("{done} operations"));
-    bench.watch(sessions, duration.as_secs(), told).await
+    let describe_progress = |done| (started.elapsed().as_secs(), format!("{done} operations"));
+    bench.wait_with_progress(sessions, duration.as_secs(), describe_progress).await
 }
 
-fn name(key: usize) -> String {
+fn key_name(key: usize) -> String {
     format!("bench:{key}")
 }
 
-fn render([gets, puts]: &[Results; 2], elapsed: Duration) -> String {
+fn render([gets, puts]: &[OperationStats; 2], elapsed: Duration) -> String {
     let right = |heading| (heading, Align::Right);
     let headings = [
         ("", Align::Left),
@@ -386,8 +394,9 @@ fn render([gets, puts]: &[Results; 2], elapsed: Duration) -> String {
         right("longest ms"),
         right("failed"),
     ];
-    let row = |name: &str, results: &Results| {
-        let latencies = [0.5, 0.99, 0.999, 1.0].map(|share| format!("{:.2}", results.within(share)));
+    let row = |name: &str, results: &OperationStats| {
+        let latencies =
+            [0.5, 0.99, 0.999, 1.0].map(|quantile| format!("{:.2}", results.latency_ms_at(quantile)));
         let mut row = vec![name.to_owned(), format!("{:.0}", results.per_second(elapsed))];
         row.extend(latencies);
         row.push(results.failed.to_string());

@@ -5,10 +5,10 @@ use std::time::Duration;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use serde_json::{Value as Json, json};
 
-use super::connection::{Connection, Output};
-use super::failure::{Exit, Failure};
+use super::connection::{ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit};
 use super::output;
-use super::request::decision_failed;
+use super::request::admin_failed;
 use super::table::{Align, table};
 
 /// Make, change and list buckets: groups of keys with the same kind, number of replicas and limits
@@ -24,27 +24,27 @@ pub(crate) enum BucketCommand {
         #[arg(long)]
         n: Option<u8>,
         #[command(flatten)]
-        limits: Limits,
+        limits: BucketLimitArgs,
         #[command(flatten)]
-        asking: Asking,
+        asking: BucketRequestArgs,
     },
     /// Change the limits of a bucket, for what is put from now on; those that are not given stay
     Set {
         #[command(flatten)]
-        limits: Limits,
+        limits: BucketLimitArgs,
         #[command(flatten)]
-        asking: Asking,
+        asking: BucketRequestArgs,
     },
     /// Show all buckets with their settings
-    List(Asking),
+    List(BucketRequestArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Limits {
+pub(crate) struct BucketLimitArgs {
     /// The bucket: 1 to 64 letters, digits, `.`, `_` or `-`
     name: String,
     /// A value reads as deleted this long after it was put, e.g. 1h; `off` keeps it for ever, as at first
-    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     ttl: Option<Duration>,
     /// Longest value, up to 2097152; at first each member's --value-limit
     #[arg(long, value_name = "BYTES")]
@@ -55,14 +55,14 @@ pub(crate) struct Limits {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Asking {
+pub(crate) struct BucketRequestArgs {
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
-fn ttl(text: &str) -> Result<Duration, String> {
+fn parse_ttl(text: &str) -> Result<Duration, String> {
     if text == "off" {
         return Ok(Duration::ZERO);
     }
@@ -70,7 +70,7 @@ fn ttl(text: &str) -> Result<Duration, String> {
     ttl.ok_or_else(|| "give a number above 0 and a unit, e.g. 1h, or `off`".to_owned())
 }
 
-impl Limits {
+impl BucketLimitArgs {
     fn settings(&self) -> BucketSettings {
         let &Self { ref name, ttl, value_bytes_max, siblings_max } = self;
         BucketSettings { name: name.clone(), kind: None, n: None, ttl, value_bytes_max, siblings_max }
@@ -78,12 +78,12 @@ impl Limits {
 }
 
 impl BucketCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let (Self::Create { asking, .. } | Self::Set { asking, .. } | Self::List(asking)) = &self;
         let client = asking.connection.client()?;
         let buckets = match &self {
             Self::Create { kind, n, limits, .. } => {
-                let kind = kind.as_deref().map(|it| match it {
+                let kind = kind.as_deref().map(|kind| match kind {
                     "lww" => BucketKind::Lww,
                     "register" => BucketKind::Register,
                     _ => BucketKind::Siblings,
@@ -94,24 +94,24 @@ impl BucketCommand {
             Self::List(_) => client.buckets().await,
         };
         client.close().await;
-        let buckets: Vec<Json> = buckets.map_err(decision_failed)?.iter().map(json).collect();
+        let buckets: Vec<Json> = buckets.map_err(admin_failed)?.iter().map(to_json).collect();
         if asking.output.json {
             output::print_json(&json!({ "buckets": buckets }))?;
         } else {
             output::print(&render(&buckets))?;
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
-fn json(it: &BucketSettings) -> Json {
+fn to_json(settings: &BucketSettings) -> Json {
     json!({
-        "name": it.name,
-        "kind": it.kind,
-        "n": it.n,
-        "ttl": it.ttl.map(|it| humantime::format_duration(it).to_string()),
-        "value_bytes_max": it.value_bytes_max,
-        "siblings_max": it.siblings_max,
+        "name": settings.name,
+        "kind": settings.kind,
+        "n": settings.n,
+        "ttl": settings.ttl.map(|ttl| humantime::format_duration(ttl).to_string()),
+        "value_bytes_max": settings.value_bytes_max,
+        "siblings_max": settings.siblings_max,
     })
 }
 
@@ -125,7 +125,7 @@ fn render(buckets: &[Json]) -> String {
         ("value-bytes-max", Right),
         ("siblings-max", Right),
     ];
-    let cell = |it: &Json| match it {
+    let cell = |value: &Json| match value {
         Json::Null => "-".to_owned(),
         Json::String(text) => text.clone(),
         number => number.to_string(),

@@ -10,7 +10,7 @@ use serde::Deserialize;
 /// What one table can say.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-struct BucketSettings {
+struct BucketTable {
     kind: ConflictPolicy,
     n: Option<u8>,
     ttl: Option<String>,
@@ -20,11 +20,11 @@ struct BucketSettings {
 
 /// A table makes no sense. Nothing was started.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BucketSettingsError {
+pub(crate) enum BucketTableError {
     #[error("[buckets.{name}]: {reason}")]
     Table { name: String, reason: String },
     #[error("[buckets.{name}]: {source}")]
-    Copies { name: String, source: ReplicationFactorError },
+    ReplicationFactor { name: String, source: ReplicationFactorError },
     #[error("[buckets.{name}]: ttl {text}: {source}; give a number and a unit, e.g. 1h")]
     Ttl { name: String, text: String, source: humantime::DurationError },
     #[error(
@@ -36,38 +36,38 @@ pub(crate) enum BucketSettingsError {
 }
 
 /// The buckets that the tables stand for.
-pub(crate) fn buckets(
+pub(crate) fn parse_buckets(
     tables: &BTreeMap<String, toml::Table>,
     last_write_wins: bool,
-) -> Result<Buckets, BucketSettingsError> {
+) -> Result<Buckets, BucketTableError> {
     let mut tables = tables.clone();
     if last_write_wins {
         let kind = tables.entry(DEFAULT.to_owned()).or_default().insert("kind".to_owned(), "lww".into());
         if kind.is_some_and(|kind| kind.as_str() == Some("siblings")) {
-            return Err(BucketSettingsError::LastWriteWins);
+            return Err(BucketTableError::LastWriteWins);
         }
     }
     let bucket = |(name, table): (&String, &toml::Table)| {
         // Read one by one, so that an error names its table.
-        let settings = table.clone().try_into::<BucketSettings>();
-        let settings = settings.map_err(|error| BucketSettingsError::Table {
+        let settings = table.clone().try_into::<BucketTable>();
+        let settings = settings.map_err(|error| BucketTableError::Table {
             name: name.clone(),
             reason: error.to_string().trim_end().to_owned(),
         })?;
-        settings.bucket(name)
+        settings.to_bucket(name)
     };
     let buckets: Result<Vec<_>, _> = tables.iter().map(bucket).collect();
     Ok(Buckets::new(buckets?)?)
 }
 
-impl BucketSettings {
-    fn bucket(&self, name: &str) -> Result<Bucket, BucketSettingsError> {
-        let copies = |n| {
+impl BucketTable {
+    fn to_bucket(&self, name: &str) -> Result<Bucket, BucketTableError> {
+        let replication_factor = |n| {
             ReplicationFactor::new(n)
-                .map_err(|source| BucketSettingsError::Copies { name: name.to_owned(), source })
+                .map_err(|source| BucketTableError::ReplicationFactor { name: name.to_owned(), source })
         };
         let ttl = |text: &String| {
-            humantime::parse_duration(text).map_err(|source| BucketSettingsError::Ttl {
+            humantime::parse_duration(text).map_err(|source| BucketTableError::Ttl {
                 name: name.to_owned(),
                 text: text.clone(),
                 source,
@@ -76,7 +76,7 @@ impl BucketSettings {
         Ok(Bucket {
             name: name.to_owned(),
             kind: self.kind,
-            n: self.n.map(copies).transpose()?,
+            n: self.n.map(replication_factor).transpose()?,
             ttl: self.ttl.as_ref().map(ttl).transpose()?,
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
@@ -97,12 +97,12 @@ mod tests {
 
     fn read(toml: &str) -> Result<Buckets, String> {
         let file: File = toml::from_str(toml).map_err(|error| error.to_string())?;
-        buckets(&file.buckets, false).map_err(|error| error.to_string())
+        parse_buckets(&file.buckets, false).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_last_write_wins_in_default_by_table_or_by_flag() {
-        let flag = |toml: &str| buckets(&toml::from_str::<File>(toml).unwrap().buckets, true);
+    fn default_bucket_becomes_lww_by_table_or_flag() {
+        let flag = |toml: &str| parse_buckets(&toml::from_str::<File>(toml).unwrap().buckets, true);
         let by_table = read("[buckets.default]\nkind = \"lww\"\n[buckets.carts]\nn = 5").unwrap();
         assert_eq!(flag("[buckets.carts]\nn = 5").unwrap(), by_table);
         assert_eq!(flag("[buckets.carts]\nn = 5\n[buckets.default]\nkind = \"lww\"").unwrap(), by_table);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_a_bucket() {
+    fn table_converts_to_bucket() {
         let toml = "[buckets.carts]\nn = 5\nttl = \"1h\"\nvalue-bytes-max = 100\nsiblings-max = 3\n[buckets.seen]\nkind = \"lww\"";
         let carts = Bucket {
             n: Some(ReplicationFactor::new(5).unwrap()),
@@ -125,8 +125,8 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_names_the_table() {
-        for (toml, says) in [
+    fn error_names_the_invalid_table() {
+        for (toml, expected) in [
             ("[buckets.carts]\nn = 8", "[buckets.carts]: n, the number of copies, is 1 to 7, not 8"),
             ("[buckets.carts]\nttl = \"1\"", "[buckets.carts]: ttl 1:"),
             ("[buckets.default]\nn = 3", "[buckets.default]: the bucket that is always there"),
@@ -135,7 +135,7 @@ mod tests {
             ("[buckets.carts]\ntll = \"1h\"", "[buckets.carts]: unknown field `tll`"),
         ] {
             let error = read(toml).unwrap_err();
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

@@ -6,9 +6,9 @@ use chinwag_client::admin::{ClusterStatus, MemberMove, RebalancePlan, RingChange
 use chinwag_client::wire::MemberState;
 use serde_json::json;
 
-use super::connection::{Connection, Output};
-use super::failure::{Exit, Explained, Failure};
-use super::request::{decision_failed, read_failed};
+use super::connection::{ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Diagnostic, Exit};
+use super::request::{admin_failed, read_failed};
 use super::table::{Align, table};
 use super::{output, status};
 
@@ -21,7 +21,7 @@ pub(crate) struct JoinCommand {
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    how: How,
+    how: RingChangeArgs,
 }
 
 /// Have a member hand over all it holds, and end for good
@@ -33,7 +33,7 @@ pub(crate) struct LeaveCommand {
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    how: How,
+    how: RingChangeArgs,
 }
 
 /// Give up members that will not come back: others are given their partitions
@@ -46,9 +46,9 @@ pub(crate) struct RemoveCommand {
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    consent: Consent,
+    consent: DataLossArgs,
     #[command(flatten)]
-    how: How,
+    how: RingChangeArgs,
 }
 
 /// Have a new member take the partitions of an old one, in one move
@@ -61,51 +61,51 @@ pub(crate) struct ReplaceCommand {
     /// Who comes
     new: String,
     #[command(flatten)]
-    consent: Consent,
+    consent: DataLossArgs,
     #[command(flatten)]
-    how: How,
+    how: RingChangeArgs,
 }
 
 #[derive(Debug, clap::Args)]
-struct Consent {
+struct DataLossArgs {
     /// Go on even if writes that a quorum acknowledged may be lost; the partitions are named
     #[arg(long)]
     data_is_lost: bool,
 }
 
 #[derive(Debug, clap::Args)]
-struct How {
+struct RingChangeArgs {
     /// Show what would move, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// Whoever answered would leave, and the next one if it were repeated.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} stands for several members: name the one that is to leave")]
-struct Ambiguous(String);
+struct AmbiguousNodeError(String);
 
-impl Explained for Ambiguous {}
+impl Diagnostic for AmbiguousNodeError {}
 
 impl JoinCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let client = self.how.connection.client()?;
         self.how.run(client, RingChange { join: self.names, ..RingChange::default() }).await
     }
 }
 
 impl LeaveCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let Self { names: mut leave, how } = self;
         let client =
-            if leave.is_empty() { how.connection.client_of_first() } else { how.connection.client() }?;
+            if leave.is_empty() { how.connection.first_node_client() } else { how.connection.client() }?;
         if leave.is_empty() {
             if how.connection.is_first_ambiguous() {
-                return Err(Ambiguous(how.connection.first().to_owned()).into());
+                return Err(AmbiguousNodeError(how.connection.first_address().to_owned()).into());
             }
             leave.push(client.status().await.map_err(read_failed)?.member);
         }
@@ -114,31 +114,29 @@ impl LeaveCommand {
 }
 
 impl RemoveCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let (client, data_is_lost) = (self.how.connection.client()?, self.consent.data_is_lost);
         self.how.run(client, RingChange { remove: self.names, data_is_lost, ..RingChange::default() }).await
     }
 }
 
 impl ReplaceCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let (client, data_is_lost) = (self.how.connection.client()?, self.consent.data_is_lost);
         let ClusterStatus { members, .. } = client.status().await.map_err(read_failed)?;
-        let runs = members.iter().any(|it| it.name == self.old && it.holds.is_some());
+        let is_running = members.iter().any(|member| member.name == self.old && member.holds.is_some());
         let mut change = RingChange { join: vec![self.new], data_is_lost, ..RingChange::default() };
-        if runs { &mut change.leave } else { &mut change.remove }.push(self.old);
+        if is_running { &mut change.leave } else { &mut change.remove }.push(self.old);
         self.how.run(client, change).await
     }
 }
 
-impl How {
-    async fn run(&self, client: Client, change: RingChange) -> Result<Exit, Failure> {
+impl RingChangeArgs {
+    async fn run(&self, client: Client, change: RingChange) -> Result<Exit, CliError> {
         let mut staying = client.members().await.map_err(read_failed)?;
-        staying.retain(|it| it.state == MemberState::Alive && !change.leave.contains(&it.name));
-        let plan = client
-            .change_ring(RingChange { dry_run: self.dry_run, ..change })
-            .await
-            .map_err(decision_failed)?;
+        staying.retain(|member| member.state == MemberState::Alive && !change.leave.contains(&member.name));
+        let plan =
+            client.change_ring(RingChange { dry_run: self.dry_run, ..change }).await.map_err(admin_failed)?;
         if self.output.json {
             output::print_json(&json!(plan))?;
         } else {
@@ -146,18 +144,18 @@ impl How {
         }
         client.close().await;
         if self.dry_run {
-            output::note("nothing was changed");
-            return Ok(Exit::Done);
+            output::print_stderr("nothing was changed");
+            return Ok(Exit::Success);
         }
-        output::note(&format!(
+        output::print_stderr(&format!(
             "decided as of epoch {}; the cluster goes on with it if this command is interrupted",
             plan.epoch
         ));
-        let client = self.connection.client_and(staying.iter().map(|it| it.address))?;
-        let settled = status::settled(&client, plan.epoch).await;
+        let client = self.connection.client_with_extra_nodes(staying.iter().map(|it| it.address))?;
+        let settled = status::wait_until_stable(&client, plan.epoch).await;
         client.close().await;
-        output::note(&format!("done as of epoch {}", settled.map_err(decision_failed)?.epoch));
-        Ok(Exit::Done)
+        output::print_stderr(&format!("done as of epoch {}", settled.map_err(admin_failed)?.epoch));
+        Ok(Exit::Success)
     }
 }
 

@@ -15,9 +15,9 @@ use chinwag_observer::import::{self, FileInterpretation, ImportError, ImportedFi
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use super::failure::{Exit, Explained, Failure};
-use super::runs::{RUNS, RunError, RunFile, locate};
-use super::source::OpenError;
+use super::failure::{CliError, Diagnostic, Exit};
+use super::runs::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, locate};
+use super::source::OpenInputError;
 use super::{output, source};
 
 /// Find what is wrong with a history, and how stale it is
@@ -31,7 +31,7 @@ use super::{output, source};
 #[derive(Debug, Args)]
 pub(crate) struct CheckCommand {
     /// A run's directory, or a file, or - for standard input; of a directory of runs the latest
-    #[arg(value_name = "HISTORY", default_value = RUNS)]
+    #[arg(value_name = "HISTORY", default_value = DEFAULT_RUNS_DIRECTORY)]
     history: PathBuf,
     /// How values come about: siblings (a put overwrites what its context covers) or a register (a put overwrites
     /// whatever is there). By default as the history says, and a register for those of other tools
@@ -74,10 +74,10 @@ enum ModelName {
 pub(crate) enum CheckError {
     /// There is no such run.
     #[error(transparent)]
-    Run(#[from] RunError),
+    Run(#[from] LocateRunError),
     /// It cannot be opened.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] OpenInputError),
     /// It cannot be read.
     #[error("cannot read {path}: {source}")]
     Read {
@@ -119,98 +119,98 @@ pub(crate) enum CheckError {
 }
 
 /// What a check found: of operations on one key each, or of transactions.
-enum Found {
+enum CheckOutcome {
     Report(Box<CheckReport>),
     Isolation(Box<IsolationReport>),
 }
 
-impl Explained for CheckError {
+impl Diagnostic for CheckError {
     fn hint(&self) -> Option<String> {
         if let Self::Run(error) = self { error.hint() } else { None }
     }
 }
 
 /// Reads a whole history of ours: a file, or that of a run.
-pub(crate) fn read_history(given: &Path) -> Result<History, CheckError> {
-    let path = &locate(given, RunFile::History)?;
+pub(crate) fn read_history(location: &Path) -> Result<History, CheckError> {
+    let path = &locate(location, RunFile::History)?;
     let malformed = |source| CheckError::History { path: path.display().to_string(), source };
     History::read(source::open(path)?).map_err(malformed)
 }
 
 impl CheckCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         if self.self_test {
             return self.self_test();
         }
-        let (verdict, interpretation) = match self.judge()? {
-            Found::Report(report) => {
+        let (verdict, interpretation) = match self.check_history()? {
+            CheckOutcome::Report(report) => {
                 self.print(&*report, render)?;
                 (report.verdict, report.interpretation)
             }
-            Found::Isolation(found) => {
-                self.print(&*found, IsolationReport::render)?;
-                (found.verdict, Some(found.interpretation))
+            CheckOutcome::Isolation(isolation) => {
+                self.print(&*isolation, IsolationReport::render)?;
+                (isolation.verdict, Some(isolation.interpretation))
             }
         };
         if let Some(hint) = interpretation.as_ref().and_then(FileInterpretation::hint) {
-            output::note(&format!("hint: {hint}"));
+            output::print_stderr(&format!("hint: {hint}"));
         }
         Ok(match verdict {
-            CheckVerdict::Unasked | CheckVerdict::NoAnomaly => Exit::Done,
-            CheckVerdict::Anomalies => Exit::Broken,
+            CheckVerdict::Unasked | CheckVerdict::NoAnomaly => Exit::Success,
+            CheckVerdict::Anomalies => Exit::Violation,
             CheckVerdict::Undecided => Exit::Undecided,
         })
     }
 
-    fn print<T: Serialize>(&self, found: &T, render: impl Fn(&T) -> String) -> Result<(), Failure> {
+    fn print<T: Serialize>(&self, report: &T, render: impl Fn(&T) -> String) -> Result<(), CliError> {
         if self.json {
-            output::print_json(&serde_json::to_value(found).expect("every map of a report has string keys"))
+            output::print_json(&serde_json::to_value(report).expect("every map of a report has string keys"))
         } else {
-            output::print(&render(found))
+            output::print(&render(report))
         }
     }
 
-    fn judge(&self) -> Result<Found, CheckError> {
+    fn check_history(&self) -> Result<CheckOutcome, CheckError> {
         let path = locate(&self.history, RunFile::History)?;
         let name = path.display().to_string();
         let mut source = source::open(&path)?;
         let head = source.fill_buf().map_err(|source| CheckError::Read { path: name.clone(), source })?;
-        let bound = u64::try_from(self.clock_bound.as_nanos()).unwrap_or(u64::MAX);
-        if is_ours(head) {
+        let clock_bound_ns = u64::try_from(self.clock_bound.as_nanos()).unwrap_or(u64::MAX);
+        if is_chinwag_history(head) {
             if self.initial.is_some() {
                 return Err(CheckError::Initial(name));
             }
-            let mut ledger =
+            let mut history =
                 CompactHistory::read(source).map_err(|source| CheckError::History { path: name, source })?;
-            ledger.widen(bound);
-            let settings = self.settings(ledger.model());
-            self.write_reads(&ledger, &settings)?;
-            return Ok(Found::Report(Box::new(check(&ledger, &settings))));
+            history.widen(clock_bound_ns);
+            let settings = self.settings(history.model());
+            self.write_reads(&history, &settings)?;
+            return Ok(CheckOutcome::Report(Box::new(check(&history, &settings))));
         }
         let imported = import::read_with_initial(source, self.initial.as_deref());
         let log = match imported.map_err(|source| CheckError::Import { path: name.clone(), source })? {
-            ImportedFile::Operations(log) => log.widened(bound),
+            ImportedFile::Operations(log) => log.widened(clock_bound_ns),
             ImportedFile::Transactions(_) if self.reads.is_some() || !self.only.is_empty() => {
                 return Err(CheckError::Transactions(name));
             }
             ImportedFile::Transactions(log) => {
-                return Ok(Found::Isolation(Box::new(check_transactions(&log))));
+                return Ok(CheckOutcome::Isolation(Box::new(check_transactions(&log))));
             }
         };
-        let (ledger, settings) =
+        let (history, settings) =
             (CompactHistory::from_history(&log.history()), log.settings(&self.settings(log.model)));
-        self.write_reads(&ledger, &settings)?;
-        Ok(Found::Report(Box::new(check_imported(&log, &ledger, &settings))))
+        self.write_reads(&history, &settings)?;
+        Ok(CheckOutcome::Report(Box::new(check_imported(&log, &history, &settings))))
     }
 
     /// Writes the table of reads, if it is wanted: beside its place, and there once it is whole.
-    fn write_reads(&self, ledger: &CompactHistory, settings: &CheckSettings) -> Result<(), CheckError> {
+    fn write_reads(&self, history: &CompactHistory, settings: &CheckSettings) -> Result<(), CheckError> {
         let Some(path) = &self.reads else { return Ok(()) };
         let name = path.display().to_string();
         let is_parquet = path.extension().is_some_and(|extension| extension == "parquet");
-        let reads = ReadTable::new(ledger, settings);
+        let reads = ReadTable::new(history, settings);
         let write = || {
-            let mut file = output::beside(path)?;
+            let mut file = output::temp_file_beside(path)?;
             if is_parquet {
                 write_parquet(&reads, file.as_file_mut())?;
             } else {
@@ -221,9 +221,9 @@ impl CheckCommand {
         write().map_err(|source| CheckError::Reads { path: name, source })
     }
 
-    fn settings(&self, by_default: DataModel) -> CheckSettings {
+    fn settings(&self, default_model: DataModel) -> CheckSettings {
         let model = match self.model {
-            None => by_default,
+            None => default_model,
             Some(ModelName::Siblings) => DataModel::Siblings,
             Some(ModelName::Register) => DataModel::Register,
         };
@@ -232,15 +232,15 @@ impl CheckCommand {
         CheckSettings { only, step_budget: self.budget, listed_max, ..CheckSettings::new(model) }
     }
 
-    fn self_test(&self) -> Result<Exit, Failure> {
-        let found = chinwag_observer::oracle::self_test(chinwag_observer::oracle::SelfTestSize::FULL);
+    fn self_test(&self) -> Result<Exit, CliError> {
+        let report = chinwag_observer::oracle::self_test(chinwag_observer::oracle::SelfTestSize::FULL);
         if self.json {
-            let document = serde_json::to_value(&found).expect("every map of a self-test has string keys");
+            let document = serde_json::to_value(&report).expect("every map of a self-test has string keys");
             output::print_json(&document)?;
         } else {
-            output::print(&found.render())?;
+            output::print(&report.render())?;
         }
-        Ok(if found.is_clean() { Exit::Done } else { Exit::Broken })
+        Ok(if report.is_clean() { Exit::Success } else { Exit::Violation })
     }
 }
 
@@ -257,7 +257,7 @@ fn write_parquet(_: &ReadTable<'_>, _: &mut File) -> io::Result<()> {
 }
 
 /// Whether a file is a history of chinwag's: its lines are objects with one field, which says what they are.
-fn is_ours(head: &[u8]) -> bool {
+fn is_chinwag_history(head: &[u8]) -> bool {
     const RECORDS: [&str; 6] = ["chinwag_history", "op", "event", "link", "repair", "measured_from"];
     let mut words = head.split(|byte| *byte == b'"');
     let is_object = words.next().is_some_and(|before| before.trim_ascii() == b"{");
@@ -266,14 +266,14 @@ fn is_ours(head: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_ours;
+    use super::is_chinwag_history;
 
     #[test]
-    fn a_history_of_ours_is_known_by_its_first_record() {
-        assert!(is_ours(b"{\"chinwag_history\":{}}"));
-        assert!(is_ours(b"{ \"op\": {"), "one without its header is ours, and refused for that");
+    fn chinwag_history_is_recognized_by_first_record() {
+        assert!(is_chinwag_history(b"{\"chinwag_history\":{}}"));
+        assert!(is_chinwag_history(b"{ \"op\": {"), "one without its header is ours, and refused for that");
         for other in ["{\"index\":0}", "[{\"op\":0}]", "{:op 1}", "0\t:invoke", ""] {
-            assert!(!is_ours(other.as_bytes()), "{other}");
+            assert!(!is_chinwag_history(other.as_bytes()), "{other}");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, Consistency, SetupError};
 
-use super::failure::{Explained, Failure};
+use super::failure::{CliError, Diagnostic};
 use super::output;
 use super::request::read_failed;
 use super::secret;
@@ -17,7 +17,7 @@ use super::secret;
 /// Whom to ask, and as who.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
-pub(crate) struct Connection {
+pub(crate) struct ConnectionArgs {
     /// A member to ask, HOST or HOST:PORT; several are tried in order
     ///
     /// What is about one member asks the first alone: status, leave, recover, dump, repair, console, metrics,
@@ -42,15 +42,15 @@ pub(crate) struct Connection {
 
 /// Whose keys a request is about.
 #[derive(Debug, clap::Args)]
-pub(crate) struct InBucket {
+pub(crate) struct BucketArgs {
     /// The bucket of the key [default: default]
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
 }
 
-impl InBucket {
+impl BucketArgs {
     /// A client for the keys of the bucket.
-    pub(crate) fn of(&self, client: Client) -> Client {
+    pub(crate) fn apply_to(&self, client: Client) -> Client {
         match &self.bucket {
             Some(name) => client.bucket(name),
             None => client,
@@ -60,7 +60,7 @@ impl InBucket {
 
 /// How the answer is printed.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Output {
+pub(crate) struct OutputArgs {
     /// Print JSON; bytes that are no text appear in base64, in a field whose name ends in _base64
     #[arg(long)]
     pub(crate) json: bool,
@@ -68,7 +68,7 @@ pub(crate) struct Output {
 
 /// How many replicas must take part.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Level {
+pub(crate) struct ConsistencyArgs {
     /// How many replicas must answer: one, quorum, all, or a number
     #[arg(long, value_name = "LEVEL", default_value_t)]
     pub(crate) consistency: Consistency,
@@ -83,7 +83,7 @@ pub(crate) struct Level {
 pub(crate) enum AddressError {
     /// It has no host, or a port that is none.
     #[error("`{0}` is not an address")]
-    Form(String),
+    Malformed(String),
     /// Its host name has no address now; it may later.
     #[error("cannot resolve `{name}`: {source}")]
     Resolve {
@@ -94,67 +94,73 @@ pub(crate) enum AddressError {
     },
 }
 
-impl Explained for AddressError {
+impl Diagnostic for AddressError {
     fn hint(&self) -> Option<String> {
         match self {
-            Self::Form(_) => Some("an address is HOST:PORT, or HOST for port 7001".to_owned()),
+            Self::Malformed(_) => Some("an address is HOST:PORT, or HOST for port 7001".to_owned()),
             Self::Resolve { .. } => None,
         }
     }
 }
 
-impl Connection {
+impl ConnectionArgs {
     /// A client of any of the members.
-    pub(crate) fn client(&self) -> Result<Client, Failure> {
-        self.client_of(&self.connect)
+    pub(crate) fn client(&self) -> Result<Client, CliError> {
+        self.client_for_names(&self.connect)
     }
 
     /// A client of each member that is alive. Those that are not are named.
-    pub(crate) async fn client_of_each(&self) -> Result<Vec<Client>, Failure> {
-        let any = self.client()?;
-        let members = any.members().await;
-        any.close().await;
+    pub(crate) async fn client_per_live_node(&self) -> Result<Vec<Client>, CliError> {
+        let seed_client = self.client()?;
+        let members = seed_client.members().await;
+        seed_client.close().await;
         let mut clients = Vec::new();
         for member in members.map_err(read_failed)? {
             if member.state == MemberState::Alive {
                 clients.push(self.client_at(&[member.address])?);
             } else {
-                output::note(&format!("warning: {} is not asked: it is {}", member.name, member.state));
+                output::print_stderr(&format!(
+                    "warning: {} is not asked: it is {}",
+                    member.name, member.state
+                ));
             }
         }
         Ok(clients)
     }
 
     /// A client of any of the members that were given, and after them of `others`.
-    pub(crate) fn client_and(&self, others: impl Iterator<Item = SocketAddr>) -> Result<Client, Failure> {
+    pub(crate) fn client_with_extra_nodes(
+        &self,
+        others: impl Iterator<Item = SocketAddr>,
+    ) -> Result<Client, CliError> {
         self.client_at(&resolve_all(&self.connect)?.into_iter().chain(others).collect::<Vec<_>>())
     }
 
-    fn client_at(&self, addresses: &[SocketAddr]) -> Result<Client, Failure> {
+    fn client_at(&self, addresses: &[SocketAddr]) -> Result<Client, CliError> {
         client_at(&self.secret, addresses, self.timeout)
     }
 
     /// A client of the first member alone, for what is about one member.
-    pub(crate) fn client_of_first(&self) -> Result<Client, Failure> {
-        self.client_of(self.connect.get(..1).unwrap_or_default())
+    pub(crate) fn first_node_client(&self) -> Result<Client, CliError> {
+        self.client_for_names(self.connect.get(..1).unwrap_or_default())
     }
 
-    fn client_of(&self, names: &[String]) -> Result<Client, Failure> {
+    fn client_for_names(&self, names: &[String]) -> Result<Client, CliError> {
         // For its warnings and hints.
         resolve_all(names)?;
-        let names: Vec<_> = names.iter().filter_map(|it| with_port(it).ok()).collect();
+        let names: Vec<_> = names.iter().filter_map(|name| with_port(name).ok()).collect();
         connect(&names, &self.secret, self.timeout)
     }
 
     /// Whether the first member is a name that several machines answer to.
     pub(crate) fn is_first_ambiguous(&self) -> bool {
         let (v4, v6): (BTreeSet<_>, _) =
-            resolve(self.first()).unwrap_or_default().into_iter().partition(SocketAddr::is_ipv4);
+            resolve(self.first_address()).unwrap_or_default().into_iter().partition(SocketAddr::is_ipv4);
         v4.len().max(v6.len()) > 1
     }
 
     /// The first member, as it was given.
-    pub(crate) fn first(&self) -> &str {
+    pub(crate) fn first_address(&self) -> &str {
         self.connect.first().map_or("", String::as_str)
     }
 }
@@ -164,13 +170,13 @@ pub(crate) fn client_at(
     secret: &Path,
     addresses: &[SocketAddr],
     timeout: Duration,
-) -> Result<Client, Failure> {
+) -> Result<Client, CliError> {
     connect(&Vec::from_iter(addresses.iter().map(SocketAddr::to_string)), secret, timeout)
 }
 
-fn connect(members: &[String], secret: &Path, timeout: Duration) -> Result<Client, Failure> {
-    secret::warn_if_open(secret);
-    match Client::connect(&members.join(","), secret) {
+fn connect(nodes: &[String], secret: &Path, timeout: Duration) -> Result<Client, CliError> {
+    secret::warn_if_world_readable(secret);
+    match Client::connect(&nodes.join(","), secret) {
         Err(SetupError::Secret(path, source)) => {
             Err(secret::SecretFileError::Read { path: path.display().to_string(), source }.into())
         }
@@ -193,7 +199,7 @@ pub(crate) fn resolve_all(names: &[String]) -> Result<Vec<SocketAddr>, AddressEr
     match first_error {
         Some(error) if addresses.is_empty() => Err(error),
         Some(error) => {
-            output::note(&format!("warning: {error}"));
+            output::print_stderr(&format!("warning: {error}"));
             Ok(addresses)
         }
         None => Ok(addresses),
@@ -207,17 +213,17 @@ fn resolve(name: &str) -> Result<Vec<SocketAddr>, AddressError> {
     }
 }
 
-/// An address as `HOST:PORT`, with the port where members listen unless they are told otherwise if it has none.
+/// An address as `HOST:DEFAULT_PORT`, with the port where members listen unless they are told otherwise if it has none.
 pub(crate) fn with_port(address: &str) -> Result<String, AddressError> {
-    const PORT: u16 = 7001;
+    const DEFAULT_PORT: u16 = 7001;
     let address = address.trim();
     if let Ok(ip) = address.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, PORT).to_string());
+        return Ok(SocketAddr::new(ip, DEFAULT_PORT).to_string());
     }
     match address.rsplit_once(':') {
-        None if !address.is_empty() => Ok(format!("{address}:{PORT}")),
+        None if !address.is_empty() => Ok(format!("{address}:{DEFAULT_PORT}")),
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(address.to_owned()),
-        None | Some(_) => Err(AddressError::Form(address.to_owned())),
+        None | Some(_) => Err(AddressError::Malformed(address.to_owned())),
     }
 }
 
@@ -234,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_have_a_unit_and_are_not_zero() {
+    fn timeout_requires_unit_and_nonzero_value() {
         assert_eq!(parse_timeout("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse_timeout("1m 5s"), Ok(Duration::from_secs(65)));
         for text in ["5", "0s", "1ns", "soon", ""] {
@@ -243,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_keep_their_order_and_have_a_port_of_their_own() {
+    fn addresses_keep_order_and_get_default_port() {
         let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>();
         let both = ["127.0.0.1:7002".parse().unwrap(), "[::1]:7001".parse().unwrap()];
         for given in
@@ -254,7 +260,7 @@ mod tests {
         assert_eq!(with_port("db.internal").unwrap(), "db.internal:7001");
         assert_eq!(resolve_all(&names(&["127.0.0.1:port", "127.0.0.1:7002"])).unwrap(), both[..1]);
         for wrong in ["", ":7001", "127.0.0.1:", "127.0.0.1:70010"] {
-            assert!(matches!(resolve_all(&names(&[wrong])), Err(AddressError::Form(_))), "{wrong}");
+            assert!(matches!(resolve_all(&names(&[wrong])), Err(AddressError::Malformed(_))), "{wrong}");
         }
     }
 }

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use chinwag_observer::lab::Experiment;
 
 use super::experiment::{
-    LabError, Load, Results, data_directory, describe, run_live, summarize, this_machine, verdict,
+    ExperimentArgs, ExperimentCommandError, RunDirectory, data_directory, describe_results, exit_for_summary,
+    local_system, run_live, summarize,
 };
-use super::failure::{Exit, Failure};
-use super::format::ResultsOutput;
+use super::failure::{CliError, Exit};
+use super::format::ResultsOutputArgs;
 use super::output;
 use super::scenario;
-use super::threshold::Thresholds;
+use super::threshold::ThresholdArgs;
 
 /// The shipped scenario that is played unless another is given.
 const QUICKSTART: &str = "quickstart";
@@ -31,44 +32,45 @@ pub(crate) struct DemoCommand {
     seed: Option<u64>,
 
     #[command(flatten)]
-    load: Load,
+    load: ExperimentArgs,
 
     #[command(flatten)]
-    thresholds: Thresholds,
+    thresholds: ThresholdArgs,
 
     #[command(flatten)]
-    output: ResultsOutput,
+    output: ResultsOutputArgs,
 }
 
 impl DemoCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        self.thresholds.check()?;
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        self.thresholds.validate()?;
         let experiment = self.experiment()?;
-        let mut results = Results::begin(&self.load)?;
+        let mut run_directory = RunDirectory::create(&self.load)?;
         let format = self.output.format();
         let data = data_directory()?;
-        let world = this_machine(&data);
-        let findings = run_live(experiment, world, results.history(), self.output.shown()).await?;
-        let summary = summarize(&findings, self.command());
-        let files = results.write(&summary)?;
-        let text =
-            format.map_or_else(|| describe(&findings, &summary, &files), |format| format.render(&summary));
+        let system = local_system(&data);
+        let results =
+            run_live(experiment, system, run_directory.history(), self.output.progress_mode()).await?;
+        let summary = summarize(&results, self.replay_command());
+        let files = run_directory.write(&summary)?;
+        let text = format
+            .map_or_else(|| describe_results(&results, &summary, &files), |format| format.render(&summary));
         output::print(&text)?;
-        self.thresholds.judge(&summary, verdict(&summary))
+        self.thresholds.apply(&summary, exit_for_summary(&summary))
     }
 
-    fn experiment(&self) -> Result<Experiment, LabError> {
+    fn experiment(&self) -> Result<Experiment, ExperimentCommandError> {
         let scenario = scenario::load(&self.scenario)?;
         let seed = self.seed.unwrap_or(scenario.seed);
-        self.load.experiment(scenario::shape(&scenario, None), scenario, seed)
+        self.load.experiment(scenario::topology(&scenario, None), scenario, seed)
     }
 
     /// The command that runs the same again.
-    fn command(&self) -> String {
+    fn replay_command(&self) -> String {
         let scenario = Some(&self.scenario).filter(|path| path.as_path() != Path::new(QUICKSTART));
         let scenario = scenario.map(|path| format!(" --scenario {}", path.display()));
         let seed = self.seed.map(|seed| format!(" --seed {seed}"));
-        let given = [scenario, seed].into_iter().flatten().collect::<String>();
-        format!("chinwag demo{given}{}", self.load.flags())
+        let flags = [scenario, seed].into_iter().flatten().collect::<String>();
+        format!("chinwag demo{flags}{}", self.load.flags())
     }
 }

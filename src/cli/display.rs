@@ -10,11 +10,11 @@ use super::live::{LiveView, phase};
 use super::output;
 
 /// A simulation gets this long before its progress is shown.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
 /// What a user wants to see meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub(crate) enum ProgressMode {
     Nothing,
     Progress,
     LiveView,
@@ -22,12 +22,12 @@ pub(crate) enum Shown {
 
 /// Shows it.
 #[derive(Debug)]
-pub(crate) enum Display {
+pub(crate) enum ExperimentDisplay {
     Nothing,
-    /// From `since` on there is something worth a bar.
+    /// From `visible_from` on there is something worth a bar.
     Bar {
         bar: ProgressBar,
-        since: Instant,
+        visible_from: Instant,
     },
     /// A line for each phase; this is the last one told.
     Lines {
@@ -36,20 +36,20 @@ pub(crate) enum Display {
     LiveView(Box<LiveView>),
 }
 
-impl Display {
+impl ExperimentDisplay {
     /// Of a run in real time, of this name.
-    pub(crate) fn live(shown: Shown, name: &str) -> Self {
+    pub(crate) fn live(mode: ProgressMode, name: &str) -> Self {
         const STARTING: &str = "starting the members";
-        match shown {
-            Shown::Nothing => Self::Nothing,
-            Shown::LiveView => Self::LiveView(Box::new(LiveView::new(name))),
-            Shown::Progress if io::stderr().is_terminal() => {
-                let bar = bar();
+        match mode {
+            ProgressMode::Nothing => Self::Nothing,
+            ProgressMode::LiveView => Self::LiveView(Box::new(LiveView::new(name))),
+            ProgressMode::Progress if io::stderr().is_terminal() => {
+                let bar = new_progress_bar();
                 bar.set_message(STARTING);
-                Self::Bar { bar, since: Instant::now() }
+                Self::Bar { bar, visible_from: Instant::now() }
             }
-            Shown::Progress => {
-                output::note(STARTING);
+            ProgressMode::Progress => {
+                output::print_stderr(STARTING);
                 Self::Lines { phase: String::new() }
             }
         }
@@ -57,36 +57,36 @@ impl Display {
 
     /// Of a simulation: it says nothing of what is over within two seconds, and nothing at all where there is no terminal, as
     /// one that nobody watches is told by its results.
-    pub(crate) fn simulated(shown: Shown, name: &str) -> Self {
-        match shown {
-            Shown::LiveView => Self::live(shown, name),
-            Shown::Progress if io::stderr().is_terminal() => {
-                Self::Bar { bar: bar(), since: Instant::now() + PATIENCE }
+    pub(crate) fn simulated(mode: ProgressMode, name: &str) -> Self {
+        match mode {
+            ProgressMode::LiveView => Self::live(mode, name),
+            ProgressMode::Progress if io::stderr().is_terminal() => {
+                Self::Bar { bar: new_progress_bar(), visible_from: Instant::now() + PROGRESS_DELAY }
             }
-            Shown::Progress | Shown::Nothing => Self::Nothing,
+            ProgressMode::Progress | ProgressMode::Nothing => Self::Nothing,
         }
     }
 
     pub(crate) fn show(&mut self, progress: &ExperimentProgress) {
         let elapsed = progress.elapsed.min(progress.duration);
-        let now = || format!("{:>4.1} s", elapsed.as_secs_f64());
+        let timestamp = || format!("{:>4.1} s", elapsed.as_secs_f64());
         match self {
             Self::Nothing => {}
-            Self::Bar { since, .. } if Instant::now() < *since => {}
+            Self::Bar { visible_from: since, .. } if Instant::now() < *since => {}
             Self::Bar { bar, .. } => {
                 let millis = |time: Duration| time.as_millis().try_into().unwrap_or(u64::MAX);
                 bar.set_length(millis(progress.duration));
                 bar.set_position(millis(elapsed));
                 bar.set_message(format!(
                     "{}  {:>6} operations  {}",
-                    now(),
+                    timestamp(),
                     progress.operations,
                     phase(progress)
                 ));
             }
-            Self::Lines { phase: told } if *told != phase(progress) => {
-                phase(progress).clone_into(told);
-                output::note(&format!("{}  {told}", now()));
+            Self::Lines { phase: last_phase } if *last_phase != phase(progress) => {
+                phase(progress).clone_into(last_phase);
+                output::print_stderr(&format!("{}  {last_phase}", timestamp()));
             }
             Self::Lines { .. } => {}
             Self::LiveView(view) => view.show(progress),
@@ -102,7 +102,7 @@ impl Display {
     }
 }
 
-fn bar() -> ProgressBar {
+fn new_progress_bar() -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {msg}");
     ProgressBar::new(0).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }

@@ -6,9 +6,9 @@ use chinwag_client::wire::{DumpEntry, WireDot};
 use chinwag_client::{Client, RequestError};
 use serde_json::{Map, Value as Json, json};
 
-use super::connection::{Connection, Output};
-use super::failure::{Exit, Failure};
-use super::output::OutputFailed;
+use super::connection::{ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit};
+use super::output::StdoutError;
 use super::request::read_failed;
 use super::text::{self, readable};
 
@@ -19,34 +19,34 @@ use super::text::{self, readable};
 #[derive(Debug, clap::Args)]
 pub(crate) struct DumpCommand {
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl DumpCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let client = self.connection.client_of_first()?;
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.connection.first_node_client()?;
         let printed = print_all(&client, self.output.json).await;
         client.close().await;
-        printed.map(|()| Exit::Done)
+        printed.map(|()| Exit::Success)
     }
 }
 
-async fn print_all(client: &Client, as_json: bool) -> Result<(), Failure> {
+async fn print_all(client: &Client, as_json: bool) -> Result<(), CliError> {
     let mut out = BufWriter::new(io::stdout());
     let mut after = None;
     loop {
         let page = client.dump(after.clone()).await.map_err(read_failed)?;
         if !as_json && after.is_none() {
-            out.write_all(HEADINGS.as_bytes()).map_err(OutputFailed)?;
+            out.write_all(HEADINGS.as_bytes()).map_err(StdoutError)?;
         }
         for entry in &page.entries {
-            let text = if as_json { format!("{}\n", json(entry)) } else { render(entry) };
-            out.write_all(text.as_bytes()).map_err(OutputFailed)?;
+            let text = if as_json { format!("{}\n", to_json(entry)) } else { render(entry) };
+            out.write_all(text.as_bytes()).map_err(StdoutError)?;
         }
-        out.flush().map_err(OutputFailed)?;
+        out.flush().map_err(StdoutError)?;
         if page.next.is_none() {
             return Ok(());
         }
@@ -69,7 +69,7 @@ fn render(entry: &DumpEntry) -> String {
             Some(value) => readable(value),
             None => "(deleted)".into(),
         };
-        let hint = entry.hint_for.as_ref().map(|member| format!("  (hint for {member})"));
+        let hint = entry.hint_for.as_ref().map(|node| format!("  (hint for {node})"));
         out.push_str(&format!(
             "{:>9}  {:<8}  {:<24}  {:<20}  {value}{}\n",
             entry.partition,
@@ -82,7 +82,7 @@ fn render(entry: &DumpEntry) -> String {
     out
 }
 
-fn json(entry: &DumpEntry) -> Json {
+fn to_json(entry: &DumpEntry) -> Json {
     let version = |(dot, value): &(WireDot, Option<bytes::Bytes>)| {
         let mut object = Map::new();
         match value {
@@ -94,12 +94,12 @@ fn json(entry: &DumpEntry) -> Json {
         object.insert("dot".to_owned(), json!(text::dot(*dot)));
         Json::Object(object)
     };
-    let mut object = text::object_about(&entry.key);
+    let mut object = text::object_with_key(&entry.key);
     object.insert("bucket".to_owned(), json!(entry.bucket));
     object.insert("partition".to_owned(), json!(entry.partition));
     object.insert("versions".to_owned(), entry.versions.iter().map(version).collect());
-    if let Some(member) = &entry.hint_for {
-        object.insert("hint_for".to_owned(), json!(member));
+    if let Some(node) = &entry.hint_for {
+        object.insert("hint_for".to_owned(), json!(node));
     }
     Json::Object(object)
 }
@@ -134,7 +134,7 @@ mod tests {
             "key": "cart", "bucket": "default", "partition": 63,
             "versions": [{"value": "2 x tea", "dot": "00000000000000ab:7"}, {"deleted": true, "dot": "00000000000000cd:1"}],
         });
-        assert_eq!(json(&entry(None)), expected);
-        assert_eq!(json(&entry(Some("d")))["hint_for"], "d");
+        assert_eq!(to_json(&entry(None)), expected);
+        assert_eq!(to_json(&entry(Some("d")))["hint_for"], "d");
     }
 }

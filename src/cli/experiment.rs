@@ -20,37 +20,37 @@ use chinwag_observer::table::table;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::display::{Display, Shown};
-use super::failure::{Exit, Explained};
-use super::load::{LoadSettings, LoadSettingsError};
+use super::display::{ExperimentDisplay, ProgressMode};
+use super::failure::{Diagnostic, Exit};
 use super::node::SystemClock;
 use super::output;
-use super::repairs::RepairSettings;
-use super::runs::{RUNS, RunFile};
-use super::signals::asked_to_end;
+use super::repair_args::RepairArgs;
+use super::runs::{DEFAULT_RUNS_DIRECTORY, RunFile};
+use super::signals::shutdown_signal;
+use super::workload::{WorkloadArgs, WorkloadArgsError};
 
 /// The load of an experiment, what its members do against it, and where its results go.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Load {
+pub(crate) struct ExperimentArgs {
     #[command(flatten)]
-    settings: LoadSettings,
+    settings: WorkloadArgs,
 
     #[command(flatten)]
-    repairs: RepairSettings,
+    repairs: RepairArgs,
 
     /// What becomes of concurrent writes: they stay side by side, the last one wins by the members' clocks, or a majority
     /// orders them; then a write that knows what it overwrites is a compare-and-set, and the run must be linearizable
-    #[arg(long, value_name = "KIND", value_enum, default_value_t = BucketKind::Siblings)]
-    kind: BucketKind,
+    #[arg(long, value_name = "KIND", value_enum, default_value_t = BucketKindArg::Siblings)]
+    kind: BucketKindArg,
 
     /// Where a directory with the results is made
-    #[arg(long, help_heading = "Results", value_name = "DIR", default_value = RUNS)]
+    #[arg(long, help_heading = "Results", value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY)]
     out: PathBuf,
 }
 
 /// The kind of the bucket that an experiment's keys are in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum BucketKind {
+enum BucketKindArg {
     Siblings,
     Lww,
     Register,
@@ -58,15 +58,15 @@ enum BucketKind {
 
 /// An experiment could not be run to its end.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LabError {
+pub(crate) enum ExperimentCommandError {
     #[error(transparent)]
     Load(#[from] ScenarioLoadError),
-    #[error("there is no scenario {}: give a file, or one of {}", .0.display(), super::scenario::shipped())]
+    #[error("there is no scenario {}: give a file, or one of {}", .0.display(), super::scenario::built_in_names())]
     NoScenario(PathBuf),
     #[error("the scenario does not fit the cluster: {0}")]
     Scenario(#[from] ScenarioError),
     #[error(transparent)]
-    Settings(#[from] LoadSettingsError),
+    Settings(#[from] WorkloadArgsError),
     #[error("cannot make a directory for the members' data: {0}")]
     Data(#[source] io::Error),
     #[error(transparent)]
@@ -83,38 +83,38 @@ pub(crate) enum LabError {
     Interrupted,
 }
 
-impl Explained for LabError {}
+impl Diagnostic for ExperimentCommandError {}
 
-impl From<ExperimentError> for LabError {
+impl From<ExperimentError> for ExperimentCommandError {
     fn from(error: ExperimentError) -> Self {
         Self::Experiment(Box::new(error))
     }
 }
 
-impl Load {
-    /// The experiment that puts this load on a cluster of `shape` while `scenario` is played.
+impl ExperimentArgs {
+    /// The experiment that puts this load on a cluster of `topology` while `scenario` is played.
     pub(crate) fn experiment(
         &self,
-        shape: ClusterShape,
+        topology: ClusterShape,
         scenario: Scenario,
         seed: u64,
-    ) -> Result<Experiment, LabError> {
-        let names = shape.names();
+    ) -> Result<Experiment, ExperimentCommandError> {
+        let names = topology.names();
         let scenario = scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
         scenario.check_nodes(names.iter().map(|name| name.as_str()))?;
-        let kind = match (self.kind, self.settings.asks_registers()) {
-            (BucketKind::Siblings, false) => ConflictPolicy::Siblings,
-            (BucketKind::Lww, false) => ConflictPolicy::Lww,
-            (BucketKind::Lww, true) => return Err(LoadSettingsError::NotForRegisters("--kind lww").into()),
-            (BucketKind::Register, _) | (BucketKind::Siblings, true) => ConflictPolicy::Register,
+        let kind = match (self.kind, self.settings.is_register_workload()) {
+            (BucketKindArg::Siblings, false) => ConflictPolicy::Siblings,
+            (BucketKindArg::Lww, false) => ConflictPolicy::Lww,
+            (BucketKindArg::Lww, true) => return Err(WorkloadArgsError::NotForRegisters("--kind lww").into()),
+            (BucketKindArg::Register, _) | (BucketKindArg::Siblings, true) => ConflictPolicy::Register,
         };
         let settings =
             if kind == ConflictPolicy::Register { &self.settings.for_registers()? } else { &self.settings };
-        let keys = settings.records(shape);
-        let workload = settings.workload(shape, seed)?;
+        let keys = settings.initial_keys(topology);
+        let workload = settings.workload(topology, seed)?;
         let mut configuration = json!({
             "members": names.len(),
-            "preset": match shape {
+            "preset": match topology {
                 ClusterShape::Preset(preset) => Some(preset.to_string()),
                 ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => None,
             },
@@ -125,7 +125,7 @@ impl Load {
         for (name, value) in settings.configuration().into_iter().chain(self.repairs.configuration()) {
             configuration[name] = value;
         }
-        let mut cluster = self.repairs.cluster(shape);
+        let mut cluster = self.repairs.cluster(topology);
         if kind != ConflictPolicy::Siblings {
             (configuration["kind"], cluster.kind) = (json!(kind), kind);
         }
@@ -140,26 +140,27 @@ impl Load {
     /// The flags that give this load again.
     pub(crate) fn flags(&self) -> String {
         let kind = match self.kind {
-            BucketKind::Siblings => "",
-            BucketKind::Lww => " --kind lww",
-            BucketKind::Register => " --kind register",
+            BucketKindArg::Siblings => "",
+            BucketKindArg::Lww => " --kind lww",
+            BucketKindArg::Register => " --kind register",
         };
         self.settings.flags() + &self.repairs.flags() + kind
     }
 
     /// Makes a directory for one run's results, named by the time.
-    pub(crate) fn directory(&self) -> Result<PathBuf, LabError> {
+    pub(crate) fn create_run_directory(&self) -> Result<PathBuf, ExperimentCommandError> {
         let now = SystemTime::UNIX_EPOCH + SystemClock.now();
         let name = humantime::format_rfc3339_seconds(now).to_string().replace(':', "-");
-        let failed = |path: &Path, source| LabError::Write { path: path.to_owned(), source };
-        std::fs::create_dir_all(&self.out).map_err(|source| failed(&self.out, source))?;
+        let write_error =
+            |path: &Path, source| ExperimentCommandError::Write { path: path.to_owned(), source };
+        std::fs::create_dir_all(&self.out).map_err(|source| write_error(&self.out, source))?;
         // A second run within the second gets a number.
         let names = std::iter::once(name.clone()).chain((2..).map(|number| format!("{name}-{number}")));
         for path in names.map(|name| self.out.join(name)) {
             match std::fs::create_dir(&path) {
                 Ok(()) => return Ok(path),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(source) => return Err(failed(&path, source)),
+                Err(source) => return Err(write_error(&path, source)),
             }
         }
         unreachable!("there is always another number")
@@ -167,36 +168,36 @@ impl Load {
 }
 
 /// A directory for the data of an experiment's members; it is deleted when it is dropped.
-pub(crate) fn data_directory() -> Result<TempDir, LabError> {
-    tempfile::tempdir().map_err(LabError::Data)
+pub(crate) fn data_directory() -> Result<TempDir, ExperimentCommandError> {
+    tempfile::tempdir().map_err(ExperimentCommandError::Data)
 }
 
 /// The real sockets and disks of this machine, with the members' data below `directory`.
-pub(crate) fn this_machine(directory: &TempDir) -> SystemUnderTest {
+pub(crate) fn local_system(directory: &TempDir) -> SystemUnderTest {
     SystemUnderTest::Live { directory: directory.path().to_owned(), clock: Arc::new(SystemClock) }
 }
 
 /// Runs an experiment in real time until it ends or Ctrl-C.
 pub(crate) async fn run_live(
     experiment: Experiment,
-    world: SystemUnderTest,
+    system: SystemUnderTest,
     keep: HistoryStorage,
-    shown: Shown,
-) -> Result<ExperimentResults, LabError> {
-    let mut display = Display::live(shown, &experiment.scenario.name);
+    progress_mode: ProgressMode,
+) -> Result<ExperimentResults, ExperimentCommandError> {
+    let mut display = ExperimentDisplay::live(progress_mode, &experiment.scenario.name);
     let mut on_progress = |progress| display.show(&progress);
     let before = cpu_time().zip(Some(Instant::now()));
-    let running = experiment.run(world, keep, &mut on_progress);
-    let findings = tokio::select! {
+    let running = experiment.run(system, keep, &mut on_progress);
+    let results = tokio::select! {
         biased;
-        _ = asked_to_end() => Err(LabError::Interrupted),
-        findings = Box::pin(running) => findings.map_err(LabError::from),
+        _ = shutdown_signal() => Err(ExperimentCommandError::Interrupted),
+        results = Box::pin(running) => results.map_err(ExperimentCommandError::from),
     };
     display.clear();
-    let spent = before.and_then(|(before, begun)| Some((cpu_time()?.checked_sub(before)?, begun.elapsed())));
-    findings.map(|mut findings| {
-        findings.load.cpu_share = spent.map(|(spent, wall)| spent.as_secs_f64() / wall.as_secs_f64());
-        findings
+    let spent = before.and_then(|(before, start)| Some((cpu_time()?.checked_sub(before)?, start.elapsed())));
+    results.map(|mut results| {
+        results.load.cpu_share = spent.map(|(spent, wall)| spent.as_secs_f64() / wall.as_secs_f64());
+        results
     })
 }
 
@@ -211,57 +212,61 @@ fn cpu_time() -> Option<Duration> {
 }
 
 /// What the findings amount to; `command` runs the same again.
-pub(crate) fn summarize(findings: &ExperimentResults, command: String) -> RunSummary {
+pub(crate) fn summarize(results: &ExperimentResults, command: String) -> RunSummary {
     let about = RunDetails {
         command,
         program: concat!("chinwag ", env!("CARGO_PKG_VERSION")).to_owned(),
-        leader: findings.leader.clone(),
-        converged_after_ms: findings.converged_after.map(|it| it.as_secs_f64() * 1000.0),
-        violations: findings.violations.clone(),
-        unsent: findings.unsent,
-        load: findings.load,
-        repairs: RepairTotals::of(findings.activity.values()),
-        exchanges: findings.exchanges.clone(),
-        divergence: findings.divergence.clone(),
-        convergence: findings.convergence.clone(),
-        queues: findings.queues.clone(),
-        failure_detector: findings.failure_detector.clone(),
-        sessions: findings.sessions.clone(),
-        linearizability: findings.linearizability,
+        leader: results.leader.clone(),
+        converged_after_ms: results.converged_after.map(|it| it.as_secs_f64() * 1000.0),
+        violations: results.violations.clone(),
+        unsent: results.unsent,
+        load: results.load,
+        repairs: RepairTotals::of(results.activity.values()),
+        exchanges: results.exchanges.clone(),
+        divergence: results.divergence.clone(),
+        convergence: results.convergence.clone(),
+        queues: results.queues.clone(),
+        failure_detector: results.failure_detector.clone(),
+        sessions: results.sessions.clone(),
+        linearizability: results.linearizability,
     };
-    RunSummary::new(&findings.history, measure(&findings.compact_history, &MetricsSettings::default()), about)
+    RunSummary::new(&results.history, measure(&results.compact_history, &MetricsSettings::default()), about)
 }
 
 /// 0 if everything held that must hold, 1 otherwise. Where no operation was answered, nothing could break: that is said, and 4.
-pub(crate) fn verdict(summary: &RunSummary) -> Exit {
-    let held = summary.violations.is_empty() && summary.converged_after_ms.is_some();
+pub(crate) fn exit_for_summary(summary: &RunSummary) -> Exit {
+    let invariants_held = summary.violations.is_empty() && summary.converged_after_ms.is_some();
     let answered = summary.operations.saturating_sub(summary.unknown + summary.errors);
-    match (held, answered) {
-        (false, _) => Exit::Broken,
+    match (invariants_held, answered) {
+        (false, _) => Exit::Violation,
         (true, 0) => {
-            output::note("undecided: no operation was answered, so no invariant was put to the test");
+            output::print_stderr("undecided: no operation was answered, so no invariant was put to the test");
             Exit::Undecided
         }
         (true, _) if summary.linearizability.is_some_and(|it| !it.is_decided()) => Exit::Undecided,
-        (true, _) => Exit::Done,
+        (true, _) => Exit::Success,
     }
 }
 
 /// The results for a person: the table, what repaired what, the trace of a simulation, the files.
-pub(crate) fn describe(findings: &ExperimentResults, summary: &RunSummary, files: &[PathBuf]) -> String {
+pub(crate) fn describe_results(
+    results: &ExperimentResults,
+    summary: &RunSummary,
+    files: &[PathBuf],
+) -> String {
     let mut text = table(summary);
-    let unsent = format!("operations not sent in time: {}\n", findings.unsent);
+    let unsent = format!("operations not sent in time: {}\n", results.unsent);
     // Of another store's members nothing is known but their answers.
-    if findings.activity.is_empty() {
+    if results.activity.is_empty() {
         text.push_str(&format!("\n{unsent}"));
     } else {
         text.push_str(&format!("\n{}; {unsent}", describe_repairs(summary.repairs)));
-        text.push_str(&describe_beliefs(&findings.failure_detector));
+        text.push_str(&describe_failure_detection(&results.failure_detector));
     }
-    if findings.verdicts().reads() > 0 {
-        text.push_str(&format!("by the members' own count: {}\n", findings.verdicts()));
+    if results.verdicts().reads() > 0 {
+        text.push_str(&format!("by the members' own count: {}\n", results.verdicts()));
     }
-    if let Some(trace) = &findings.trace {
+    if let Some(trace) = &results.trace {
         text.push_str(&format!("trace {trace}\n"));
     }
     text.push('\n');
@@ -281,14 +286,15 @@ pub(crate) fn describe_repairs(repairs: RepairTotals) -> String {
 }
 
 /// What the members believed of each other, in a line.
-pub(crate) fn describe_beliefs(beliefs: &FailureDetectorStats) -> String {
-    let wrong = beliefs.wrongly_down.len();
-    let mut text =
-        format!("members: {wrong} times was a healthy one believed down by another that could reach it");
-    if let Some(after) = beliefs.one_view_after_ms {
+pub(crate) fn describe_failure_detection(stats: &FailureDetectorStats) -> String {
+    let false_positives = stats.wrongly_down.len();
+    let mut text = format!(
+        "members: {false_positives} times was a healthy one believed down by another that could reach it"
+    );
+    if let Some(after) = stats.one_view_after_ms {
         text.push_str(&format!("; one view {after:.0} ms after the last heal"));
     }
-    if let Some(after) = beliefs.restart_known_after_ms {
+    if let Some(after) = stats.restart_known_after_ms {
         text.push_str(&format!("; a restart known to all within {after:.0} ms"));
     }
     text.push('\n');
@@ -297,18 +303,18 @@ pub(crate) fn describe_beliefs(beliefs: &FailureDetectorStats) -> String {
 
 /// Where the results of one run go. Dropped before they are whole, it takes away what is there of them.
 #[derive(Debug)]
-pub(crate) struct Results {
+pub(crate) struct RunDirectory {
     directory: PathBuf,
-    is_whole: bool,
+    is_complete: bool,
 }
 
-impl Results {
+impl RunDirectory {
     /// A new directory in `--out`.
-    pub(crate) fn begin(load: &Load) -> Result<Self, LabError> {
-        Ok(Self { directory: load.directory()?, is_whole: false })
+    pub(crate) fn create(load: &ExperimentArgs) -> Result<Self, ExperimentCommandError> {
+        Ok(Self { directory: load.create_run_directory()?, is_complete: false })
     }
 
-    pub(crate) fn directory(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.directory
     }
 
@@ -318,28 +324,29 @@ impl Results {
     }
 
     /// Writes a history that was kept in memory.
-    pub(crate) fn write_history(&self, history: &History) -> Result<(), LabError> {
+    pub(crate) fn write_history(&self, history: &History) -> Result<(), ExperimentCommandError> {
         let path = self.directory.join(RunFile::History.name());
         let write = || history.write(std::fs::File::create_new(&path)?)?.flush();
-        write().map_err(|source| LabError::Write { path: path.clone(), source })
+        write().map_err(|source| ExperimentCommandError::Write { path: path.clone(), source })
     }
 
     /// Writes the rest, and says which files there are.
-    pub(crate) fn write(&mut self, summary: &RunSummary) -> Result<Vec<PathBuf>, LabError> {
+    pub(crate) fn write(&mut self, summary: &RunSummary) -> Result<Vec<PathBuf>, ExperimentCommandError> {
         let files = [RunFile::History.name(), RunFile::Summary.name(), "report.html"];
         let files = files.map(|name| self.directory.join(name));
         let [_, json, html] = &files;
         for (path, text) in [(json, summary.to_json()), (html, report(summary))] {
-            std::fs::write(path, text).map_err(|source| LabError::Write { path: path.clone(), source })?;
+            std::fs::write(path, text)
+                .map_err(|source| ExperimentCommandError::Write { path: path.clone(), source })?;
         }
-        self.is_whole = true;
+        self.is_complete = true;
         Ok(files.into())
     }
 }
 
-impl Drop for Results {
+impl Drop for RunDirectory {
     fn drop(&mut self) {
-        if !self.is_whole {
+        if !self.is_complete {
             std::fs::remove_dir_all(&self.directory).ok();
         }
     }

@@ -10,9 +10,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::check::read_history;
-use super::failure::{Exit, Failure};
+use super::failure::{CliError, Exit};
 use super::output;
-use super::runs::RUNS;
+use super::runs::DEFAULT_RUNS_DIRECTORY;
 
 /// Say why a read was stale: which write it missed, and what kept that from the replicas that answered
 ///
@@ -22,7 +22,7 @@ use super::runs::RUNS;
 #[derive(Debug, Args)]
 pub(crate) struct ExplainCommand {
     /// A run's directory, its history.jsonl, or - for standard input; of a directory of runs the latest
-    #[arg(value_name = "RUN", default_value = RUNS)]
+    #[arg(value_name = "RUN", default_value = DEFAULT_RUNS_DIRECTORY)]
     run: PathBuf,
     /// Explain this read, by its id in the history
     #[arg(long, value_name = "ID")]
@@ -36,34 +36,34 @@ pub(crate) struct ExplainCommand {
 }
 
 impl ExplainCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         let history = read_history(&self.run)?;
         match self.read {
             Some(read) => self.explain(&history, read),
             None if !history.operations.iter().any(Operation::is_answered_read) => {
-                output::note("undecided: no read of this history was answered");
+                output::print_stderr("undecided: no read of this history was answered");
                 Ok(Exit::Undecided)
             }
             None => self.list(&worst_stale_reads(&history, self.limit)),
         }
     }
 
-    fn explain(&self, history: &History, read: u64) -> Result<Exit, Failure> {
+    fn explain(&self, history: &History, read: u64) -> Result<Exit, CliError> {
         let explained = explain(history, read);
         match &explained {
             Ok(explanation) if self.json => output::print_json(&json!(explanation))?,
             Ok(explanation) => output::print(&explanation.to_string())?,
-            Err(mistaken @ (NotStaleError::Absent(_) | NotStaleError::Write(..))) => {
-                output::note(&format!("error: {mistaken}"));
+            Err(error @ (NotStaleError::Absent(_) | NotStaleError::Write(..))) => {
+                output::print_stderr(&format!("error: {error}"));
                 return Ok(Exit::Failed);
             }
-            Err(nothing) if self.json => output::print_json(&json!({ "nothing": nothing.to_string() }))?,
-            Err(nothing) => output::print(&format!("{nothing}\n"))?,
+            Err(reason) if self.json => output::print_json(&json!({ "nothing": reason.to_string() }))?,
+            Err(reason) => output::print(&format!("{reason}\n"))?,
         }
-        Ok(if explained.is_ok() { Exit::Done } else { Exit::NotFound })
+        Ok(if explained.is_ok() { Exit::Success } else { Exit::NotFound })
     }
 
-    fn list(&self, reads: &[StaleReadExplanation]) -> Result<Exit, Failure> {
+    fn list(&self, reads: &[StaleReadExplanation]) -> Result<Exit, CliError> {
         if self.json {
             output::print_json(&json!(reads))?;
         } else if reads.is_empty() {
@@ -71,6 +71,6 @@ impl ExplainCommand {
         } else {
             output::print(&format_stale_reads(reads))?;
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

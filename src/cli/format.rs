@@ -4,11 +4,11 @@ use chinwag_observer::formats::{csv, hgrm, prometheus};
 use chinwag_observer::summary::RunSummary;
 use clap::ValueEnum;
 
-use super::display::Shown;
+use super::display::ProgressMode;
 
 /// Which form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum ResultsFormat {
     /// The whole summary, as docs/summary.md describes it
     Json,
     /// A row for each level and metric, with its interval
@@ -19,7 +19,7 @@ pub(crate) enum Format {
     Hdr,
 }
 
-impl Format {
+impl ResultsFormat {
     pub(crate) fn render(self, summary: &RunSummary) -> String {
         match self {
             Self::Json => summary.to_json(),
@@ -32,10 +32,10 @@ impl Format {
 
 /// How the results of an experiment are printed.
 #[derive(Debug, clap::Args)]
-pub(crate) struct ResultsOutput {
+pub(crate) struct ResultsOutputArgs {
     /// Print the results for another program, in place of the table
     #[arg(long, value_enum)]
-    format: Option<Format>,
+    format: Option<ResultsFormat>,
 
     /// Short for --format json
     #[arg(long, conflicts_with = "format")]
@@ -48,18 +48,18 @@ pub(crate) struct ResultsOutput {
     live_view: bool,
 }
 
-impl ResultsOutput {
+impl ResultsOutputArgs {
     /// None for a table, which people read.
-    pub(crate) fn format(&self) -> Option<Format> {
-        if self.json { Some(Format::Json) } else { self.format }
+    pub(crate) fn format(&self) -> Option<ResultsFormat> {
+        if self.json { Some(ResultsFormat::Json) } else { self.format }
     }
 
     /// What is shown while the experiment runs.
-    pub(crate) fn shown(&self) -> Shown {
+    pub(crate) fn progress_mode(&self) -> ProgressMode {
         match self.format() {
-            _ if self.live_view => Shown::LiveView,
-            None => Shown::Progress,
-            Some(_) => Shown::Nothing,
+            _ if self.live_view => ProgressMode::LiveView,
+            None => ProgressMode::Progress,
+            Some(_) => ProgressMode::Nothing,
         }
     }
 }

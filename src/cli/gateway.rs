@@ -8,11 +8,11 @@ use chinwag_client::{Client, ClusterSecret};
 use chinwag_gateway::{BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings, TokenGrant};
 use chinwag_node::WallClock;
 
-use super::connection::Connection;
-use super::failure::{Exit, Explained, Failure, NoSignals};
-use super::log::{Log, LogFormat};
+use super::connection::ConnectionArgs;
+use super::failure::{CliError, Diagnostic, Exit, SignalError};
+use super::log::{LogFormat, Logger};
 use super::node::SystemClock;
-use super::signals::{Order, Orders};
+use super::signals::{ServerAction, ServerSignals};
 use super::{output, secret};
 
 /// Serve a cluster over HTTP, from a process that is no member
@@ -49,7 +49,7 @@ pub(crate) struct GatewayCommand {
     log_file: Option<PathBuf>,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// Make a token for HTTP
@@ -69,7 +69,7 @@ pub(crate) enum TokenCommand {
         bucket: Vec<String>,
 
         /// How long it holds, up to 100 years
-        #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse_life)]
+        #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse_lifetime)]
         expires: Duration,
 
         /// The file with the cluster secret
@@ -78,11 +78,12 @@ pub(crate) enum TokenCommand {
     },
 }
 
-impl Explained for BindError {}
+impl Diagnostic for BindError {}
 
-fn parse_life(text: &str) -> Result<Duration, &'static str> {
-    let life = humantime::parse_duration(text).ok();
-    life.filter(|it| (1..=100 * 366 * 86_400).contains(&it.as_secs()))
+fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+    let lifetime = humantime::parse_duration(text).ok();
+    lifetime
+        .filter(|duration| (1..=100 * 366 * 86_400).contains(&duration.as_secs()))
         .ok_or("give a time from 1s to 100y, such as 30d")
 }
 
@@ -113,47 +114,48 @@ pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
 }
 
 impl GatewayCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         super::panics::exit_on_panic();
-        let log = Log::start(
+        let log = Logger::start(
             self.log.as_deref().unwrap_or("info"),
             self.log_format.unwrap_or_default(),
             self.log_file.as_deref(),
         )?;
-        let mut followed = secret::Followed::read(&self.connection.secret)?;
+        let mut secret_file = secret::ReloadableSecret::read(&self.connection.secret)?;
         let listener =
             GatewayListener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
-        let (client, url, mut orders) =
-            (self.connection.client()?, listener.url(), Orders::new().map_err(NoSignals)?);
-        let gateway = listener.serve(settings(client.clone(), &followed.secret, self.http_allow_host));
+        let (client, url, mut signals) =
+            (self.connection.client()?, listener.url(), ServerSignals::new().map_err(SignalError)?);
+        let gateway = listener.serve(settings(client.clone(), &secret_file.secret, self.http_allow_host));
         output::print(&format!("gateway serves {url}\n"))?;
         if let Err(error) = client.ready().await {
             tracing::warn!(%error, "the cluster does not serve yet; each request tries anew");
         }
-        while let order @ (Order::Reload | Order::Refresh) = orders.next().await {
-            if order == Order::Reload
+        while let action @ (ServerAction::Reload | ServerAction::Refresh) = signals.next().await {
+            if action == ServerAction::Reload
                 && let Err(error) = log.reopen(self.log_file.as_deref())
             {
                 tracing::warn!(%error, "the log goes where it went");
             }
-            refresh(&gateway, followed.changed());
+            refresh(&gateway, secret_file.reload());
         }
         gateway.stop().await;
         client.close().await;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
 impl TokenCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         let Self::New { read_only, bucket, expires, secret } = self;
-        let end = SystemClock.now() + expires;
-        let grant = TokenGrant { expires_secs: end.as_secs(), is_read_only: read_only, buckets: bucket };
+        let expires_at = SystemClock.now() + expires;
+        let grant =
+            TokenGrant { expires_secs: expires_at.as_secs(), is_read_only: read_only, buckets: bucket };
         output::print(&format!("{}\n", BearerTokenKey::new(&secret::read(&secret)?).sign(&grant)))?;
-        output::note(&format!(
+        output::print_stderr(&format!(
             "it holds until {}",
-            humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + end)
+            humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + expires_at)
         ));
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

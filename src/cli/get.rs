@@ -7,10 +7,10 @@ use chinwag_client::wire::{CausalMetadata, WireDot};
 use chinwag_client::{GetResult, Sibling};
 use serde_json::{Map, Value as Json, json};
 
-use super::connection::{Connection, InBucket, Level, Output};
-use super::failure::{Exit, Explained, Failure};
+use super::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::request::read_failed;
-use super::session::InSession;
+use super::session::SessionArgs;
 use super::table::fields;
 use super::{output, text};
 
@@ -25,13 +25,13 @@ pub(crate) struct GetCommand {
     key: OsString,
 
     #[command(flatten)]
-    bucket: InBucket,
+    bucket: BucketArgs,
 
     #[command(flatten)]
-    level: Level,
+    level: ConsistencyArgs,
 
     #[command(flatten)]
-    session: InSession,
+    session: SessionArgs,
 
     /// If the session depends on writes of which no copy is left, give them up, for all sessions, and answer
     #[arg(long, requires = "session", conflicts_with = "local")]
@@ -51,53 +51,54 @@ pub(crate) struct GetCommand {
     raw: bool,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// `--raw` of a key with siblings. Nothing was printed.
 #[derive(Debug, thiserror::Error)]
 #[error("the key has {0} siblings, and --raw prints exactly one value")]
-struct RawSiblings(usize);
+struct RawSiblingsError(usize);
 
-impl Explained for RawSiblings {
+impl Diagnostic for RawSiblingsError {
     fn hint(&self) -> Option<String> {
         Some("get without --raw shows them all".to_owned())
     }
 }
 
 impl GetCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let key = Bytes::from(self.key.into_encoded_bytes());
         let client =
-            if self.local { self.connection.client_of_first()? } else { self.connection.client()? };
-        let (mut asker, file) = self.session.open(self.bucket.of(client))?;
-        let get = asker.get(key.clone()).consistency(self.level.consistency).primaries(self.level.primaries);
-        let answer = get
+            if self.local { self.connection.first_node_client()? } else { self.connection.client()? };
+        let (mut requester, session_file) = self.session.open(self.bucket.apply_to(client))?;
+        let get =
+            requester.get(key.clone()).consistency(self.level.consistency).primaries(self.level.primaries);
+        let result = get
             .local(self.local)
             .include_metadata(self.evidence)
             .staleness(self.evidence)
             .accept_loss(self.accept_loss)
             .await;
-        asker.client.close().await;
-        let value = answer.map_err(read_failed)?;
-        file.save(&asker)?;
+        requester.client.close().await;
+        let value = result.map_err(read_failed)?;
+        session_file.save(&requester)?;
 
         match value.siblings.as_slice() {
-            _ if self.output.json => output::print_json(&json(&key, &value))?,
+            _ if self.output.json => output::print_json(&to_json(&key, &value))?,
             [] => {
-                output::note(&format!("{} has no value", text::readable(&key)));
+                output::print_stderr(&format!("{} has no value", text::readable(&key)));
                 if self.evidence {
                     output::print(&render(&value))?;
                 }
             }
             [only] if self.raw => output::print_bytes(&only.value)?,
-            several if self.raw => return Err(RawSiblings(several.len()).into()),
+            several if self.raw => return Err(RawSiblingsError(several.len()).into()),
             _ => output::print(&render(&value))?,
         }
-        Ok(if value.siblings.is_empty() { Exit::NotFound } else { Exit::Done })
+        Ok(if value.siblings.is_empty() { Exit::NotFound } else { Exit::Success })
     }
 }
 
@@ -105,73 +106,73 @@ impl GetCommand {
 fn render(value: &GetResult) -> String {
     let mut rows = match value.siblings.as_slice() {
         [only] => vec![("value".to_owned(), text::readable(&only.value).into_owned())],
-        siblings => numbered(siblings),
+        siblings => numbered_siblings(siblings),
     };
     if !value.context.is_empty() {
         rows.push(("context".to_owned(), value.context.to_string()));
     }
-    if let Some(evidence) = &value.metadata {
+    if let Some(metadata) = &value.metadata {
         let versions: Vec<WireDot> = value.siblings.iter().map(|sibling| sibling.dot).collect();
-        rows.push(("versions".to_owned(), dots(&versions)));
-        rows.push(("tombstones".to_owned(), dots(&evidence.tombstones)));
-        rows.push(("covers".to_owned(), covers(evidence)));
-        rows.push(("replicas".to_owned(), evidence.replicas.join(", ")));
+        rows.push(("versions".to_owned(), format_dots(&versions)));
+        rows.push(("tombstones".to_owned(), format_dots(&metadata.tombstones)));
+        rows.push(("covers".to_owned(), format_covered(metadata)));
+        rows.push(("replicas".to_owned(), metadata.replicas.join(", ")));
     }
     rows.extend(value.staleness.map(|it| ("staleness".to_owned(), it.to_string())));
     fields(&rows)
 }
 
 /// One row per sibling, numbered from 1.
-pub(crate) fn numbered(siblings: &[Sibling]) -> Vec<(String, String)> {
-    let row = |(index, it): (usize, &Sibling)| {
-        (format!("sibling {}", index + 1), text::readable(&it.value).into_owned())
+pub(crate) fn numbered_siblings(siblings: &[Sibling]) -> Vec<(String, String)> {
+    let row = |(index, sibling): (usize, &Sibling)| {
+        (format!("sibling {}", index + 1), text::readable(&sibling.value).into_owned())
     };
     siblings.iter().enumerate().map(row).collect()
 }
 
-fn dots(dots: &[WireDot]) -> String {
-    match dots {
+fn format_dots(format_dots: &[WireDot]) -> String {
+    match format_dots {
         [] => "none".to_owned(),
         dots => dots.iter().map(|&dot| text::dot(dot)).collect::<Vec<_>>().join(", "),
     }
 }
 
 /// The versions a context covers: a run from 1 per actor, then single ones.
-fn covers(evidence: &CausalMetadata) -> String {
-    let run = |&(actor, seq): &WireDot| match seq {
+fn format_covered(metadata: &CausalMetadata) -> String {
+    let range = |&(actor, seq): &WireDot| match seq {
         1 => text::dot((actor, 1)),
         _ => format!("{}-{seq}", text::dot((actor, 1))),
     };
     let parts: Vec<String> =
-        evidence.vv.iter().map(run).chain(evidence.dots.iter().map(|&dot| text::dot(dot))).collect();
+        metadata.vv.iter().map(range).chain(metadata.dots.iter().map(|&dot| text::dot(dot))).collect();
     if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") }
 }
 
-fn json(key: &[u8], value: &GetResult) -> Json {
-    let mut object = text::object_about(key);
-    object.insert("siblings".to_owned(), value.siblings.iter().map(json_of_sibling).collect());
+fn to_json(key: &[u8], value: &GetResult) -> Json {
+    let mut object = text::object_with_key(key);
+    object.insert("siblings".to_owned(), value.siblings.iter().map(sibling_to_json).collect());
     object.insert("context".to_owned(), json!(value.context.to_string()));
-    if let Some(evidence) = &value.metadata {
-        object.insert("evidence".to_owned(), json_of_evidence(evidence));
+    if let Some(metadata) = &value.metadata {
+        object.insert("evidence".to_owned(), metadata_to_json(metadata));
     }
-    object.extend(value.staleness.map(|it| ("staleness".to_owned(), json!(it.to_string()))));
+    object.extend(value.staleness.map(|staleness| ("staleness".to_owned(), json!(staleness.to_string()))));
     Json::Object(object)
 }
 
-fn json_of_sibling(sibling: &Sibling) -> Json {
+fn sibling_to_json(sibling: &Sibling) -> Json {
     let mut object = Map::new();
     text::insert_bytes(&mut object, "value", &sibling.value);
     object.insert("dot".to_owned(), json!(text::dot(sibling.dot)));
     Json::Object(object)
 }
 
-fn json_of_evidence(evidence: &CausalMetadata) -> Json {
+fn metadata_to_json(metadata: &CausalMetadata) -> Json {
     let texts = |dots: &[WireDot]| dots.iter().map(|&dot| text::dot(dot)).collect::<Vec<_>>();
     json!({
-        "vv": texts(&evidence.vv),
-        "dots": texts(&evidence.dots),
-        "tombstones": texts(&evidence.tombstones),
-        "replicas": evidence.replicas,
+        "vv": texts(&metadata.vv),
+        "dots": texts(&metadata.dots),
+        "tombstones": texts(&metadata.tombstones),
+        "replicas": metadata.replicas,
     })
 }
 
@@ -193,7 +194,7 @@ mod tests {
         }
     }
 
-    fn evidence() -> CausalMetadata {
+    fn sample_metadata() -> CausalMetadata {
         CausalMetadata {
             vv: vec![(0xab, 3), (0xcd, 1)],
             dots: vec![(0xcd, 9)],
@@ -216,8 +217,8 @@ mod tests {
     }
 
     #[test]
-    fn evidence_is_spelled_out() {
-        let value = GetResult { metadata: Some(evidence()), ..value(&["tea"]) };
+    fn causal_metadata_is_rendered() {
+        let value = GetResult { metadata: Some(sample_metadata()), ..value(&["tea"]) };
         assert_eq!(
             render(&value),
             "value       tea\n\
@@ -230,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn json_says_it_all() {
-        let value = GetResult { metadata: Some(evidence()), ..value(&["tea"]) };
+    fn json_includes_all_fields() {
+        let value = GetResult { metadata: Some(sample_metadata()), ..value(&["tea"]) };
         let expected = json!({
             "key": "cart",
             "siblings": [{"value": "tea", "dot": "00000000000000ab:1"}],
@@ -243,6 +244,6 @@ mod tests {
                 "replicas": ["a", "b"],
             },
         });
-        assert_eq!(json(b"cart", &value), expected);
+        assert_eq!(to_json(b"cart", &value), expected);
     }
 }

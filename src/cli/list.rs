@@ -7,8 +7,8 @@ use bytes::Bytes;
 use chinwag_client::{Client, Consistency, PAGE_KEYS_MAX};
 use serde_json::Value as Json;
 
-use super::connection::{Connection, InBucket, Output};
-use super::failure::{Exit, Failure};
+use super::connection::{BucketArgs, ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit};
 use super::request::read_failed;
 use super::{output, text};
 
@@ -37,48 +37,48 @@ pub(crate) struct ListCommand {
     consistency: Consistency,
 
     #[command(flatten)]
-    bucket: InBucket,
+    bucket: BucketArgs,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl ListCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let client = self.bucket.of(self.connection.client()?).consistency(self.consistency);
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.bucket.apply_to(self.connection.client()?).consistency(self.consistency);
         let printed = self.print_all(&client).await;
         client.close().await;
         printed
     }
 
-    async fn print_all(self, client: &Client) -> Result<Exit, Failure> {
+    async fn print_all(self, client: &Client) -> Result<Exit, CliError> {
         let [prefix, after] = [self.prefix.or(self.prefix_flag), self.after]
-            .map(|it| Bytes::from(it.unwrap_or_default().into_encoded_bytes()));
-        let (mut next, mut left, mut incomplete) =
+            .map(|argument| Bytes::from(argument.unwrap_or_default().into_encoded_bytes()));
+        let (mut next, mut remaining, mut incomplete) =
             (Some(after), self.limit.map_or(usize::MAX, NonZeroUsize::get), None);
         let line = |key: &Bytes| {
             if self.output.json {
-                format!("{}\n", Json::Object(text::object_about(key)))
+                format!("{}\n", Json::Object(text::object_with_key(key)))
             } else {
                 format!("{}\n", text::readable(key))
             }
         };
-        while let Some(after) = next.filter(|_| left > 0) {
+        while let Some(after) = next.filter(|_| remaining > 0) {
             let page = client
                 .list(prefix.clone())
                 .after(after)
-                .limit(left.min(PAGE_KEYS_MAX))
+                .limit(remaining.min(PAGE_KEYS_MAX))
                 .await
                 .map_err(read_failed)?;
-            output::print_part(&String::from_iter(page.keys.iter().map(line)))?;
-            (next, left, incomplete) =
-                (page.next, left.saturating_sub(page.keys.len()), incomplete.or(page.incomplete));
+            output::print_chunk(&String::from_iter(page.keys.iter().map(line)))?;
+            (next, remaining, incomplete) =
+                (page.next, remaining.saturating_sub(page.keys.len()), incomplete.or(page.incomplete));
         }
-        let Some(reason) = incomplete else { return Ok(Exit::Done) };
-        output::note(&format!("warning: the list is incomplete: {reason}"));
+        let Some(reason) = incomplete else { return Ok(Exit::Success) };
+        output::print_stderr(&format!("warning: the list is incomplete: {reason}"));
         Ok(Exit::Undecided)
     }
 }

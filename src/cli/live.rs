@@ -11,9 +11,9 @@ use super::output;
 use super::table::{Align, table};
 
 /// Time between two pictures.
-const FRAME: Duration = Duration::from_millis(250);
+const FRAME_INTERVAL: Duration = Duration::from_millis(250);
 /// Time of the run between two lines where there is no terminal: what each tells of lately.
-const LINE: Duration = Duration::from_secs(5);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Bars of eight heights.
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
@@ -25,13 +25,13 @@ pub(crate) struct LiveView {
     next_frame: Instant,
     next_line: Duration,
     /// The widths of the lines that are on the screen.
-    drawn: Vec<usize>,
-    course: Course,
+    drawn_widths: Vec<usize>,
+    series: TimeSeries,
 }
 
 /// What became of the run second by second, as shares.
 #[derive(Debug, Default)]
-struct Course {
+struct TimeSeries {
     stale: Vec<f64>,
     differing: Vec<f64>,
 }
@@ -44,8 +44,8 @@ impl LiveView {
             name: name.to_owned(),
             next_frame: Instant::now(),
             next_line: Duration::ZERO,
-            drawn: Vec::new(),
-            course: Course::default(),
+            drawn_widths: Vec::new(),
+            series: TimeSeries::default(),
         }
     }
 
@@ -54,31 +54,31 @@ impl LiveView {
         let seconds = progress.elapsed.as_secs();
         if !self.term.is_term() {
             if progress.elapsed >= self.next_line {
-                self.next_line = progress.elapsed + LINE;
-                output::note(&line(progress, &progress.levels()));
+                self.next_line = progress.elapsed + LINE_INTERVAL;
+                output::print_stderr(&render_line(progress, &progress.levels()));
             }
             return;
         }
-        let (is_second, is_frame) =
-            (seconds >= self.course.stale.len() as u64, Instant::now() >= self.next_frame);
-        if !is_second && !is_frame {
+        let (is_sample_due, is_frame_due) =
+            (seconds >= self.series.stale.len() as u64, Instant::now() >= self.next_frame);
+        if !is_sample_due && !is_frame_due {
             return;
         }
         let levels = progress.levels();
-        if is_second {
-            self.course.note(progress, &levels);
+        if is_sample_due {
+            self.series.record(progress, &levels);
         }
-        if is_frame {
-            self.next_frame = Instant::now() + FRAME;
+        if is_frame_due {
+            self.next_frame = Instant::now() + FRAME_INTERVAL;
             let (height, width) = self.term.size();
-            let lines = picture(&self.name, progress, &levels, &self.course, width.into());
+            let lines = render_frame(&self.name, progress, &levels, &self.series, width.into());
             self.draw(&lines, height.into(), width.into()).ok();
         }
     }
 
     /// Takes the picture away, so that the results stand alone.
     pub(crate) fn clear(&mut self) {
-        if self.drawn.is_empty() {
+        if self.drawn_widths.is_empty() {
             return;
         }
         let (height, width) = self.term.size();
@@ -87,21 +87,21 @@ impl LiveView {
 
     /// Puts lines in place of those before, which take more rows if the terminal has become narrower.
     fn draw(&mut self, lines: &[String], height: usize, width: usize) -> io::Result<()> {
-        let rows = self.drawn.iter().map(|drawn| drawn.div_ceil(width.max(1)).max(1)).sum::<usize>();
+        let rows = self.drawn_widths.iter().map(|drawn| drawn.div_ceil(width.max(1)).max(1)).sum::<usize>();
         self.term.clear_last_lines(rows.min(height.saturating_sub(1)))?;
         let lines = lines.iter().take(height.saturating_sub(1));
         let lines: Vec<_> = lines.map(|line| truncate_str(line, width, "…")).collect();
         for line in &lines {
             self.term.write_line(line)?;
         }
-        self.drawn = lines.iter().map(|line| measure_text_width(line)).collect();
+        self.drawn_widths = lines.iter().map(|line| measure_text_width(line)).collect();
         self.term.flush()
     }
 }
 
-impl Course {
-    fn note(&mut self, progress: &ExperimentProgress, levels: &[LevelStats]) {
-        let sum = |of: fn(&LevelStats) -> u64| levels.iter().map(of).sum::<u64>();
+impl TimeSeries {
+    fn record(&mut self, progress: &ExperimentProgress, levels: &[LevelStats]) {
+        let sum = |field: fn(&LevelStats) -> u64| levels.iter().map(field).sum::<u64>();
         let (stale, reads) = (sum(|it| it.stale_recent.count), sum(|it| it.stale_recent.n));
         self.stale.push(stale as f64 / reads.max(1) as f64);
         self.differing.push(progress.divergent_keys as f64 / progress.keys.max(1) as f64);
@@ -109,63 +109,63 @@ impl Course {
 }
 
 /// The run in lines that fit the width.
-fn picture(
+fn render_frame(
     name: &str,
     progress: &ExperimentProgress,
     levels: &[LevelStats],
-    course: &Course,
+    series: &TimeSeries,
     width: usize,
 ) -> Vec<String> {
     let ExperimentProgress { elapsed, duration, operations, divergent_keys: differing, keys, .. } = progress;
     let (elapsed, duration) = (elapsed.min(duration).as_secs_f64(), duration.as_secs_f64());
     let time = format!("{name}  {elapsed:.1} of {duration:.0} s  ");
-    let room = width.saturating_sub(measure_text_width(&time) + 2);
-    let done =
-        (0..room).map(|at| if (at as f64) < elapsed / duration.max(0.001) * room as f64 { '=' } else { ' ' });
+    let bar_width = width.saturating_sub(measure_text_width(&time) + 2);
+    let done = (0..bar_width)
+        .map(|at| if (at as f64) < elapsed / duration.max(0.001) * bar_width as f64 { '=' } else { ' ' });
     let mut lines = vec![format!("{time}[{}]", done.collect::<String>()), String::new()];
     lines.push(format!("phase     {}", phase(progress)));
-    lines.push(format!("faults    {}", some(&progress.faults.join("; "))));
-    lines.push(format!("members   {}", members(progress, width.saturating_sub(10))));
+    lines.push(format!("faults    {}", or_none(&progress.faults.join("; "))));
+    lines.push(format!("members   {}", render_nodes(progress, width.saturating_sub(10))));
     lines.push(format!("replicas  {differing} of {keys} keys differ"));
     lines.push(format!("load      {operations} operations ended"));
     lines.push(String::new());
-    lines.extend(by_level(levels).lines().map(str::to_owned));
+    lines.extend(render_levels(levels).lines().map(str::to_owned));
     lines.push(String::new());
-    for (what, shares) in [("stale", &course.stale), ("differ", &course.differing)] {
-        let most = shares.iter().copied().fold(0.0, f64::max);
-        let label = format!("  {} at most", percent(Some(most)));
-        let room = width.saturating_sub(10 + label.len());
-        lines.push(format!("{what:<10}{}{label}", bars(shares, most, room)));
+    for (title, fractions) in [("stale", &series.stale), ("differ", &series.differing)] {
+        let max = fractions.iter().copied().fold(0.0, f64::max);
+        let label = format!("  {} at most", format_percent(Some(max)));
+        let sparkline_width = width.saturating_sub(10 + label.len());
+        lines.push(format!("{title:<10}{}{label}", sparkline(fractions, max, sparkline_width)));
     }
     lines
 }
 
-fn by_level(levels: &[LevelStats]) -> String {
+fn render_levels(levels: &[LevelStats]) -> String {
     let heads = ["", "stale so far", "last 5 s", "operations/s", "p50", "p99"];
     let heads = heads.map(|head| (head, if head.is_empty() { Align::Left } else { Align::Right }));
     let row = |level: &LevelStats| {
         vec![
             format!("{:<8}", level.level),
-            percent(level.stale.rate),
-            percent(level.stale_recent.rate),
+            format_percent(level.stale.rate),
+            format_percent(level.stale_recent.rate),
             format!("{:.0}", level.per_second),
-            latency(level.p50_ms),
-            latency(level.p99_ms),
+            format_latency(level.p50_ms),
+            format_latency(level.p99_ms),
         ]
     };
     table(&heads, &levels.iter().map(row).collect::<Vec<_>>())
 }
 
 /// The same in one line, for a file or a pipe.
-fn line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
-    let levels = levels.iter().map(|it| {
+fn render_line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
+    let levels = levels.iter().map(|stats| {
         format!(
             "; {}: {} stale, {} lately, {:.0} operations/s, p99 {}",
-            it.level,
-            percent(it.stale.rate),
-            percent(it.stale_recent.rate),
-            it.per_second,
-            latency(it.p99_ms)
+            stats.level,
+            format_percent(stats.stale.rate),
+            format_percent(stats.stale_recent.rate),
+            stats.per_second,
+            format_latency(stats.p99_ms)
         )
     });
     let faults = progress.faults.iter().map(|fault| format!("; {fault}"));
@@ -186,7 +186,7 @@ pub(crate) fn phase(progress: &ExperimentProgress) -> &str {
 }
 
 /// All members if they fit, or else those that are down.
-fn members(progress: &ExperimentProgress, width: usize) -> String {
+fn render_nodes(progress: &ExperimentProgress, width: usize) -> String {
     let all =
         progress.nodes.iter().map(|(name, is_up)| format!("{name} {}", if *is_up { "up" } else { "DOWN" }));
     let all = all.collect::<Vec<_>>().join("  ");
@@ -196,29 +196,29 @@ fn members(progress: &ExperimentProgress, width: usize) -> String {
     let down: Vec<&str> =
         progress.nodes.iter().filter(|(_, is_up)| !is_up).map(|(name, _)| name.as_str()).collect();
     let up = progress.nodes.len() - down.len();
-    format!("{up} of {} up; down: {}", progress.nodes.len(), some(&down.join(", ")))
+    format!("{up} of {} up; down: {}", progress.nodes.len(), or_none(&down.join(", ")))
 }
 
-/// The last shares that fit, as bars of which the highest stands for `most`.
-fn bars(shares: &[f64], most: f64, room: usize) -> String {
-    let shown = &shares[shares.len().saturating_sub(room)..];
+/// The last shares that fit, as bars of which the highest stands for `max`.
+fn sparkline(values: &[f64], max: f64, width: usize) -> String {
+    let shown = &values[values.len().saturating_sub(width)..];
     let bar = |share: &f64| {
-        let steps = (1..BARS.len()).filter(|&step| *share > 0.0 && share / most * 8.0 > step as f64);
+        let steps = (1..BARS.len()).filter(|&step| *share > 0.0 && share / max * 8.0 > step as f64);
         BARS[steps.count()]
     };
     shown.iter().map(bar).collect()
 }
 
-fn some(text: &str) -> &str {
+fn or_none(text: &str) -> &str {
     if text.is_empty() { "none" } else { text }
 }
 
-fn percent(share: Option<f64>) -> String {
+fn format_percent(share: Option<f64>) -> String {
     share.map_or_else(|| "-".to_owned(), |share| format!("{:.2} %", share * 100.0))
 }
 
-fn latency(milliseconds: Option<f64>) -> String {
-    milliseconds.map_or_else(|| "-".to_owned(), |it| format!("{it:.1} ms"))
+fn format_latency(milliseconds: Option<f64>) -> String {
+    milliseconds.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"))
 }
 
 #[cfg(test)]

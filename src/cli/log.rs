@@ -11,7 +11,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
-use super::failure::Explained;
+use super::failure::Diagnostic;
 
 /// The form of a line.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
@@ -24,14 +24,14 @@ pub(crate) enum LogFormat {
 
 /// The log of this process.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub(crate) struct Logger {
     filter: reload::Handle<Targets, Registry>,
-    sink: Arc<Sink>,
+    sink: Arc<LogSink>,
 }
 
 /// A file, or else standard error.
 #[derive(Debug, Default)]
-struct Sink(Mutex<Option<File>>);
+struct LogSink(Mutex<Option<File>>);
 
 /// The log stays as it was.
 #[derive(Debug, thiserror::Error)]
@@ -42,9 +42,9 @@ pub(crate) enum LogError {
     File(PathBuf, #[source] io::Error),
 }
 
-impl Explained for LogError {}
+impl Diagnostic for LogError {}
 
-impl Log {
+impl Logger {
     /// Once in a process. `filter` is a level, or levels of modules with commas between them.
     pub(crate) fn start(filter: &str, format: LogFormat, file: Option<&Path>) -> Result<Self, LogError> {
         let (filtering, handle) = reload::Layer::new(Targets::new());
@@ -56,12 +56,12 @@ impl Log {
             LogFormat::Json => lines.json().flatten_event(true).boxed(),
         };
         tracing_subscriber::registry().with(filtering).with(lines).init();
-        log.filter(filter)?;
+        log.set_filter(filter)?;
         log.reopen(file)?;
         Ok(log)
     }
 
-    pub(crate) fn filter(&self, text: &str) -> Result<(), LogError> {
+    pub(crate) fn set_filter(&self, text: &str) -> Result<(), LogError> {
         let filter: Targets = text.parse().map_err(|error| LogError::Filter(text.to_owned(), error))?;
         // That library may quote headers, tokens among them.
         self.filter
@@ -84,7 +84,7 @@ impl Log {
     }
 }
 
-impl Write for &Sink {
+impl Write for &LogSink {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.0.lock().as_mut().map_or_else(|| io::stderr().write(line), |file| file.write(line))
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::CommandFactory;
 
-use super::failure::{Exit, Explained, Failure};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::{Cli, output};
 
 /// Print the script with which a shell completes commands and flags
@@ -27,23 +27,23 @@ pub(crate) struct ManCommand {
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write to {}: {}", .0.display(), .1)]
-struct PagesNotWritten(PathBuf, #[source] io::Error);
+struct ManPageError(PathBuf, #[source] io::Error);
 
-impl Explained for PagesNotWritten {}
+impl Diagnostic for ManPageError {}
 
 impl CompletionsCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "chinwag", &mut script);
-        output::print_bytes(&script).map(|()| Exit::Done)
+        output::print_bytes(&script).map(|()| Exit::Success)
     }
 }
 
 impl ManCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         let written = std::fs::create_dir_all(&self.out)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &self.out));
-        written.map_err(|error| PagesNotWritten(self.out, error))?;
-        Ok(Exit::Done)
+        written.map_err(|error| ManPageError(self.out, error))?;
+        Ok(Exit::Success)
     }
 }

@@ -7,8 +7,8 @@ use chinwag_client::{Client, DialError, RequestError};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
-use super::connection::{Connection, Output};
-use super::failure::{Exit, Failure, NoSignals};
+use super::connection::{ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit, SignalError};
 use super::output;
 use super::request::read_failed;
 use super::table::{Align, table};
@@ -28,52 +28,52 @@ pub(crate) struct MembersCommand {
     watch: bool,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// A member that has nothing to tell is asked again after this long.
-const PATIENCE: Duration = Duration::from_secs(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// One that cannot be reached, after this long.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl MembersCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         if self.watch {
-            let client = self.connection.client_of_first()?;
-            let ended = tokio::select! {
+            let client = self.connection.first_node_client()?;
+            let result = tokio::select! {
                 biased;
-                interrupted = tokio::signal::ctrl_c() => Ok(interrupted.map_err(NoSignals)?),
-                ended = watch(&client, self.output.json) => ended,
+                interrupted = tokio::signal::ctrl_c() => Ok(interrupted.map_err(SignalError)?),
+                result = watch_changes(&client, self.output.json) => result,
             };
             client.close().await;
-            return ended.map(|()| Exit::Done);
+            return result.map(|()| Exit::Success);
         }
         let client = self.connection.client()?;
-        let answer = client.members().await;
+        let response = client.members().await;
         client.close().await;
-        let members = answer.map_err(read_failed)?;
+        let members = response.map_err(read_failed)?;
         if self.output.json {
-            output::print_json(&json(&members))?;
+            output::print_json(&to_json(&members))?;
         } else {
             output::print(&render(&members))?;
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
 /// Prints the members, and then every change, until the output takes no more.
-async fn watch(client: &Client, as_json: bool) -> Result<(), Failure> {
+async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
     let mut cursor: Option<WatchCursor> = None;
-    let mut lost = false;
+    let mut is_disconnected = false;
     loop {
-        match client.watch_members(cursor, PATIENCE).await {
+        match client.watch_members(cursor, LONG_POLL_TIMEOUT).await {
             Ok(WatchResponse { cursor: next, update: news }) => {
-                output::print_part(&told(&news, as_json))?;
+                output::print_chunk(&render_update(&news, as_json))?;
                 cursor = Some(next);
-                lost = false;
+                is_disconnected = false;
             }
             // Asking again will not help.
             Err(
@@ -82,30 +82,30 @@ async fn watch(client: &Client, as_json: bool) -> Result<(), Failure> {
                 | RequestError::Connect { reason: DialError::Rejected(..), .. }),
             ) => return Err(read_failed(error)),
             Err(error) => {
-                if !lost {
-                    output::note(&format!("{}; trying again until it answers", read_failed(error)));
+                if !is_disconnected {
+                    output::print_stderr(&format!("{}; trying again until it answers", read_failed(error)));
                 }
-                lost = true;
-                sleep(RETRY).await;
+                is_disconnected = true;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
 /// News as they are printed.
-fn told(news: &WatchUpdate, as_json: bool) -> String {
-    match news {
-        WatchUpdate::Snapshot(members) if as_json => format!("{}\n", json(members)),
+fn render_update(update: &WatchUpdate, as_json: bool) -> String {
+    match update {
+        WatchUpdate::Snapshot(members) if as_json => format!("{}\n", to_json(members)),
         WatchUpdate::Snapshot(members) => render(members),
         WatchUpdate::Changes(changes) => changes
             .iter()
-            .map(|it| if as_json { format!("{}\n", change_json(it)) } else { change_line(it) })
+            .map(|change| if as_json { format!("{}\n", change_json(change)) } else { change_line(change) })
             .collect(),
     }
 }
 
 /// When it happened, by the clock of the member that tells it.
-fn time(change: &MemberChange) -> String {
+fn format_time(change: &MemberChange) -> String {
     let at = std::time::UNIX_EPOCH + Duration::from_millis(change.at_ms);
     humantime::format_rfc3339_millis(at).to_string()
 }
@@ -115,13 +115,13 @@ fn change_line(change: &MemberChange) -> String {
     let by = by.as_ref().map(|by| format!(", says {by}")).unwrap_or_default();
     format!(
         "{}  {name}  {kind}{by}  ({address}, incarnation {incarnation}, generation {generation})\n",
-        time(change)
+        format_time(change)
     )
 }
 
 fn change_json(change: &MemberChange) -> Json {
     json!({
-        "time": time(change),
+        "time": format_time(change),
         "change": change.kind.to_string(),
         "name": change.name,
         "address": change.address.to_string(),
@@ -158,7 +158,7 @@ pub(crate) fn render(members: &[MemberInfo]) -> String {
     out
 }
 
-fn json(members: &[MemberInfo]) -> Json {
+fn to_json(members: &[MemberInfo]) -> Json {
     let object = |member: &MemberInfo| {
         json!({
             "name": member.name,
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_a_line_with_its_time() {
+    fn change_is_rendered_with_timestamp() {
         let change = MemberChange {
             at_ms: 1_795_172_108_250,
             kind: MemberChangeKind::Suspect,
@@ -211,22 +211,22 @@ mod tests {
             generation: 9,
             by: Some("c".to_owned()),
         };
-        let news = WatchUpdate::Changes(vec![change.clone(), MemberChange { by: None, ..change }]);
+        let update = WatchUpdate::Changes(vec![change.clone(), MemberChange { by: None, ..change }]);
         assert_eq!(
-            told(&news, false),
+            render_update(&update, false),
             "2026-11-20T10:55:08.250Z  b  suspect, says c  (127.0.0.1:7002, incarnation 3, generation 9)\n\
              2026-11-20T10:55:08.250Z  b  suspect  (127.0.0.1:7002, incarnation 3, generation 9)\n"
         );
-        let lines = told(&news, true);
+        let lines = render_update(&update, true);
         let first: Json = serde_json::from_str(lines.lines().next().unwrap()).unwrap();
         assert_eq!((&first["change"], &first["by"]), (&json!("suspect"), &json!("c")));
-        assert_eq!(told(&WatchUpdate::Changes(Vec::new()), true), "", "nothing happened");
+        assert_eq!(render_update(&WatchUpdate::Changes(Vec::new()), true), "", "nothing happened");
     }
 
     #[test]
-    fn json_has_the_same_facts() {
+    fn json_has_all_member_fields() {
         assert_eq!(
-            json(&members())["members"][1],
+            to_json(&members())["members"][1],
             json!({
                 "name": "west-2", "address": "127.0.0.1:17002", "state": "suspect", "incarnation": 12, "generation": 1,
                 "refuses_writes": null,
@@ -235,10 +235,10 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_no_writes_is_named_with_the_reason() {
+    fn member_rejecting_writes_is_listed_with_reason() {
         let mut members = members();
         members[1].refuses_writes = Some("the disk of /data is full".to_owned());
         assert!(render(&members).ends_with("1\nwest-2 takes no writes: the disk of /data is full\n"));
-        assert_eq!(json(&members)["members"][1]["refuses_writes"], "the disk of /data is full");
+        assert_eq!(to_json(&members)["members"][1]["refuses_writes"], "the disk of /data is full");
     }
 }

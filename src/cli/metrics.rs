@@ -3,8 +3,8 @@
 use chinwag_client::metrics::{Metric, prometheus_text};
 use serde_json::{Map, Value as Json, json};
 
-use super::connection::{Connection, Output};
-use super::failure::{Exit, Failure};
+use super::connection::{ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit};
 use super::output;
 use super::request::read_failed;
 
@@ -14,29 +14,29 @@ use super::request::read_failed;
 #[derive(Debug, clap::Args)]
 pub(crate) struct MetricsCommand {
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl MetricsCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let client = self.connection.client_of_first()?;
-        let answer = client.metrics().await;
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.connection.first_node_client()?;
+        let response = client.metrics().await;
         client.close().await;
-        let metrics = answer.map_err(read_failed)?;
+        let metrics = response.map_err(read_failed)?;
         if self.output.json {
-            output::print_json(&json(&metrics))?;
+            output::print_json(&to_json(&metrics))?;
         } else {
             output::print(&prometheus_text(&metrics))?;
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
 /// An object per metric.
-fn json(metrics: &[Metric]) -> Json {
+fn to_json(metrics: &[Metric]) -> Json {
     let object = |metric: &Metric| {
         let sample = |sample: &chinwag_client::metrics::MetricSample| {
             let labels: Map<String, Json> =
@@ -67,8 +67,8 @@ mod tests {
             [("a_milliseconds", MetricKind::Gauge, 1500), ("a_seconds", MetricKind::Histogram, 1_500_000)]
         {
             let samples = vec![MetricSample { labels: Vec::new(), value }];
-            let shown =
-                &json(&[Metric { name: name.to_owned(), help: String::new(), kind, samples }])["metrics"][0];
+            let shown = &to_json(&[Metric { name: name.to_owned(), help: String::new(), kind, samples }])["metrics"]
+                [0];
             assert_eq!((&shown["name"], &shown["samples"][0]["value"]), (&json!("a_seconds"), &json!(1.5)));
         }
     }
@@ -83,7 +83,7 @@ mod tests {
             samples: vec![MetricSample { labels, value: 3 }],
         };
         assert_eq!(
-            json(&[metric])["metrics"][0],
+            to_json(&[metric])["metrics"][0],
             json!({
                 "name": "chinwag_membership_members", "help": "Members.", "kind": "gauge",
                 "samples": [{ "labels": { "state": "alive" }, "value": 3 }],

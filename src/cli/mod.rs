@@ -5,47 +5,45 @@ pub(crate) mod advise;
 pub(crate) mod anti_entropy;
 pub(crate) mod backup;
 pub(crate) mod bench;
-pub(crate) mod breach;
 pub(crate) mod bucket;
 pub(crate) mod buckets;
 pub(crate) mod change;
 pub(crate) mod check;
 pub(crate) mod connection;
 pub(crate) mod console;
-pub(crate) mod cores;
 pub(crate) mod demo;
 pub(crate) mod display;
 pub(crate) mod dump;
-pub(crate) mod elsewhere;
 pub(crate) mod experiment;
 pub(crate) mod explain;
 #[cfg(feature = "parquet")]
 pub(crate) mod export;
+pub(crate) mod external_target;
 pub(crate) mod failure;
 pub(crate) mod format;
 pub(crate) mod gateway;
 pub(crate) mod get;
 pub(crate) mod list;
 pub(crate) mod live;
-pub(crate) mod load;
 pub(crate) mod lock;
 pub(crate) mod log;
 pub(crate) mod manual;
 pub(crate) mod members;
 pub(crate) mod metrics;
-pub(crate) mod names;
 pub(crate) mod node;
 pub(crate) mod observe;
 pub(crate) mod output;
 pub(crate) mod panics;
+pub(crate) mod parallel;
 mod predict;
 pub(crate) mod progress;
 pub(crate) mod recover;
 pub(crate) mod register;
 pub(crate) mod repair;
-pub(crate) mod repairs;
+pub(crate) mod repair_args;
 pub(crate) mod report;
 pub(crate) mod request;
+pub(crate) mod resolver;
 pub(crate) mod ring;
 pub(crate) mod runs;
 pub(crate) mod scenario;
@@ -60,7 +58,9 @@ pub(crate) mod sweep;
 pub(crate) mod table;
 pub(crate) mod text;
 pub(crate) mod threshold;
+pub(crate) mod violation;
 pub(crate) mod watch;
+pub(crate) mod workload;
 pub(crate) mod write;
 
 use std::ffi::OsString;
@@ -79,23 +79,23 @@ pub(crate) struct Cli {
 
 impl Cli {
     /// What the command line asks for; ends the process with help, or with what is wrong.
-    pub(crate) fn read() -> Self {
-        Self::try_parse().unwrap_or_else(|error| no_value_asks_for_help(error, std::env::args_os()).exit())
+    pub(crate) fn parse_or_exit() -> Self {
+        Self::try_parse().unwrap_or_else(|error| reject_accidental_help(error, std::env::args_os()).exit())
     }
 }
 
 /// `put key -hidden` is read as `-h`, and would print help and succeed without a write. It is an unknown flag like any other.
-fn no_value_asks_for_help(error: clap::Error, args: impl Iterator<Item = OsString>) -> clap::Error {
+fn reject_accidental_help(error: clap::Error, args: impl Iterator<Item = OsString>) -> clap::Error {
     if !matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         return error;
     }
     let args = args.take_while(|it| it != "--").map(|it| it.to_string_lossy().into_owned());
-    let mut values = args.filter(|it| it.len() > 2 && (it.starts_with("-h") || it.starts_with("-V")));
+    let mut values = args.filter(|arg| arg.len() > 2 && (arg.starts_with("-h") || arg.starts_with("-V")));
     values.next().map_or(error, |value| {
-        let why = format!(
+        let message = format!(
             "unexpected argument '{value}' found\n\n  tip: to pass '{value}' as a value, use '-- {value}'"
         );
-        Cli::command().error(ErrorKind::UnknownArgument, why)
+        Cli::command().error(ErrorKind::UnknownArgument, message)
     })
 }
 
@@ -148,7 +148,7 @@ pub(crate) enum Command {
     Resolve(register::ResolveCommand),
     Lock(lock::LockCommand),
     #[command(hide = true)]
-    LockHelper(lock::HelperCommand),
+    LockHelper(lock::LockHelperCommand),
     Status(status::StatusCommand),
     Join(change::JoinCommand),
     Leave(change::LeaveCommand),
@@ -175,7 +175,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    pub(crate) fn log_default(&self) -> Option<&'static str> {
+    pub(crate) fn default_log_filter(&self) -> Option<&'static str> {
         match self {
             Self::Node(_) | Self::Gateway(_) => None,
             // Damage is what they are about, and they tell it themselves.
@@ -199,10 +199,10 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_begins_like_a_flag_is_refused_and_never_a_question() {
+    fn value_with_leading_dash_is_an_error_not_a_help_request() {
         let kind = |line: &str| {
             let args = || line.split(' ').map(OsString::from);
-            no_value_asks_for_help(Cli::try_parse_from(args()).unwrap_err(), args()).kind()
+            reject_accidental_help(Cli::try_parse_from(args()).unwrap_err(), args()).kind()
         };
         for line in ["chinwag put key -hidden", "chinwag get -hello", "chinwag put key -x"] {
             assert_eq!(kind(line), ErrorKind::UnknownArgument, "{line}");

@@ -17,19 +17,19 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 use serde_json::Value as Json;
 
-use super::breach::{self, describe_breach, describe_seed, replay, shrink_into};
-use super::cores::{off_runtime, on_all_cores};
-use super::display::{Display, Shown};
-use super::elsewhere::Elsewhere;
+use super::display::{ExperimentDisplay, ProgressMode};
 use super::experiment::{
-    LabError, Load, Results, data_directory, describe, describe_beliefs, describe_repairs, run_live,
-    summarize, this_machine, verdict,
+    ExperimentArgs, ExperimentCommandError, RunDirectory, data_directory, describe_failure_detection,
+    describe_repairs, describe_results, exit_for_summary, local_system, run_live, summarize,
 };
-use super::failure::{Exit, Failure};
-use super::format::ResultsOutput;
+use super::external_target::ExternalTarget;
+use super::failure::{CliError, Exit};
+use super::format::ResultsOutputArgs;
 use super::output;
+use super::parallel::{parallel_map, run_outside_runtime};
 use super::scenario;
-use super::threshold::Thresholds;
+use super::threshold::ThresholdArgs;
+use super::violation::{self, describe_seed, describe_violation, replay_command, shrink_into};
 
 /// Play a scenario on a cluster in this process and report how stale its reads were
 ///
@@ -55,7 +55,7 @@ pub(crate) struct ObserveCommand {
     /// etcd://HOST:PORT,HOST:PORT
     #[arg(long, value_name = "STORE")]
     #[arg(conflicts_with_all = ["sim", "live", "seeds", "read_repair", "hinted_handoff", "anti_entropy", "kind", "live_view", "primaries", "sessions_guarantee"])]
-    store: Option<Elsewhere>,
+    store: Option<ExternalTarget>,
 
     /// The file with the secret of the cluster that --store chinwag://... names
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
@@ -78,13 +78,13 @@ pub(crate) struct ObserveCommand {
     no_shrink: bool,
 
     #[command(flatten)]
-    load: Load,
+    load: ExperimentArgs,
 
     #[command(flatten)]
-    thresholds: Thresholds,
+    thresholds: ThresholdArgs,
 
     #[command(flatten)]
-    output: ResultsOutput,
+    output: ResultsOutputArgs,
 }
 
 fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
@@ -98,84 +98,87 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
 }
 
 impl ObserveCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let scenario = scenario::load(&self.scenario)?;
-        self.thresholds.check()?;
+        self.thresholds.validate()?;
         if let Some(seeds) = self.seeds.clone() {
             return self.run_many(&scenario, seeds);
         }
         let seed = self.seed.unwrap_or(scenario.seed);
         if let Some(store) = &self.store {
-            store.check_faults(&scenario).map_err(LabError::from)?;
-            if store.runs() && self.members.is_some() {
-                return Err(LabError::StoreMembers.into());
+            store.check_faults(&scenario).map_err(ExperimentCommandError::from)?;
+            if store.is_already_running() && self.members.is_some() {
+                return Err(ExperimentCommandError::StoreMembers.into());
             }
         }
-        let mut experiment = self.load.experiment(self.shape(&scenario), scenario, seed)?;
+        let mut experiment = self.load.experiment(self.topology(&scenario), scenario, seed)?;
         if let Some(store) = &self.store {
             if experiment.cluster.kind == ConflictPolicy::Register {
-                return Err(LabError::StoreRegisters.into());
+                return Err(ExperimentCommandError::StoreRegisters.into());
             }
             describe_store(store, &mut experiment.configuration);
         }
-        let mut results = Results::begin(&self.load)?;
+        let mut run_directory = RunDirectory::create(&self.load)?;
         let format = self.output.format();
-        let mut findings = self.play(&experiment, results.history()).await?;
-        if let Some((sessions, guarantees)) = findings.sessions.as_mut().zip(experiment.workload.guarantees) {
-            output::note("the same once more, without the guarantee");
-            let (mut plain, scratch) = (experiment.clone(), data_directory()?);
-            plain.workload.guarantees = None;
-            let plain = self.play(&plain, HistoryStorage::File(scratch.path().join("history"))).await?;
-            sessions.without = Some(GuaranteeOutcome::of(&plain.compact_history, guarantees));
+        let mut results = self.run_once(&experiment, run_directory.history()).await?;
+        if let Some((sessions, guarantees)) = results.sessions.as_mut().zip(experiment.workload.guarantees) {
+            output::print_stderr("the same once more, without the guarantee");
+            let (mut baseline, scratch) = (experiment.clone(), data_directory()?);
+            baseline.workload.guarantees = None;
+            let baseline =
+                self.run_once(&baseline, HistoryStorage::File(scratch.path().join("history"))).await?;
+            sessions.without = Some(GuaranteeOutcome::of(&baseline.compact_history, guarantees));
         }
-        let summary = summarize(&findings, self.command(seed));
-        let files = results.write(&summary)?;
-        let text =
-            format.map_or_else(|| describe(&findings, &summary, &files), |format| format.render(&summary));
+        let summary = summarize(&results, self.replay_command(seed));
+        let files = run_directory.write(&summary)?;
+        let text = format
+            .map_or_else(|| describe_results(&results, &summary, &files), |format| format.render(&summary));
         output::print(&text)?;
-        self.explain(results.directory(), &experiment, &findings)?;
-        self.thresholds.judge(&summary, verdict(&summary))
+        self.report_violation(run_directory.path(), &experiment, &results)?;
+        self.thresholds.apply(&summary, exit_for_summary(&summary))
     }
 
     /// Runs it once, where it is wanted.
-    async fn play(
+    async fn run_once(
         &self,
         experiment: &Experiment,
         keep: HistoryStorage,
-    ) -> Result<ExperimentResults, Failure> {
+    ) -> Result<ExperimentResults, CliError> {
         if !self.is_live() {
-            return Ok(simulate(experiment, keep, self.output.shown()).map_err(LabError::from)?);
+            return Ok(simulate(experiment, keep, self.output.progress_mode())
+                .map_err(ExperimentCommandError::from)?);
         }
         let data = data_directory()?;
-        let world = match &self.store {
-            Some(store) => store.world(&self.secret, data.path().to_owned()).await?,
-            None => this_machine(&data),
+        let system = match &self.store {
+            Some(store) => store.system_under_test(&self.secret, data.path().to_owned()).await?,
+            None => local_system(&data),
         };
-        Ok(run_live(experiment.clone(), world, keep, self.output.shown()).await?)
+        Ok(run_live(experiment.clone(), system, keep, self.output.progress_mode()).await?)
     }
 
     /// Says how to run again what broke, and makes it smaller if it was a simulation.
-    fn explain(
+    fn report_violation(
         &self,
         directory: &Path,
         experiment: &Experiment,
-        findings: &ExperimentResults,
-    ) -> Result<(), Failure> {
-        let Some(breach) = describe_breach(findings) else { return Ok(()) };
+        results: &ExperimentResults,
+    ) -> Result<(), CliError> {
+        let Some(violation) = describe_violation(results) else { return Ok(()) };
         let seed = experiment.seed;
-        self.say(&describe_seed(seed, &breach, &self.command(seed)))?;
+        self.print_message(&describe_seed(seed, &violation, &self.replay_command(seed)))?;
         if self.is_live() || self.no_shrink {
             return Ok(());
         }
-        let command = |file: &Path, load: &Load| replay(file, seed, self.members, load);
-        let shrunk = off_runtime(|| shrink_into(directory, experiment, findings, &self.load, command))?;
-        shrunk.map_or(Ok(()), |text| self.say(&text))
+        let command = |file: &Path, load: &ExperimentArgs| replay_command(file, seed, self.members, load);
+        let shrunk =
+            run_outside_runtime(|| shrink_into(directory, experiment, results, &self.load, command))?;
+        shrunk.map_or(Ok(()), |text| self.print_message(&text))
     }
 
     /// A document on standard output stays alone there.
-    fn say(&self, text: &str) -> Result<(), Failure> {
+    fn print_message(&self, text: &str) -> Result<(), CliError> {
         if self.output.format().is_some() {
-            output::note(text.trim_end());
+            output::print_stderr(text.trim_end());
             return Ok(());
         }
         output::print(text)
@@ -185,33 +188,34 @@ impl ObserveCommand {
         self.live || self.store.is_some()
     }
 
-    fn shape(&self, scenario: &Scenario) -> ClusterShape {
-        let running = self.store.as_ref().and_then(Elsewhere::members);
-        scenario::shape(scenario, self.members.or(running))
+    fn topology(&self, scenario: &Scenario) -> ClusterShape {
+        let running = self.store.as_ref().and_then(ExternalTarget::node_count);
+        scenario::topology(scenario, self.members.or(running))
     }
 
     /// Simulates every seed, as many at once as the machine has cores.
-    fn run_many(&self, scenario: &Scenario, seeds: RangeInclusive<u64>) -> Result<Exit, Failure> {
+    fn run_many(&self, scenario: &Scenario, seeds: RangeInclusive<u64>) -> Result<Exit, CliError> {
         let (first, last) = (*seeds.start(), *seeds.end());
         let is_document = self.output.format().is_some();
         let bar = if is_document { ProgressBar::hidden() } else { ProgressBar::new(last - first + 1) };
-        let ended = on_all_cores(seeds, |seed| {
-            let run = self.one_of_many(scenario.clone(), seed);
+        let outcomes = parallel_map(seeds, |seed| {
+            let run = self.run_seed(scenario.clone(), seed);
             bar.inc(1);
             (seed, run)
         });
         bar.finish_and_clear();
-        self.conclude(ended)
+        self.report_seeds(outcomes)
     }
 
-    fn one_of_many(&self, scenario: Scenario, seed: u64) -> Result<Ended, LabError> {
-        let findings = self.load.experiment(self.shape(&scenario), scenario, seed)?.simulate(&mut |_| {})?;
-        let breach = describe_breach(&findings);
-        let stale = measure(&findings.compact_history, &MetricsSettings::default()).stale.rate;
-        let repairs = RepairTotals::of(findings.activity.values());
+    fn run_seed(&self, scenario: Scenario, seed: u64) -> Result<SeedOutcome, ExperimentCommandError> {
+        let results =
+            self.load.experiment(self.topology(&scenario), scenario, seed)?.simulate(&mut |_| {})?;
+        let breach = describe_violation(&results);
+        let stale = measure(&results.compact_history, &MetricsSettings::default()).stale.rate;
+        let repairs = RepairTotals::of(results.activity.values());
         let ExperimentResults { failure_detector: beliefs, violations, sessions, linearizability, .. } =
-            findings;
-        Ok(Ended {
+            results;
+        Ok(SeedOutcome {
             stale,
             repairs,
             beliefs,
@@ -223,10 +227,14 @@ impl ObserveCommand {
     }
 
     /// What became of all seeds, as JSON or as a line for each that broke something and the sum.
-    fn conclude(&self, ended: Vec<(u64, Result<Ended, LabError>)>) -> Result<Exit, Failure> {
-        let rates: Vec<Rate> = ended.iter().filter_map(|(_, run)| Some(run.as_ref().ok()?.stale)).collect();
-        let mut sum = Many {
-            runs: ended.len(),
+    fn report_seeds(
+        &self,
+        outcomes: Vec<(u64, Result<SeedOutcome, ExperimentCommandError>)>,
+    ) -> Result<Exit, CliError> {
+        let rates: Vec<Rate> =
+            outcomes.iter().filter_map(|(_, run)| Some(run.as_ref().ok()?.stale)).collect();
+        let mut totals = MultiSeedSummary {
+            runs: outcomes.len(),
             stale: pool_over_seeds(&rates),
             repairs: RepairTotals::default(),
             beliefs: FailureDetectorStats::default(),
@@ -235,23 +243,23 @@ impl ObserveCommand {
             linearizability: None,
         };
         let mut text = String::new();
-        for (seed, run) in ended {
-            let Ended { stale: _, repairs, beliefs, violations, breach, told, linearizability } = run?;
+        for (seed, run) in outcomes {
+            let SeedOutcome { stale: _, repairs, beliefs, violations, breach, told, linearizability } = run?;
             if let Some(verdict) = linearizability {
-                *sum.linearizability.get_or_insert_default() += verdict;
+                *totals.linearizability.get_or_insert_default() += verdict;
             }
             if let Some(told) = told {
-                *sum.sessions.get_or_insert_default() += told;
+                *totals.sessions.get_or_insert_default() += told;
             }
-            sum.beliefs.add(beliefs);
-            sum.repairs += repairs;
+            totals.beliefs.add(beliefs);
+            totals.repairs += repairs;
             if let Some(breach) = breach {
-                text.push_str(&describe_seed(seed, &breach, &self.command(seed)));
-                let replay = self.command(seed);
-                sum.broken.push(BrokenSeed { seed, breach, replay, violations });
+                text.push_str(&describe_seed(seed, &breach, &self.replay_command(seed)));
+                let replay = self.replay_command(seed);
+                totals.broken.push(FailingSeed { seed, breach, replay, violations });
             }
         }
-        let Many { runs, broken, stale, repairs, beliefs, sessions, linearizability } = &sum;
+        let MultiSeedSummary { runs, broken, stale, repairs, beliefs, sessions, linearizability } = &totals;
         let failed = broken.len();
         let Rate { count, n, .. } = stale;
         text.push_str(&format!(
@@ -260,34 +268,34 @@ impl ObserveCommand {
         text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
         text.extend(sessions.as_ref().map(|told| format!("sessions: {}\n", told.describe())));
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));
-        text.push_str(&describe_beliefs(beliefs));
+        text.push_str(&describe_failure_detection(beliefs));
         if self.output.format().is_some() {
-            output::print_json(&serde_json::to_value(&sum).expect("every map of it has string keys"))?;
+            output::print_json(&serde_json::to_value(&totals).expect("every map of it has string keys"))?;
         } else {
             output::print(&text)?;
         }
-        let held =
-            if linearizability.is_none_or(|it| it.is_decided()) { Exit::Done } else { Exit::Undecided };
-        Ok(if sum.broken.is_empty() { held } else { Exit::Broken })
+        let exit_if_passed =
+            if linearizability.is_none_or(|it| it.is_decided()) { Exit::Success } else { Exit::Undecided };
+        Ok(if totals.broken.is_empty() { exit_if_passed } else { Exit::Violation })
     }
 
     /// The command that runs one seed again.
-    fn command(&self, seed: u64) -> String {
-        let world = match &self.store {
+    fn replay_command(&self, seed: u64) -> String {
+        let mode_flag = match &self.store {
             Some(store) => format!("--store {store}"),
             None => if self.live { "--live" } else { "--sim" }.to_owned(),
         };
-        breach::observe(&world, &self.scenario, seed, self.members, &self.load)
+        violation::observe_command(&mode_flag, &self.scenario, seed, self.members, &self.load)
     }
 }
 
 /// Puts another store in the place of what a configuration says of chinwag's own members.
-fn describe_store(store: &Elsewhere, configuration: &mut Json) {
-    const OWN: [&str; 7] =
+fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
+    const CHINWAG_SETTINGS: [&str; 7] =
         ["preset", "n", "durability", "read_repair", "hinted_handoff", "anti_entropy_ms", "primaries"];
     if let Json::Object(settings) = configuration {
-        settings.retain(|name, _| !OWN.contains(&name.as_str()));
-        if store.runs() && store.members().is_none() {
+        settings.retain(|name, _| !CHINWAG_SETTINGS.contains(&name.as_str()));
+        if store.is_already_running() && store.node_count().is_none() {
             settings.remove("members");
         }
         settings.insert("store".to_owned(), Json::String(store.to_string()));
@@ -296,7 +304,7 @@ fn describe_store(store: &Elsewhere, configuration: &mut Json) {
 
 /// What came of many seeds.
 #[derive(Debug, Serialize)]
-struct Many {
+struct MultiSeedSummary {
     runs: usize,
     /// Stale reads among all that were answered, with each run as one sample.
     stale: Rate,
@@ -305,7 +313,7 @@ struct Many {
     /// What the members believed of each other, over all runs.
     beliefs: FailureDetectorStats,
     /// The seeds that broke something, in their order.
-    broken: Vec<BrokenSeed>,
+    broken: Vec<FailingSeed>,
     /// What sessions with a guarantee were told, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     sessions: Option<SessionCounters>,
@@ -315,7 +323,7 @@ struct Many {
 }
 
 #[derive(Debug, Serialize)]
-struct BrokenSeed {
+struct FailingSeed {
     seed: u64,
     /// What broke first, in words.
     breach: String,
@@ -325,7 +333,7 @@ struct BrokenSeed {
 }
 
 /// What came of one seed of many.
-struct Ended {
+struct SeedOutcome {
     stale: Rate,
     repairs: RepairTotals,
     beliefs: FailureDetectorStats,
@@ -339,13 +347,13 @@ struct Ended {
 fn simulate(
     experiment: &Experiment,
     keep: HistoryStorage,
-    shown: Shown,
+    progress_mode: ProgressMode,
 ) -> Result<ExperimentResults, ExperimentError> {
-    off_runtime(|| {
-        let mut display = Display::simulated(shown, &experiment.scenario.name);
-        let findings = experiment.clone().simulate_into(keep, &mut |progress| display.show(&progress));
+    run_outside_runtime(|| {
+        let mut display = ExperimentDisplay::simulated(progress_mode, &experiment.scenario.name);
+        let results = experiment.clone().simulate_into(keep, &mut |progress| display.show(&progress));
         display.clear();
-        findings
+        results
     })
 }
 

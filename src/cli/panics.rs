@@ -26,7 +26,7 @@ pub(super) fn exit_on_panic() {
         if tracing::enabled!(tracing::Level::ERROR) {
             tracing::error!("{report}");
         } else {
-            super::output::report(&report, None);
+            super::output::print_error(&report, None);
         }
         process::exit(EXIT_CODE);
     }));

@@ -8,9 +8,9 @@ use chinwag_observer::predict::{
 use clap::Args;
 
 use super::check::read_history;
-use super::failure::{Exit, Explained, Failure};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::output;
-use super::runs::RUNS;
+use super::runs::DEFAULT_RUNS_DIRECTORY;
 use super::table::{Align, table};
 
 /// Predict how stale reads will be, before anything is run, or from the delays of a run
@@ -29,7 +29,7 @@ pub(crate) struct PredictCommand {
     exponential: Vec<f64>,
     /// Predict from the delays in a run, and print what it measured beside: its directory, or its history.jsonl [default: the
     /// latest run]
-    #[arg(long, value_name = "RUN", num_args = 0..=1, default_missing_value = RUNS)]
+    #[arg(long, value_name = "RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
     #[arg(conflicts_with_all = ["fit", "exponential", "r", "n"])]
     from: Option<PathBuf>,
     /// Replicas of a key
@@ -53,31 +53,31 @@ pub(crate) struct PredictCommand {
 }
 
 /// Nothing can be predicted for these numbers.
-impl Explained for PredictError {}
+impl Diagnostic for PredictError {}
 
 impl PredictCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         match &self.from {
             Some(run) => self.compare(run),
             None => self.predict(),
         }
     }
 
-    fn compare(&self, run: &Path) -> Result<Exit, Failure> {
-        let mut witnessed = MeasuredDelays::default();
-        witnessed.add_history(&read_history(run)?);
+    fn compare(&self, run: &Path) -> Result<Exit, CliError> {
+        let mut delays = MeasuredDelays::default();
+        delays.add_history(&read_history(run)?);
         let settings =
             ComparisonSettings { draws: self.trials, seed: self.seed, ..ComparisonSettings::default() };
-        let comparison = witnessed.compare(&settings);
+        let comparison = delays.compare(&settings);
         if self.json {
             output::print_json(&serde_json::json!(comparison))?;
         } else {
             output::print(&comparison.to_string())?;
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 
-    fn predict(&self) -> Result<Exit, Failure> {
+    fn predict(&self) -> Result<Exit, CliError> {
         let choices = match (self.r, self.w) {
             (Some(r), Some(w)) => vec![(r, w)],
             _ => (1..=self.n).flat_map(|r| (1..=self.n).map(move |w| (r, w))).collect(),
@@ -88,14 +88,19 @@ impl PredictCommand {
             let predictions = predict(&fit, self.n, &choices, self.trials, self.seed)?;
             documents.push(serde_json::json!({ "fit": fit, "n": self.n, "predictions": predictions }));
             let gap = if text.is_empty() { "" } else { "\n" };
-            text.push_str(&format!("{gap}{}, {} replicas\n\n{}", fit.name, self.n, rows(&predictions)));
+            text.push_str(&format!(
+                "{gap}{}, {} replicas\n\n{}",
+                fit.name,
+                self.n,
+                render_predictions(&predictions)
+            ));
         }
         if self.json {
             output::print_json(&documents.into())?;
         } else {
             output::print(&text)?;
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 
     fn fits(&self) -> Vec<LatencyFit> {
@@ -107,7 +112,7 @@ impl PredictCommand {
     }
 }
 
-fn rows(predictions: &[PbsPrediction]) -> String {
+fn render_predictions(predictions: &[PbsPrediction]) -> String {
     let right = |heading| (heading, Align::Right);
     let headings = [
         "R",
@@ -120,28 +125,32 @@ fn rows(predictions: &[PbsPrediction]) -> String {
         "read p99.9",
         "write p99.9",
     ];
-    let row = |it: &PbsPrediction| {
-        let after =
-            |at: usize| it.fresh_after.get(at).map_or_else(String::new, |FreshAfter { t_ms, .. }| ms(*t_ms));
+    let row = |prediction: &PbsPrediction| {
+        let after = |at: usize| {
+            prediction
+                .fresh_after
+                .get(at)
+                .map_or_else(String::new, |FreshAfter { t_ms, .. }| format_ms(*t_ms))
+        };
         vec![
-            it.r.to_string(),
-            it.w.to_string(),
-            percent(it.fresh_at_once),
+            prediction.r.to_string(),
+            prediction.w.to_string(),
+            format_percent(prediction.fresh_at_once),
             after(1),
             after(2),
-            percent(it.misses_last[0]),
-            percent(it.misses_last[1]),
-            ms(it.read_p99_9_ms),
-            ms(it.write_p99_9_ms),
+            format_percent(prediction.misses_last[0]),
+            format_percent(prediction.misses_last[1]),
+            format_ms(prediction.read_p99_9_ms),
+            format_ms(prediction.write_p99_9_ms),
         ]
     };
     table(&headings.map(right), &predictions.iter().map(row).collect::<Vec<_>>())
 }
 
-fn ms(milliseconds: f64) -> String {
+fn format_ms(milliseconds: f64) -> String {
     if milliseconds < 100.0 { format!("{milliseconds:.2} ms") } else { format!("{milliseconds:.0} ms") }
 }
 
-fn percent(share: f64) -> String {
+fn format_percent(share: f64) -> String {
     format!("{:.2} %", share * 100.0)
 }

@@ -1,17 +1,17 @@
 //! `chinwag recover`: says what it costs, and does it only when told again.
 
-use super::connection::Connection;
-use super::failure::{Exit, Failure};
-use super::request::decision_failed;
+use super::connection::ConnectionArgs;
+use super::failure::{CliError, Exit};
+use super::request::admin_failed;
 use super::{output, status};
 
-const WHAT_ENDS: &str = "\
+const VOTER_RECOVERY_WARNING: &str = "\
 Recovering makes this member the only voter; members, partitions and keys stay as they are. These guarantees end:
   - What only the lost voters knew to be decided is forgotten. A node that knows of it cannot rejoin with its data directory.
   - If the lost voters run after all, beyond a cut, there are two clusters from now on, and quorums of the two need not meet.
 Run it on one member only. Afterwards `chinwag remove` those that will not come back.";
 
-const WHAT_REGISTERS_LOSE: &str = "\
+const REGISTER_RECOVERY_WARNING: &str = "\
 Each register continues from the newest copy that any of its replicas has. Acknowledged writes may be undone, and deleted values
 may be back. A lock may be free although it has a holder, so stop all lock holders first. Every version and fencing token is raised
 to the current time in microseconds, which is above all that were issued.";
@@ -29,47 +29,47 @@ pub(crate) struct RecoverCommand {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl RecoverCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         if self.registers {
-            return self.salvage().await;
+            return self.recover_registers().await;
         }
-        let client = self.connection.client_of_first()?;
-        let mut status = client.recover(true).await.map_err(decision_failed)?;
-        output::print(&format!("{WHAT_ENDS}\n\n"))?;
+        let client = self.connection.first_node_client()?;
+        let mut status = client.recover(true).await.map_err(admin_failed)?;
+        output::print(&format!("{VOTER_RECOVERY_WARNING}\n\n"))?;
         if self.yes {
-            status = client.recover(false).await.map_err(decision_failed)?;
+            status = client.recover(false).await.map_err(admin_failed)?;
         }
         client.close().await;
         output::print(&status::render(&status))?;
-        Ok(self.exit())
+        Ok(self.conclude())
     }
 
-    async fn salvage(&self) -> Result<Exit, Failure> {
+    async fn recover_registers(&self) -> Result<Exit, CliError> {
         let client = self.connection.client()?;
         let partitions = client.salvage_registers(!self.yes).await;
         client.close().await;
-        let count @ 1.. = partitions.map_err(decision_failed)?.len() else {
-            output::note(
+        let count @ 1.. = partitions.map_err(admin_failed)?.len() else {
+            output::print_stderr(
                 "no registers are known to be lost: that is told only once each of their owners answers or is removed",
             );
             return Ok(Exit::NotFound);
         };
         output::print(&format!(
-            "The registers of {count} partitions have lost too many copies.\n{WHAT_REGISTERS_LOSE}\n"
+            "The registers of {count} partitions have lost too many copies.\n{REGISTER_RECOVERY_WARNING}\n"
         ))?;
-        Ok(self.exit())
+        Ok(self.conclude())
     }
 
-    fn exit(&self) -> Exit {
+    fn conclude(&self) -> Exit {
         if self.yes {
-            output::note("recovery has started: `chinwag status --wait` waits for its end");
-            return Exit::Done;
+            output::print_stderr("recovery has started: `chinwag status --wait` waits for its end");
+            return Exit::Success;
         }
-        output::note("nothing was changed: --yes does it");
+        output::print_stderr("nothing was changed: --yes does it");
         Exit::NotFound
     }
 }

@@ -9,12 +9,12 @@ use chinwag_client::{
 use clap::ArgGroup;
 use serde_json::{Value as Json, json};
 
-use super::connection::{Connection, InBucket, Output};
-use super::failure::{Exit, Explained, Failure};
+use super::connection::{BucketArgs, ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::request::{hint, read_failed};
-use super::session::InSession;
+use super::session::SessionArgs;
 use super::table::fields;
-use super::write::{print_done, value_of};
+use super::write::{print_write_result, value_of};
 use super::{output, text};
 
 /// Read a linearizable register
@@ -28,10 +28,10 @@ pub(crate) struct ReadCommand {
     raw: bool,
 
     #[command(flatten)]
-    session: InSession,
+    session: SessionArgs,
 
     #[command(flatten)]
-    register: Register,
+    register: RegisterArgs,
 }
 
 /// Write a register, whatever it holds
@@ -40,7 +40,7 @@ pub(crate) struct ReadCommand {
 #[derive(Debug, clap::Args)]
 pub(crate) struct WriteCommand {
     #[command(flatten)]
-    changing: Changing,
+    changing: RegisterChangeArgs,
 
     /// The value; - reads it from standard input, byte for byte
     #[arg(allow_negative_numbers = true, help_heading = None)]
@@ -70,7 +70,7 @@ pub(crate) struct CasCommand {
     delete: bool,
 
     #[command(flatten)]
-    changing: Changing,
+    changing: RegisterChangeArgs,
 
     /// The new value; - reads it from standard input, byte for byte
     #[arg(allow_negative_numbers = true, required_unless_present = "delete", help_heading = None)]
@@ -83,7 +83,7 @@ pub(crate) struct CasCommand {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResolveCommand {
     #[command(flatten)]
-    register: Register,
+    register: RegisterArgs,
 
     /// The id that was printed with "outcome unknown"
     #[arg(help_heading = None)]
@@ -91,40 +91,40 @@ pub(crate) struct ResolveCommand {
 }
 
 #[derive(Debug, clap::Args)]
-struct Changing {
+struct RegisterChangeArgs {
     /// Repeat the change that ended as unknown with this id: it is applied once in all
     #[arg(long, value_name = "ID")]
     operation: Option<OperationId>,
 
     #[command(flatten)]
-    session: InSession,
+    session: SessionArgs,
 
     #[command(flatten)]
-    register: Register,
+    register: RegisterArgs,
 }
 
 #[derive(Debug, clap::Args)]
-struct Register {
+struct RegisterArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
     #[command(flatten)]
-    bucket: InBucket,
+    bucket: BucketArgs,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// A change is as unknown as it was.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct Unresolved(RequestError);
+struct UnresolvedError(RequestError);
 
-impl Explained for Unresolved {
+impl Diagnostic for UnresolvedError {
     fn exit(&self) -> Exit {
         Exit::Unknown
     }
@@ -134,9 +134,9 @@ impl Explained for Unresolved {
     }
 }
 
-impl Explained for chinwag_client::OperationIdError {}
+impl Diagnostic for chinwag_client::OperationIdError {}
 
-impl Explained for RegisterError {
+impl Diagnostic for RegisterError {
     fn exit(&self) -> Exit {
         match self {
             Self::Mismatch { .. } => Exit::NotFound,
@@ -147,7 +147,7 @@ impl Explained for RegisterError {
 
     fn hint(&self) -> Option<String> {
         match self {
-            Self::Mismatch { current } => Some(format!("it holds {}", in_words(current.as_ref()))),
+            Self::Mismatch { current } => Some(format!("it holds {}", describe_value(current.as_ref()))),
             Self::NotApplied(error) => hint(error),
             Self::Unknown { id, .. } => Some(format!(
                 "repeat a write or cas with --operation {id}, or settle it with `chinwag resolve KEY {id}` in the same --bucket"
@@ -156,41 +156,42 @@ impl Explained for RegisterError {
     }
 }
 
-impl Register {
+impl RegisterArgs {
     fn key(&self) -> Bytes {
         Bytes::copy_from_slice(self.key.as_encoded_bytes())
     }
 
-    fn client(&self) -> Result<chinwag_client::Client, Failure> {
-        Ok(self.bucket.of(self.connection.client()?))
+    fn client(&self) -> Result<chinwag_client::Client, CliError> {
+        Ok(self.bucket.apply_to(self.connection.client()?))
     }
 }
 
 impl ReadCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let ((mut asker, file), key) = (self.session.open(self.register.client()?)?, self.register.key());
-        let found = asker.read(key.clone()).await;
-        asker.client.close().await;
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let ((mut requester, session_file), key) =
+            (self.session.open(self.register.client()?)?, self.register.key());
+        let found = requester.read(key.clone()).await;
+        requester.client.close().await;
         let found = found.map_err(read_failed)?;
-        file.save(&asker)?;
+        session_file.save(&requester)?;
         match &found {
-            _ if self.register.output.json => output::print_json(&json(&key, found.as_ref()))?,
-            Some(it) if self.raw => output::print_bytes(&it.value)?,
-            _ => show(&key, found.as_ref())?,
+            _ if self.register.output.json => output::print_json(&to_json(&key, found.as_ref()))?,
+            Some(versioned) if self.raw => output::print_bytes(&versioned.value)?,
+            _ => print_value(&key, found.as_ref())?,
         }
-        Ok(if found.is_some() { Exit::Done } else { Exit::NotFound })
+        Ok(if found.is_some() { Exit::Success } else { Exit::NotFound })
     }
 }
 
 impl WriteCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         self.changing.change(None, Some(self.value)).await
     }
 }
 
 impl CasCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let by_value = self.if_value.map(|it| Expectation::Value(it.into_encoded_bytes().into()));
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let by_value = self.if_value.map(|value| Expectation::Value(value.into_encoded_bytes().into()));
         let expect =
             by_value.unwrap_or_else(|| self.if_version.map_or(Expectation::Absent, Expectation::Version));
         self.changing.change(Some(expect), self.value).await
@@ -198,24 +199,26 @@ impl CasCommand {
 }
 
 impl ResolveCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let (id, client, key) = (self.operation.parse()?, self.register.client()?, self.register.key());
         let resolved = client.resolve(key.clone(), id).await;
         client.close().await;
-        match resolved.map_err(Unresolved)? {
-            Some(version) => return show_change(&key, Ok(version), &self.register.output),
-            None if self.register.output.json => output::print_json(&applied(json(&key, None), false))?,
-            None => output::note("it was not applied, and never will be"),
+        match resolved.map_err(UnresolvedError)? {
+            Some(version) => return print_change(&key, Ok(version), &self.register.output),
+            None if self.register.output.json => {
+                output::print_json(&with_applied(to_json(&key, None), false))?
+            }
+            None => output::print_stderr("it was not applied, and never will be"),
         }
         Ok(Exit::NotFound)
     }
 }
 
-impl Changing {
-    async fn change(self, expect: Option<Expectation>, value: Option<OsString>) -> Result<Exit, Failure> {
+impl RegisterChangeArgs {
+    async fn change(self, expect: Option<Expectation>, value: Option<OsString>) -> Result<Exit, CliError> {
         let (key, value) = (self.register.key(), value.map(value_of).transpose()?);
-        let (mut asker, file) = self.session.open(self.register.client()?)?;
-        let mut change = asker.change(key.clone(), value);
+        let (mut requester, session_file) = self.session.open(self.register.client()?)?;
+        let mut change = requester.change_register(key.clone(), value);
         if let Some(expect) = expect {
             change = change.expecting(expect);
         }
@@ -223,33 +226,33 @@ impl Changing {
             change = change.repeating(id);
         }
         let changed = change.await;
-        asker.client.close().await;
+        requester.client.close().await;
         if matches!(changed, Ok(_) | Err(RegisterError::Mismatch { .. })) {
-            file.save(&asker)?;
+            session_file.save(&requester)?;
         }
-        show_change(&key, changed, &self.register.output)
+        print_change(&key, changed, &self.register.output)
     }
 }
 
 /// Says what came of a change.
-pub(crate) fn show_change(
+pub(crate) fn print_change(
     key: &[u8],
-    changed: Result<RegisterVersion, RegisterError>,
-    format: &Output,
-) -> Result<Exit, Failure> {
-    let mut document = json(key, None);
-    match changed {
+    result: Result<RegisterVersion, RegisterError>,
+    format: &OutputArgs,
+) -> Result<Exit, CliError> {
+    let mut document = to_json(key, None);
+    match result {
         Ok(version) if format.json => {
             document["version"] = json!(version);
-            print_done(&format!("{}\n", applied(document, true)))
+            print_write_result(&format!("{}\n", with_applied(document, true)))
         }
-        Ok(version) => print_done(&fields(&[("version", version.to_string())])),
+        Ok(version) => print_write_result(&fields(&[("version", version.to_string())])),
         Err(RegisterError::Mismatch { current }) if format.json => {
-            output::print_json(&applied(json(key, current.as_ref()), false)).map(|()| Exit::NotFound)
+            output::print_json(&with_applied(to_json(key, current.as_ref()), false)).map(|()| Exit::NotFound)
         }
         Err(RegisterError::Mismatch { current }) => {
-            output::note("mismatch: nothing was changed");
-            show(key, current.as_ref()).map(|()| Exit::NotFound)
+            output::print_stderr("mismatch: nothing was changed");
+            print_value(key, current.as_ref()).map(|()| Exit::NotFound)
         }
         Err(error @ RegisterError::Unknown { id, .. }) if format.json => {
             document["operation"] = json!(id.to_string());
@@ -261,31 +264,31 @@ pub(crate) fn show_change(
 }
 
 /// What a register holds, within a line.
-pub(crate) fn in_words(held: Option<&VersionedValue>) -> String {
-    held.map_or_else(
+pub(crate) fn describe_value(current: Option<&VersionedValue>) -> String {
+    current.map_or_else(
         || "no value".to_owned(),
-        |it| format!("{} (version {})", text::readable(&it.value), it.version),
+        |versioned| format!("{} (version {})", text::readable(&versioned.value), versioned.version),
     )
 }
 
-fn show(key: &[u8], held: Option<&VersionedValue>) -> Result<(), Failure> {
-    let Some(VersionedValue { value, version }) = held else {
-        output::note(&format!("{} has no value", text::readable(key)));
+fn print_value(key: &[u8], current: Option<&VersionedValue>) -> Result<(), CliError> {
+    let Some(VersionedValue { value, version }) = current else {
+        output::print_stderr(&format!("{} has no value", text::readable(key)));
         return Ok(());
     };
     output::print(&fields(&[("value", text::readable(value).into_owned()), ("version", version.to_string())]))
 }
 
-fn json(key: &[u8], held: Option<&VersionedValue>) -> Json {
-    let mut object = text::object_about(key);
-    if let Some(VersionedValue { value, version }) = held {
+fn to_json(key: &[u8], current: Option<&VersionedValue>) -> Json {
+    let mut object = text::object_with_key(key);
+    if let Some(VersionedValue { value, version }) = current {
         text::insert_bytes(&mut object, "value", value);
         object.insert("version".to_owned(), json!(version));
     }
     Json::Object(object)
 }
 
-fn applied(mut document: Json, is_applied: bool) -> Json {
+fn with_applied(mut document: Json, is_applied: bool) -> Json {
     document["applied"] = json!(is_applied);
     document
 }

@@ -8,17 +8,17 @@ use chinwag_client::{Client, RequestError};
 use futures_util::future::try_join_all;
 use serde_json::{Value as Json, json};
 
-use super::connection::{Connection, Output};
-use super::failure::{Exit, Failure};
-use super::progress::Progress;
+use super::connection::{ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit};
+use super::progress::ProgressReporter;
 use super::request::read_failed;
 use super::table::{Align, table};
 use super::{output, text};
 
 /// Partitions repaired by one request: between two of them progress is shown, and Ctrl-C ends it.
-const PARTITIONS_AT_ONCE: u16 = 16;
+const PARTITIONS_PER_REQUEST: u16 = 16;
 
-const NOT_WHOLE: &str =
+const INCOMPLETE_HINT: &str =
     "hint: keys that only these members hold are not repaired: run this again once they are back";
 
 /// Have a member compare its data with its fellow replicas now, and repair both sides
@@ -38,27 +38,27 @@ pub(crate) struct RepairCommand {
     with: Option<String>,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl RepairCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let client = self.connection.client_of_first()?;
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.connection.first_node_client()?;
         let repaired = self.repair(&client).await;
         client.close().await;
         let report = repaired.map_err(read_failed)?;
         if self.output.json {
-            output::print_json(&json(&report))?;
+            output::print_json(&to_json(&report))?;
         } else {
             output::print(&render(&report))?;
         }
         if report.failed.is_empty() {
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
-        output::note(NOT_WHOLE);
+        output::print_stderr(INCOMPLETE_HINT);
         Ok(Exit::NotFound)
     }
 }
@@ -78,17 +78,23 @@ impl RepairCommand {
             return client.repair_within(RepairScope { with: None, partitions: Some((first, last)) }).await;
         }
         let total = (u64::from(last - first) + 1) * peers.len() as u64;
-        let run =
-            RepairRun { client, first, last, total, done: Cell::new(0), progress: Progress::new(total) };
+        let run = RepairRun {
+            client,
+            first,
+            last,
+            total,
+            done: Cell::new(0),
+            progress: ProgressReporter::new(total),
+        };
         let reports = try_join_all(peers.iter().map(|peer| run.repair_with(peer))).await;
         run.progress.clear();
-        let mut all = RepairReport::default();
+        let mut combined = RepairReport::default();
         for report in reports? {
-            let exchanges = all.exchanges + report.exchanges;
-            add(&mut all, report);
-            all.exchanges = exchanges;
+            let exchanges = combined.exchanges + report.exchanges;
+            merge_report(&mut combined, report);
+            combined.exchanges = exchanges;
         }
-        Ok(all)
+        Ok(combined)
     }
 }
 
@@ -100,13 +106,13 @@ struct RepairRun<'a> {
     /// The number of partitions times the number of peers, and how many of those are finished.
     total: u64,
     done: Cell<u64>,
-    progress: Progress,
+    progress: ProgressReporter,
 }
 
 impl RepairRun<'_> {
     /// Repairs with one peer, a few partitions at a time.
     async fn repair_with(&self, peer: &str) -> Result<RepairReport, RequestError> {
-        let mut all = RepairReport::default();
+        let mut combined = RepairReport::default();
         let mut is_unreachable = false;
         let mut from = self.first;
         loop {
@@ -114,20 +120,20 @@ impl RepairRun<'_> {
             let to = if is_unreachable {
                 self.last
             } else {
-                self.last.min(from.saturating_add(PARTITIONS_AT_ONCE - 1))
+                self.last.min(from.saturating_add(PARTITIONS_PER_REQUEST - 1))
             };
             let scope = RepairScope { with: Some(peer.to_owned()), partitions: Some((from, to)) };
             let report = self.client.repair_within(scope).await?;
-            if let Some(failed) = report.failed.first().filter(|_| all.failed.is_empty()) {
-                self.progress.note(&format!("warning: cannot repair with {peer}: {}", failed.reason));
+            if let Some(failed) = report.failed.first().filter(|_| combined.failed.is_empty()) {
+                self.progress.println(&format!("warning: cannot repair with {peer}: {}", failed.reason));
             }
             is_unreachable = report.exchanges == 0 && !report.failed.is_empty();
-            add(&mut all, report);
+            merge_report(&mut combined, report);
             let done = self.done.get() + u64::from(to - from) + 1;
             self.done.set(done);
             self.progress.show(done, &format!("{} % of the repair is done", 100 * done / self.total));
             if to == self.last {
-                return Ok(all);
+                return Ok(combined);
             }
             from = to + 1;
         }
@@ -135,15 +141,15 @@ impl RepairRun<'_> {
 }
 
 /// Adds what was done for other partitions. Of each member the first reason is kept.
-fn add(all: &mut RepairReport, report: RepairReport) {
-    all.exchanges = all.exchanges.max(report.exchanges);
-    all.partitions_differed += report.partitions_differed;
-    all.keys_sent += report.keys_sent;
-    all.keys_received += report.keys_received;
+fn merge_report(combined: &mut RepairReport, report: RepairReport) {
+    combined.exchanges = combined.exchanges.max(report.exchanges);
+    combined.partitions_differed += report.partitions_differed;
+    combined.keys_sent += report.keys_sent;
+    combined.keys_received += report.keys_received;
     for failed in report.failed {
-        match all.failed.iter_mut().find(|known| known.member == failed.member) {
+        match combined.failed.iter_mut().find(|known| known.member == failed.member) {
             Some(known) => known.partitions += failed.partitions,
-            None => all.failed.push(failed),
+            None => combined.failed.push(failed),
         }
     }
 }
@@ -165,9 +171,9 @@ fn render(report: &RepairReport) -> String {
     out
 }
 
-fn json(report: &RepairReport) -> Json {
-    let failed = |it: &RepairFailure| {
-        let RepairFailure { member, partitions, reason } = it;
+fn to_json(report: &RepairReport) -> Json {
+    let failed = |failure: &RepairFailure| {
+        let RepairFailure { member, partitions, reason } = failure;
         json!({ "member": member, "partitions": partitions, "reason": reason })
     };
     json!({
@@ -198,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_was_done_and_what_was_not() {
+    fn report_lists_counts_and_failures() {
         assert_eq!(
             render(&report()),
             "   3  exchanges\n   2  partitions differed\n1000  keys sent\n  14  keys received\n\
@@ -207,18 +213,21 @@ mod tests {
     }
 
     #[test]
-    fn json_has_the_same_facts() {
+    fn json_has_all_report_fields() {
         let expected = json!({
             "exchanges": 3, "partitions_differed": 2, "keys_sent": 1000, "keys_received": 14,
             "failed": [{"member": "c", "partitions": 7, "reason": "it is down"}],
         });
-        assert_eq!(json(&report()), expected);
+        assert_eq!(to_json(&report()), expected);
     }
 
     #[test]
-    fn a_member_is_named_once_with_all_its_partitions() {
-        let mut all = report();
-        add(&mut all, report());
-        assert_eq!((all.failed, all.partitions_differed, all.exchanges), (vec![not_compared(14)], 4, 3));
+    fn merged_report_lists_each_failed_peer_once() {
+        let mut combined = report();
+        merge_report(&mut combined, report());
+        assert_eq!(
+            (combined.failed, combined.partitions_differed, combined.exchanges),
+            (vec![not_compared(14)], 4, 3)
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use chinwag_client::{DialError, HandshakeMismatch, RequestError, SetupError};
 
-use super::failure::{Exit, Explained, Failure};
+use super::failure::{CliError, Diagnostic, Exit};
 
 /// What to do about a write that may have been applied.
 pub(crate) const HINT_UNKNOWN: &str =
@@ -11,37 +11,37 @@ pub(crate) const HINT_UNKNOWN: &str =
 /// A request that changes nothing failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", describe(.0))]
-struct ReadFailed(RequestError);
+struct ReadRequestError(RequestError);
 
 /// A write failed; the error says whether it may have been applied.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct WriteFailed(RequestError);
+struct WriteRequestError(RequestError);
 
 /// A decision was asked for in vain; the error says whether it may have been made.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct DecisionFailed(RequestError);
+struct AdminRequestError(RequestError);
 
-pub(crate) fn decision_failed(error: RequestError) -> Failure {
-    DecisionFailed(error).into()
+pub(crate) fn admin_failed(error: RequestError) -> CliError {
+    AdminRequestError(error).into()
 }
 
-pub(crate) fn read_failed(error: RequestError) -> Failure {
-    ReadFailed(error).into()
+pub(crate) fn read_failed(error: RequestError) -> CliError {
+    ReadRequestError(error).into()
 }
 
-pub(crate) fn write_failed(error: RequestError) -> Failure {
-    WriteFailed(error).into()
+pub(crate) fn write_failed(error: RequestError) -> CliError {
+    WriteRequestError(error).into()
 }
 
-impl Explained for ReadFailed {
+impl Diagnostic for ReadRequestError {
     fn hint(&self) -> Option<String> {
         hint(&self.0)
     }
 }
 
-impl Explained for DecisionFailed {
+impl Diagnostic for AdminRequestError {
     fn exit(&self) -> Exit {
         if self.0.nothing_changed() { Exit::Failed } else { Exit::Unknown }
     }
@@ -51,7 +51,7 @@ impl Explained for DecisionFailed {
     }
 }
 
-impl Explained for WriteFailed {
+impl Diagnostic for WriteRequestError {
     fn exit(&self) -> Exit {
         if self.0.nothing_changed() { Exit::Failed } else { Exit::Unknown }
     }
@@ -62,7 +62,7 @@ impl Explained for WriteFailed {
 }
 
 /// The client could not be set up. Nothing was sent.
-impl Explained for SetupError {}
+impl Diagnostic for SetupError {}
 
 /// "Outcome unknown" is for writes; a read that got no answer has none.
 fn describe(error: &RequestError) -> String {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use chinwag_client::wire::{LocateResponse, RingInfo};
 use serde_json::{Value as Json, json};
 
-use super::connection::{Connection, InBucket, Output};
-use super::failure::{Exit, Explained, Failure};
+use super::connection::{BucketArgs, ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::request::read_failed;
 use super::table::{Align, fields, table};
 use super::{output, text};
@@ -30,44 +30,44 @@ pub(crate) struct RingCommand {
     key: Option<OsString>,
 
     #[command(flatten)]
-    bucket: InBucket,
+    bucket: BucketArgs,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// The table of keys was asked of a cluster whose keys are not numbers.
 #[derive(Debug, thiserror::Error)]
 #[error("this cluster's keys are not the integers 0 to 255: there is no table of all its keys")]
-struct KeysNotIntegers;
+struct KeysNotIntegersError;
 
-impl Explained for KeysNotIntegers {
+impl Diagnostic for KeysNotIntegersError {
     fn hint(&self) -> Option<String> {
         Some("ring without --keys shows partitions, ring --key KEY one key".to_owned())
     }
 }
 
 impl RingCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let client = self.bucket.of(self.connection.client()?);
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.bucket.apply_to(self.connection.client()?);
         let (text, json) = if let Some(key) = self.key {
             let key = Bytes::from(key.into_encoded_bytes());
-            let answer = client.locate(key.clone()).await;
+            let response = client.locate(key.clone()).await;
             client.close().await;
-            let located = answer.map_err(read_failed)?;
-            (render_located(&located), json_of_located(&key, &located))
+            let location = response.map_err(read_failed)?;
+            (render_location(&location), location_to_json(&key, &location))
         } else {
-            let answer = client.ring().await;
+            let response = client.ring().await;
             client.close().await;
-            let ring = answer.map_err(read_failed)?;
+            let ring = response.map_err(read_failed)?;
             if self.keys {
-                let ranges = key_ranges(&ring).ok_or(KeysNotIntegers)?;
-                (render_keys(&ranges, ring.n), json!({ "keys": json_of_ranges(&ranges) }))
+                let ranges = key_ranges(&ring).ok_or(KeysNotIntegersError)?;
+                (render_keys(&ranges, ring.n), json!({ "keys": ranges_to_json(&ranges) }))
             } else {
-                (render(&ring), json_of_ring(&ring))
+                (render(&ring), ring_to_json(&ring))
             }
         };
         if self.output.json {
@@ -75,13 +75,13 @@ impl RingCommand {
         } else {
             output::print(&text)?
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
 /// Neighbours on the ring with the same owners.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Range {
+struct OwnerRange {
     first: usize,
     last: usize,
     owners: Vec<String>,
@@ -96,37 +96,40 @@ pub(crate) fn render(ring: &RingInfo) -> String {
         text::counted(ring.n.into(), "replica", "replicas"),
         ring.partitioner
     );
-    let ranges = merged((0..ring.owners.len()).map(|partition| (partition, owners_of(ring, partition))));
-    let row = |range: &Range| vec![name_of(range), range.owners.join(", ")];
+    let ranges =
+        merge_ranges((0..ring.owners.len()).map(|partition| (partition, owners_of(ring, partition))));
+    let row = |range: &OwnerRange| vec![range_label(range), range.owners.join(", ")];
     let rows: Vec<_> = ranges.iter().map(row).collect();
     summary + &table(&[("partitions", Align::Left), ("owners", Align::Left)], &rows)
 }
 
 /// Where one key lives.
-pub(crate) fn render_located(located: &LocateResponse) -> String {
+pub(crate) fn render_location(location: &LocateResponse) -> String {
     let names = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     fields(&[
-        ("partition", located.partition.to_string()),
-        ("position", format!("{:032x}", located.position)),
-        ("owners", names(&located.owners)),
-        ("fallbacks", names(&located.fallbacks)),
+        ("partition", location.partition.to_string()),
+        ("position", format!("{:032x}", location.position)),
+        ("owners", names(&location.owners)),
+        ("fallbacks", names(&location.fallbacks)),
     ])
 }
 
 /// One line per range of keys, one column per replica.
-fn render_keys(ranges: &[Range], n: u8) -> String {
+fn render_keys(ranges: &[OwnerRange], n: u8) -> String {
     let ordinals = ["first replica", "second", "third", "fourth", "fifth", "sixth", "seventh"];
     let columns = &ordinals[..ordinals.len().min(n.into())];
-    let headings: Vec<_> =
-        std::iter::once("keys").chain(columns.iter().copied()).map(|it| (it, Align::Left)).collect();
-    let row = |range: &Range| {
+    let headings: Vec<_> = std::iter::once("keys")
+        .chain(columns.iter().copied())
+        .map(|heading| (heading, Align::Left))
+        .collect();
+    let row = |range: &OwnerRange| {
         let owners = (0..columns.len()).map(|i| range.owners.get(i).map_or("-", String::as_str).to_owned());
-        std::iter::once(name_of(range)).chain(owners).collect()
+        std::iter::once(range_label(range)).chain(owners).collect()
     };
     table(&headings, &ranges.iter().map(row).collect::<Vec<_>>())
 }
 
-fn name_of(range: &Range) -> String {
+fn range_label(range: &OwnerRange) -> String {
     if range.first == range.last {
         range.first.to_string()
     } else {
@@ -135,21 +138,21 @@ fn name_of(range: &Range) -> String {
 }
 
 /// All integer keys in ranges; `None` if this cluster's keys are others.
-fn key_ranges(ring: &RingInfo) -> Option<Vec<Range>> {
+fn key_ranges(ring: &RingInfo) -> Option<Vec<OwnerRange>> {
     if !ring.integer_keys {
         return None;
     }
     // A key is the first byte of its position, and partitions are equal slices of the positions.
     let partition_of = |key: usize| key * ring.owners.len() / INTEGER_KEYS;
-    Some(merged((0..INTEGER_KEYS).map(|key| (key, owners_of(ring, partition_of(key))))))
+    Some(merge_ranges((0..INTEGER_KEYS).map(|key| (key, owners_of(ring, partition_of(key))))))
 }
 
-fn merged(places: impl Iterator<Item = (usize, Vec<String>)>) -> Vec<Range> {
-    let mut ranges: Vec<Range> = Vec::new();
-    for (place, owners) in places {
+fn merge_ranges(entries: impl Iterator<Item = (usize, Vec<String>)>) -> Vec<OwnerRange> {
+    let mut ranges: Vec<OwnerRange> = Vec::new();
+    for (index, owners) in entries {
         match ranges.last_mut() {
-            Some(range) if range.owners == owners => range.last = place,
-            _ => ranges.push(Range { first: place, last: place, owners }),
+            Some(range) if range.owners == owners => range.last = index,
+            _ => ranges.push(OwnerRange { first: index, last: index, owners }),
         }
     }
     ranges
@@ -161,28 +164,30 @@ fn owners_of(ring: &RingInfo, partition: usize) -> Vec<String> {
     ring.owners.get(partition).map(|owners| owners.iter().map(name).collect()).unwrap_or_default()
 }
 
-fn json_of_ring(ring: &RingInfo) -> Json {
-    let ranges = merged((0..ring.owners.len()).map(|partition| (partition, owners_of(ring, partition))));
+fn ring_to_json(ring: &RingInfo) -> Json {
+    let ranges =
+        merge_ranges((0..ring.owners.len()).map(|partition| (partition, owners_of(ring, partition))));
     json!({
         "partitioner": ring.partitioner,
         "n": ring.n,
         "integer_keys": ring.integer_keys,
         "members": ring.members,
-        "partitions": json_of_ranges(&ranges),
+        "partitions": ranges_to_json(&ranges),
     })
 }
 
-fn json_of_ranges(ranges: &[Range]) -> Vec<Json> {
-    let object = |range: &Range| json!({ "first": range.first, "last": range.last, "owners": range.owners });
+fn ranges_to_json(ranges: &[OwnerRange]) -> Vec<Json> {
+    let object =
+        |range: &OwnerRange| json!({ "first": range.first, "last": range.last, "owners": range.owners });
     ranges.iter().map(object).collect()
 }
 
-fn json_of_located(key: &[u8], located: &LocateResponse) -> Json {
-    let mut object = text::object_about(key);
-    object.insert("partition".to_owned(), json!(located.partition));
-    object.insert("position".to_owned(), json!(format!("{:032x}", located.position)));
-    object.insert("owners".to_owned(), json!(located.owners));
-    object.insert("fallbacks".to_owned(), json!(located.fallbacks));
+fn location_to_json(key: &[u8], location: &LocateResponse) -> Json {
+    let mut object = text::object_with_key(key);
+    object.insert("partition".to_owned(), json!(location.partition));
+    object.insert("position".to_owned(), json!(format!("{:032x}", location.position)));
+    object.insert("owners".to_owned(), json!(location.owners));
+    object.insert("fallbacks".to_owned(), json!(location.fallbacks));
     Json::Object(object)
 }
 
@@ -207,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_the_four_node_preset_for_any_number_of_partitions() {
+    fn four_node_key_table_is_independent_of_partition_count() {
         for partitions in [4, 64, 256, 1024] {
             let ranges = key_ranges(&four_nodes(partitions)).unwrap();
             assert_eq!(
@@ -243,7 +248,7 @@ mod tests {
              partitions  owners\n0-1         a, b\n2           b, a\n3           a, b\n"
         );
         assert_eq!(
-            json_of_ring(&ring)["partitions"],
+            ring_to_json(&ring)["partitions"],
             json!([
                 {"first": 0, "last": 1, "owners": ["a", "b"]},
                 {"first": 2, "last": 2, "owners": ["b", "a"]},
@@ -253,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_answer_is_shown_and_does_not_panic() {
+    fn malformed_response_is_rendered_without_panic() {
         let ring = RingInfo { owners: vec![vec![9], vec![]], n: 250, ..four_nodes(4) };
         assert!(render(&ring).contains("0           ?\n"));
         let ranges = key_ranges(&ring).unwrap();
@@ -263,16 +268,16 @@ mod tests {
 
     #[test]
     fn one_key_has_owners_and_fallbacks() {
-        let located = LocateResponse {
+        let location = LocateResponse {
             position: 0x3f << 120,
             partition: 63,
             owners: vec!["a".to_owned(), "b".to_owned()],
             fallbacks: vec![],
         };
         assert_eq!(
-            render_located(&located),
+            render_location(&location),
             "partition  63\nposition   3f000000000000000000000000000000\nowners     a, b\nfallbacks  none\n"
         );
-        assert_eq!(json_of_located(b"63", &located)["key"], "63");
+        assert_eq!(location_to_json(b"63", &location)["key"], "63");
     }
 }

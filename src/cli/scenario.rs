@@ -8,10 +8,10 @@ use chinwag_fuzz_net::{Scenario, ScenarioLoadError};
 use chinwag_node::membership::Preset;
 use chinwag_observer::lab::ClusterShape;
 
-use super::experiment::LabError;
+use super::experiment::ExperimentCommandError;
 
 /// Every scenario in `scenarios/`, by the name of its file.
-const SHIPPED: [(&str, &str); 14] = [
+const BUILT_IN: [(&str, &str); 14] = [
     ("calm", include_str!("../../scenarios/calm.toml")),
     ("churn", include_str!("../../scenarios/churn.toml")),
     ("disk-faults", include_str!("../../scenarios/disk-faults.toml")),
@@ -29,11 +29,12 @@ const SHIPPED: [(&str, &str); 14] = [
 ];
 
 /// Reads a scenario. A file goes before a shipped one of the same name.
-pub(crate) fn load(given: &Path) -> Result<Scenario, LabError> {
-    match Scenario::load(given) {
+pub(crate) fn load(path_or_name: &Path) -> Result<Scenario, ExperimentCommandError> {
+    match Scenario::load(path_or_name) {
         Err(ScenarioLoadError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-            let shipped = SHIPPED.iter().find(|(name, _)| Path::new(name) == given);
-            let (_, text) = shipped.ok_or_else(|| LabError::NoScenario(given.to_owned()))?;
+            let built_in = BUILT_IN.iter().find(|(name, _)| Path::new(name) == path_or_name);
+            let (_, text) =
+                built_in.ok_or_else(|| ExperimentCommandError::NoScenario(path_or_name.to_owned()))?;
             Ok(Scenario::parse(text)?)
         }
         read => Ok(read?),
@@ -41,18 +42,19 @@ pub(crate) fn load(given: &Path) -> Result<Scenario, LabError> {
 }
 
 /// Whether this is meant for a scenario, where a history could be given as well.
-pub(crate) fn is_meant(given: &Path) -> bool {
-    let is_shipped = || SHIPPED.iter().any(|(name, _)| Path::new(name) == given);
-    given.extension().is_some_and(|it| it == "toml") || (is_shipped() && !given.exists())
+pub(crate) fn is_scenario(path_or_name: &Path) -> bool {
+    let is_built_in = || BUILT_IN.iter().any(|(name, _)| Path::new(name) == path_or_name);
+    path_or_name.extension().is_some_and(|extension| extension == "toml")
+        || (is_built_in() && !path_or_name.exists())
 }
 
 /// The names of those that are shipped, for errors.
-pub(crate) fn shipped() -> String {
-    SHIPPED.map(|(name, _)| name).join(", ")
+pub(crate) fn built_in_names() -> String {
+    BUILT_IN.map(|(name, _)| name).join(", ")
 }
 
 /// The cluster that plays it: of as many members as were asked for, else as it wants, else the preset.
-pub(crate) fn shape(scenario: &Scenario, members: Option<u16>) -> ClusterShape {
+pub(crate) fn topology(scenario: &Scenario, members: Option<u16>) -> ClusterShape {
     members.or_else(|| scenario.members()).map_or(ClusterShape::Preset(Preset::FourNode), ClusterShape::Nodes)
 }
 
@@ -63,24 +65,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_scenario_is_shipped_and_fits_the_cluster_that_plays_it() {
+    fn every_scenario_is_built_in_and_fits_its_cluster() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
         let files = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
         let mut names: Vec<PathBuf> = files
-            .filter(|path| path.extension().is_some_and(|it| it == "toml"))
+            .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
             .map(|path| path.file_stem().unwrap().into())
             .collect();
         names.sort_unstable();
-        assert_eq!(names, SHIPPED.map(|(name, _)| PathBuf::from(name)));
+        assert_eq!(names, BUILT_IN.map(|(name, _)| PathBuf::from(name)));
         for name in names {
             let scenario = load(&name).unwrap();
-            let members = shape(&scenario, None).names();
+            let members = topology(&scenario, None).names();
             scenario.check_nodes(members.iter().map(|it| it.as_str())).unwrap();
         }
     }
 
     #[test]
-    fn what_is_neither_is_told_what_there_is() {
+    fn unknown_scenario_error_lists_built_in_names() {
         let error = load(Path::new("quickstrat")).unwrap_err().to_string();
         assert!(error.contains("quickstrat") && error.contains("quickstart, quiet"), "{error}");
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use chinwag_client::{ClusterSecret, SecretError};
 use chinwag_protocol::secret::RotationPhase;
 
-use super::failure::{Exit, Explained, Failure, NoRandomness};
+use super::failure::{CliError, Diagnostic, Exit, RandomnessError};
 use super::output;
 
 /// Make a cluster secret, or change it
@@ -39,7 +39,7 @@ pub(crate) struct SecretNewCommand {
 
 /// A new secret could not be made. No file was changed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SecretNewError {
+pub(crate) enum SecretWriteError {
     /// The file exists already: whoever overwrites a secret locks a cluster.
     #[error("{0} exists already and is left as it is")]
     Exists(String),
@@ -53,7 +53,7 @@ pub(crate) enum SecretNewError {
     },
 }
 
-impl Explained for SecretNewError {}
+impl Diagnostic for SecretWriteError {}
 
 /// The cluster secret could not be had.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +76,7 @@ pub(crate) enum SecretFileError {
     },
 }
 
-impl Explained for SecretFileError {
+impl Diagnostic for SecretFileError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => Some(
@@ -92,26 +92,26 @@ impl Explained for SecretFileError {
 }
 
 impl SecretCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         let mut bytes = [0; ClusterSecret::BYTES];
-        getrandom::fill(&mut bytes).map_err(NoRandomness)?;
+        getrandom::fill(&mut bytes).map_err(RandomnessError)?;
         let line = format!("{}\n", ClusterSecret::from_bytes(bytes).expose());
         match self {
             Self::Rotate { secret } => rotate(&secret, bytes)?,
             Self::New(SecretNewCommand { out: Some(path) }) => {
                 write_new(&path, &line)?;
-                output::note(&format!("wrote {}", path.display()));
+                output::print_stderr(&format!("wrote {}", path.display()));
             }
             Self::New(SecretNewCommand { out: None }) => {
                 output::print(&line)?;
                 advise_about_stdout();
             }
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
-fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), Failure> {
+fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError> {
     let secret = read(path)?.rotated(fresh);
     // At once, as members read it all the time, and with the owner and mode that it had.
     let replace = || {
@@ -123,7 +123,7 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), Failure>
         file.as_file().sync_all()?;
         Ok(file.persist(path)?)
     };
-    replace().map_err(|source| SecretNewError::Write { path: path.display().to_string(), source })?;
+    replace().map_err(|source| SecretWriteError::Write { path: path.display().to_string(), source })?;
     output::print(match secret.rotation() {
         Some(RotationPhase::Announced) => {
             "step 1 of 3: a new secret is taken too. Once everybody has this file, rotate again\n"
@@ -139,18 +139,18 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), Failure>
 
 /// The secret of a server, which follows its file.
 #[derive(Debug)]
-pub(crate) struct Followed {
+pub(crate) struct ReloadableSecret {
     path: PathBuf,
     pub(crate) secret: ClusterSecret,
 }
 
-impl Followed {
+impl ReloadableSecret {
     pub(crate) fn read(path: &Path) -> Result<Self, SecretFileError> {
         Ok(Self { path: path.to_owned(), secret: read(path)? })
     }
 
     /// Reads the file again; the secret if it is another step of the same cluster's.
-    pub(crate) fn changed(&mut self) -> Option<&ClusterSecret> {
+    pub(crate) fn reload(&mut self) -> Option<&ClusterSecret> {
         // A pipe gives its secret once.
         if !self.path.is_file() {
             return None;
@@ -158,8 +158,9 @@ impl Followed {
         match read_quietly(&self.path) {
             Ok(secret) if secret == self.secret => {}
             Ok(secret) if secret.origin() == self.secret.origin() => {
-                let step =
-                    secret.rotation().map_or(3, |it| if it == RotationPhase::Announced { 1 } else { 2 });
+                let step = secret
+                    .rotation()
+                    .map_or(3, |rotation| if rotation == RotationPhase::Announced { 1 } else { 2 });
                 tracing::info!(step, "the secret has changed");
                 self.secret = secret;
                 return Some(&self.secret);
@@ -175,14 +176,14 @@ impl Followed {
 
 /// Reads the secret in `path`, and says so if others can read it too.
 pub(crate) fn read(path: &Path) -> Result<ClusterSecret, SecretFileError> {
-    warn_if_open(path);
+    warn_if_world_readable(path);
     read_quietly(path)
 }
 
-pub(crate) fn warn_if_open(path: &Path) {
-    if path.is_file() && File::open(path).is_ok_and(|it| others_can_read(&it)) {
+pub(crate) fn warn_if_world_readable(path: &Path) {
+    if path.is_file() && File::open(path).is_ok_and(|file| others_can_read(&file)) {
         let path = path.display();
-        output::note(&format!("warning: everyone on this machine can read {path}: chmod 600 {path}"));
+        output::print_stderr(&format!("warning: everyone on this machine can read {path}: chmod 600 {path}"));
     }
 }
 
@@ -195,7 +196,7 @@ fn read_quietly(path: &Path) -> Result<ClusterSecret, SecretFileError> {
         .map_err(|source| SecretFileError::Content { path: path.display().to_string(), source })
 }
 
-fn write_new(path: &Path, line: &str) -> Result<(), SecretNewError> {
+fn write_new(path: &Path, line: &str) -> Result<(), SecretWriteError> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
@@ -210,8 +211,8 @@ fn write_new(path: &Path, line: &str) -> Result<(), SecretNewError> {
         written
     };
     write().map_err(|source: io::Error| match source.kind() {
-        io::ErrorKind::AlreadyExists => SecretNewError::Exists(path.display().to_string()),
-        _ => SecretNewError::Write { path: path.display().to_string(), source },
+        io::ErrorKind::AlreadyExists => SecretWriteError::Exists(path.display().to_string()),
+        _ => SecretWriteError::Write { path: path.display().to_string(), source },
     })
 }
 
@@ -219,11 +220,13 @@ fn write_new(path: &Path, line: &str) -> Result<(), SecretNewError> {
 fn advise_about_stdout() {
     let stdout = io::stdout();
     if stdout.is_terminal() {
-        output::note(
+        output::print_stderr(
             "hint: keep it in a file that only you can read: chinwag secret new --out cluster.secret",
         );
     } else if duplicate_of(&stdout).is_ok_and(|file| others_can_read(&file)) {
-        output::note("hint: everyone on this machine can read that file: chmod 600 it, or use --out FILE");
+        output::print_stderr(
+            "hint: everyone on this machine can read that file: chmod 600 it, or use --out FILE",
+        );
     }
 }
 
@@ -241,7 +244,7 @@ fn duplicate_of(_: &io::Stdout) -> io::Result<File> {
 #[cfg(unix)]
 fn others_can_read(file: &File) -> bool {
     use std::os::unix::fs::PermissionsExt;
-    file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o004 != 0)
+    file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o004 != 0)
 }
 
 #[cfg(not(unix))]
@@ -254,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_secret_is_for_its_owner_alone_and_never_overwritten() {
+    fn new_secret_is_private_and_never_overwritten() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cluster.secret");
         let line = format!("{}\n", ClusterSecret::from_bytes([7; 32]).expose());
@@ -262,12 +265,12 @@ mod tests {
         assert!(!others_can_read(&File::open(&path).unwrap()));
         assert_eq!(read(&path).unwrap(), ClusterSecret::from_bytes([7; 32]));
 
-        assert!(matches!(write_new(&path, "other\n"), Err(SecretNewError::Exists(_))));
+        assert!(matches!(write_new(&path, "other\n"), Err(SecretWriteError::Exists(_))));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), line);
     }
 
     #[test]
-    fn a_missing_file_and_a_wrong_one_are_told_apart() {
+    fn missing_and_invalid_files_give_different_errors() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cluster.secret");
         let missing = read(&path).unwrap_err();
@@ -280,7 +283,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_file_that_others_can_read_is_noticed() {
+    fn world_readable_file_is_detected() {
         use std::os::unix::fs::PermissionsExt;
         let file = tempfile::tempfile().unwrap();
         for (mode, others) in [(0o600, false), (0o640, false), (0o644, true)] {

@@ -11,12 +11,12 @@ use chinwag_client::{
 };
 use chinwag_protocol::session::TOKEN_BYTES_MAX;
 
-use super::failure::{Exit, Explained};
+use super::failure::{Diagnostic, Exit};
 use super::output;
 
 /// The session that a command is part of.
 #[derive(Debug, clap::Args)]
-pub(crate) struct InSession {
+pub(crate) struct SessionArgs {
     /// Keep a session in this file: no command with it sees less than those before it, whichever member it asks
     #[arg(long, value_name = "FILE")]
     session: Option<PathBuf>,
@@ -29,7 +29,7 @@ pub(crate) struct InSession {
 
 /// A client, and the session in which it asks if there is one.
 #[derive(Debug)]
-pub(crate) struct Asker {
+pub(crate) struct Requester {
     pub(crate) client: Client,
     pub(crate) session: Option<Session>,
 }
@@ -40,38 +40,38 @@ pub(crate) struct SessionFile(Option<(PathBuf, File)>);
 
 /// A session's file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SessionError {
+pub(crate) enum SessionFileError {
     /// Nothing was sent.
     #[error("cannot use {} for a session: {}", .0.display(), .1)]
     Open(PathBuf, #[source] io::Error),
     /// Nothing was sent, and the file is as it was.
     #[error("{} holds something else than a session: name another file", .0.display())]
-    Other(PathBuf, #[source] SessionTokenError),
+    InvalidToken(PathBuf, #[source] SessionTokenError),
     /// Nothing was sent.
     #[error("the session in {} was begun with {}: leave --guarantee out, or name a new file", .0.display(), .1)]
-    Guarantee(PathBuf, Guarantees),
+    GuaranteeMismatch(PathBuf, Guarantees),
     /// The request was carried out.
     #[error("the request is done, but its session could not be written to {}: {}", .0.display(), .1)]
     Save(PathBuf, #[source] io::Error),
 }
 
-impl Explained for SessionError {
+impl Diagnostic for SessionFileError {
     fn exit(&self) -> Exit {
         if let Self::Save(..) = self { Exit::Unknown } else { Exit::Failed }
     }
 }
 
-impl InSession {
+impl SessionArgs {
     /// Resumes the session, or begins it if its file is new or empty.
-    pub(crate) fn open(&self, client: Client) -> Result<(Asker, SessionFile), SessionError> {
+    pub(crate) fn open(&self, client: Client) -> Result<(Requester, SessionFile), SessionFileError> {
         let Some(path) = &self.session else {
-            return Ok((Asker { client, session: None }, SessionFile(None)));
+            return Ok((Requester { client, session: None }, SessionFile(None)));
         };
         let mut text = Vec::new();
         let file =
             File::options().read(true).write(true).create(true).truncate(false).open(path).and_then(|file| {
                 if let Err(TryLockError::WouldBlock) = file.try_lock() {
-                    output::note(&format!(
+                    output::print_stderr(&format!(
                         "waiting for another command in the session of {}",
                         path.display()
                     ));
@@ -80,24 +80,23 @@ impl InSession {
                 (&file).take(2 * TOKEN_BYTES_MAX as u64).read_to_end(&mut text)?;
                 Ok(file)
             });
-        let file = file.map_err(|error| SessionError::Open(path.clone(), error))?;
+        let file = file.map_err(|error| SessionFileError::Open(path.clone(), error))?;
         let session = match String::from_utf8_lossy(&text).lines().next() {
             None => client.session(self.guarantee.unwrap_or(Guarantees::CAUSAL)),
-            Some(token) => {
-                client.resume(token.parse().map_err(|error| SessionError::Other(path.clone(), error))?)
-            }
+            Some(token) => client
+                .resume(token.parse().map_err(|error| SessionFileError::InvalidToken(path.clone(), error))?),
         };
-        if self.guarantee.is_some_and(|it| it != session.guarantees()) {
-            return Err(SessionError::Guarantee(path.clone(), session.guarantees()));
+        if self.guarantee.is_some_and(|guarantees| guarantees != session.guarantees()) {
+            return Err(SessionFileError::GuaranteeMismatch(path.clone(), session.guarantees()));
         }
-        Ok((Asker { client, session: Some(session) }, SessionFile(Some((path.clone(), file)))))
+        Ok((Requester { client, session: Some(session) }, SessionFile(Some((path.clone(), file)))))
     }
 }
 
 impl SessionFile {
     /// Writes the session as it is now. The file is never empty in between: that would be a new session.
-    pub(crate) fn save(self, asker: &Asker) -> Result<(), SessionError> {
-        let Some(((path, mut file), session)) = self.0.zip(asker.session.as_ref()) else { return Ok(()) };
+    pub(crate) fn save(self, requester: &Requester) -> Result<(), SessionFileError> {
+        let Some(((path, mut file), session)) = self.0.zip(requester.session.as_ref()) else { return Ok(()) };
         let line = format!("{}\n", session.token());
         let mut write = || {
             file.rewind()?;
@@ -105,11 +104,11 @@ impl SessionFile {
             file.set_len(line.len() as u64)?;
             file.sync_data()
         };
-        write().map_err(|error| SessionError::Save(path, error))
+        write().map_err(|error| SessionFileError::Save(path, error))
     }
 }
 
-impl Asker {
+impl Requester {
     pub(crate) fn get(&mut self, key: Bytes) -> Get<'_> {
         match &mut self.session {
             Some(session) => session.get(key),
@@ -125,7 +124,7 @@ impl Asker {
     }
 
     /// A write of a register, or without a value its delete.
-    pub(crate) fn change(&mut self, key: Bytes, value: Option<Bytes>) -> RegisterChange<'_> {
+    pub(crate) fn change_register(&mut self, key: Bytes, value: Option<Bytes>) -> RegisterChange<'_> {
         match (&mut self.session, value) {
             (Some(session), Some(value)) => session.write(key, value),
             (Some(session), None) => session.delete_register(key),
@@ -135,7 +134,12 @@ impl Asker {
     }
 
     /// A put, or without a value a delete.
-    pub(crate) fn write(&mut self, key: Bytes, value: Option<Bytes>, context: Option<Context>) -> Put<'_> {
+    pub(crate) fn put_or_delete(
+        &mut self,
+        key: Bytes,
+        value: Option<Bytes>,
+        context: Option<Context>,
+    ) -> Put<'_> {
         let put = match (&mut self.session, value) {
             (Some(session), Some(value)) => session.put(key, value),
             (Some(session), None) => session.delete(key, None),

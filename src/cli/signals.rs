@@ -8,21 +8,21 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Waits for the first of them. An error says that they cannot be waited for.
-pub(crate) async fn asked_to_end() -> io::Result<()> {
-    Ending::new()?.asked().await;
+pub(crate) async fn shutdown_signal() -> io::Result<()> {
+    ShutdownSignals::new()?.recv().await;
     Ok(())
 }
 
 /// The signals, from now on: until there is one of these, each of them ends the process at once.
 #[derive(Debug)]
-pub(crate) struct Ending {
+pub(crate) struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
     /// `None` if whoever started the process had it ignored, as `nohup` does: it is to outlive its terminal.
     hangup: Option<Signal>,
 }
 
-impl Ending {
+impl ShutdownSignals {
     pub(crate) fn new() -> io::Result<Self> {
         let hangup = SignalKind::hangup();
         Ok(Self {
@@ -33,7 +33,7 @@ impl Ending {
     }
 
     /// Waits for the next one.
-    pub(crate) async fn asked(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         let Self { interrupt, terminate, hangup } = self;
         let hung_up = async {
             match hangup {
@@ -52,8 +52,8 @@ impl Ending {
 
 /// What a server is to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Order {
-    End,
+pub(crate) enum ServerAction {
+    Shutdown,
     /// Reopen its log and read all its files again.
     Reload,
     /// Read its secret and certificate again. Whatever renews them in a container sends no signal.
@@ -62,29 +62,29 @@ pub(crate) enum Order {
 
 /// Where a server's orders come from.
 #[derive(Debug)]
-pub(crate) struct Orders {
-    pub(crate) ending: Ending,
+pub(crate) struct ServerSignals {
+    pub(crate) shutdown: ShutdownSignals,
     hangup: Signal,
     ends_with_terminal: bool,
 }
 
-impl Orders {
-    const REFRESH: Duration = Duration::from_secs(10);
+impl ServerSignals {
+    const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
     pub(crate) fn new() -> io::Result<Self> {
-        let mut ending = Ending::new()?;
-        let ends_with_terminal = ending.hangup.take().is_some() && has_terminal();
-        Ok(Self { ending, hangup: signal(SignalKind::hangup())?, ends_with_terminal })
+        let mut shutdown = ShutdownSignals::new()?;
+        let ends_with_terminal = shutdown.hangup.take().is_some() && has_terminal();
+        Ok(Self { shutdown, hangup: signal(SignalKind::hangup())?, ends_with_terminal })
     }
 
-    pub(crate) async fn next(&mut self) -> Order {
-        let order = tokio::select! {
+    pub(crate) async fn next(&mut self) -> ServerAction {
+        let action = tokio::select! {
             biased;
-            () = self.ending.asked() => return Order::End,
-            _ = self.hangup.recv() => Order::Reload,
-            () = tokio::time::sleep(Self::REFRESH) => return Order::Refresh,
+            () = self.shutdown.recv() => return ServerAction::Shutdown,
+            _ = self.hangup.recv() => ServerAction::Reload,
+            () = tokio::time::sleep(Self::REFRESH_INTERVAL) => return ServerAction::Refresh,
         };
-        if self.ends_with_terminal && !has_terminal() { Order::End } else { order }
+        if self.ends_with_terminal && !has_terminal() { ServerAction::Shutdown } else { action }
     }
 }
 
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ignored_signal_is_a_bit_of_the_mask() {
+    fn ignored_signals_are_parsed_from_sigign_mask() {
         let status = "Name:\tchinwag\nSigBlk:\t0000000000000001\nSigIgn:\t0000000000001002\n";
         assert_eq!([1, 2, 13].map(|signal| ignores(status, signal)), [false, true, true]);
         assert!(!ignores("", 1), "nobody says so");

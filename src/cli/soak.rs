@@ -12,16 +12,16 @@ use chinwag_observer::registers::LinearizabilityResult;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-use super::breach::{describe_breach, describe_seed, replay, shrink_into};
-use super::experiment::{LabError, Load, Results, summarize};
-use super::failure::{Exit, Failure, NoRandomness};
+use super::experiment::{ExperimentArgs, ExperimentCommandError, RunDirectory, summarize};
+use super::failure::{CliError, Exit, RandomnessError};
 use super::output;
-use super::progress::Progress;
+use super::progress::ProgressReporter;
 use super::scenario;
-use super::signals::asked_to_end;
+use super::signals::shutdown_signal;
+use super::violation::{describe_seed, describe_violation, replay_command, shrink_into};
 
 /// How many members there are if neither the command nor the scenario says it.
-const MEMBERS: u16 = 8;
+const DEFAULT_CLUSTER_SIZE: u16 = 8;
 
 /// Search for a seed that breaks an invariant: simulate one after the other until the time is over or one does
 ///
@@ -50,42 +50,42 @@ pub(crate) struct SoakCommand {
     no_shrink: bool,
 
     #[command(flatten)]
-    load: Load,
+    load: ExperimentArgs,
 }
 
 fn parse_minutes(text: &str) -> Result<Duration, String> {
-    let minutes = text.parse::<f64>().ok().filter(|it| *it > 0.0);
-    let duration = minutes.and_then(|it| Duration::try_from_secs_f64(it * 60.0).ok());
+    let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0);
+    let duration = minutes.and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
     duration.ok_or_else(|| "give a number of minutes above 0, e.g. 10 or 0.5".to_owned())
 }
 
 /// What the threads of a search share.
 #[derive(Debug)]
-struct Search {
+struct SoakSearch {
     command: SoakCommand,
     scenario: Scenario,
     members: u16,
     first_seed: u64,
-    begun: AtomicU64,
+    seeds_started: AtomicU64,
     stop: AtomicBool,
 }
 
 /// What came of one seed.
 #[derive(Debug)]
-enum Outcome {
-    Held {
+enum SeedResult {
+    Passed {
         operations: usize,
         linearizability: Option<LinearizabilityResult>,
     },
-    Broke(Box<ExperimentResults>),
+    Violated(Box<ExperimentResults>),
     /// The simulation panicked: the threads' hook has said where.
     Panicked,
-    Unfinished(LabError),
+    Failed(ExperimentCommandError),
 }
 
 /// What was tried so far.
 #[derive(Debug, Default)]
-struct Sum {
+struct SoakTotals {
     seeds: u32,
     operations: usize,
     virtual_time: Duration,
@@ -93,85 +93,86 @@ struct Sum {
 }
 
 /// How a search ended.
-enum Verdict {
-    AllHeld,
+enum SoakOutcome {
+    AllPassed,
     Interrupted,
-    Broke(u64, Box<ExperimentResults>),
+    Violated(u64, Box<ExperimentResults>),
     Panicked(u64),
 }
 
 impl SoakCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let scenario = scenario::load(&self.scenario)?;
-        let members = self.members.or_else(|| scenario.members()).unwrap_or(MEMBERS);
+        let members = self.members.or_else(|| scenario.members()).unwrap_or(DEFAULT_CLUSTER_SIZE);
         let first_seed = match self.first_seed {
             Some(seed) => seed,
-            None => getrandom::u64().map_err(NoRandomness)?,
+            None => getrandom::u64().map_err(RandomnessError)?,
         };
-        let (begun, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-        let search = Arc::new(Search { command: self, scenario, members, first_seed, begun, stop });
-        let mut sum = Sum::default();
-        let verdict = search.run(&mut sum).await?;
+        let (seeds_started, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+        let search =
+            Arc::new(SoakSearch { command: self, scenario, members, first_seed, seeds_started, stop });
+        let mut totals = SoakTotals::default();
+        let verdict = search.run(&mut totals).await?;
         let text = match &verdict {
-            Verdict::AllHeld => "no invariant broke",
-            Verdict::Interrupted if sum.seeds == 0 => "interrupted before any run had ended",
-            Verdict::Interrupted => "interrupted, no invariant broke so far",
-            Verdict::Broke(..) => "an invariant broke",
-            Verdict::Panicked(_) => "a simulation panicked",
+            SoakOutcome::AllPassed => "no invariant broke",
+            SoakOutcome::Interrupted if totals.seeds == 0 => "interrupted before any run had ended",
+            SoakOutcome::Interrupted => "interrupted, no invariant broke so far",
+            SoakOutcome::Violated(..) => "an invariant broke",
+            SoakOutcome::Panicked(_) => "a simulation panicked",
         };
-        output::print(&format!("{} (first seed {first_seed}); {text}\n", sum.describe()))?;
+        output::print(&format!("{} (first seed {first_seed}); {text}\n", totals.describe()))?;
         match verdict {
-            Verdict::Interrupted if sum.seeds == 0 => return Ok(Exit::Undecided),
-            Verdict::AllHeld | Verdict::Interrupted => {
-                let Some(verdict) = sum.linearizability else { return Ok(Exit::Done) };
+            SoakOutcome::Interrupted if totals.seeds == 0 => return Ok(Exit::Undecided),
+            SoakOutcome::AllPassed | SoakOutcome::Interrupted => {
+                let Some(verdict) = totals.linearizability else { return Ok(Exit::Success) };
                 output::print(&format!("{verdict}\n"))?;
-                return Ok(if verdict.is_decided() { Exit::Done } else { Exit::Undecided });
+                return Ok(if verdict.is_decided() { Exit::Success } else { Exit::Undecided });
             }
-            Verdict::Broke(seed, findings) => search.explain(seed, *findings).await?,
-            Verdict::Panicked(seed) => {
-                output::print(&describe_seed(seed, "off with a panic", &search.replay(seed)))?;
+            SoakOutcome::Violated(seed, results) => search.report_violation(seed, *results).await?,
+            SoakOutcome::Panicked(seed) => {
+                output::print(&describe_seed(seed, "off with a panic", &search.replay_command(seed)))?;
             }
         }
-        Ok(Exit::Broken)
+        Ok(Exit::Violation)
     }
 }
 
-impl Search {
+impl SoakSearch {
     /// Starts the workers and listens to them. Those that are still at work when it returns end with the process.
-    async fn run(self: &Arc<Self>, sum: &mut Sum) -> Result<Verdict, Failure> {
+    async fn run(self: &Arc<Self>, totals: &mut SoakTotals) -> Result<SoakOutcome, CliError> {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let (sender, mut ended) = mpsc::channel(cores);
+        let (sender, mut receiver) = mpsc::channel(cores);
         for _ in 0..cores {
             let (search, sender) = (self.clone(), sender.clone());
-            std::thread::spawn(move || search.work(&sender));
+            std::thread::spawn(move || search.run_worker(&sender));
         }
         drop(sender);
-        let progress = Progress::new(self.command.minutes.as_secs());
-        let mut time_is_over = pin!(sleep(self.command.minutes));
-        let mut interrupted = pin!(asked_to_end());
+        let progress = ProgressReporter::new(self.command.minutes.as_secs());
+        let mut deadline = pin!(sleep(self.command.minutes));
+        let mut interrupted = pin!(shutdown_signal());
         let verdict = loop {
             tokio::select! {
                 biased;
-                _ = &mut interrupted => break Ok(Verdict::Interrupted),
-                () = &mut time_is_over, if !self.is_stopped() => self.stop.store(true, Ordering::Relaxed),
-                run = ended.recv() => {
-                    let Some((seed, outcome)) = run else { break Ok(Verdict::AllHeld) };
+                _ = &mut interrupted => break Ok(SoakOutcome::Interrupted),
+                () = &mut deadline, if !self.is_stopped() => self.stop.store(true, Ordering::Relaxed),
+                run = receiver.recv() => {
+                    let Some((seed, outcome)) = run else { break Ok(SoakOutcome::AllPassed) };
                     let operations = match &outcome {
-                        Outcome::Held { operations, linearizability } => {
+                        SeedResult::Passed { operations, linearizability } => {
                             if let Some(verdict) = linearizability {
-                                *sum.linearizability.get_or_insert_default() += *verdict;
+                                *totals.linearizability.get_or_insert_default() += *verdict;
                             }
                             *operations
                         }
-                        Outcome::Broke(findings) => findings.compact_history.len(),
-                        Outcome::Panicked | Outcome::Unfinished(_) => 0,
+                        SeedResult::Violated(results) => results.compact_history.len(),
+                        SeedResult::Panicked | SeedResult::Failed(_) => 0,
                     };
-                    sum.add(operations, self.scenario.duration());
+                    totals.add(operations, self.scenario.duration());
                     match outcome {
-                        Outcome::Held { .. } => progress.show(progress.elapsed().as_secs(), &sum.describe()),
-                        Outcome::Broke(findings) => break Ok(Verdict::Broke(seed, findings)),
-                        Outcome::Panicked => break Ok(Verdict::Panicked(seed)),
-                        Outcome::Unfinished(error) => break Err(error.into()),
+                        SeedResult::Passed { .. } => progress.show(progress.elapsed().as_secs(), &totals.describe()),
+                        SeedResult::Violated(results) => break Ok(SoakOutcome::Violated(seed, results)),
+                        SeedResult::Panicked => break Ok(SoakOutcome::Panicked(seed)),
+                        SeedResult::Failed(error) => break Err(error.into()),
                     }
                 }
             }
@@ -186,9 +187,9 @@ impl Search {
     }
 
     /// Simulates seed after seed until told to stop, or until nobody listens.
-    fn work(&self, ended: &mpsc::Sender<(u64, Outcome)>) {
+    fn run_worker(&self, sender: &mpsc::Sender<(u64, SeedResult)>) {
         while !self.is_stopped() {
-            let seed = self.first_seed.wrapping_add(self.begun.fetch_add(1, Ordering::Relaxed));
+            let seed = self.first_seed.wrapping_add(self.seeds_started.fetch_add(1, Ordering::Relaxed));
             // The message of a panic names its thread, also where the process ends with it.
             let thread = std::thread::Builder::new().name(format!("seed {seed}"));
             let run = std::thread::scope(|scope| {
@@ -198,38 +199,42 @@ impl Search {
                     .join()
             });
             let outcome = match run {
-                Ok(Ok(findings)) if findings.violated_invariants().is_empty() => Outcome::Held {
-                    operations: findings.compact_history.len(),
-                    linearizability: findings.linearizability,
+                Ok(Ok(results)) if results.violated_invariants().is_empty() => SeedResult::Passed {
+                    operations: results.compact_history.len(),
+                    linearizability: results.linearizability,
                 },
-                Ok(Ok(findings)) => Outcome::Broke(Box::new(findings)),
-                Ok(Err(error)) => Outcome::Unfinished(error),
-                Err(_) => Outcome::Panicked,
+                Ok(Ok(results)) => SeedResult::Violated(Box::new(results)),
+                Ok(Err(error)) => SeedResult::Failed(error),
+                Err(_) => SeedResult::Panicked,
             };
-            if ended.blocking_send((seed, outcome)).is_err() {
+            if sender.blocking_send((seed, outcome)).is_err() {
                 return;
             }
         }
     }
 
-    fn simulate(&self, seed: u64) -> Result<ExperimentResults, LabError> {
+    fn simulate(&self, seed: u64) -> Result<ExperimentResults, ExperimentCommandError> {
         Ok(self.experiment(seed)?.simulate(&mut |_| {})?)
     }
 
-    fn experiment(&self, seed: u64) -> Result<Experiment, LabError> {
+    fn experiment(&self, seed: u64) -> Result<Experiment, ExperimentCommandError> {
         self.command.load.experiment(ClusterShape::Nodes(self.members), self.scenario.clone(), seed)
     }
 
     /// Keeps the results of a seed that broke something, says how to run it again, and makes it smaller.
-    async fn explain(self: Arc<Self>, seed: u64, findings: ExperimentResults) -> Result<(), Failure> {
-        let mut results = Results::begin(&self.command.load)?;
-        let directory = results.directory().to_owned();
-        let command = self.replay(seed);
-        let breach = describe_breach(&findings).unwrap_or_default();
-        let summary = summarize(&findings, command.clone());
-        let mut text = describe_seed(seed, &breach, &command);
-        results.write_history(&findings.history)?;
-        for file in results.write(&summary)? {
+    async fn report_violation(
+        self: Arc<Self>,
+        seed: u64,
+        results: ExperimentResults,
+    ) -> Result<(), CliError> {
+        let mut run_directory = RunDirectory::create(&self.command.load)?;
+        let directory = run_directory.path().to_owned();
+        let command = self.replay_command(seed);
+        let violation = describe_violation(&results).unwrap_or_default();
+        let summary = summarize(&results, command.clone());
+        let mut text = describe_seed(seed, &violation, &command);
+        run_directory.write_history(&results.history)?;
+        for file in run_directory.write(&summary)? {
             text.push_str(&format!("{}\n", file.display()));
         }
         output::print(&text)?;
@@ -239,32 +244,33 @@ impl Search {
         let experiment = self.experiment(seed)?;
         let (sender, shrunk) = oneshot::channel();
         std::thread::spawn(move || {
-            let command = |file: &Path, load: &Load| replay(file, seed, Some(self.members), load);
+            let command =
+                |file: &Path, load: &ExperimentArgs| replay_command(file, seed, Some(self.members), load);
             let load = &self.command.load;
-            let shrunk = shrink_into(&directory, &experiment, &findings, load, command);
+            let shrunk = shrink_into(&directory, &experiment, &results, load, command);
             // Nobody listens once the operator has interrupted it.
             sender.send(shrunk).ok();
         });
         let shrunk = tokio::select! {
             biased;
-            _ = asked_to_end() => None,
+            _ = shutdown_signal() => None,
             shrunk = shrunk => shrunk.ok(),
         };
         match shrunk {
             Some(shrunk) => output::print(&shrunk?.unwrap_or_default()),
             None => {
-                output::note("ended before its time; no smaller scenario was written");
+                output::print_stderr("ended before its time; no smaller scenario was written");
                 Ok(())
             }
         }
     }
 
-    fn replay(&self, seed: u64) -> String {
-        replay(&self.command.scenario, seed, Some(self.members), &self.command.load)
+    fn replay_command(&self, seed: u64) -> String {
+        replay_command(&self.command.scenario, seed, Some(self.members), &self.command.load)
     }
 }
 
-impl Sum {
+impl SoakTotals {
     fn add(&mut self, operations: usize, virtual_time: Duration) {
         self.seeds += 1;
         self.operations += operations;
@@ -290,12 +296,12 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_scenario_can_be_drawn_for_any_seed() {
+    fn nemesis_scenario_generates_faults_for_any_seed() {
         let scenario = scenario::load(Path::new("nemesis")).unwrap();
         for seed in [0, 7, u64::MAX] {
-            let drawn = scenario.with_nemesis(seed, ["node0", "node1", "node2"]);
-            assert!(!drawn.fault_steps().is_empty());
-            assert_eq!(Scenario::parse(&drawn.to_toml()).unwrap().to_toml(), drawn.to_toml());
+            let generated = scenario.with_nemesis(seed, ["node0", "node1", "node2"]);
+            assert!(!generated.fault_steps().is_empty());
+            assert_eq!(Scenario::parse(&generated.to_toml()).unwrap().to_toml(), generated.to_toml());
         }
     }
 }

@@ -8,15 +8,15 @@ use chinwag_client::{Client, RequestError};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::connection::{Connection, Output};
-use super::failure::{Exit, Failure};
-use super::progress::Progress;
+use super::connection::{ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit};
+use super::progress::ProgressReporter;
 use super::request::read_failed;
 use super::table::{Align, fields, table};
 use super::{output, text};
 
 /// Time between two looks.
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// So many looks in a row may fail: the member that was asked may be the one that leaves.
 const FAILURES_MAX: u32 = 3;
 
@@ -36,24 +36,24 @@ pub(crate) struct StatusCommand {
     #[arg(long, conflicts_with_all = ["wait", "until_safe", "json"])]
     ready: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl StatusCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let client = self.connection.client_of_first()?;
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.connection.first_node_client()?;
         if self.ready {
             let ready = client.ready().await;
             client.close().await;
             ready.map_err(read_failed)?;
-            return output::print("ready\n").map(|()| Exit::Done);
+            return output::print("ready\n").map(|()| Exit::Success);
         }
         let status = if self.wait {
-            settled(&client, 0).await
+            wait_until_stable(&client, 0).await
         } else if self.until_safe {
-            until(&client, |it| Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())).await
+            poll_until(&client, |it| Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())).await
         } else {
             client.status().await
         };
@@ -64,42 +64,47 @@ impl StatusCommand {
         } else {
             output::print(&render(&status))?;
         }
-        Ok(if status.unsafe_to_stop.is_empty() { Exit::Done } else { Exit::NotFound })
+        Ok(if status.unsafe_to_stop.is_empty() { Exit::Success } else { Exit::NotFound })
     }
 }
 
 /// Waits until nothing is under way as of `epoch` or later.
-pub(super) async fn settled(client: &Client, epoch: u64) -> Result<ClusterStatus, RequestError> {
-    until(client, |it| (!it.under_way.is_empty() || it.epoch < epoch).then(|| under_way(it))).await
+pub(super) async fn wait_until_stable(client: &Client, epoch: u64) -> Result<ClusterStatus, RequestError> {
+    poll_until(client, |status| {
+        (!status.under_way.is_empty() || status.epoch < epoch).then(|| changes_in_progress(status))
+    })
+    .await
 }
 
-/// Asks until `awaited` names nothing to wait for. Shows progress, and says once what holds it up.
-async fn until(
+/// Asks until `pending_reasons` names nothing to wait for. Shows progress, and says once what holds it up.
+async fn poll_until(
     client: &Client,
-    awaited: impl Fn(&ClusterStatus) -> Option<Vec<String>>,
+    pending_reasons: impl Fn(&ClusterStatus) -> Option<Vec<String>>,
 ) -> Result<ClusterStatus, RequestError> {
-    let (progress, mut told, mut failures) = (Progress::new(100), BTreeSet::new(), 0);
+    let (progress, mut reported, mut failures) = (ProgressReporter::new(100), BTreeSet::new(), 0);
     let outcome = loop {
         match client.status().await {
             Ok(status) => {
-                let Some(awaited) = awaited(&status) else { break Ok(status) };
+                let Some(reasons) = pending_reasons(&status) else { break Ok(status) };
                 failures = 0;
                 let done = (100 * status.moved).checked_div(status.moving).unwrap_or(100);
-                progress.show(done, &awaited.join("; "));
-                for obstacle in status.obstacles.into_iter().filter(|it| told.insert(it.clone())) {
-                    progress.note(&format!("warning: {obstacle}"));
+                progress.show(done, &reasons.join("; "));
+                for obstacle in
+                    status.obstacles.into_iter().filter(|obstacle| reported.insert(obstacle.clone()))
+                {
+                    progress.println(&format!("warning: {obstacle}"));
                 }
             }
             Err(error) if failures == FAILURES_MAX => break Err(error),
             Err(_) => failures += 1,
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     };
     progress.clear();
     outcome
 }
 
-fn under_way(status: &ClusterStatus) -> Vec<String> {
+fn changes_in_progress(status: &ClusterStatus) -> Vec<String> {
     let copied =
         (status.moving > 0).then(|| format!("{} of {} partitions copied", status.moved, status.moving));
     copied.into_iter().chain(status.under_way.iter().cloned()).collect()
@@ -128,25 +133,29 @@ pub(super) fn render(status: &ClusterStatus) -> String {
         let names = std::iter::once(name).chain(std::iter::repeat("")).map(str::to_owned);
         lines.extend(names.zip(items.into_iter().chain(otherwise)));
     };
-    list("under way", under_way(status), Some("nothing"));
-    let few = text::counted(
+    list("under way", changes_in_progress(status), Some("nothing"));
+    let under_replicated = text::counted(
         usize::try_from(status.under_replicated).unwrap_or(usize::MAX),
         "partition",
         "partitions",
     );
-    list("under-replicated", vec![few], None);
+    list("under-replicated", vec![under_replicated], None);
     list(
         "reads",
-        status.staleness.iter().map(|it| format!("{} at {}: {}", it.bucket, it.level, it.verdicts)).collect(),
+        status
+            .staleness
+            .iter()
+            .map(|entry| format!("{} at {}: {}", entry.bucket, entry.level, entry.verdicts))
+            .collect(),
         None,
     );
     list("to see to", status.obstacles.clone(), None);
-    list(&stop, status.unsafe_to_stop.iter().map(|it| format!("no: {it}")).collect(), Some("yes"));
+    list(&stop, status.unsafe_to_stop.iter().map(|reason| format!("no: {reason}")).collect(), Some("yes"));
     format!("{title}\n\n{members}\n{}", fields(&lines))
 }
 
 fn row(member: &MemberStatus) -> Vec<String> {
-    let or_dash = |it: Option<String>| it.unwrap_or_else(|| "-".to_owned());
+    let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
     vec![
         member.name.clone(),
         format!("{}{}", member.standing, if member.is_voter { ", voter" } else { "" }),

@@ -13,9 +13,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value as Json, json};
 use tokio::time::Instant;
 
-use super::connection::Output;
-use super::failure::{Exit, Explained, Failure};
-use super::output::OutputFailed;
+use super::connection::OutputArgs;
+use super::failure::{CliError, Diagnostic, Exit};
+use super::output::StdoutError;
 use super::table::{Align, fields, table};
 use super::{output, text};
 
@@ -34,28 +34,28 @@ pub(crate) enum StoreCommand {
     ///
     /// Checks that every record can be read and is what was written, that the clock of each partition knows the versions
     /// that are there, and that the directory knows who it is. Exits with 1 if anything is wrong, and says what to do.
-    Check(Arguments),
+    Check(StoreArgs),
     /// Show how much of what there is
-    Stats(Arguments),
+    Stats(StoreArgs),
     /// Print every key and version, and every hint, as JSON lines
     ///
     /// Exits with 1 if anything is damaged and so left out.
-    Dump(Arguments),
+    Dump(StoreArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct StoreArgs {
     /// The data directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 /// A directory could not be looked into. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StoreError {
+pub(crate) enum StoreCommandError {
     /// The member runs, or there is no store.
     #[error(transparent)]
     Open(#[from] EngineOpenError),
@@ -67,13 +67,13 @@ pub(crate) enum StoreError {
     Scratch(#[source] io::Error),
 }
 
-impl Explained for StoreError {
+impl Diagnostic for StoreCommandError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Open(EngineOpenError::InUse { .. }) => {
                 Some("stop the member first; `chinwag dump` asks a running one".to_owned())
             }
-            Self::Open(EngineOpenError::Corrupt { .. }) => Some(START_EMPTY.to_owned()),
+            Self::Open(EngineOpenError::Corrupt { .. }) => Some(START_EMPTY_HINT.to_owned()),
             Self::Scratch(_) => Some("TMPDIR=DIR names another".to_owned()),
             Self::Open(_) | Self::Read(_) => None,
         }
@@ -81,37 +81,37 @@ impl Explained for StoreError {
 }
 
 impl StoreCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         match self {
-            Self::Check(Arguments { data, output }) => check(&data, output.json),
-            Self::Stats(Arguments { data, output }) => {
-                let (found, notes) = Stopped::open(&data)?.look()?;
+            Self::Check(StoreArgs { data, output }) => check(&data, output.json),
+            Self::Stats(StoreArgs { data, output }) => {
+                let (inspection, metadata) = OfflineStore::open(&data)?.scan()?;
                 if output.json {
-                    output::print_json(&stats_json(&found, &notes))?;
+                    output::print_json(&stats_json(&inspection, &metadata))?;
                 } else {
-                    output::print(&stats(&found, &notes))?;
+                    output::print(&render_stats(&inspection, &metadata))?;
                 }
-                Ok(Exit::Done)
+                Ok(Exit::Success)
             }
-            Self::Dump(Arguments { data, output: _ }) => dump(&data),
+            Self::Dump(StoreArgs { data, output: _ }) => dump(&data),
         }
     }
 }
 
 /// A stopped member's store, and the copy through which it is read.
-struct Stopped {
+struct OfflineStore {
     // Dropped in this order: the copy is closed before it is removed.
     engine: DiskEngine,
     _scratch: tempfile::TempDir,
 }
 
-impl Stopped {
-    fn open(data: &Path) -> Result<Self, StoreError> {
-        let scratch = tempfile::tempdir().map_err(StoreError::Scratch)?;
+impl OfflineStore {
+    fn open(data: &Path) -> Result<Self, StoreCommandError> {
+        let scratch = tempfile::tempdir().map_err(StoreCommandError::Scratch)?;
         Ok(Self { engine: DiskEngine::open_stopped(data, scratch.path())?, _scratch: scratch })
     }
 
-    fn look(&self) -> Result<(Inspection, NodeMetadata), StoreError> {
+    fn scan(&self) -> Result<(Inspection, NodeMetadata), StoreCommandError> {
         self.visit(|_| ())
     }
 
@@ -119,32 +119,32 @@ impl Stopped {
     fn visit(
         &self,
         mut visit: impl FnMut(&InspectedRecord<'_>),
-    ) -> Result<(Inspection, NodeMetadata), StoreError> {
-        let bar = Bar::new(self.engine.approximate_len().unwrap_or_default() as u64);
+    ) -> Result<(Inspection, NodeMetadata), StoreCommandError> {
+        let bar = ScanProgress::new(self.engine.approximate_len().unwrap_or_default() as u64);
         let mut seen = 0;
-        let found = inspect(&self.engine, |item| {
+        let inspection = inspect(&self.engine, |item| {
             visit(&item);
             seen += 1;
-            bar.at(seen);
+            bar.set_position(seen);
         })?;
         bar.finish();
-        let notes = NodeMetadata::read(&found.metadata);
-        Ok((found, notes))
+        let metadata = NodeMetadata::read(&inspection.metadata);
+        Ok((inspection, metadata))
     }
 }
 
 /// How far a look is; hidden while it is young.
-pub(crate) struct Bar(ProgressBar, Instant);
+pub(crate) struct ScanProgress(ProgressBar, Instant);
 
-impl Bar {
-    pub(crate) fn new(whole: u64) -> Self {
+impl ScanProgress {
+    pub(crate) fn new(total: u64) -> Self {
         let style = ProgressStyle::with_template("{bar:30} {human_pos} of about {human_len} records  {eta}");
         let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
-        Self(ProgressBar::hidden().with_style(style), Instant::now()).sized(whole)
+        Self(ProgressBar::hidden().with_style(style), Instant::now()).sized(total)
     }
 
-    fn sized(self, whole: u64) -> Self {
-        self.0.set_length(whole);
+    fn sized(self, total: u64) -> Self {
+        self.0.set_length(total);
         self
     }
 
@@ -152,7 +152,7 @@ impl Bar {
         self.0.finish_and_clear();
     }
 
-    pub(crate) fn at(&self, records: u64) {
+    pub(crate) fn set_position(&self, records: u64) {
         if !records.is_multiple_of(BAR_STEP) || self.1.elapsed() < BAR_AFTER {
             return;
         }
@@ -163,58 +163,59 @@ impl Bar {
     }
 }
 
-fn check(data: &Path, as_json: bool) -> Result<Exit, Failure> {
-    let (found, _) = Stopped::open(data)?.look()?;
+fn check(data: &Path, as_json: bool) -> Result<Exit, CliError> {
+    let (inspection, _) = OfflineStore::open(data)?.scan()?;
     if as_json {
-        output::print_json(&faults_json(&found))?;
+        output::print_json(&faults_json(&inspection))?;
     } else {
-        output::print(&faults(&found))?;
+        output::print(&render_faults(&inspection))?;
     }
-    if found.fault_count == 0 {
-        return Ok(Exit::Done);
+    if inspection.fault_count == 0 {
+        return Ok(Exit::Success);
     }
-    output::note(&format!("hint: {}", what_to_do(&found)));
-    Ok(Exit::Broken)
+    output::print_stderr(&format!("hint: {}", fault_hint(&inspection)));
+    Ok(Exit::Violation)
 }
 
-fn records(found: &Inspection) -> u64 {
-    found.families.iter().map(|size| size.records).sum()
+fn record_count(inspection: &Inspection) -> u64 {
+    inspection.families.iter().map(|size| size.records).sum()
 }
 
-fn faults(found: &Inspection) -> String {
+fn render_faults(inspection: &Inspection) -> String {
     let mut out = String::new();
-    for fault in &found.faults {
-        let place = fault.location.as_ref().map(|place| format!(" at {place}")).unwrap_or_default();
+    for fault in &inspection.faults {
+        let location = fault.location.as_ref().map(|location| format!(" at {location}")).unwrap_or_default();
         out.push_str(&format!(
-            "{}: {}{place}\n",
+            "{}: {}{location}\n",
             fault.family.map_or("files", ColumnFamily::name),
             fault.reason
         ));
     }
-    let more = found.fault_count.saturating_sub(found.faults.len() as u64);
+    let more = inspection.fault_count.saturating_sub(inspection.faults.len() as u64);
     if more > 0 {
         out.push_str(&format!("and {more} more\n"));
     }
-    let faults = text::counted(usize::try_from(found.fault_count).unwrap_or(usize::MAX), "fault", "faults");
-    out.push_str(&format!("{} records checked, {faults}\n", records(found)));
+    let faults =
+        text::counted(usize::try_from(inspection.fault_count).unwrap_or(usize::MAX), "fault", "faults");
+    out.push_str(&format!("{} records checked, {faults}\n", record_count(inspection)));
     out
 }
 
-fn faults_json(found: &Inspection) -> Json {
-    let fault = |it: &chinwag_node::storage::InspectionFault| json!({ "table": it.family.map_or("files", ColumnFamily::name), "place": it.location, "reason": it.reason });
+fn faults_json(inspection: &Inspection) -> Json {
+    let fault = |fault: &chinwag_node::storage::InspectionFault| json!({ "table": fault.family.map_or("files", ColumnFamily::name), "place": fault.location, "reason": fault.reason });
     json!({
-        "records": records(found),
-        "fault_count": found.fault_count,
-        "faults": found.faults.iter().map(fault).collect::<Vec<_>>(),
+        "records": record_count(inspection),
+        "fault_count": inspection.fault_count,
+        "faults": inspection.faults.iter().map(fault).collect::<Vec<_>>(),
     })
 }
 
 /// The remedy for a data directory that cannot be opened.
-pub(super) const START_EMPTY: &str = "move the directory away, keep it, and start the node on an empty one: other replicas, if there are any, fill it";
+pub(super) const START_EMPTY_HINT: &str = "move the directory away, keep it, and start the node on an empty one: other replicas, if there are any, fill it";
 
 /// What a person can do about faults.
-fn what_to_do(found: &Inspection) -> &'static str {
-    if found.identity.is_none() {
+fn fault_hint(inspection: &Inspection) -> &'static str {
+    if inspection.identity.is_none() {
         "the member will not start here: move the directory away and start it on an empty one, the others fill it"
     } else {
         "start the node: it serves no damaged record, and copies the lost ones from the other replicas. \
@@ -222,30 +223,30 @@ fn what_to_do(found: &Inspection) -> &'static str {
     }
 }
 
-fn stats(found: &Inspection, notes: &NodeMetadata) -> String {
+fn render_stats(inspection: &Inspection, metadata: &NodeMetadata) -> String {
     let unknown = || "unknown".to_owned();
     let mut out = fields(&[
-        ("directory", found.identity.map_or_else(unknown, |(directory, _)| format!("{directory:016x}"))),
-        ("generation", found.identity.map_or_else(unknown, |(_, generation)| generation.to_string())),
-        ("partitions", found.partitions.map_or_else(unknown, |it| it.to_string())),
-        ("clocks", found.clocks.len().to_string()),
-        ("tombstones", found.tombstones.to_string()),
-        ("faults", found.fault_count.to_string()),
+        ("directory", inspection.identity.map_or_else(unknown, |(directory, _)| format!("{directory:016x}"))),
+        ("generation", inspection.identity.map_or_else(unknown, |(_, generation)| generation.to_string())),
+        ("partitions", inspection.partitions.map_or_else(unknown, |it| it.to_string())),
+        ("clocks", inspection.clocks.len().to_string()),
+        ("tombstones", inspection.tombstones.to_string()),
+        ("faults", inspection.fault_count.to_string()),
     ]);
     out.push('\n');
-    let row = |it: ColumnFamily| {
-        let size = found.size(it);
-        vec![it.name().to_owned(), size.records.to_string(), size.bytes.to_string()]
+    let row = |family: ColumnFamily| {
+        let size = inspection.size(family);
+        vec![family.name().to_owned(), size.records.to_string(), size.bytes.to_string()]
     };
     let headings = [("table", Align::Left), ("records", Align::Right), ("bytes", Align::Right)];
     out.push_str(&table(&headings, &ColumnFamily::ALL.map(row)));
-    if !found.siblings.is_empty() {
+    if !inspection.siblings.is_empty() {
         out.push('\n');
         let row = |(siblings, keys): (&usize, &u64)| vec![siblings.to_string(), keys.to_string()];
-        let rows: Vec<_> = found.siblings.iter().map(row).collect();
+        let rows: Vec<_> = inspection.siblings.iter().map(row).collect();
         out.push_str(&table(&[("siblings", Align::Right), ("keys", Align::Right)], &rows));
     }
-    if !found.hints.is_empty() {
+    if !inspection.hints.is_empty() {
         out.push('\n');
         let headings = [
             ("hints for", Align::Left),
@@ -253,66 +254,71 @@ fn stats(found: &Inspection, notes: &NodeMetadata) -> String {
             ("bytes", Align::Right),
             ("oldest", Align::Right),
         ];
-        let row = |it: &chinwag_node::storage::HintBacklog| {
-            vec![target(it.target, notes), it.hints.to_string(), it.bytes.to_string(), age(it.oldest_ms)]
+        let row = |backlog: &chinwag_node::storage::HintBacklog| {
+            vec![
+                hint_target_name(backlog.target, metadata),
+                backlog.hints.to_string(),
+                backlog.bytes.to_string(),
+                format_age(backlog.oldest_ms),
+            ]
         };
-        out.push_str(&table(&headings, &found.hints.iter().map(row).collect::<Vec<_>>()));
+        out.push_str(&table(&headings, &inspection.hints.iter().map(row).collect::<Vec<_>>()));
     }
     out
 }
 
-fn target(target: u64, notes: &NodeMetadata) -> String {
-    notes.names.get(&target).cloned().unwrap_or_else(|| format!("{target:016x}"))
+fn hint_target_name(hint_target_name: u64, metadata: &NodeMetadata) -> String {
+    metadata.names.get(&hint_target_name).cloned().unwrap_or_else(|| format!("{hint_target_name:016x}"))
 }
 
 /// How long ago a time in milliseconds of wall time was.
-fn age(milliseconds: u64) -> String {
-    humantime::format_duration(Duration::from_secs(age_seconds(milliseconds))).to_string()
+fn format_age(time_ms: u64) -> String {
+    humantime::format_duration(Duration::from_secs(age_seconds(time_ms))).to_string()
 }
 
-fn age_seconds(milliseconds: u64) -> u64 {
+fn age_seconds(time_ms: u64) -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    now.saturating_sub(Duration::from_millis(milliseconds)).as_secs()
+    now.saturating_sub(Duration::from_millis(time_ms)).as_secs()
 }
 
-fn stats_json(found: &Inspection, notes: &NodeMetadata) -> Json {
-    let size = |it: ColumnFamily| {
-        let size = found.size(it);
-        (it.name().to_owned(), json!({ "records": size.records, "bytes": size.bytes }))
+fn stats_json(inspection: &Inspection, metadata: &NodeMetadata) -> Json {
+    let size = |family: ColumnFamily| {
+        let size = inspection.size(family);
+        (family.name().to_owned(), json!({ "records": size.records, "bytes": size.bytes }))
     };
-    let hints = |it: &chinwag_node::storage::HintBacklog| {
+    let hints = |backlog: &chinwag_node::storage::HintBacklog| {
         json!({
-            "target": target(it.target, notes), "keys": it.hints, "bytes": it.bytes,
-            "oldest_seconds": age_seconds(it.oldest_ms),
+            "target": hint_target_name(backlog.target, metadata), "keys": backlog.hints, "bytes": backlog.bytes,
+            "oldest_seconds": age_seconds(backlog.oldest_ms),
         })
     };
-    let siblings = found.siblings.iter().map(|(siblings, keys)| (siblings.to_string(), json!(keys)));
+    let siblings = inspection.siblings.iter().map(|(siblings, keys)| (siblings.to_string(), json!(keys)));
     json!({
-        "directory": found.identity.map(|(directory, _)| format!("{directory:016x}")),
-        "generation": found.identity.map(|(_, generation)| generation),
-        "partitions": found.partitions,
-        "clocks": found.clocks.len(),
-        "tombstones": found.tombstones,
-        "fault_count": found.fault_count,
+        "directory": inspection.identity.map(|(directory, _)| format!("{directory:016x}")),
+        "generation": inspection.identity.map(|(_, generation)| generation),
+        "partitions": inspection.partitions,
+        "clocks": inspection.clocks.len(),
+        "tombstones": inspection.tombstones,
+        "fault_count": inspection.fault_count,
         "tables": ColumnFamily::ALL.map(size).into_iter().collect::<Map<_, _>>(),
         "siblings": siblings.collect::<Map<_, _>>(),
-        "hints": found.hints.iter().map(hints).collect::<Vec<_>>(),
+        "hints": inspection.hints.iter().map(hints).collect::<Vec<_>>(),
     })
 }
 
-fn dump(data: &Path) -> Result<Exit, Failure> {
-    let stopped = Stopped::open(data)?;
+fn dump(data: &Path) -> Result<Exit, CliError> {
+    let store = OfflineStore::open(data)?;
     // Keys are spelled as the notes say, so these are read first.
-    let (found, notes) = stopped.look()?;
+    let (inspection, metadata) = store.scan()?;
     let mut out = BufWriter::new(io::stdout().lock());
     let mut written = Ok(());
-    stopped.visit(|item| {
+    store.visit(|item| {
         let line = match item {
             InspectedRecord::State { group: tree, key, state } => {
-                line(&notes, key, state, tree.map(|tree| tree.partition), None)
+                key_to_json(&metadata, key, state, tree.map(|group| group.partition), None)
             }
             InspectedRecord::Hint { target: it, key, state } => {
-                line(&notes, key, state, None, Some(target(*it, &notes)))
+                key_to_json(&metadata, key, state, None, Some(hint_target_name(*it, &metadata)))
             }
             InspectedRecord::Other => return,
         };
@@ -320,25 +326,25 @@ fn dump(data: &Path) -> Result<Exit, Failure> {
             written = writeln!(out, "{line}");
         }
     })?;
-    written.and_then(|()| out.flush()).map_err(OutputFailed)?;
-    if found.fault_count == 0 {
-        return Ok(Exit::Done);
+    written.and_then(|()| out.flush()).map_err(StdoutError)?;
+    if inspection.fault_count == 0 {
+        return Ok(Exit::Success);
     }
-    output::note("what is damaged was left out: `chinwag store check` says what");
-    Ok(Exit::Broken)
+    output::print_stderr("what is damaged was left out: `chinwag store check` says what");
+    Ok(Exit::Violation)
 }
 
 /// One key, as `chinwag dump --json` prints it.
-fn line(
-    notes: &NodeMetadata,
+fn key_to_json(
+    metadata: &NodeMetadata,
     key: &StoreKey,
     state: &KeyState,
     partition: Option<u16>,
     hint_for: Option<String>,
 ) -> Json {
-    let version = |it: &chinwag_node::storage::StoredSibling| {
+    let version = |sibling: &chinwag_node::storage::StoredSibling| {
         let mut object = Map::new();
-        match &it.content {
+        match &sibling.content {
             Content::Value(value) => text::insert_bytes(&mut object, "value", value),
             Content::Tombstone => {
                 object.insert("deleted".to_owned(), json!(true));
@@ -348,18 +354,18 @@ fn line(
                 object.insert("expires_at_ms".to_owned(), json!(expires_at));
             }
         }
-        object.insert("dot".to_owned(), json!(text::dot((it.dot.actor.0, it.dot.seq))));
+        object.insert("dot".to_owned(), json!(text::dot((sibling.dot.actor.0, sibling.dot.seq))));
         Json::Object(object)
     };
-    let mut object = text::object_about(&notes.display(&key.key));
-    let bucket = notes.buckets.get(&key.bucket).cloned();
+    let mut object = text::object_with_key(&metadata.display(&key.key));
+    let bucket = metadata.buckets.get(&key.bucket).cloned();
     object.insert("bucket".to_owned(), json!(bucket.unwrap_or_else(|| format!("{:08x}", key.bucket.0))));
     if let Some(partition) = partition {
         object.insert("partition".to_owned(), json!(partition));
     }
     object.insert("versions".to_owned(), state.siblings().iter().map(version).collect());
-    if let Some(member) = hint_for {
-        object.insert("hint_for".to_owned(), json!(member));
+    if let Some(node) = hint_for {
+        object.insert("hint_for".to_owned(), json!(node));
     }
     Json::Object(object)
 }

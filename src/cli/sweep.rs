@@ -14,16 +14,16 @@ use chinwag_observer::sweep::{
 };
 use tokio::sync::mpsc;
 
-use super::connection::Output;
-use super::failure::{Exit, Explained, Failure};
+use super::connection::OutputArgs;
+use super::failure::{CliError, Diagnostic, Exit};
 use super::output;
-use super::progress::Progress;
-use super::runs::RUNS;
-use super::signals::asked_to_end;
+use super::progress::ProgressReporter;
+use super::runs::DEFAULT_RUNS_DIRECTORY;
+use super::signals::shutdown_signal;
 
 /// The sweep that is shipped, and its name: it can be run wherever the binary is.
-const SHIPPED: &str = "staleness";
-const STALENESS: &str = include_str!("../../scenarios/sweeps/staleness.toml");
+const BUILT_IN_NAME: &str = "staleness";
+const BUILT_IN_SWEEP: &str = include_str!("../../scenarios/sweeps/staleness.toml");
 
 /// Simulate the same load on many clusters, and report what each setting does to stale reads and latency
 ///
@@ -40,12 +40,12 @@ pub(crate) struct SweepCommand {
     out: Option<PathBuf>,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 /// A sweep that was not run to its end. Results that were there are kept.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SweepFailure {
+pub(crate) enum SweepCommandError {
     #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error("{}, {source}", path.display())]
@@ -62,7 +62,7 @@ pub(crate) enum SweepFailure {
     Interrupted { done: usize, all: usize },
 }
 
-impl Explained for SweepFailure {
+impl Diagnostic for SweepCommandError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Results { .. } => {
@@ -76,90 +76,92 @@ impl Explained for SweepFailure {
 }
 
 impl SweepCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let read = |source| SweepFailure::Read { path: self.sweep.clone(), source };
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let read_error = |source| SweepCommandError::Read { path: self.sweep.clone(), source };
         let text = match std::fs::read_to_string(&self.sweep) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && self.sweep == Path::new(SHIPPED) => {
-                STALENESS.to_owned()
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound && self.sweep == Path::new(BUILT_IN_NAME) =>
+            {
+                BUILT_IN_SWEEP.to_owned()
             }
-            text => text.map_err(read)?,
+            text => text.map_err(read_error)?,
         };
-        let invalid = |source| SweepFailure::Invalid { path: self.sweep.clone(), source };
+        let invalid = |source| SweepCommandError::Invalid { path: self.sweep.clone(), source };
         let sweep = Arc::new(Sweep::parse(&text).map_err(invalid)?);
-        note_left_out(&sweep);
+        report_skipped(&sweep);
         let name = self.sweep.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let directory = self.out.clone().unwrap_or_else(|| Path::new(RUNS).join(&name));
-        let mut results = Results::open(&directory, &sweep)?;
-        simulate_rest(&sweep, &mut results).await?;
+        let directory = self.out.clone().unwrap_or_else(|| Path::new(DEFAULT_RUNS_DIRECTORY).join(&name));
+        let mut results = SweepResultsFile::open(&directory, &sweep)?;
+        simulate_remaining(&sweep, &mut results).await?;
 
         let mut outcomes = results.outcomes;
-        outcomes.sort_by_cached_key(|it| {
-            sweep.configurations.iter().position(|other| *other == it.configuration)
+        outcomes.sort_by_cached_key(|outcome| {
+            sweep.configurations.iter().position(|other| *other == outcome.configuration)
         });
         let sums = SweepSummary::of(&sweep, &outcomes);
         let about = SweepInfo {
             name: &name,
-            command: &self.command(),
+            command: &self.replay_command(),
             file: &text,
             program: concat!("chinwag ", env!("CARGO_PKG_VERSION")),
         };
         let files = [("results.csv", csv(&outcomes)), ("report.html", sweep_report(&sweep, &sums, about))];
-        let mut described = format!("{sums}\n{}\n", results.path.display());
+        let mut summary = format!("{sums}\n{}\n", results.path.display());
         for (name, text) in files {
             let path = directory.join(name);
             std::fs::write(&path, text)
-                .map_err(|source| SweepFailure::Write { path: path.clone(), source })?;
-            described.push_str(&format!("{}\n", path.display()));
+                .map_err(|source| SweepCommandError::Write { path: path.clone(), source })?;
+            summary.push_str(&format!("{}\n", path.display()));
         }
         output::print(&if self.output.json {
             outcomes.iter().map(PointResult::to_line).collect()
         } else {
-            described
+            summary
         })?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 
-    fn command(&self) -> String {
+    fn replay_command(&self) -> String {
         let out = self.out.as_ref().map(|out| format!(" --out {}", out.display())).unwrap_or_default();
         format!("chinwag sweep {}{out}", self.sweep.display())
     }
 }
 
-fn note_left_out(sweep: &Sweep) {
+fn report_skipped(sweep: &Sweep) {
     let Sweep { skipped_for_nodes: without_members, skipped_for_quorum: without_replicas, .. } = *sweep;
     let all = sweep.configurations.len() + without_members + without_replicas;
     let reasons = [(without_members, "n is above nodes"), (without_replicas, "r or w is above n")];
     for (count, reason) in reasons.into_iter().filter(|(count, _)| *count > 0) {
-        output::note(&format!("{count} of {all} combinations are left out: {reason}"));
+        output::print_stderr(&format!("{count} of {all} combinations are left out: {reason}"));
     }
 }
 
 /// The results so far, and the file they are in.
-struct Results {
+struct SweepResultsFile {
     path: PathBuf,
     file: File,
     outcomes: Vec<PointResult>,
 }
 
-impl Results {
+impl SweepResultsFile {
     /// Makes the file, or takes up what is in it.
-    fn open(directory: &Path, sweep: &Sweep) -> Result<Self, SweepFailure> {
+    fn open(directory: &Path, sweep: &Sweep) -> Result<Self, SweepCommandError> {
         let path = directory.join("results.jsonl");
-        let failed = |source| SweepFailure::Write { path: path.clone(), source };
-        std::fs::create_dir_all(directory).map_err(failed)?;
-        let mut file = File::options().append(true).create(true).open(&path).map_err(failed)?;
-        let text = std::fs::read_to_string(&path).map_err(failed)?;
+        let write_error = |source| SweepCommandError::Write { path: path.clone(), source };
+        std::fs::create_dir_all(directory).map_err(write_error)?;
+        let mut file = File::options().append(true).create(true).open(&path).map_err(write_error)?;
+        let text = std::fs::read_to_string(&path).map_err(write_error)?;
         // A process that was killed may have left half a line.
-        let whole = text.rfind('\n').map_or(0, |end| end + 1);
-        let results = |source| SweepFailure::Results { path: path.clone(), source };
-        let outcomes = read_results(sweep, &text[..whole]).map_err(results)?;
-        file.set_len(whole as u64).and_then(|()| file.flush()).map_err(failed)?;
+        let complete_len = text.rfind('\n').map_or(0, |end| end + 1);
+        let parse_error = |source| SweepCommandError::Results { path: path.clone(), source };
+        let outcomes = read_results(sweep, &text[..complete_len]).map_err(parse_error)?;
+        file.set_len(complete_len as u64).and_then(|()| file.flush()).map_err(write_error)?;
         Ok(Self { path, file, outcomes })
     }
 
-    fn keep(&mut self, outcome: PointResult) -> Result<(), SweepFailure> {
+    fn append(&mut self, outcome: PointResult) -> Result<(), SweepCommandError> {
         let written = self.file.write_all(outcome.to_line().as_bytes());
-        written.map_err(|source| SweepFailure::Write { path: self.path.clone(), source })?;
+        written.map_err(|source| SweepCommandError::Write { path: self.path.clone(), source })?;
         self.outcomes.push(outcome);
         Ok(())
     }
@@ -167,22 +169,28 @@ impl Results {
 
 /// Simulates what has no result yet, as many configurations at once as there are cores. After an error those under way end
 /// with the process.
-async fn simulate_rest(sweep: &Arc<Sweep>, results: &mut Results) -> Result<(), SweepFailure> {
-    let is_done = |it: &&SweepPoint| results.outcomes.iter().any(|outcome| outcome.configuration == **it);
-    let left: Arc<Vec<SweepPoint>> =
+async fn simulate_remaining(
+    sweep: &Arc<Sweep>,
+    results: &mut SweepResultsFile,
+) -> Result<(), SweepCommandError> {
+    let is_done = |configuration: &&SweepPoint| {
+        results.outcomes.iter().any(|outcome| outcome.configuration == **configuration)
+    };
+    let remaining: Arc<Vec<SweepPoint>> =
         Arc::new(sweep.configurations.iter().filter(|it| !is_done(it)).cloned().collect());
     let (before, all) = (results.outcomes.len(), sweep.configurations.len());
-    if before > 0 && !left.is_empty() {
-        output::note(&format!("{before} of {all} configurations are there from before"));
+    if before > 0 && !remaining.is_empty() {
+        output::print_stderr(&format!("{before} of {all} configurations are there from before"));
     }
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let (sender, mut ended) = mpsc::channel(cores);
+    let (sender, mut receiver) = mpsc::channel(cores);
     let next = Arc::new(AtomicUsize::new(0));
-    for _ in 0..cores.min(left.len()) {
-        let (sweep, left, next, sender) = (sweep.clone(), left.clone(), next.clone(), sender.clone());
+    for _ in 0..cores.min(remaining.len()) {
+        let (sweep, remaining, next, sender) =
+            (sweep.clone(), remaining.clone(), next.clone(), sender.clone());
         std::thread::spawn(move || {
-            while let Some(configuration) = left.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let outcome = sweep.run(configuration).map_err(|source| SweepFailure::Simulation {
+            while let Some(configuration) = remaining.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let outcome = sweep.run(configuration).map_err(|source| SweepCommandError::Simulation {
                     configuration: Box::new(configuration.clone()),
                     source: Box::new(source),
                 });
@@ -193,31 +201,31 @@ async fn simulate_rest(sweep: &Arc<Sweep>, results: &mut Results) -> Result<(), 
         });
     }
     drop(sender);
-    let progress = Progress::new(all as u64);
+    let progress = ProgressReporter::new(all as u64);
     progress.show(before as u64, &format!("{before} of {all} configurations"));
-    let ending = loop {
+    let result = loop {
         let done = results.outcomes.len();
         let outcome = tokio::select! {
             biased;
-            _ = asked_to_end() => break Err(SweepFailure::Interrupted { done, all }),
-            outcome = ended.recv() => outcome,
+            _ = shutdown_signal() => break Err(SweepCommandError::Interrupted { done, all }),
+            outcome = receiver.recv() => outcome,
         };
         match outcome {
             // A thread that panicked sends nothing any more.
-            None if done < all => break Err(SweepFailure::Panicked { done, all }),
+            None if done < all => break Err(SweepCommandError::Panicked { done, all }),
             None => break Ok(()),
             Some(outcome) => {
-                if let Err(error) = outcome.and_then(|outcome| results.keep(outcome)) {
+                if let Err(error) = outcome.and_then(|outcome| results.append(outcome)) {
                     break Err(error);
                 }
             }
         }
         let done = results.outcomes.len();
-        let left = time_left(progress.elapsed(), done - before, all - done);
-        progress.show(done as u64, &format!("{done} of {all} configurations, {left} left"));
+        let eta = time_left(progress.elapsed(), done - before, all - done);
+        progress.show(done as u64, &format!("{done} of {all} configurations, {eta} left"));
     };
     progress.clear();
-    ending
+    result
 }
 
 /// How long the rest takes if it goes on as it did, in whole seconds.

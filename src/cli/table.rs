@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_be_as_long_as_it_likes() {
+    fn very_long_value_is_formatted() {
         let long = "x".repeat(70_000);
         assert_eq!(fields(&[("value", long.clone())]), format!("value  {long}\n"));
     }

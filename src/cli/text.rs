@@ -19,10 +19,10 @@ pub(crate) fn readable(bytes: &[u8]) -> Cow<'_, str> {
 
 fn is_plain(text: &str) -> bool {
     let looks_quoted = text.starts_with('"') || text.starts_with("b\"");
-    !text.is_empty() && text.trim() == text && !looks_quoted && !text.chars().any(steers_the_terminal)
+    !text.is_empty() && text.trim() == text && !looks_quoted && !text.chars().any(affects_terminal)
 }
 
-fn steers_the_terminal(c: char) -> bool {
+fn affects_terminal(c: char) -> bool {
     // Besides control characters: the marks that reorder what is displayed (Unicode standard annex 9), and line breaks.
     c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -46,7 +46,7 @@ pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &
 }
 
 /// A JSON object that says which key it is about.
-pub(crate) fn object_about(key: &[u8]) -> Map<String, Value> {
+pub(crate) fn object_with_key(key: &[u8]) -> Map<String, Value> {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", key);
     object
@@ -57,14 +57,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_text_is_shown_as_it_is() {
+    fn plain_text_is_not_quoted() {
         for text in ["tea", "two words", "Grüße", r#"{"a": 1}"#, "it's", r"c:\temp", "0"] {
             assert_eq!(readable(text.as_bytes()), text);
         }
     }
 
     #[test]
-    fn what_could_mislead_is_quoted() {
+    fn ambiguous_or_unsafe_bytes_are_quoted() {
         for (bytes, shown) in [
             (&b""[..], r#""""#),
             (b" tea", r#"" tea""#),
@@ -81,13 +81,13 @@ mod tests {
 
     #[test]
     fn json_names_the_encoding_of_bytes() {
-        let mut object = object_about(b"cart");
+        let mut object = object_with_key(b"cart");
         insert_bytes(&mut object, "value", b"\xff\x00");
         assert_eq!(Value::Object(object), json!({"key": "cart", "value_base64": "/wA="}));
     }
 
     #[test]
-    fn dots_have_one_width_per_actor() {
+    fn dot_actor_is_zero_padded() {
         assert_eq!(dot((0xab, 7)), "00000000000000ab:7");
     }
 }

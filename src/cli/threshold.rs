@@ -9,12 +9,12 @@ use chinwag_observer::metrics::{MetricsSettings, measure};
 use chinwag_observer::summary::{RunDetails, RunSummary};
 use serde_json::Value;
 
-use super::failure::{Exit, Explained, Failure};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::output;
 
 /// The conditions of an experiment.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Thresholds {
+pub(crate) struct ThresholdArgs {
     /// Exit with 1 if this holds of a number of summary.json, e.g. 'stale.rate > 0.1%' or 'levels.one.latency.all.p99_ms > 20ms'
     ///
     /// A path of fields, one of > >= < <=, and a number, which may end with %, us, ms or s. A level of `levels` goes by its
@@ -23,14 +23,16 @@ pub(crate) struct Thresholds {
     fail_if: Vec<Threshold>,
 }
 
-impl Thresholds {
+impl ThresholdArgs {
     /// Refuses fields that no summary has, before anything is run.
-    pub(crate) fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn validate(&self) -> Result<(), CliError> {
         let metrics = measure(&CompactHistory::default(), &MetricsSettings::default());
-        let empty = json(&RunSummary::new(&History::default(), metrics, RunDetails::default()));
+        let empty = to_json(&RunSummary::new(&History::default(), metrics, RunDetails::default()));
         for threshold in &self.fail_if {
             // What a level has is seen once there is one.
-            if let Err(missing @ Missing::Field { known: Some(_), .. }) = threshold.look(&empty) {
+            if let Err(missing @ ThresholdPathError::Field { known: Some(_), .. }) =
+                threshold.evaluate(&empty)
+            {
                 return Err(missing.into());
             }
         }
@@ -38,20 +40,20 @@ impl Thresholds {
     }
 
     /// The exit code of an experiment that otherwise had `exit`, once each condition that holds was told.
-    pub(crate) fn judge(&self, summary: &RunSummary, exit: Exit) -> Result<Exit, Failure> {
-        let summary = json(summary);
+    pub(crate) fn apply(&self, summary: &RunSummary, exit: Exit) -> Result<Exit, CliError> {
+        let summary = to_json(summary);
         let mut exit = exit;
         for threshold in &self.fail_if {
-            if let Some(met) = threshold.look(&summary)? {
-                output::note(&format!("failed: {met}"));
-                exit = exit.max(Exit::Broken);
+            if let Some(met) = threshold.evaluate(&summary)? {
+                output::print_stderr(&format!("failed: {met}"));
+                exit = exit.max(Exit::Violation);
             }
         }
         Ok(exit)
     }
 }
 
-fn json(summary: &RunSummary) -> Value {
+fn to_json(summary: &RunSummary) -> Value {
     serde_json::to_value(summary).expect("every map of a summary has string keys")
 }
 
@@ -97,7 +99,7 @@ pub(crate) enum ThresholdError {
 
 /// A number that a condition asks for is not there: it can neither hold nor not.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Missing {
+pub(crate) enum ThresholdPathError {
     /// There is no such field.
     #[error("the summary has no `{path}`{}", .known.as_ref().map_or(String::new(), |it| format!("; there are {it}")))]
     Field { path: String, known: Option<String> },
@@ -106,11 +108,11 @@ pub(crate) enum Missing {
     Number(String),
 }
 
-impl Explained for Missing {}
+impl Diagnostic for ThresholdPathError {}
 
 /// A condition that holds.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Met<'a> {
+pub(crate) struct MetThreshold<'a> {
     threshold: &'a Threshold,
     /// What the summary has; `None` where nothing was measured.
     value: Option<f64>,
@@ -140,11 +142,11 @@ impl FromStr for Threshold {
 
 impl Threshold {
     /// Whether it holds of a summary. A number that was not measured (`null`) might be anything: it holds then too.
-    pub(crate) fn look(&self, summary: &Value) -> Result<Option<Met<'_>>, Missing> {
+    pub(crate) fn evaluate(&self, summary: &Value) -> Result<Option<MetThreshold<'_>>, ThresholdPathError> {
         let value = match self.find(summary)? {
             Value::Null => None,
             Value::Number(number) => number.as_f64(),
-            _ => return Err(Missing::Number(self.path.clone())),
+            _ => return Err(ThresholdPathError::Number(self.path.clone())),
         };
         let holds = value.is_none_or(|value| match self.comparison {
             Comparison::Above => value > self.bound,
@@ -152,31 +154,34 @@ impl Threshold {
             Comparison::Below => value < self.bound,
             Comparison::AtMost => value <= self.bound,
         });
-        Ok(holds.then_some(Met { threshold: self, value }))
+        Ok(holds.then_some(MetThreshold { threshold: self, value }))
     }
 
     /// Steps into fields by name, and into lists by number or by the `level` of what is in them.
-    fn find<'a>(&self, summary: &'a Value) -> Result<&'a Value, Missing> {
-        let mut at = summary;
-        for step in self.path.split('.') {
-            let next = match at {
-                Value::Object(fields) => fields.get(step),
+    fn find<'a>(&self, summary: &'a Value) -> Result<&'a Value, ThresholdPathError> {
+        let mut current = summary;
+        for segment in self.path.split('.') {
+            let next = match current {
+                Value::Object(fields) => fields.get(segment),
                 Value::Array(items) => {
-                    step.parse::<usize>().ok().and_then(|place| items.get(place)).or_else(|| {
-                        items.iter().find(|item| item.get("level").and_then(Value::as_str) == Some(step))
+                    segment.parse::<usize>().ok().and_then(|index| items.get(index)).or_else(|| {
+                        items.iter().find(|item| item.get("level").and_then(Value::as_str) == Some(segment))
                     })
                 }
                 _ => None,
             };
-            at = next.ok_or_else(|| Missing::Field { path: self.path.clone(), known: names(at) })?;
+            current = next.ok_or_else(|| ThresholdPathError::Field {
+                path: self.path.clone(),
+                known: child_names(current),
+            })?;
         }
-        Ok(at)
+        Ok(current)
     }
 }
 
 /// What a path could go on with.
-fn names(at: &Value) -> Option<String> {
-    let names: Vec<&str> = match at {
+fn child_names(value: &Value) -> Option<String> {
+    let names: Vec<&str> = match value {
         Value::Object(fields) => fields.keys().map(String::as_str).collect(),
         Value::Array(items) => items.iter().filter_map(|item| item.get("level")?.as_str()).collect(),
         _ => Vec::new(),
@@ -184,7 +189,7 @@ fn names(at: &Value) -> Option<String> {
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-impl fmt::Display for Met<'_> {
+impl fmt::Display for MetThreshold<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Threshold { path, comparison, text, .. } = self.threshold;
         let sign = COMPARISONS.iter().find(|(_, it)| it == comparison).map_or("", |(sign, _)| sign);
@@ -199,9 +204,9 @@ impl fmt::Display for Met<'_> {
 mod tests {
     use serde_json::json;
 
-    use super::{Missing, Threshold, ThresholdError};
+    use super::{Threshold, ThresholdError, ThresholdPathError};
 
-    fn look(text: &str) -> Result<Option<String>, Missing> {
+    fn evaluate(text: &str) -> Result<Option<String>, ThresholdPathError> {
         let summary = json!({
             "stale": { "rate": 0.12, "n": 300 },
             "converged_after_ms": null,
@@ -212,38 +217,41 @@ mod tests {
             "program": "chinwag",
         });
         let threshold: Threshold = text.parse().unwrap();
-        threshold.look(&summary).map(|met| met.map(|met| met.to_string()))
+        threshold.evaluate(&summary).map(|met| met.map(|met| met.to_string()))
     }
 
     #[test]
-    fn a_condition_holds_or_does_not() {
-        assert_eq!(look("stale.rate > 0.1%"), Ok(Some("stale.rate is 0.12: > 0.1%".to_owned())));
-        assert_eq!(look("stale.rate>12%"), Ok(None));
-        assert!(look("stale.rate >= 12%").unwrap().is_some());
-        assert!(look("stale.n < 1000").unwrap().is_some());
-        assert!(look("stale.n <= 299").unwrap().is_none());
-        assert!(look("levels.quorum.latency.p99_ms > 0.02s").unwrap().is_some());
-        assert!(look("levels.one.latency.p99_ms > 0.02 s").unwrap().is_none());
-        assert!(look("levels.1.latency.p99_ms > 29ms").unwrap().is_some());
+    fn conditions_are_evaluated_with_units() {
+        assert_eq!(evaluate("stale.rate > 0.1%"), Ok(Some("stale.rate is 0.12: > 0.1%".to_owned())));
+        assert_eq!(evaluate("stale.rate>12%"), Ok(None));
+        assert!(evaluate("stale.rate >= 12%").unwrap().is_some());
+        assert!(evaluate("stale.n < 1000").unwrap().is_some());
+        assert!(evaluate("stale.n <= 299").unwrap().is_none());
+        assert!(evaluate("levels.quorum.latency.p99_ms > 0.02s").unwrap().is_some());
+        assert!(evaluate("levels.one.latency.p99_ms > 0.02 s").unwrap().is_none());
+        assert!(evaluate("levels.1.latency.p99_ms > 29ms").unwrap().is_some());
     }
 
     #[test]
-    fn what_was_not_measured_cannot_be_relied_on() {
-        let met = look("converged_after_ms > 5s").unwrap().unwrap();
+    fn condition_holds_for_unmeasured_value() {
+        let met = evaluate("converged_after_ms > 5s").unwrap().unwrap();
         assert_eq!(met, "converged_after_ms was not measured, and could be > 5s");
     }
 
     #[test]
-    fn what_is_not_there_is_said_with_what_is() {
+    fn missing_field_error_lists_known_fields() {
         let known = Some("one, quorum".to_owned());
-        assert_eq!(look("levels.all.n > 1"), Err(Missing::Field { path: "levels.all.n".to_owned(), known }));
-        assert!(look("stales > 1").unwrap_err().to_string().contains("converged_after_ms, levels"));
-        assert_eq!(look("program > 1"), Err(Missing::Number("program".to_owned())));
-        assert!(matches!(look("stale.rate.x > 1"), Err(Missing::Field { known: None, .. })));
+        assert_eq!(
+            evaluate("levels.all.n > 1"),
+            Err(ThresholdPathError::Field { path: "levels.all.n".to_owned(), known })
+        );
+        assert!(evaluate("stales > 1").unwrap_err().to_string().contains("converged_after_ms, levels"));
+        assert_eq!(evaluate("program > 1"), Err(ThresholdPathError::Number("program".to_owned())));
+        assert!(matches!(evaluate("stale.rate.x > 1"), Err(ThresholdPathError::Field { known: None, .. })));
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused() {
+    fn malformed_conditions_are_rejected() {
         let parse = |text: &str| text.parse::<Threshold>().unwrap_err();
         assert_eq!(parse("stale.rate"), ThresholdError::Comparison("stale.rate".to_owned()));
         assert_eq!(parse("> 3"), ThresholdError::Comparison("> 3".to_owned()));

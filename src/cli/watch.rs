@@ -6,10 +6,10 @@ use bytes::Bytes;
 use chinwag_client::{ChangeBatch, ChangeCursor, Consistency, KeyEntry, KeySelector, Watch};
 use serde_json::{Map, Value as Json, json};
 
-use super::connection::{Connection, InBucket, Output};
-use super::failure::{Exit, Failure, NoSignals};
+use super::connection::{BucketArgs, ConnectionArgs, OutputArgs};
+use super::failure::{CliError, Exit, SignalError};
 use super::request::read_failed;
-use super::signals::asked_to_end;
+use super::signals::shutdown_signal;
 use super::{output, text};
 
 /// Print what a key holds, or all keys with a prefix, and then whenever that changes
@@ -35,30 +35,31 @@ pub(crate) struct WatchCommand {
     consistency: Consistency,
 
     #[command(flatten)]
-    bucket: InBucket,
+    bucket: BucketArgs,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl WatchCommand {
-    pub(crate) async fn run(mut self) -> Result<Exit, Failure> {
-        let client = self.bucket.of(self.connection.client()?).consistency(self.consistency);
-        let [key, prefix] = [self.key, self.prefix].map(|it| Some(Bytes::from(it?.into_encoded_bytes())));
+    pub(crate) async fn run(mut self) -> Result<Exit, CliError> {
+        let client = self.bucket.apply_to(self.connection.client()?).consistency(self.consistency);
+        let [key, prefix] =
+            [self.key, self.prefix].map(|argument| Some(Bytes::from(argument?.into_encoded_bytes())));
         let keys = key.map_or_else(|| KeySelector::Prefix(prefix.unwrap_or_default()), KeySelector::One);
         let watch = client.watch(keys).after(self.cursor.clone().unwrap_or_default());
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
-            asked = asked_to_end() => asked.map_err(|error| NoSignals(error).into()),
+            signal = shutdown_signal() => signal.map_err(|error| SignalError(error).into()),
             failed = print_all(watch, &mut self.cursor, self.output.json) => failed,
         };
         client.close().await;
-        ended?;
-        self.cursor.inspect(|it| output::note(&format!("to go on from here: --cursor {it}")));
-        Ok(Exit::Done)
+        result?;
+        self.cursor.inspect(|cursor| output::print_stderr(&format!("to go on from here: --cursor {cursor}")));
+        Ok(Exit::Success)
     }
 }
 
@@ -67,45 +68,45 @@ async fn print_all(
     mut watch: Watch,
     printed: &mut Option<ChangeCursor>,
     as_json: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     loop {
         match watch.next().await {
             Ok(changes) => {
                 if changes.is_reset && printed.is_some() {
-                    output::note(
+                    output::print_stderr(
                         "warning: it is not known what has changed meanwhile: all that has a value is told anew",
                     );
                 }
-                output::print_part(&if as_json {
-                    format!("{}\n", json(&changes))
+                output::print_chunk(&if as_json {
+                    format!("{}\n", to_json(&changes))
                 } else {
-                    changes.entries.iter().map(line).collect()
+                    changes.entries.iter().map(render_entry).collect()
                 })?;
                 *printed = Some(changes.cursor);
             }
             Err(error) if error.is_retryable() && printed.is_some() => {
-                output::note(&format!("warning: {error}; trying on"))
+                output::print_stderr(&format!("warning: {error}; trying on"))
             }
             Err(error) => return Err(read_failed(error)),
         }
     }
 }
 
-fn line(KeyEntry { key, values, .. }: &KeyEntry) -> String {
+fn render_entry(KeyEntry { key, values, .. }: &KeyEntry) -> String {
     Vec::from_iter([key].into_iter().chain(values).map(|it| text::readable(it))).join("\t") + "\n"
 }
 
-fn json(ChangeBatch { is_reset, entries, cursor }: &ChangeBatch) -> Json {
+fn to_json(ChangeBatch { is_reset, entries, cursor }: &ChangeBatch) -> Json {
     let sibling = |value: &Bytes| {
         let mut object = Map::new();
         text::insert_bytes(&mut object, "value", value);
         object
     };
-    let entry = |it: &KeyEntry| {
-        let mut object = text::object_about(&it.key);
-        object.insert("siblings".to_owned(), it.values.iter().map(sibling).collect());
-        object.extend(it.context.as_ref().map(|it| ("context".to_owned(), json!(it.to_string()))));
-        object.extend(it.version.map(|it| ("version".to_owned(), json!(it))));
+    let entry = |entry: &KeyEntry| {
+        let mut object = text::object_with_key(&entry.key);
+        object.insert("siblings".to_owned(), entry.values.iter().map(sibling).collect());
+        object.extend(entry.context.as_ref().map(|it| ("context".to_owned(), json!(it.to_string()))));
+        object.extend(entry.version.map(|it| ("version".to_owned(), json!(it))));
         object
     };
     json!({

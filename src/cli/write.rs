@@ -8,10 +8,10 @@ use chinwag_client::{Context, PutResult, RegisterError, RequestError};
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use serde_json::{Value as Json, json};
 
-use super::connection::{Connection, InBucket, Level, Output};
-use super::failure::{Exit, Explained, Failure};
+use super::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::request::write_failed;
-use super::session::InSession;
+use super::session::SessionArgs;
 use super::table::fields;
 use super::{output, register, text};
 
@@ -35,7 +35,7 @@ pub(crate) struct PutCommand {
     context: Option<Context>,
 
     #[command(flatten)]
-    common: Common,
+    common: WriteArgs,
 }
 
 /// Delete what you have seen of a key
@@ -53,30 +53,30 @@ pub(crate) struct DeleteCommand {
     context: Option<Context>,
 
     #[command(flatten)]
-    common: Common,
+    common: WriteArgs,
 }
 
 #[derive(Debug, clap::Args)]
-struct Common {
+struct WriteArgs {
     #[command(flatten)]
-    bucket: InBucket,
+    bucket: BucketArgs,
 
     #[command(flatten)]
-    level: Level,
+    level: ConsistencyArgs,
 
     #[command(flatten)]
-    session: InSession,
+    session: SessionArgs,
 
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// A write was not sent, or its answer could not be shown.
 #[derive(Debug, thiserror::Error)]
-enum WriteError {
+enum WriteCommandError {
     /// A delete without context. Nothing was changed.
     #[error("a delete needs the context of what it deletes")]
     ContextMissing {
@@ -91,12 +91,12 @@ enum WriteError {
     InputTooLong(usize),
     /// The write was done.
     #[error("the write is done, but standard output does not take the answer: {0}")]
-    AnswerLost(#[source] io::Error),
+    PrintFailed(#[source] io::Error),
 }
 
-impl Explained for WriteError {
+impl Diagnostic for WriteCommandError {
     fn exit(&self) -> Exit {
-        if let Self::AnswerLost(_) = self { Exit::Unknown } else { Exit::Failed }
+        if let Self::PrintFailed(_) = self { Exit::Unknown } else { Exit::Failed }
     }
 
     fn hint(&self) -> Option<String> {
@@ -108,86 +108,89 @@ impl Explained for WriteError {
 }
 
 impl PutCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let key = Bytes::from(self.key.into_encoded_bytes());
         self.common.write(key, Some(value_of(self.value)?), self.context).await
     }
 }
 
 impl DeleteCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         self.common.write(Bytes::from(self.key.into_encoded_bytes()), None, self.context).await
     }
 }
 
-impl Common {
+impl WriteArgs {
     /// Puts, or without a value deletes.
     async fn write(
         &self,
         key: Bytes,
         value: Option<Bytes>,
         context: Option<Context>,
-    ) -> Result<Exit, Failure> {
+    ) -> Result<Exit, CliError> {
         let may_be_register = value.is_none() && context.is_none();
-        let (mut asker, file) = self.session.open(self.bucket.of(self.connection.client()?))?;
-        let put = asker.write(key.clone(), value, context);
-        let answer = put.consistency(self.level.consistency).primaries(self.level.primaries).await;
-        if may_be_register && let Err(RequestError::WrongKind(_)) = answer {
-            let deleted = asker.change(key.clone(), None).await;
-            asker.client.close().await;
+        let (mut requester, session_file) =
+            self.session.open(self.bucket.apply_to(self.connection.client()?))?;
+        let put = requester.put_or_delete(key.clone(), value, context);
+        let response = put.consistency(self.level.consistency).primaries(self.level.primaries).await;
+        if may_be_register && let Err(RequestError::WrongKind(_)) = response {
+            let deleted = requester.change_register(key.clone(), None).await;
+            requester.client.close().await;
             if let Err(RegisterError::NotApplied(RequestError::WrongKind(_))) = deleted {
-                return Err(WriteError::ContextMissing { key: text::readable(&key).into_owned() }.into());
+                return Err(
+                    WriteCommandError::ContextMissing { key: text::readable(&key).into_owned() }.into()
+                );
             }
-            file.save(&asker)?;
-            return register::show_change(&key, deleted, &self.output);
+            session_file.save(&requester)?;
+            return register::print_change(&key, deleted, &self.output);
         }
-        asker.client.close().await;
-        let receipt = answer.map_err(write_failed)?;
-        file.save(&asker)?;
-        show(&key, &receipt, &self.output)
+        requester.client.close().await;
+        let put_result = response.map_err(write_failed)?;
+        session_file.save(&requester)?;
+        print_result(&key, &put_result, &self.output)
     }
 }
 
 /// The value that an argument stands for: itself, or standard input for `-`.
-pub(crate) fn value_of(argument: OsString) -> Result<Bytes, Failure> {
+pub(crate) fn value_of(argument: OsString) -> Result<Bytes, CliError> {
     Ok(if argument == "-" { read_value(io::stdin().lock())? } else { argument.into_encoded_bytes().into() })
 }
 
 /// Reads all of `input`, but never more than a request can carry.
-fn read_value(input: impl Read) -> Result<Bytes, WriteError> {
+fn read_value(input: impl Read) -> Result<Bytes, WriteCommandError> {
     let mut value = Vec::new();
-    let bound = u64::try_from(MESSAGE_BYTES_MAX).unwrap_or(u64::MAX);
-    input.take(bound.saturating_add(1)).read_to_end(&mut value).map_err(WriteError::Input)?;
+    let limit = u64::try_from(MESSAGE_BYTES_MAX).unwrap_or(u64::MAX);
+    input.take(limit.saturating_add(1)).read_to_end(&mut value).map_err(WriteCommandError::Input)?;
     if value.len() > MESSAGE_BYTES_MAX {
-        return Err(WriteError::InputTooLong(MESSAGE_BYTES_MAX));
+        return Err(WriteCommandError::InputTooLong(MESSAGE_BYTES_MAX));
     }
     Ok(value.into())
 }
 
-fn show(key: &[u8], receipt: &PutResult, format: &Output) -> Result<Exit, Failure> {
-    let text = if format.json { format!("{}\n", json(key, receipt)) } else { render(receipt) };
-    print_done(&text)
+fn print_result(key: &[u8], put_result: &PutResult, format: &OutputArgs) -> Result<Exit, CliError> {
+    let text = if format.json { format!("{}\n", to_json(key, put_result)) } else { render(put_result) };
+    print_write_result(&text)
 }
 
 /// Prints the answer to a write that is done.
-pub(crate) fn print_done(text: &str) -> Result<Exit, Failure> {
-    output::try_print(text.as_bytes()).map_err(WriteError::AnswerLost)?;
-    Ok(Exit::Done)
+pub(crate) fn print_write_result(text: &str) -> Result<Exit, CliError> {
+    output::try_print(text.as_bytes()).map_err(WriteCommandError::PrintFailed)?;
+    Ok(Exit::Success)
 }
 
-fn render(receipt: &PutResult) -> String {
-    let mut rows = vec![("version", text::dot(receipt.dot)), ("replicas", receipt.replicas.join(", "))];
-    if !receipt.context.is_empty() {
-        rows.push(("context", receipt.context.to_string()));
+fn render(put_result: &PutResult) -> String {
+    let mut rows = vec![("version", text::dot(put_result.dot)), ("replicas", put_result.replicas.join(", "))];
+    if !put_result.context.is_empty() {
+        rows.push(("context", put_result.context.to_string()));
     }
     fields(&rows)
 }
 
-fn json(key: &[u8], receipt: &PutResult) -> Json {
-    let mut object = text::object_about(key);
-    object.insert("dot".to_owned(), json!(text::dot(receipt.dot)));
-    object.insert("replicas".to_owned(), json!(receipt.replicas));
-    object.insert("context".to_owned(), json!(receipt.context.to_string()));
+fn to_json(key: &[u8], put_result: &PutResult) -> Json {
+    let mut object = text::object_with_key(key);
+    object.insert("dot".to_owned(), json!(text::dot(put_result.dot)));
+    object.insert("replicas".to_owned(), json!(put_result.replicas));
+    object.insert("context".to_owned(), json!(put_result.context.to_string()));
     Json::Object(object)
 }
 
@@ -195,7 +198,7 @@ fn json(key: &[u8], receipt: &PutResult) -> Json {
 mod tests {
     use super::*;
 
-    fn receipt() -> PutResult {
+    fn put_result() -> PutResult {
         PutResult {
             context: "Y29udGV4dA".parse().unwrap(),
             dot: (0xab, 7),
@@ -204,21 +207,21 @@ mod tests {
     }
 
     #[test]
-    fn a_receipt_for_a_person_and_for_a_script() {
+    fn put_result_renders_as_text_and_json() {
         assert_eq!(
-            render(&receipt()),
+            render(&put_result()),
             "version   00000000000000ab:7\nreplicas  a, c\ncontext   Y29udGV4dA\n"
         );
         let expected = json!({
             "key": "cart", "dot": "00000000000000ab:7", "replicas": ["a", "c"], "context": "Y29udGV4dA",
         });
-        assert_eq!(json(b"cart", &receipt()), expected);
+        assert_eq!(to_json(b"cart", &put_result()), expected);
     }
 
     #[test]
-    fn a_value_is_read_whole_or_refused() {
-        let most = vec![b'x'; MESSAGE_BYTES_MAX];
-        assert_eq!(read_value(most.as_slice()).unwrap().len(), MESSAGE_BYTES_MAX);
-        assert!(matches!(read_value(most.chain(&b"y"[..])), Err(WriteError::InputTooLong(_))));
+    fn oversized_input_is_rejected() {
+        let largest = vec![b'x'; MESSAGE_BYTES_MAX];
+        assert_eq!(read_value(largest.as_slice()).unwrap().len(), MESSAGE_BYTES_MAX);
+        assert!(matches!(read_value(largest.chain(&b"y"[..])), Err(WriteCommandError::InputTooLong(_))));
     }
 }

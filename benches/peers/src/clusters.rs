@@ -17,17 +17,17 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
-use crate::stores::{Store, command, reply};
+use crate::stores::{Connections, encode_command, read_reply};
 
-const MEMBERS: usize = 3;
+const CLUSTER_SIZE: usize = 3;
 /// etcd votes before it serves.
-const PATIENCE: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(50);
-const CHINWAG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/pgo/chinwag");
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const DEFAULT_BINARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/pgo/chinwag");
 
 /// What is asked, and how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum TargetKind {
     Chinwag,
     ChinwagHttp,
     ChinwagHttp2,
@@ -37,7 +37,7 @@ pub enum Kind {
     Redis,
 }
 
-impl Kind {
+impl TargetKind {
     pub fn name(self) -> &'static str {
         match self {
             Self::Chinwag => "chinwag",
@@ -52,10 +52,10 @@ impl Kind {
 }
 
 pub struct Cluster {
-    pub kind: Kind,
+    pub kind: TargetKind,
     pub addresses: Vec<SocketAddr>,
     /// Where it takes HTTP.
-    web: Vec<SocketAddr>,
+    http_addresses: Vec<SocketAddr>,
     processes: Vec<Child>,
     directory: TempDir,
 }
@@ -71,29 +71,29 @@ impl Drop for Cluster {
 
 impl Cluster {
     pub async fn chinwag() -> Result<Self> {
-        Self::new(Kind::Chinwag, MEMBERS)?.start_chinwag().await
+        Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag().await
     }
 
     pub async fn start_chinwag(self) -> Result<Self> {
-        let program = std::env::var_os("CHINWAG").unwrap_or_else(|| CHINWAG.into());
+        let program = std::env::var_os("CHINWAG").unwrap_or_else(|| DEFAULT_BINARY.into());
         ensure!(
             Path::new(&program).exists(),
             "build chinwag first, with deploy/build.sh, or name a binary in CHINWAG"
         );
         let mut cluster = self;
         let secret = cluster.secret();
-        let made = Command::new(&program)
+        let status = Command::new(&program)
             .args(["secret", "new", "--out"])
             .arg(&secret)
             .stderr(Stdio::null())
             .status()?;
-        ensure!(made.success(), "no secret could be made");
+        ensure!(status.success(), "no secret could be made");
         let [first, ..] = cluster.addresses[..] else { unreachable!("there are three") };
         for (number, address) in cluster.addresses.clone().into_iter().enumerate() {
             let mut command = Command::new(&program);
             command.args(["node", "--name", &format!("member{number}"), "--listen", &address.to_string()]);
             command.arg("--secret").arg(&secret).arg("--data").arg(cluster.data(number));
-            command.args(["--http", &cluster.web[number].to_string()]);
+            command.args(["--http", &cluster.http_addresses[number].to_string()]);
             if number > 0 {
                 command.args(["--seed", &first.to_string()]);
             }
@@ -101,7 +101,7 @@ impl Cluster {
         }
         for &address in &cluster.addresses {
             cluster
-                .until(async || {
+                .wait_until(async || {
                     let client = cluster.client(address)?;
                     let members = client.members().await?;
                     let alive = members.iter().filter(|it| it.state == MemberState::Alive).count();
@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     /// The same, asked in another way.
-    pub fn asked_as(mut self, kind: Kind) -> Self {
+    pub fn with_kind(mut self, kind: TargetKind) -> Self {
         self.kind = kind;
         self
     }
@@ -124,7 +124,7 @@ impl Cluster {
     /// chinwag, asked in a bucket of registers.
     pub async fn registers() -> Result<Self> {
         let mut cluster = Self::chinwag().await?;
-        cluster.kind = Kind::Registers;
+        cluster.kind = TargetKind::Registers;
         let bucket =
             BucketSettings { name: "r".to_owned(), kind: Some(BucketKind::Register), ..Default::default() };
         cluster.client(cluster.addresses[0])?.create_bucket(bucket).await?;
@@ -132,9 +132,9 @@ impl Cluster {
     }
 
     pub async fn etcd() -> Result<Self> {
-        let mut cluster = Self::new(Kind::Etcd, MEMBERS)?;
+        let mut cluster = Self::new(TargetKind::Etcd, CLUSTER_SIZE)?;
         let url = |address: &SocketAddr| format!("http://{address}");
-        let peers = free_ports(MEMBERS)?;
+        let peers = free_ports(CLUSTER_SIZE)?;
         let all: Vec<_> =
             peers.iter().enumerate().map(|(number, peer)| format!("m{number}={}", url(peer))).collect();
         for (number, (address, peer)) in cluster.addresses.clone().iter().zip(&peers).enumerate() {
@@ -146,10 +146,10 @@ impl Cluster {
             cluster.start(&mut command)?;
         }
         cluster
-            .until(async || {
+            .wait_until(async || {
                 let store = cluster.connect(0, None).await?;
-                for member in 0..MEMBERS {
-                    store.session(member).await?.put(0, "ready?".into()).await?;
+                for node in 0..CLUSTER_SIZE {
+                    store.session(node).await?.put(0, "ready?".into()).await?;
                 }
                 Ok(())
             })
@@ -158,7 +158,7 @@ impl Cluster {
     }
 
     pub async fn redis() -> Result<Self> {
-        let mut cluster = Self::new(Kind::Redis, MEMBERS)?;
+        let mut cluster = Self::new(TargetKind::Redis, CLUSTER_SIZE)?;
         let [first, ..] = cluster.addresses[..] else { unreachable!("there are three") };
         for (number, address) in cluster.addresses.clone().into_iter().enumerate() {
             let mut server = Command::new("redis-server");
@@ -170,12 +170,14 @@ impl Cluster {
             cluster.start(&mut server)?;
         }
         cluster
-            .until(async || {
+            .wait_until(async || {
                 let (mut stream, mut received) = (TcpStream::connect(first).await?, BytesMut::new());
-                tokio::io::AsyncWriteExt::write_all(&mut stream, &command(&[b"SET", b"ready?", b""])).await?;
-                tokio::io::AsyncWriteExt::write_all(&mut stream, &command(&[b"WAIT", b"2", b"100"])).await?;
-                reply(&mut stream, &mut received).await?;
-                ensure!(reply(&mut stream, &mut received).await? == 2, "the replicas are not there yet");
+                tokio::io::AsyncWriteExt::write_all(&mut stream, &encode_command(&[b"SET", b"ready?", b""]))
+                    .await?;
+                tokio::io::AsyncWriteExt::write_all(&mut stream, &encode_command(&[b"WAIT", b"2", b"100"]))
+                    .await?;
+                read_reply(&mut stream, &mut received).await?;
+                ensure!(read_reply(&mut stream, &mut received).await? == 2, "the replicas are not there yet");
                 Ok(())
             })
             .await?;
@@ -183,9 +185,9 @@ impl Cluster {
     }
 
     /// New connections, for loads on so many keys. chinwag has so many `clients`, or else one for each member.
-    pub async fn connect(&self, keys: usize, clients: Option<usize>) -> Result<Store> {
+    pub async fn connect(&self, keys: usize, clients: Option<usize>) -> Result<Connections> {
         Ok(match self.kind {
-            Kind::Chinwag => {
+            TargetKind::Chinwag => {
                 let clients = self
                     .addresses
                     .iter()
@@ -194,41 +196,45 @@ impl Cluster {
                     .map(|&address| self.client(address))
                     .collect::<Result<_>>()?;
                 let contexts = (0..keys).map(|_| Mutex::default()).collect();
-                Store::Chinwag { clients, contexts: Arc::new(contexts) }
+                Connections::Chinwag { clients, contexts: Arc::new(contexts) }
             }
-            Kind::Registers => Store::Registers(
-                self.addresses.iter().map(|&it| Ok(self.client(it)?.bucket("r"))).collect::<Result<_>>()?,
+            TargetKind::Registers => Connections::Registers(
+                self.addresses
+                    .iter()
+                    .map(|&address| Ok(self.client(address)?.bucket("r")))
+                    .collect::<Result<_>>()?,
             ),
-            Kind::ChinwagHttp => {
-                Store::Http(self.web.clone(), Some(Arc::new((0..keys).map(|_| Mutex::default()).collect())))
-            }
-            Kind::ChinwagHttp2 => {
+            TargetKind::ChinwagHttp => Connections::Http(
+                self.http_addresses.clone(),
+                Some(Arc::new((0..keys).map(|_| Mutex::default()).collect())),
+            ),
+            TargetKind::ChinwagHttp2 => {
                 let mut connections = Vec::new();
-                for &address in &self.web {
+                for &address in &self.http_addresses {
                     let stream = TcpStream::connect(address).await?;
                     stream.set_nodelay(true)?;
                     let (requests, driver) = h2::client::handshake(stream).await?;
                     tokio::spawn(driver);
                     connections.push(requests);
                 }
-                Store::Http2(connections, Arc::new((0..keys).map(|_| Mutex::default()).collect()))
+                Connections::Http2(connections, Arc::new((0..keys).map(|_| Mutex::default()).collect()))
             }
-            Kind::EtcdHttp => Store::Http(self.addresses.clone(), None),
-            Kind::Etcd => {
+            TargetKind::EtcdHttp => Connections::Http(self.addresses.clone(), None),
+            TargetKind::Etcd => {
                 let mut channels = Vec::new();
                 // Two for each, as one HTTP/2 connection is a bottleneck.
                 for address in self.addresses.iter().chain(&self.addresses) {
                     let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
                     channels.push(endpoint.connect().await?);
                 }
-                Store::Etcd(channels)
+                Connections::Etcd(channels)
             }
-            Kind::Redis => Store::Redis(self.addresses[0].to_string()),
+            TargetKind::Redis => Connections::Redis(self.addresses[0].to_string()),
         })
     }
 
     /// The CPU time of all its processes (proc(5): fields 14 and 15, in ticks of 10 ms).
-    pub fn cpu(&self) -> Result<Duration> {
+    pub fn cpu_time(&self) -> Result<Duration> {
         let mut ticks = 0;
         for process in &self.processes {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.id()))?;
@@ -239,37 +245,37 @@ impl Cluster {
     }
 
     /// Waits until nothing is left to do in the background, and returns the CPU time that this took.
-    pub async fn come_to_rest(&self) -> Result<Duration> {
-        let began = self.cpu()?;
+    pub async fn wait_until_idle(&self) -> Result<Duration> {
+        let initial = self.cpu_time()?;
         loop {
-            let before = self.cpu()?;
-            sleep(POLL).await;
-            if self.cpu()? == before {
-                return Ok(before - began);
+            let before = self.cpu_time()?;
+            sleep(POLL_INTERVAL).await;
+            if self.cpu_time()? == before {
+                return Ok(before - initial);
             }
         }
     }
 
     /// The most memory that any of its processes has in MiB: `VmRSS` now, `VmHWM` ever.
-    pub fn memory(&self, field: &str) -> Result<u64> {
-        self.processes.iter().try_fold(0, |most, process| {
+    pub fn max_memory_mib(&self, field: &str) -> Result<u64> {
+        self.processes.iter().try_fold(0, |max, process| {
             let status = std::fs::read_to_string(format!("/proc/{}/status", process.id()))?;
-            let kib = status.lines().find_map(|it| it.strip_prefix(field)?.split_whitespace().nth(1));
-            Ok((kib.context("a member has ended")?.parse::<u64>()? >> 10).max(most))
+            let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().nth(1));
+            Ok((kib.context("a member has ended")?.parse::<u64>()? >> 10).max(max))
         })
     }
 
     /// The data directory of a member.
-    pub fn data(&self, member: usize) -> std::path::PathBuf {
-        self.directory.path().join(member.to_string())
+    pub fn data(&self, node: usize) -> std::path::PathBuf {
+        self.directory.path().join(node.to_string())
     }
 
     /// One of which nothing runs yet.
-    pub fn new(kind: Kind, members: usize) -> Result<Self> {
+    pub fn new(kind: TargetKind, nodes: usize) -> Result<Self> {
         Ok(Self {
             kind,
-            addresses: free_ports(members)?,
-            web: free_ports(members)?,
+            addresses: free_ports(nodes)?,
+            http_addresses: free_ports(nodes)?,
             processes: Vec::new(),
             directory: tempfile::tempdir()?,
         })
@@ -299,20 +305,20 @@ impl Cluster {
     }
 
     /// Tries again until it succeeds.
-    async fn until(&self, ready: impl AsyncFn() -> Result<()>) -> Result<()> {
-        let mut last = None;
-        let tried = timeout(PATIENCE, async {
+    async fn wait_until(&self, ready: impl AsyncFn() -> Result<()>) -> Result<()> {
+        let mut last_error = None;
+        let attempts = timeout(STARTUP_TIMEOUT, async {
             while let Err(error) = ready().await {
-                last = Some(error);
-                sleep(POLL).await;
+                last_error = Some(error);
+                sleep(POLL_INTERVAL).await;
             }
         });
-        if tried.await.is_err() {
-            let why = last.unwrap_or_else(|| anyhow::anyhow!("it does not answer"));
+        if attempts.await.is_err() {
+            let error = last_error.unwrap_or_else(|| anyhow::anyhow!("it does not answer"));
             for process in 0..self.processes.len() {
                 eprint!("{}", std::fs::read_to_string(self.log(process))?);
             }
-            return Err(why.context(format!("{} did not start: its logs are above", self.kind.name())));
+            return Err(error.context(format!("{} did not start: its logs are above", self.kind.name())));
         }
         Ok(())
     }
@@ -320,7 +326,7 @@ impl Cluster {
 
 /// Ports that nobody uses now, for programs that cannot be told to choose their own.
 fn free_ports(count: usize) -> Result<Vec<SocketAddr>> {
-    let taken: Vec<_> =
+    let listeners: Vec<_> =
         (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
-    Ok(taken.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?)
+    Ok(listeners.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?)
 }

@@ -18,7 +18,8 @@ pub async fn run(large: usize, rounds: usize, time: Duration) -> Result<()> {
         let cluster = Cluster::chinwag().await?;
         let client = cluster.client(cluster.addresses[0])?;
         for first in (0..keys).step_by(SMALL) {
-            let puts = (first..keys).take(SMALL).map(|it| (name(it * STRIDE % keys), vec![7; 100], None));
+            let puts =
+                (first..keys).take(SMALL).map(|index| (name(index * STRIDE % keys), vec![7; 100], None));
             client.put_many(puts).await.into_iter().try_for_each(|it| it.map(drop))?;
         }
         filled.push((keys, cluster, client));
@@ -26,17 +27,17 @@ pub async fn run(large: usize, rounds: usize, time: Duration) -> Result<()> {
     for round in 0..rounds {
         let mut costs = Vec::new();
         for (keys, cluster, client) in &filled {
-            let (cpu, began, mut pages) = (cluster.cpu()?, Instant::now(), 0_u32);
-            while began.elapsed() < time {
+            let (cpu, start, mut pages) = (cluster.cpu_time()?, Instant::now(), 0_u32);
+            while start.elapsed() < time {
                 let after = (pages as usize * rounds + round) * STRIDE % (keys - PAGE);
                 let page = client.list("key").after(name(after)).await?;
                 ensure!(
                     page.incomplete.is_none()
-                        && page.keys.get(PAGE - 1).is_some_and(|it| *it == name(after + PAGE))
+                        && page.keys.get(PAGE - 1).is_some_and(|last| *last == name(after + PAGE))
                 );
                 pages += 1;
             }
-            let (took, cpu) = (began.elapsed() / pages, (cluster.cpu()? - cpu) / pages);
+            let (took, cpu) = (start.elapsed() / pages, (cluster.cpu_time()? - cpu) / pages);
             print!("{keys} keys: {took:.2?} a page, {cpu:.2?} of server CPU; ");
             costs.push(cpu);
         }

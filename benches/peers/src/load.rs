@@ -10,11 +10,11 @@ use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
 use crate::clusters::Cluster;
-use crate::stores::Store;
+use crate::stores::Connections;
 
 /// What is asked.
 #[derive(Debug, Clone, Copy)]
-pub struct Case {
+pub struct LoadCase {
     pub sessions: usize,
     pub keys: usize,
     /// How many of a hundred operations are gets.
@@ -24,21 +24,21 @@ pub struct Case {
     pub clients: Option<usize>,
 }
 
-impl Case {
-    pub const USUAL: Self = Self { sessions: 64, keys: 4_000, reads: 50, value_bytes: 100, clients: None };
+impl LoadCase {
+    pub const DEFAULT: Self = Self { sessions: 64, keys: 4_000, reads: 50, value_bytes: 100, clients: None };
 }
 
 /// A cluster that has its keys, with warm connections and the contexts of all.
 #[derive(Clone)]
-pub struct Load<'a> {
+pub struct PreparedLoad<'a> {
     pub cluster: &'a Cluster,
-    pub case: Case,
-    store: Arc<Store>,
+    pub case: LoadCase,
+    store: Arc<Connections>,
 }
 
 /// What came of a load.
 #[derive(Debug, Clone, Copy)]
-pub struct Measured {
+pub struct Measurement {
     /// Operations that were answered.
     pub count: f64,
     /// The same per second.
@@ -52,33 +52,36 @@ pub struct Measured {
 }
 
 /// Puts all keys, as many at a time as there are sessions; an error if any put fails.
-pub async fn fill(cluster: &Cluster, case: Case) -> Result<Load<'_>> {
-    let Case { sessions, keys, value_bytes, clients, .. } = case;
+pub async fn preload(cluster: &Cluster, case: LoadCase) -> Result<PreparedLoad<'_>> {
+    let LoadCase { sessions, keys, value_bytes, clients, .. } = case;
     let store = Arc::new(cluster.connect(keys, clients).await?);
     let mut loaders = JoinSet::new();
     for loader in 0..sessions {
         let store = store.clone();
         loaders.spawn(async move {
-            let (mut session, mut numbers) = (store.session(loader).await?, Numbers(loader as u64));
-            let values = numbers.noise(2 * value_bytes);
+            let (mut session, mut rng) = (store.session(loader).await?, FastRng(loader as u64));
+            let values = rng.random_bytes(2 * value_bytes);
             for key in (loader..keys).step_by(sessions) {
                 // It learns what is there, so that its put takes the place of it.
                 session.get(key).await.ok();
-                session.put(key, numbers.part_of(&values)).await.context("a key cannot be put")?;
+                session.put(key, rng.random_slice(&values)).await.context("a key cannot be put")?;
             }
             anyhow::Ok(())
         });
     }
     loaders.join_all().await.into_iter().collect::<Result<()>>()?;
-    Ok(Load { cluster, case, store })
+    Ok(PreparedLoad { cluster, case, store })
 }
 
 /// Asks for so long.
-pub async fn measure(Load { cluster, case, store }: &Load<'_>, time: Duration) -> Result<Measured> {
-    static SAID: Once = Once::new();
+pub async fn measure(
+    PreparedLoad { cluster, case, store }: &PreparedLoad<'_>,
+    time: Duration,
+) -> Result<Measurement> {
+    static FIRST_FAILURE: Once = Once::new();
     let mut ready = Vec::new();
     for session in 0..case.sessions {
-        ready.push((Numbers(RandomState::new().hash_one(session)), store.session(session).await?));
+        ready.push((FastRng(RandomState::new().hash_one(session)), store.session(session).await?));
     }
     // A context grows with each put until its key is read: no round is to pay for those before it.
     if case.reads == 0 && case.keys <= 10_000 {
@@ -86,53 +89,54 @@ pub async fn measure(Load { cluster, case, store }: &Load<'_>, time: Duration) -
             ready[0].1.get(key).await?;
         }
     }
-    let values = Numbers(0).noise(2 * case.value_bytes);
-    let (cpu, started) = (cluster.cpu()?, Instant::now());
+    let values = FastRng(0).random_bytes(2 * case.value_bytes);
+    let (cpu, started) = (cluster.cpu_time()?, Instant::now());
     let mut sessions = JoinSet::new();
-    for (number, (mut numbers, mut session)) in ready.into_iter().enumerate() {
+    for (number, (mut rng, mut session)) in ready.into_iter().enumerate() {
         // Each has its own keys where a few siblings would be more than a key may hold, and takes them in turn: by chance a session with
         // many keys would overwrite more of them while they are in memory than one with a single key.
-        let mut own =
+        let mut own_keys =
             (case.value_bytes >= 1 << 20).then(|| (number..case.keys).step_by(case.sessions).cycle());
-        let (values, Case { keys, reads, .. }) = (values.clone(), *case);
+        let (values, LoadCase { keys, reads, .. }) = (values.clone(), *case);
         sessions.spawn(async move {
             // Histograms of their own would not fit into the cache, which the load shares with what it measures.
             let mut done = [Vec::new(), Vec::new()];
             let mut failed = 0;
-            let mut asked = Instant::now();
-            while asked - started < time {
-                let own = own.as_mut().and_then(Iterator::next);
-                let key = own.unwrap_or_else(|| numbers.below(keys as u64) as usize);
-                let is_put = numbers.below(100) >= reads;
+            let mut sent = Instant::now();
+            while sent - started < time {
+                let own_key = own_keys.as_mut().and_then(Iterator::next);
+                let key = own_key.unwrap_or_else(|| rng.below(keys as u64) as usize);
+                let is_put = rng.below(100) >= reads;
                 let result = match is_put {
-                    true => session.put(key, numbers.part_of(&values)).await,
+                    true => session.put(key, rng.random_slice(&values)).await,
                     false => session.get(key).await,
                 };
                 let answered = Instant::now();
                 match result {
-                    Ok(()) => done[usize::from(is_put)].push((answered - asked).as_micros() as u32),
+                    Ok(()) => done[usize::from(is_put)].push((answered - sent).as_micros() as u32),
                     Err(error) => {
-                        SAID.call_once(|| eprintln!("the first failure: {error}"));
+                        FIRST_FAILURE.call_once(|| eprintln!("the first failure: {error}"));
                         failed += 1;
                     }
                 }
-                asked = answered;
+                sent = answered;
             }
             (done, failed)
         });
     }
     let (mut all, mut failed) = ([latencies(), latencies()], 0);
-    let (ended, took) = (sessions.join_all().await, started.elapsed().as_secs_f64());
-    for (done, failures) in ended {
+    let (results, took) = (sessions.join_all().await, started.elapsed().as_secs_f64());
+    for (done, failures) in results {
         for (all, done) in all.iter_mut().zip(done) {
             done.into_iter().for_each(|micros| all.saturating_record(micros.into()));
         }
         failed += failures;
     }
     let count = (all[0].len() + all[1].len()) as f64;
-    let [gets, puts] = all.map(|it| [0.5, 0.99].map(|share| it.value_at_quantile(share) as f64 / 1000.0));
-    let cpu = (cluster.cpu()? - cpu).as_secs_f64() * 1e6 / count;
-    Ok(Measured { count, rate: count / took, gets, puts, cpu, failed: f64::from(failed) })
+    let [gets, puts] =
+        all.map(|histogram| [0.5, 0.99].map(|share| histogram.value_at_quantile(share) as f64 / 1000.0));
+    let cpu = (cluster.cpu_time()? - cpu).as_secs_f64() * 1e6 / count;
+    Ok(Measurement { count, rate: count / took, gets, puts, cpu, failed: f64::from(failed) })
 }
 
 /// In microseconds, up to a minute.
@@ -141,9 +145,9 @@ fn latencies() -> Histogram<u64> {
 }
 
 /// `SplitMix64`: cheap, and good enough to choose keys and fill values.
-struct Numbers(u64);
+struct FastRng(u64);
 
-impl Numbers {
+impl FastRng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -156,13 +160,13 @@ impl Numbers {
         self.next() % bound
     }
 
-    fn noise(&mut self, bytes: usize) -> Bytes {
+    fn random_bytes(&mut self, bytes: usize) -> Bytes {
         let numbers = std::iter::repeat_with(|| self.next().to_le_bytes());
         numbers.flatten().take(bytes).collect()
     }
 
     /// Half of `values`, from anywhere.
-    fn part_of(&mut self, values: &Bytes) -> Bytes {
+    fn random_slice(&mut self, values: &Bytes) -> Bytes {
         let half = values.len() / 2;
         let from = self.below(half as u64) as usize;
         values.slice(from..from + half)

@@ -10,13 +10,13 @@
 //! syncs. Redis reads from its primary; a put is `SET` and `WAIT 1`. Loops are closed, keys uniform.
 //!
 //! With `-- --registers` linearizable registers stand beside etcd: both sync every write on a majority. With `-- --http` the gateway stands
-//! beside QUIC with as many connections, and beside etcd's gateway. `CHINWAG` names another binary to measure.
+//! beside QUIC with as many connections, and beside etcd's gateway. `DEFAULT_BINARY` names another binary to measure.
 
 mod clusters;
 mod listing;
 mod load;
 mod stores;
-mod strain;
+mod stress;
 mod table;
 
 use std::time::Duration;
@@ -24,9 +24,9 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Parser;
 
-use clusters::{Cluster, Kind};
-use load::{Case, fill};
-use table::Table;
+use clusters::{Cluster, TargetKind};
+use load::{LoadCase, preload};
+use table::ComparisonTable;
 
 /// The load shares its cores with what it measures.
 #[global_allocator]
@@ -54,7 +54,7 @@ struct Arguments {
     listing: bool,
     /// Compare chinwag under strain with chinwag at ease
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["registers", "http", "listing"])]
-    strain: Vec<strain::Strain>,
+    strain: Vec<stress::StressTest>,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -63,7 +63,7 @@ async fn main() -> Result<()> {
     if listing {
         return listing::run(keys.unwrap_or(1_000_000), rounds, Duration::from_secs(seconds)).await;
     }
-    let table = Table::begin(rounds, Duration::from_secs(seconds));
+    let table = ComparisonTable::begin(rounds, Duration::from_secs(seconds));
     if !strain.is_empty() {
         for strain in strain {
             strain.run(table, keys.unwrap_or(1_000_000)).await?;
@@ -74,7 +74,7 @@ async fn main() -> Result<()> {
         return over_http(table, keys.unwrap_or(4_000)).await;
     }
     let case =
-        |sessions, keys, reads, value_bytes| Case { sessions, keys, reads, value_bytes, clients: None };
+        |sessions, keys, reads, value_bytes| LoadCase { sessions, keys, reads, value_bytes, clients: None };
     let (clusters, cases) = if registers {
         let keys = keys.unwrap_or(10_000);
         let mixed =
@@ -91,11 +91,11 @@ async fn main() -> Result<()> {
         (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::redis().await?], cases)
     };
     for case in cases {
-        let Case { sessions, keys, reads, value_bytes, .. } = case;
+        let LoadCase { sessions, keys, reads, value_bytes, .. } = case;
         println!("{sessions} in flight, {reads} % gets, {keys} keys of {value_bytes} bytes");
         let mut loads = Vec::new();
         for cluster in &clusters {
-            loads.push((cluster.kind.name(), fill(cluster, case).await?));
+            loads.push((cluster.kind.name(), preload(cluster, case).await?));
         }
         table.compare(&loads).await?;
     }
@@ -103,16 +103,16 @@ async fn main() -> Result<()> {
 }
 
 /// Each version of HTTP beside QUIC with as many connections: one for each member, or one for each session.
-async fn over_http(table: Table, keys: usize) -> Result<()> {
-    let etcd = Cluster::etcd().await?.asked_as(Kind::EtcdHttp);
-    for (kind, clients) in [(Kind::ChinwagHttp2, 3), (Kind::ChinwagHttp, 64)] {
-        let (http, quic) = (Cluster::chinwag().await?.asked_as(kind), Cluster::chinwag().await?);
+async fn over_http(table: ComparisonTable, keys: usize) -> Result<()> {
+    let etcd = Cluster::etcd().await?.with_kind(TargetKind::EtcdHttp);
+    for (kind, clients) in [(TargetKind::ChinwagHttp2, 3), (TargetKind::ChinwagHttp, 64)] {
+        let (http, quic) = (Cluster::chinwag().await?.with_kind(kind), Cluster::chinwag().await?);
         for reads in [100, 0] {
             println!("64 in flight on {clients} connections, {reads} % gets");
-            let case = Case { keys, reads, clients: Some(clients), ..Case::USUAL };
+            let case = LoadCase { keys, reads, clients: Some(clients), ..LoadCase::DEFAULT };
             let mut loads = Vec::new();
             for (name, cluster) in [(kind.name(), &http), ("QUIC", &quic), (etcd.kind.name(), &etcd)] {
-                loads.push((name, fill(cluster, case).await?));
+                loads.push((name, preload(cluster, case).await?));
             }
             table.compare(&loads).await?;
         }

@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 /// Connections to one of the clusters.
-pub enum Store {
+pub enum Connections {
     /// One to each member, and the context last seen of each key.
     Chinwag {
         clients: Vec<Client>,
@@ -40,12 +40,12 @@ pub enum Session {
     Chinwag { client: Client, contexts: Arc<Vec<Mutex<Option<Context>>>> },
     Registers(Client),
     Etcd(Grpc<Channel>),
-    Http(Http, Option<Arc<Vec<Mutex<String>>>>),
+    Http(HttpConnection, Option<Arc<Vec<Mutex<String>>>>),
     Http2(SendRequest<Bytes>, Arc<Vec<Mutex<Option<HeaderValue>>>>),
     Redis { stream: TcpStream, received: BytesMut },
 }
 
-impl Store {
+impl Connections {
     pub async fn session(&self, number: usize) -> Result<Session> {
         Ok(match self {
             Self::Chinwag { clients, contexts } => Session::Chinwag {
@@ -56,7 +56,7 @@ impl Store {
             Self::Http(addresses, contexts) => {
                 let stream = TcpStream::connect(addresses[number % addresses.len()]).await?;
                 stream.set_nodelay(true)?;
-                Session::Http(Http(stream, BytesMut::with_capacity(8192)), contexts.clone())
+                Session::Http(HttpConnection(stream, BytesMut::with_capacity(8192)), contexts.clone())
             }
             Self::Http2(connections, contexts) => {
                 Session::Http2(connections[number % connections.len()].clone(), contexts.clone())
@@ -76,22 +76,24 @@ impl Session {
     pub async fn get(&mut self, key: usize) -> Result<()> {
         match self {
             Self::Chinwag { client, contexts } => {
-                let value = client.get(name(key)).consistency(Consistency::Quorum).await?;
+                let value = client.get(key_name(key)).consistency(Consistency::Quorum).await?;
                 *contexts[key].lock().expect("nobody panics with it") = Some(value.context);
                 ensure!(!value.siblings.is_empty(), "there is no value");
             }
-            Self::Registers(client) => ensure!(client.read(name(key)).await?.is_some(), "there is no value"),
+            Self::Registers(client) => {
+                ensure!(client.read(key_name(key)).await?.is_some(), "there is no value")
+            }
             Self::Http(http, Some(contexts)) => http.chinwag("GET", key, &contexts[key], b"").await?,
-            Self::Http2(http, contexts) => ask_http2(http, key, &contexts[key], None).await?,
+            Self::Http2(http, contexts) => send_http2(http, key, &contexts[key], None).await?,
             Self::Http(http, None) => http.etcd("range", key, String::new()).await?,
             Self::Etcd(grpc) => {
-                let request = RangeRequest { key: name(key).into() };
-                let found: RangeResponse = ask(grpc, request, "/etcdserverpb.KV/Range").await?;
+                let request = RangeRequest { key: key_name(key).into() };
+                let found: RangeResponse = call_grpc(grpc, request, "/etcdserverpb.KV/Range").await?;
                 ensure!(found.count == 1, "there is no value");
             }
             Self::Redis { stream, received } => {
-                stream.write_all(&command(&[b"GET", name(key).as_bytes()])).await?;
-                ensure!(reply(stream, received).await? > 0, "there is no value");
+                stream.write_all(&encode_command(&[b"GET", key_name(key).as_bytes()])).await?;
+                ensure!(read_reply(stream, received).await? > 0, "there is no value");
             }
         }
         Ok(())
@@ -100,29 +102,29 @@ impl Session {
     pub async fn put(&mut self, key: usize, value: Bytes) -> Result<()> {
         match self {
             Self::Chinwag { client, contexts } => {
-                let mut put = client.put(name(key), value).consistency(Consistency::Quorum);
+                let mut put = client.put(key_name(key), value).consistency(Consistency::Quorum);
                 if let Some(context) = contexts[key].lock().expect("nobody panics with it").clone() {
                     put = put.context(context);
                 }
                 let written = put.await?;
                 *contexts[key].lock().expect("nobody panics with it") = Some(written.context);
             }
-            Self::Registers(client) => drop(client.write(name(key), value).await?),
+            Self::Registers(client) => drop(client.write(key_name(key), value).await?),
             Self::Http(http, Some(contexts)) => http.chinwag("PUT", key, &contexts[key], &value).await?,
-            Self::Http2(http, contexts) => ask_http2(http, key, &contexts[key], Some(value)).await?,
+            Self::Http2(http, contexts) => send_http2(http, key, &contexts[key], Some(value)).await?,
             Self::Http(http, None) => {
                 http.etcd("put", key, format!(r#","value":"{}""#, STANDARD.encode(value))).await?
             }
             Self::Etcd(grpc) => {
-                let request = PutRequest { key: name(key).into(), value };
-                let _: PutResponse = ask(grpc, request, "/etcdserverpb.KV/Put").await?;
+                let request = PutRequest { key: key_name(key).into(), value };
+                let _: PutResponse = call_grpc(grpc, request, "/etcdserverpb.KV/Put").await?;
             }
             Self::Redis { stream, received } => {
-                let mut commands = command(&[b"SET", name(key).as_bytes(), &value]);
-                commands.extend(command(&[b"WAIT", b"1", b"1000"]));
+                let mut commands = encode_command(&[b"SET", key_name(key).as_bytes(), &value]);
+                commands.extend(encode_command(&[b"WAIT", b"1", b"1000"]));
                 stream.write_all(&commands).await?;
-                reply(stream, received).await?;
-                ensure!(reply(stream, received).await? >= 1, "no replica has it");
+                read_reply(stream, received).await?;
+                ensure!(read_reply(stream, received).await? >= 1, "no replica has it");
             }
         }
         Ok(())
@@ -130,9 +132,9 @@ impl Session {
 }
 
 /// One connection of HTTP/1.1, and what came over it.
-pub struct Http(TcpStream, BytesMut);
+pub struct HttpConnection(TcpStream, BytesMut);
 
-impl Http {
+impl HttpConnection {
     async fn chinwag(
         &mut self,
         method: &str,
@@ -140,26 +142,29 @@ impl Http {
         context: &Mutex<String>,
         value: &[u8],
     ) -> Result<()> {
-        let known = if method == "PUT" {
+        let context_header = if method == "PUT" {
             context.lock().expect("nobody panics with it").clone()
         } else {
             String::new()
         };
         let head = self
-            .ask(format!("{method} /v1/buckets/default/keys/{} HTTP/1.1\r\n{known}", name(key)), value)
+            .send(
+                format!("{method} /v1/buckets/default/keys/{} HTTP/1.1\r\n{context_header}", key_name(key)),
+                value,
+            )
             .await?;
         let header = head.split_inclusive('\n').find(|it| it.starts_with("chinwag-context"));
         *context.lock().expect("nobody panics with it") = header.unwrap_or_default().to_owned();
         Ok(())
     }
 
-    async fn etcd(&mut self, what: &str, key: usize, more: String) -> Result<()> {
-        let body = format!(r#"{{"key":"{}"{more}}}"#, STANDARD.encode(name(key)));
-        self.ask(format!("POST /v3/kv/{what} HTTP/1.1\r\n"), body.as_bytes()).await.map(drop)
+    async fn etcd(&mut self, operation: &str, key: usize, extra_fields: String) -> Result<()> {
+        let body = format!(r#"{{"key":"{}"{extra_fields}}}"#, STANDARD.encode(key_name(key)));
+        self.send(format!("POST /v3/kv/{operation} HTTP/1.1\r\n"), body.as_bytes()).await.map(drop)
     }
 
     /// Returns the head of an answer that is no error.
-    async fn ask(&mut self, head: String, body: &[u8]) -> Result<String> {
+    async fn send(&mut self, head: String, body: &[u8]) -> Result<String> {
         let Self(stream, received) = self;
         stream
             .write_all(
@@ -172,7 +177,7 @@ impl Http {
             .await?;
         loop {
             ensure!(stream.read_buf(received).await? > 0, "the connection was closed");
-            let Some(end) = received.windows(4).position(|it| it == b"\r\n\r\n") else { continue };
+            let Some(end) = received.windows(4).position(|window| window == b"\r\n\r\n") else { continue };
             let head = String::from_utf8_lossy(&received[..end + 4]).into_owned();
             let length = head
                 .lines()
@@ -188,7 +193,7 @@ impl Http {
 }
 
 /// A put of the value, or a get.
-async fn ask_http2(
+async fn send_http2(
     http: &mut SendRequest<Bytes>,
     key: usize,
     context: &Mutex<Option<HeaderValue>>,
@@ -196,18 +201,18 @@ async fn ask_http2(
 ) -> Result<()> {
     const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
     let mut request =
-        http::Request::get(format!("http://localhost/v1/buckets/default/keys/{}", name(key))).body(())?;
+        http::Request::get(format!("http://localhost/v1/buckets/default/keys/{}", key_name(key))).body(())?;
     if let Some(value) = &value {
         *request.method_mut() = Method::PUT;
         request.headers_mut().insert(http::header::CONTENT_LENGTH, value.len().into());
         request
             .headers_mut()
-            .extend(context.lock().expect("nobody panics with it").clone().map(|it| (CONTEXT, it)));
+            .extend(context.lock().expect("nobody panics with it").clone().map(|header| (CONTEXT, header)));
     }
-    std::future::poll_fn(|it| http.poll_ready(it)).await?;
-    let (answer, mut body) = http.send_request(request, value.is_none())?;
-    value.map(|it| body.send_data(it, true)).transpose()?;
-    let (mut head, mut body) = answer.await?.into_parts();
+    std::future::poll_fn(|cx| http.poll_ready(cx)).await?;
+    let (response, mut body) = http.send_request(request, value.is_none())?;
+    value.map(|data| body.send_data(data, true)).transpose()?;
+    let (mut head, mut body) = response.await?.into_parts();
     ensure!(matches!(head.status.as_u16(), 200 | 204 | 300), "{head:?}");
     while let Some(bytes) = body.data().await {
         body.flow_control().release_capacity(bytes?.len())?;
@@ -216,7 +221,7 @@ async fn ask_http2(
     Ok(())
 }
 
-fn name(key: usize) -> String {
+fn key_name(key: usize) -> String {
     format!("key{key:012}")
 }
 
@@ -244,19 +249,19 @@ struct PutRequest {
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-async fn ask<Q, A>(grpc: &mut Grpc<Channel>, request: Q, method: &'static str) -> Result<A>
+async fn call_grpc<Q, A>(grpc: &mut Grpc<Channel>, request: Q, method: &'static str) -> Result<A>
 where
     Q: prost::Message + 'static,
     A: prost::Message + Default + 'static,
 {
     grpc.ready().await?;
     let codec = ProstCodec::<Q, A>::default();
-    let answer = grpc.unary(tonic::Request::new(request), PathAndQuery::from_static(method), codec).await?;
-    Ok(answer.into_inner())
+    let response = grpc.unary(tonic::Request::new(request), PathAndQuery::from_static(method), codec).await?;
+    Ok(response.into_inner())
 }
 
 /// A command of Redis as it travels.
-pub fn command(words: &[&[u8]]) -> Vec<u8> {
+pub fn encode_command(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         bytes.extend(format!("${}\r\n", word.len()).as_bytes());
@@ -267,9 +272,9 @@ pub fn command(words: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The next reply: its number, or how long it is; -1 if there is nothing.
-pub async fn reply(stream: &mut TcpStream, received: &mut BytesMut) -> Result<i64> {
+pub async fn read_reply(stream: &mut TcpStream, received: &mut BytesMut) -> Result<i64> {
     let (kind, line) = loop {
-        if let Some(end) = received.windows(2).position(|it| it == b"\r\n") {
+        if let Some(end) = received.windows(2).position(|window| window == b"\r\n") {
             let line = received.split_to(end + 2);
             break (line[0], String::from_utf8_lossy(&line[1..end]).into_owned());
         }

@@ -8,7 +8,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Returns to the system the memory that is free, of what this thread has allocated. By itself mimalloc does so only while it
 /// is busy.
 #[expect(unsafe_code, reason = "the library has no safe way to ask for it")]
-pub fn give_back() {
+pub fn release_memory() {
     // SAFETY: it takes no pointer, and any thread may call it at any time.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     #[expect(unsafe_code, reason = "the library has no safe way to ask for it")]
-    fn the_option_that_is_set_is_the_one_of_ten_milliseconds() {
+    fn purge_delay_option_changes_from_default() {
         // SAFETY: it reads a number.
         let delay = || unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
         assert_eq!(delay(), 10);

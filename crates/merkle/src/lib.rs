@@ -40,7 +40,7 @@
 //! let mut sides = [(); 2].map(|()| CrashingReplica { store: BTreeMap::new(), tree: MerkleTree::new(PrefixInterval::WHOLE) });
 //! for (number, replica) in sides.iter_mut().enumerate() {
 //!     replica.tree.settle(cut.previous());
-//!     (0..1000).filter(|key| *key != 7 || number == 0).for_each(|key| replica.write(key << 100, record(key), minute));
+//!     (0..1000).set_filter(|key| *key != 7 || number == 0).for_each(|key| replica.write(key << 100, record(key), minute));
 //!     (1000..1010 + 5 * number as u128).for_each(|key| replica.write(key << 100, record(key), now));
 //! }
 //!

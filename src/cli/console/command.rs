@@ -9,12 +9,12 @@ use crate::cli::table::fields;
 
 /// One line, understood.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Command {
+pub(super) enum PromptCommand {
     Get { key: Bytes, local: bool },
     Put { key: Bytes, value: Bytes, blind: bool },
     Delete { key: Bytes },
     Siblings { key: Bytes },
-    Resolve { key: Bytes, choice: Choice },
+    Resolve { key: Bytes, choice: Resolution },
     Read { key: Bytes },
     Write { key: Bytes, expect: Option<Expectation>, value: Bytes },
     Consistency(Option<Consistency>),
@@ -22,11 +22,11 @@ pub(super) enum Command {
     NewSession(Option<Guarantees>),
     Members,
     Ring { key: Option<Bytes> },
-    Help(Option<&'static Entry>),
+    Help(Option<&'static HelpEntry>),
     Quit,
 }
 
-impl Command {
+impl PromptCommand {
     /// Whether breaking it off leaves open what it did.
     pub(super) fn is_write(&self) -> bool {
         match self {
@@ -47,7 +47,7 @@ impl Command {
 
 /// What a key's siblings are resolved to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Choice {
+pub(super) enum Resolution {
     /// The sibling with this number, counted from 1.
     Sibling(usize),
     /// Another value.
@@ -56,7 +56,7 @@ pub(super) enum Choice {
 
 /// The line is no command. Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ParseError {
+pub(super) enum CommandParseError {
     /// It does not fall into words.
     #[error(transparent)]
     Words(#[from] WordError),
@@ -65,10 +65,10 @@ pub(super) enum ParseError {
     NoSuchCommand(String),
     /// Something is missing or too much.
     #[error("usage: {}", .0.usage)]
-    Usage(&'static Entry),
+    Usage(&'static HelpEntry),
     /// More words than expected: most likely a value with spaces.
     #[error("usage: {}; a value with spaces needs quotes", .0.usage)]
-    Quotes(&'static Entry),
+    Quotes(&'static HelpEntry),
     /// Not a consistency level.
     #[error(transparent)]
     Consistency(#[from] ConsistencyError),
@@ -79,7 +79,7 @@ pub(super) enum ParseError {
 
 /// What `help` says of one command.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct HelpEntry {
     /// The word it is called by.
     pub(super) name: &'static str,
     pub(super) usage: &'static str,
@@ -89,15 +89,15 @@ pub(super) struct Entry {
 }
 
 /// Every command, in the order of the help.
-pub(super) const ENTRIES: &[Entry] = &[
-    Entry {
+pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
+    HelpEntry {
         name: "get",
         usage: "get [--local] KEY",
         summary: "read a key",
         detail: "Shows the value, or all siblings, and remembers the context for the next put, delete or resolve of\n\
                  the key. --local shows what the coordinator itself holds, outside the session.",
     },
-    Entry {
+    HelpEntry {
         name: "put",
         usage: "put [--blind] KEY VALUE",
         summary: "write a value",
@@ -106,45 +106,45 @@ pub(super) const ENTRIES: &[Entry] = &[
                  replaced and the value becomes a sibling of whatever is there. Quote a VALUE that has spaces:\n\
                  'as it is', or \"with escapes\\n\".",
     },
-    Entry {
+    HelpEntry {
         name: "delete",
         usage: "delete KEY",
         summary: "delete what was last read of a key",
         detail: "Deletes what this console has last read or written of the key; siblings it has not seen stay.\n\
                  A register is deleted whatever it holds.",
     },
-    Entry {
+    HelpEntry {
         name: "siblings",
         usage: "siblings KEY",
         summary: "read a key and number its siblings",
         detail: "Shows each concurrent value with the version it has on every replica; resolve takes the numbers.",
     },
-    Entry {
+    HelpEntry {
         name: "resolve",
         usage: "resolve KEY N|VALUE",
         summary: "replace the siblings last read by one of them, or by a value",
         detail: "N is the number that get or siblings showed. Quote a VALUE that is itself a number.",
     },
-    Entry {
+    HelpEntry {
         name: "read",
         usage: "read KEY",
         summary: "read a register",
         detail: "Shows the latest value and its version. The console's --bucket must be of kind register.",
     },
-    Entry { name: "write", usage: "write KEY VALUE", summary: "write a register", detail: "" },
-    Entry {
+    HelpEntry { name: "write", usage: "write KEY VALUE", summary: "write a register", detail: "" },
+    HelpEntry {
         name: "cas",
         usage: "cas KEY OLD|--version N|--absent NEW",
         summary: "write a register if it holds what you expect",
         detail: "Expects the value OLD, the version N, or no value. Otherwise it shows what the register holds.",
     },
-    Entry {
+    HelpEntry {
         name: "consistency",
         usage: "consistency [one|quorum|all|NUMBER]",
         summary: "show or choose how many replicas must answer",
         detail: "It holds for reads and writes from here on. Reads and writes at quorum overlap in a replica.",
     },
-    Entry {
+    HelpEntry {
         name: "session",
         usage: "session [off|GUARANTEE,...]",
         summary: "show the session and its token, or begin another",
@@ -152,29 +152,29 @@ pub(super) const ENTRIES: &[Entry] = &[
                  monotonic-reads, monotonic-writes and writes-follow-reads. Put the token into a file, and `--session FILE`\n\
                  goes on with it. With `off` reads may be stale, and fallbacks may answer them.",
     },
-    Entry {
+    HelpEntry {
         name: "members",
         usage: "members",
         summary: "show the members as the coordinator sees them",
         detail: "A member that is down or left still owns its partitions.",
     },
-    Entry {
+    HelpEntry {
         name: "ring",
         usage: "ring [KEY]",
         summary: "show who owns which partitions, or where a key lives",
         detail: "Owners stand in the order of the preference list.",
     },
-    Entry {
+    HelpEntry {
         name: "help",
         usage: "help [COMMAND]",
         summary: "show this, or more about one command",
         detail: "",
     },
-    Entry { name: "quit", usage: "quit", summary: "leave; so does Ctrl-D", detail: "" },
+    HelpEntry { name: "quit", usage: "quit", summary: "leave; so does Ctrl-D", detail: "" },
 ];
 
 /// What `line` asks for; `None` if it is empty or a comment (`# ...`).
-pub(super) fn parse(line: &str) -> Result<Option<Command>, ParseError> {
+pub(super) fn parse(line: &str) -> Result<Option<PromptCommand>, CommandParseError> {
     if line.trim_start().starts_with('#') {
         return Ok(None);
     }
@@ -182,77 +182,86 @@ pub(super) fn parse(line: &str) -> Result<Option<Command>, ParseError> {
     let Some((first, rest)) = words.split_first() else { return Ok(None) };
     let name = String::from_utf8_lossy(&first.bytes);
     let name = if name == "exit" { "quit" } else { &name };
-    let entry = entry_of(name).ok_or_else(|| ParseError::NoSuchCommand(name.to_owned()))?;
+    let entry = find_entry(name).ok_or_else(|| CommandParseError::NoSuchCommand(name.to_owned()))?;
     let (options, arguments): (Vec<&Word>, Vec<&Word>) =
         rest.iter().partition(|word| word.bare().is_some_and(|text| text.starts_with("--")));
     let options: Vec<&str> = options.iter().filter_map(|word| word.bare()).collect();
-    command(entry, &options, &arguments).map(Some)
+    build_command(entry, &options, &arguments).map(Some)
 }
 
-fn command(entry: &'static Entry, options: &[&str], arguments: &[&Word]) -> Result<Command, ParseError> {
+fn build_command(
+    entry: &'static HelpEntry,
+    options: &[&str],
+    arguments: &[&Word],
+) -> Result<PromptCommand, CommandParseError> {
     let bytes = |word: &Word| Bytes::copy_from_slice(&word.bytes);
-    let write = |key, expect, value| Command::Write { key: bytes(key), expect, value: bytes(value) };
+    let write = |key, expect, value| PromptCommand::Write { key: bytes(key), expect, value: bytes(value) };
     Ok(match (entry.name, options, arguments) {
-        ("get", [], [key]) => Command::Get { key: bytes(key), local: false },
-        ("get", ["--local"], [key]) => Command::Get { key: bytes(key), local: true },
-        ("put", [], [key, value]) => Command::Put { key: bytes(key), value: bytes(value), blind: false },
-        ("put", ["--blind"], [key, value]) => {
-            Command::Put { key: bytes(key), value: bytes(value), blind: true }
+        ("get", [], [key]) => PromptCommand::Get { key: bytes(key), local: false },
+        ("get", ["--local"], [key]) => PromptCommand::Get { key: bytes(key), local: true },
+        ("put", [], [key, value]) => {
+            PromptCommand::Put { key: bytes(key), value: bytes(value), blind: false }
         }
-        ("put", [] | ["--blind"], [_, _, _, ..]) => return Err(ParseError::Quotes(entry)),
-        ("delete", [], [key]) => Command::Delete { key: bytes(key) },
-        ("siblings", [], [key]) => Command::Siblings { key: bytes(key) },
-        ("resolve", [], [key, value]) => Command::Resolve {
+        ("put", ["--blind"], [key, value]) => {
+            PromptCommand::Put { key: bytes(key), value: bytes(value), blind: true }
+        }
+        ("put", [] | ["--blind"], [_, _, _, ..]) => return Err(CommandParseError::Quotes(entry)),
+        ("delete", [], [key]) => PromptCommand::Delete { key: bytes(key) },
+        ("siblings", [], [key]) => PromptCommand::Siblings { key: bytes(key) },
+        ("resolve", [], [key, value]) => PromptCommand::Resolve {
             key: bytes(key),
             choice: match value.bare().and_then(|text| text.parse().ok()) {
-                Some(number) => Choice::Sibling(number),
-                None => Choice::Value(bytes(value)),
+                Some(number) => Resolution::Sibling(number),
+                None => Resolution::Value(bytes(value)),
             },
         },
-        ("resolve" | "write", [], [_, _, _, ..]) => return Err(ParseError::Quotes(entry)),
-        ("read", [], [key]) => Command::Read { key: bytes(key) },
+        ("resolve" | "write", [], [_, _, _, ..]) => return Err(CommandParseError::Quotes(entry)),
+        ("read", [], [key]) => PromptCommand::Read { key: bytes(key) },
         ("write", [], [key, value]) => write(key, None, value),
         ("cas", [], [key, old, new]) => write(key, Some(Expectation::Value(bytes(old))), new),
         ("cas", ["--absent"], [key, new]) => write(key, Some(Expectation::Absent), new),
         ("cas", ["--version"], [key, version, new]) => {
-            let version = version.bare().and_then(|it| it.parse().ok()).ok_or(ParseError::Usage(entry))?;
+            let version =
+                version.bare().and_then(|text| text.parse().ok()).ok_or(CommandParseError::Usage(entry))?;
             write(key, Some(Expectation::Version(version)), new)
         }
-        ("consistency", [], []) => Command::Consistency(None),
+        ("consistency", [], []) => PromptCommand::Consistency(None),
         ("consistency", [], [level]) => {
-            Command::Consistency(Some(String::from_utf8_lossy(&level.bytes).parse()?))
+            PromptCommand::Consistency(Some(String::from_utf8_lossy(&level.bytes).parse()?))
         }
-        ("session", [], []) => Command::ShowSession,
-        ("session", [], [word]) if word.bare() == Some("off") => Command::NewSession(None),
-        ("session", [], [word]) => Command::NewSession(Some(String::from_utf8_lossy(&word.bytes).parse()?)),
-        ("members", [], []) => Command::Members,
-        ("ring", [], []) => Command::Ring { key: None },
-        ("ring", [], [key]) => Command::Ring { key: Some(bytes(key)) },
-        ("help", [], []) => Command::Help(None),
+        ("session", [], []) => PromptCommand::ShowSession,
+        ("session", [], [word]) if word.bare() == Some("off") => PromptCommand::NewSession(None),
+        ("session", [], [word]) => {
+            PromptCommand::NewSession(Some(String::from_utf8_lossy(&word.bytes).parse()?))
+        }
+        ("members", [], []) => PromptCommand::Members,
+        ("ring", [], []) => PromptCommand::Ring { key: None },
+        ("ring", [], [key]) => PromptCommand::Ring { key: Some(bytes(key)) },
+        ("help", [], []) => PromptCommand::Help(None),
         ("help", [], [topic]) => {
             let topic = String::from_utf8_lossy(&topic.bytes);
-            Command::Help(Some(
-                entry_of(&topic).ok_or_else(|| ParseError::NoSuchCommand(topic.into_owned()))?,
+            PromptCommand::Help(Some(
+                find_entry(&topic).ok_or_else(|| CommandParseError::NoSuchCommand(topic.into_owned()))?,
             ))
         }
-        ("quit", [], []) => Command::Quit,
-        _ => return Err(ParseError::Usage(entry)),
+        ("quit", [], []) => PromptCommand::Quit,
+        _ => return Err(CommandParseError::Usage(entry)),
     })
 }
 
-fn entry_of(name: &str) -> Option<&'static Entry> {
-    ENTRIES.iter().find(|entry| entry.name == name)
+fn find_entry(name: &str) -> Option<&'static HelpEntry> {
+    HELP_ENTRIES.iter().find(|entry| entry.name == name)
 }
 
 /// The answer to `help`.
 pub(super) fn help() -> String {
-    let rows: Vec<_> = ENTRIES.iter().map(|entry| (entry.usage, entry.summary.to_owned())).collect();
+    let rows: Vec<_> = HELP_ENTRIES.iter().map(|entry| (entry.usage, entry.summary.to_owned())).collect();
     fields(&rows)
 }
 
 /// The answer to `help COMMAND`.
-pub(super) fn help_about(entry: &Entry) -> String {
-    let Entry { usage, summary, detail, .. } = entry;
+pub(super) fn help_about(entry: &HelpEntry) -> String {
+    let HelpEntry { usage, summary, detail, .. } = entry;
     if detail.is_empty() {
         format!("{usage}: {summary}\n")
     } else {
@@ -266,7 +275,7 @@ pub(super) fn completions(before_cursor: &str) -> (usize, Vec<&'static str>) {
         .rfind(char::is_whitespace)
         .map_or(0, |at| at + before_cursor[at..].chars().next().map_or(0, char::len_utf8));
     let (front, prefix) = before_cursor.split_at(start);
-    let names = || ENTRIES.iter().map(|entry| entry.name).collect();
+    let names = || HELP_ENTRIES.iter().map(|entry| entry.name).collect();
     let all: Vec<&'static str> = match front.trim() {
         "" | "help" => names(),
         "consistency" => vec!["one", "quorum", "all"],
@@ -274,8 +283,9 @@ pub(super) fn completions(before_cursor: &str) -> (usize, Vec<&'static str>) {
         "put" => vec!["--blind"],
         _ => Vec::new(),
     };
-    let fits = |it: &&'static str| it.starts_with(prefix) && (!it.starts_with("--") || !prefix.is_empty());
-    (start, all.into_iter().filter(fits).collect())
+    let is_match =
+        |word: &&'static str| word.starts_with(prefix) && (!word.starts_with("--") || !prefix.is_empty());
+    (start, all.into_iter().filter(is_match).collect())
 }
 
 #[cfg(test)]
@@ -286,7 +296,7 @@ mod tests {
         Bytes::from_static(b"cart")
     }
 
-    fn parsed(line: &str) -> Command {
+    fn parsed(line: &str) -> PromptCommand {
         parse(line).unwrap().unwrap()
     }
 
@@ -295,32 +305,32 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_understood() {
-        assert_eq!(parsed("get cart"), Command::Get { key: key(), local: false });
-        assert_eq!(parsed("get cart --local"), Command::Get { key: key(), local: true });
-        let put = |value: &'static str, blind| Command::Put { key: key(), value: value.into(), blind };
+    fn commands_are_parsed() {
+        assert_eq!(parsed("get cart"), PromptCommand::Get { key: key(), local: false });
+        assert_eq!(parsed("get cart --local"), PromptCommand::Get { key: key(), local: true });
+        let put = |value: &'static str, blind| PromptCommand::Put { key: key(), value: value.into(), blind };
         assert_eq!(parsed("put cart '2 x tea'"), put("2 x tea", false));
         assert_eq!(parsed("put --blind cart tea"), put("tea", true));
         assert_eq!(parsed("put cart -1"), put("-1", false));
         assert_eq!(parsed("put cart '--blind'"), put("--blind", false));
-        assert_eq!(parsed("delete cart"), Command::Delete { key: key() });
-        assert_eq!(parsed("siblings cart"), Command::Siblings { key: key() });
-        assert_eq!(parsed("consistency"), Command::Consistency(None));
-        assert_eq!(parsed("consistency ALL"), Command::Consistency(Some(Consistency::All)));
-        assert_eq!(parsed("members"), Command::Members);
-        assert_eq!(parsed("ring"), Command::Ring { key: None });
-        assert_eq!(parsed("ring cart"), Command::Ring { key: Some(key()) });
-        assert_eq!(parsed("help"), Command::Help(None));
-        assert_eq!(parsed("quit"), Command::Quit);
-        assert_eq!(parsed("exit"), Command::Quit);
+        assert_eq!(parsed("delete cart"), PromptCommand::Delete { key: key() });
+        assert_eq!(parsed("siblings cart"), PromptCommand::Siblings { key: key() });
+        assert_eq!(parsed("consistency"), PromptCommand::Consistency(None));
+        assert_eq!(parsed("consistency ALL"), PromptCommand::Consistency(Some(Consistency::All)));
+        assert_eq!(parsed("members"), PromptCommand::Members);
+        assert_eq!(parsed("ring"), PromptCommand::Ring { key: None });
+        assert_eq!(parsed("ring cart"), PromptCommand::Ring { key: Some(key()) });
+        assert_eq!(parsed("help"), PromptCommand::Help(None));
+        assert_eq!(parsed("quit"), PromptCommand::Quit);
+        assert_eq!(parsed("exit"), PromptCommand::Quit);
     }
 
     #[test]
     fn a_bare_number_chooses_a_sibling_and_a_quoted_one_is_a_value() {
-        let resolve = |choice| Command::Resolve { key: key(), choice };
-        assert_eq!(parsed("resolve cart 2"), resolve(Choice::Sibling(2)));
-        assert_eq!(parsed("resolve cart '2'"), resolve(Choice::Value("2".into())));
-        assert_eq!(parsed("resolve cart tea"), resolve(Choice::Value("tea".into())));
+        let resolve = |choice| PromptCommand::Resolve { key: key(), choice };
+        assert_eq!(parsed("resolve cart 2"), resolve(Resolution::Sibling(2)));
+        assert_eq!(parsed("resolve cart '2'"), resolve(Resolution::Value("2".into())));
+        assert_eq!(parsed("resolve cart tea"), resolve(Resolution::Value("tea".into())));
     }
 
     #[test]
@@ -331,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_says_what_would_be() {
+    fn parse_errors_show_usage() {
         assert_eq!(error("got cart"), "there is no command `got`: `help` lists them");
         assert_eq!(error("get"), "usage: get [--local] KEY");
         assert_eq!(error("get --blind cart"), "usage: get [--local] KEY");
@@ -346,17 +356,17 @@ mod tests {
     #[test]
     fn help_names_every_command_once() {
         let help = help();
-        assert_eq!(help.lines().count(), ENTRIES.len());
-        for entry in ENTRIES {
-            assert_eq!(parse(&format!("help {}", entry.name)), Ok(Some(Command::Help(Some(entry)))));
+        assert_eq!(help.lines().count(), HELP_ENTRIES.len());
+        for entry in HELP_ENTRIES {
+            assert_eq!(parse(&format!("help {}", entry.name)), Ok(Some(PromptCommand::Help(Some(entry)))));
             assert!(help_about(entry).starts_with(entry.usage));
         }
         assert_eq!(help.lines().next(), Some("get [--local] KEY                     read a key"));
     }
 
     #[test]
-    fn words_are_completed_where_they_can_stand() {
-        assert_eq!(completions(""), (0, ENTRIES.iter().map(|entry| entry.name).collect()));
+    fn completion_depends_on_position() {
+        assert_eq!(completions(""), (0, HELP_ENTRIES.iter().map(|entry| entry.name).collect()));
         assert_eq!(completions("re"), (0, vec!["resolve", "read"]));
         assert_eq!(completions("consistency q"), (12, vec!["quorum"]));
         assert_eq!(completions("help m"), (5, vec!["members"]));

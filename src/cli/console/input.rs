@@ -13,7 +13,7 @@ use rustyline::validate::Validator;
 use rustyline::{Config, Editor, Helper};
 
 use super::command::completions;
-use crate::cli::failure::{Explained, Failure};
+use crate::cli::failure::{CliError, Diagnostic};
 use crate::cli::output;
 
 /// Most lines kept in the history file.
@@ -22,42 +22,42 @@ const HISTORY_LINES_MAX: usize = 1_000;
 const LINE_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 
 /// Where lines come from.
-pub(super) enum Input {
+pub(super) enum ConsoleInput {
     /// A person.
-    Terminal(Box<Terminal>),
+    Terminal(Box<LineEditor>),
     /// A script, or a file of commands.
     Pipe,
 }
 
 /// What came from there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Line {
+pub(super) enum InputLine {
     Text(String),
     /// Ctrl-C: the line does not count.
     Cancelled,
     End,
 }
 
-pub(super) struct Terminal {
-    editor: Editor<Words, FileHistory>,
+pub(super) struct LineEditor {
+    editor: Editor<WordCompleter, FileHistory>,
     history: Option<PathBuf>,
 }
 
 /// The console's prompt does not work.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read a line: {0}")]
-struct NoPrompt(#[source] ReadlineError);
+struct PromptError(#[source] ReadlineError);
 
-impl Explained for NoPrompt {}
+impl Diagnostic for PromptError {}
 
-impl Input {
+impl ConsoleInput {
     /// Standard input, with history unless told otherwise.
-    pub(super) fn open(with_history: bool) -> Result<Self, Failure> {
+    pub(super) fn open(with_history: bool) -> Result<Self, CliError> {
         if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
             return Ok(Self::Pipe);
         }
         let history = if with_history { history_path() } else { None };
-        Ok(Self::Terminal(Box::new(Terminal::open(history).map_err(NoPrompt)?)))
+        Ok(Self::Terminal(Box::new(LineEditor::open(history).map_err(PromptError)?)))
     }
 
     pub(super) fn is_terminal(&self) -> bool {
@@ -65,12 +65,12 @@ impl Input {
     }
 
     /// Waits for the next line.
-    pub(super) fn next(&mut self, prompt: &str) -> Result<Line, Failure> {
+    pub(super) fn read_line(&mut self, prompt: &str) -> Result<InputLine, CliError> {
         let read = match self {
-            Self::Terminal(terminal) => terminal.next(prompt),
-            Self::Pipe => next_of(&mut io::stdin().lock()).map_err(ReadlineError::Io),
+            Self::Terminal(terminal) => terminal.read_line(prompt),
+            Self::Pipe => read_piped_line(&mut io::stdin().lock()).map_err(ReadlineError::Io),
         };
-        Ok(read.map_err(NoPrompt)?)
+        Ok(read.map_err(PromptError)?)
     }
 
     /// Keeps the history for the next session.
@@ -81,17 +81,17 @@ impl Input {
     }
 }
 
-fn next_of(input: &mut impl BufRead) -> io::Result<Line> {
+fn read_piped_line(input: &mut impl BufRead) -> io::Result<InputLine> {
     let mut line = String::new();
-    let bound = u64::try_from(LINE_BYTES_MAX).unwrap_or(u64::MAX);
-    match input.by_ref().take(bound).read_line(&mut line)? {
-        0 => Ok(Line::End),
+    let limit = u64::try_from(LINE_BYTES_MAX).unwrap_or(u64::MAX);
+    match input.by_ref().take(limit).read_line(&mut line)? {
+        0 => Ok(InputLine::End),
         LINE_BYTES_MAX if !line.ends_with('\n') => Err(io::ErrorKind::FileTooLarge.into()),
-        _ => Ok(Line::Text(line)),
+        _ => Ok(InputLine::Text(line)),
     }
 }
 
-impl Terminal {
+impl LineEditor {
     fn open(history: Option<PathBuf>) -> rustyline::Result<Self> {
         let config = Config::builder()
             .max_history_size(HISTORY_LINES_MAX)?
@@ -100,24 +100,24 @@ impl Terminal {
             .auto_add_history(true)
             .build();
         let mut editor = Editor::with_config(config)?;
-        editor.set_helper(Some(Words));
+        editor.set_helper(Some(WordCompleter));
         if let Some(path) = &history {
             // The first session has none yet, and an unreadable one only means that there is nothing to look back on.
             if let Err(error) = editor.load_history(path)
                 && path.exists()
             {
-                output::note(&format!("warning: cannot read {}: {error}", path.display()));
+                output::print_stderr(&format!("warning: cannot read {}: {error}", path.display()));
             }
         }
         Ok(Self { editor, history })
     }
 
-    fn next(&mut self, prompt: &str) -> rustyline::Result<Line> {
+    fn read_line(&mut self, prompt: &str) -> rustyline::Result<InputLine> {
         loop {
             return match self.editor.readline(prompt) {
-                Ok(line) => Ok(Line::Text(line)),
-                Err(ReadlineError::Interrupted) => Ok(Line::Cancelled),
-                Err(ReadlineError::Eof) => Ok(Line::End),
+                Ok(line) => Ok(InputLine::Text(line)),
+                Err(ReadlineError::Interrupted) => Ok(InputLine::Cancelled),
+                Err(ReadlineError::Eof) => Ok(InputLine::End),
                 // The window changed its size.
                 Err(ReadlineError::Signal(_)) => continue,
                 Err(error) => Err(error),
@@ -127,10 +127,10 @@ impl Terminal {
 
     fn close(mut self) {
         let Some(path) = &self.history else { return };
-        let made = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-        let saved = made.map_err(ReadlineError::Io).and_then(|()| self.editor.append_history(path));
+        let created = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+        let saved = created.map_err(ReadlineError::Io).and_then(|()| self.editor.append_history(path));
         if let Err(error) = saved {
-            output::note(&format!("warning: cannot write {}: {error}", path.display()));
+            output::print_stderr(&format!("warning: cannot write {}: {error}", path.display()));
         }
     }
 }
@@ -144,9 +144,9 @@ fn history_path() -> Option<PathBuf> {
 }
 
 /// Completes command words.
-struct Words;
+struct WordCompleter;
 
-impl Completer for Words {
+impl Completer for WordCompleter {
     type Candidate = Pair;
 
     fn complete(
@@ -161,25 +161,25 @@ impl Completer for Words {
     }
 }
 
-impl Hinter for Words {
+impl Hinter for WordCompleter {
     type Hint = String;
 }
-impl Highlighter for Words {}
-impl Validator for Words {}
-impl Helper for Words {}
+impl Highlighter for WordCompleter {}
+impl Validator for WordCompleter {}
+impl Helper for WordCompleter {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_pipe_gives_its_lines_and_then_the_end() {
+    fn pipe_yields_lines_then_end() {
         let mut input = &b"get cart\nquit"[..];
-        let mut next = || next_of(&mut input).unwrap();
+        let mut next = || read_piped_line(&mut input).unwrap();
         assert_eq!(
             [next(), next(), next()],
-            [Line::Text("get cart\n".to_owned()), Line::Text("quit".to_owned()), Line::End]
+            [InputLine::Text("get cart\n".to_owned()), InputLine::Text("quit".to_owned()), InputLine::End]
         );
-        assert!(next_of(&mut &b"\xff\n"[..]).is_err());
+        assert!(read_piped_line(&mut &b"\xff\n"[..]).is_err());
     }
 }

@@ -1,18 +1,18 @@
 //! `chinwag console`: a prompt on a cluster. Owns the loop; lines, words, commands and answers have files of their own.
 
 mod command;
+mod context_cache;
 mod input;
-mod memory;
 mod session;
 mod words;
 
 use chinwag_client::Consistency;
 
-use self::command::Command;
-use self::input::{Input, Line};
-use self::session::{CommandError, Session};
-use super::connection::{Connection, InBucket};
-use super::failure::{Exit, Explained, Failure};
+use self::command::PromptCommand;
+use self::input::{ConsoleInput, InputLine};
+use self::session::{ConsoleError, ConsoleSession};
+use super::connection::{BucketArgs, ConnectionArgs};
+use super::failure::{CliError, Diagnostic, Exit};
 use super::request::read_failed;
 use super::{output, text};
 
@@ -35,74 +35,77 @@ pub(crate) struct ConsoleCommand {
     no_history: bool,
 
     #[command(flatten)]
-    bucket: InBucket,
+    bucket: BucketArgs,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 impl ConsoleCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
-        let client = self.bucket.of(self.connection.client_of_first()?);
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.bucket.apply_to(self.connection.first_node_client()?);
         let members = client.members().await.map_err(read_failed)?;
-        let input = Input::open(!self.no_history)?;
+        let input = ConsoleInput::open(!self.no_history)?;
         if input.is_terminal() {
             let members = text::counted(members.len(), "member", "members");
-            let coordinator = self.connection.first();
+            let coordinator = self.connection.first_address();
             output::print(&format!(
                 "{coordinator} knows {members}. `help` lists the commands, Ctrl-D leaves.\n"
             ))?;
         }
-        let mut session = Session::new(client, self.consistency);
-        let exit = converse(&mut session, input).await;
+        let mut session = ConsoleSession::new(client, self.consistency);
+        let exit = run_repl(&mut session, input).await;
         session.close().await;
         exit
     }
 }
 
 /// Reads and carries out commands until there are no more.
-async fn converse(session: &mut Session, mut input: Input) -> Result<Exit, Failure> {
+async fn run_repl(session: &mut ConsoleSession, mut input: ConsoleInput) -> Result<Exit, CliError> {
     let is_terminal = input.is_terminal();
-    let mut worst = Exit::Done;
+    let mut worst = Exit::Success;
     loop {
         let prompt = format!("chinwag {}> ", session.consistency());
         let line;
         (line, input) = next_line(input, prompt).await?;
-        let answer = match line {
-            Line::End => break,
-            Line::Cancelled => continue,
-            Line::Text(line) => match command::parse(&line) {
+        let result = match line {
+            InputLine::End => break,
+            InputLine::Cancelled => continue,
+            InputLine::Text(line) => match command::parse(&line) {
                 Ok(None) => continue,
-                Ok(Some(Command::Quit)) => break,
+                Ok(Some(PromptCommand::Quit)) => break,
                 Ok(Some(command)) if is_terminal => run_unless_interrupted(session, command).await,
                 Ok(Some(command)) => session.run(command).await,
                 Err(error) => Err(error.into()),
             },
         };
-        match answer {
-            Ok(answer) => output::print(&answer)?,
+        match result {
+            Ok(text) => output::print(&text)?,
             Err(error) => {
-                output::report(&error.to_string(), error.hint().as_deref());
+                output::print_error(&error.to_string(), error.hint().as_deref());
                 worst = worst.max(error.exit());
             }
         }
     }
     input.close();
     // A person has read of every failure; a script has not.
-    Ok(if is_terminal { Exit::Done } else { worst })
+    Ok(if is_terminal { Exit::Success } else { worst })
 }
 
 /// Waits for a line on a thread of its own, so that meanwhile the connection is kept alive here.
-async fn next_line(mut input: Input, prompt: String) -> Result<(Line, Input), Failure> {
-    let reading = tokio::task::spawn_blocking(move || input.next(&prompt).map(|line| (line, input)));
+async fn next_line(mut input: ConsoleInput, prompt: String) -> Result<(InputLine, ConsoleInput), CliError> {
+    let reading = tokio::task::spawn_blocking(move || input.read_line(&prompt).map(|line| (line, input)));
     reading.await.expect("reading a line does not panic and is not aborted")
 }
 
-async fn run_unless_interrupted(session: &mut Session, command: Command) -> Result<String, CommandError> {
+async fn run_unless_interrupted(
+    session: &mut ConsoleSession,
+    command: PromptCommand,
+) -> Result<String, ConsoleError> {
     let is_write = command.is_write();
     tokio::select! {
         biased;
-        answer = session.run(command) => answer,
-        Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::Interrupted { is_write }),
+        result = session.run(command) => result,
+        Ok(()) = tokio::signal::ctrl_c() => Err(ConsoleError::Interrupted { is_write }),
     }
 }

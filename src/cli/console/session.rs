@@ -5,39 +5,39 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, Expectation, GetResult, Guarantees, PutResult, Sibling};
 
-use super::command::{self, Choice, Command, ParseError};
-use super::memory::{Memory, Seen, SeenBy};
-use crate::cli::failure::{Exit, Explained, Failure};
-use crate::cli::get::numbered;
+use super::command::{self, CommandParseError, PromptCommand, Resolution};
+use super::context_cache::{CachedResponse, ContextCache, ResponseSource};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::get::numbered_siblings;
 use crate::cli::request::{HINT_UNKNOWN, read_failed, write_failed};
-use crate::cli::session::Asker;
+use crate::cli::session::Requester;
 use crate::cli::table::{Align, fields, table};
 use crate::cli::text::{self, readable};
 use crate::cli::{members, register, ring};
 
 /// The coordinator, and what this session knows.
 #[derive(Debug)]
-pub(super) struct Session {
-    asker: Asker,
+pub(super) struct ConsoleSession {
+    requester: Requester,
     consistency: Consistency,
-    memory: Memory,
+    contexts: ContextCache,
 }
 
 /// A line was not carried out; the session goes on.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CommandError {
+pub(super) enum ConsoleError {
     /// The line is no command. Nothing was sent.
     #[error(transparent)]
-    Parse(#[from] ParseError),
+    Parse(#[from] CommandParseError),
     /// The coordinator did not do it.
     #[error(transparent)]
-    Request(#[from] Failure),
+    Request(#[from] CliError),
     /// A delete or resolve of a key that was not read yet. Nothing was sent.
     #[error("nothing is known of {0} yet: get it first")]
-    NothingKnown(String),
+    NoContext(String),
     /// A sibling's number after the key was written: what was read is no longer there. Nothing was sent.
     #[error("{0} was written since you read it: get it first")]
-    NotRead(String),
+    WrittenSinceRead(String),
     /// The number is none of the siblings last read. Nothing was sent.
     #[error("{key} had {} when last read, and number {number} is none of them", text::counted(*.siblings, "value", "values"))]
     NoSuchSibling {
@@ -56,14 +56,14 @@ pub(super) enum CommandError {
     },
 }
 
-impl Explained for CommandError {
+impl Diagnostic for ConsoleError {
     fn exit(&self) -> Exit {
         match self {
             Self::Request(failure) => failure.exit(),
             Self::Interrupted { is_write: true } => Exit::Unknown,
             Self::Parse(_)
-            | Self::NothingKnown(_)
-            | Self::NotRead(_)
+            | Self::NoContext(_)
+            | Self::WrittenSinceRead(_)
             | Self::NoSuchSibling { .. }
             | Self::Interrupted { .. } => Exit::Failed,
         }
@@ -76,15 +76,17 @@ impl Explained for CommandError {
                 Some(format!("siblings KEY numbers them anew; '{number}' in quotes is a value"))
             }
             Self::Interrupted { is_write: true } => Some(HINT_UNKNOWN.to_owned()),
-            Self::Parse(_) | Self::NothingKnown(_) | Self::NotRead(_) | Self::Interrupted { .. } => None,
+            Self::Parse(_) | Self::NoContext(_) | Self::WrittenSinceRead(_) | Self::Interrupted { .. } => {
+                None
+            }
         }
     }
 }
 
-impl Session {
+impl ConsoleSession {
     pub(super) fn new(client: Client, consistency: Consistency) -> Self {
         let session = Some(client.session(Guarantees::CAUSAL));
-        Self { asker: Asker { client, session }, consistency, memory: Memory::default() }
+        Self { requester: Requester { client, session }, consistency, contexts: ContextCache::default() }
     }
 
     /// The consistency level of the requests to come.
@@ -93,125 +95,158 @@ impl Session {
     }
 
     /// Carries out one command, and gives what to print.
-    pub(super) async fn run(&mut self, command: Command) -> Result<String, CommandError> {
+    pub(super) async fn run(&mut self, command: PromptCommand) -> Result<String, ConsoleError> {
         match command {
-            Command::Get { key, local } => {
+            PromptCommand::Get { key, local } => {
                 let value = self.read(&key, local).await?;
                 Ok(render_value(&key, &value))
             }
-            Command::Siblings { key } => {
+            PromptCommand::Siblings { key } => {
                 let value = self.read(&key, false).await?;
                 Ok(render_siblings(&key, &value))
             }
-            Command::Put { key, value, blind } => {
-                let seen = if blind { None } else { self.memory.of(&key).cloned() };
-                self.put(key, value, seen).await
+            PromptCommand::Put { key, value, blind } => {
+                let cached = if blind { None } else { self.contexts.get(&key).cloned() };
+                self.put(key, value, cached).await
             }
-            Command::Resolve { key, choice } => {
-                let seen = self.known(&key)?;
-                let value = chosen(&key, &seen, choice)?;
-                self.put(key, value, Some(seen)).await
+            PromptCommand::Resolve { key, choice } => {
+                let cached = self.cached_response(&key)?;
+                let value = resolve_choice(&key, &cached, choice)?;
+                self.put(key, value, Some(cached)).await
             }
-            Command::Read { key } => {
-                let held = self.asker.read(key).await.map_err(read_failed)?;
-                Ok(register::in_words(held.as_ref()) + "\n")
+            PromptCommand::Read { key } => {
+                let register_value = self.requester.read(key).await.map_err(read_failed)?;
+                Ok(register::describe_value(register_value.as_ref()) + "\n")
             }
-            Command::Write { key, expect, value } => self.change(key, expect, Some(value)).await,
-            Command::Delete { key } if self.memory.of(&key).is_none() && self.has_registers().await => {
-                self.change(key, None, None).await
+            PromptCommand::Write { key, expect, value } => {
+                self.write_register(key, expect, Some(value)).await
             }
-            Command::Delete { key } => {
-                let seen = self.known(&key)?;
-                let delete = self.asker.write(key.clone(), None, seen.context());
-                let receipt = delete.consistency(self.consistency).await.map_err(write_failed)?;
-                Ok(self.written("deleted", key, &receipt, Some(&seen)))
+            PromptCommand::Delete { key }
+                if self.contexts.get(&key).is_none() && self.has_registers().await =>
+            {
+                self.write_register(key, None, None).await
             }
-            Command::Consistency(level) => {
+            PromptCommand::Delete { key } => {
+                let cached = self.cached_response(&key)?;
+                let delete = self.requester.put_or_delete(key.clone(), None, cached.context());
+                let put_result = delete.consistency(self.consistency).await.map_err(write_failed)?;
+                Ok(self.record_write("deleted", key, &put_result, Some(&cached)))
+            }
+            PromptCommand::Consistency(level) => {
                 self.consistency = level.unwrap_or(self.consistency);
                 Ok(format!("consistency is {}\n", self.consistency))
             }
-            Command::ShowSession => Ok(self.describe()),
-            Command::NewSession(guarantees) => {
-                self.asker.session = guarantees.map(|it| self.asker.client.session(it));
+            PromptCommand::ShowSession => Ok(self.describe()),
+            PromptCommand::NewSession(guarantees) => {
+                self.requester.session =
+                    guarantees.map(|guarantees| self.requester.client.session(guarantees));
                 Ok(self.describe())
             }
-            Command::Members => Ok(members::render(&self.asker.client.members().await.map_err(read_failed)?)),
-            Command::Ring { key: None } => {
-                Ok(ring::render(&self.asker.client.ring().await.map_err(read_failed)?))
+            PromptCommand::Members => {
+                Ok(members::render(&self.requester.client.members().await.map_err(read_failed)?))
             }
-            Command::Ring { key: Some(key) } => {
-                Ok(ring::render_located(&self.asker.client.locate(key).await.map_err(read_failed)?))
+            PromptCommand::Ring { key: None } => {
+                Ok(ring::render(&self.requester.client.ring().await.map_err(read_failed)?))
             }
-            Command::Help(None) => Ok(command::help()),
-            Command::Help(Some(entry)) => Ok(command::help_about(entry)),
-            Command::Quit => Ok(String::new()),
+            PromptCommand::Ring { key: Some(key) } => {
+                Ok(ring::render_location(&self.requester.client.locate(key).await.map_err(read_failed)?))
+            }
+            PromptCommand::Help(None) => Ok(command::help()),
+            PromptCommand::Help(Some(entry)) => Ok(command::help_about(entry)),
+            PromptCommand::Quit => Ok(String::new()),
         }
     }
 
     pub(super) async fn close(&self) {
-        self.asker.client.close().await;
+        self.requester.client.close().await;
     }
 
     fn describe(&self) -> String {
-        match &self.asker.session {
-            Some(it) => {
-                fields(&[("session", it.guarantees().to_string()), ("token", it.token().to_string())])
-            }
+        match &self.requester.session {
+            Some(session) => fields(&[
+                ("session", session.guarantees().to_string()),
+                ("token", session.token().to_string()),
+            ]),
             None => "there is no session\n".to_owned(),
         }
     }
 
-    async fn read(&mut self, key: &Bytes, local: bool) -> Result<GetResult, Failure> {
-        let get =
-            if local { self.asker.client.get(key.clone()).local(true) } else { self.asker.get(key.clone()) };
+    async fn read(&mut self, key: &Bytes, local: bool) -> Result<GetResult, CliError> {
+        let get = if local {
+            self.requester.client.get(key.clone()).local(true)
+        } else {
+            self.requester.get(key.clone())
+        };
         let value = get.consistency(self.consistency).await.map_err(read_failed)?;
-        self.memory.has_read(key.clone(), &value, Instant::now());
+        self.contexts.record_read(key.clone(), &value, Instant::now());
         Ok(value)
     }
 
-    async fn put(&mut self, key: Bytes, value: Bytes, seen: Option<Seen>) -> Result<String, CommandError> {
-        let put = self.asker.write(key.clone(), Some(value), seen.as_ref().and_then(Seen::context));
-        let receipt = put.consistency(self.consistency).await.map_err(write_failed)?;
-        Ok(self.written("replaced", key, &receipt, seen.as_ref()))
+    async fn put(
+        &mut self,
+        key: Bytes,
+        value: Bytes,
+        cached: Option<CachedResponse>,
+    ) -> Result<String, ConsoleError> {
+        let put = self.requester.put_or_delete(
+            key.clone(),
+            Some(value),
+            cached.as_ref().and_then(CachedResponse::context),
+        );
+        let put_result = put.consistency(self.consistency).await.map_err(write_failed)?;
+        Ok(self.record_write("replaced", key, &put_result, cached.as_ref()))
     }
 
     async fn has_registers(&self) -> bool {
-        self.asker.client.ring().await.is_ok_and(|it| it.has_registers)
+        self.requester.client.ring().await.is_ok_and(|it| it.has_registers)
     }
 
-    async fn change(
+    async fn write_register(
         &mut self,
         key: Bytes,
         expect: Option<Expectation>,
         value: Option<Bytes>,
-    ) -> Result<String, CommandError> {
-        let change = self.asker.change(key, value);
+    ) -> Result<String, ConsoleError> {
+        let change = self.requester.change_register(key, value);
         let change = if let Some(expect) = expect { change.expecting(expect) } else { change };
-        Ok(format!("ok: version {}\n", change.await.map_err(Failure::from)?))
+        Ok(format!("ok: version {}\n", change.await.map_err(CliError::from)?))
     }
 
-    fn written(&mut self, done: &str, key: Bytes, receipt: &PutResult, seen: Option<&Seen>) -> String {
+    fn record_write(
+        &mut self,
+        verb: &str,
+        key: Bytes,
+        put_result: &PutResult,
+        cached: Option<&CachedResponse>,
+    ) -> String {
         let now = Instant::now();
-        self.memory.has_written(key, receipt, now);
-        render_receipt(done, receipt, seen.map(|seen| (seen.by, now.saturating_duration_since(seen.at))))
+        self.contexts.record_write(key, put_result, now);
+        render_put_result(
+            verb,
+            put_result,
+            cached.map(|cached| (cached.source, now.saturating_duration_since(cached.at))),
+        )
     }
 
-    fn known(&self, key: &Bytes) -> Result<Seen, CommandError> {
-        let unknown = || CommandError::NothingKnown(readable(key).into_owned());
-        self.memory.of(key).cloned().ok_or_else(unknown)
+    fn cached_response(&self, key: &Bytes) -> Result<CachedResponse, ConsoleError> {
+        let unknown = || ConsoleError::NoContext(readable(key).into_owned());
+        self.contexts.get(key).cloned().ok_or_else(unknown)
     }
 }
 
-/// The value that `choice` stands for, among the siblings last `seen`.
-fn chosen(key: &[u8], seen: &Seen, choice: Choice) -> Result<Bytes, CommandError> {
+/// The value that `choice` stands for, among the siblings last `cached`.
+fn resolve_choice(key: &[u8], cached: &CachedResponse, choice: Resolution) -> Result<Bytes, ConsoleError> {
     let key = || readable(key).into_owned();
     match choice {
-        Choice::Value(value) => Ok(value),
-        Choice::Sibling(_) if seen.by == SeenBy::Write => Err(CommandError::NotRead(key())),
-        Choice::Sibling(number) => {
-            let sibling = number.checked_sub(1).and_then(|index| seen.siblings.get(index));
-            let none = || CommandError::NoSuchSibling { key: key(), siblings: seen.siblings.len(), number };
-            sibling.map(|sibling| sibling.value.clone()).ok_or_else(none)
+        Resolution::Value(value) => Ok(value),
+        Resolution::Sibling(_) if cached.source == ResponseSource::Write => {
+            Err(ConsoleError::WrittenSinceRead(key()))
+        }
+        Resolution::Sibling(number) => {
+            let sibling = number.checked_sub(1).and_then(|index| cached.siblings.get(index));
+            let no_such_sibling =
+                || ConsoleError::NoSuchSibling { key: key(), siblings: cached.siblings.len(), number };
+            sibling.map(|sibling| sibling.value.clone()).ok_or_else(no_such_sibling)
         }
     }
 }
@@ -221,7 +256,7 @@ fn render_value(key: &[u8], value: &GetResult) -> String {
     match value.siblings.as_slice() {
         [] => format!("{key} has no value\n"),
         [only] => format!("{}\n", readable(&only.value)),
-        several => format!("{}`resolve {key} N|VALUE` replaces them\n", fields(&numbered(several))),
+        several => format!("{}`resolve {key} N|VALUE` replaces them\n", fields(&numbered_siblings(several))),
     }
 }
 
@@ -236,18 +271,22 @@ fn render_siblings(key: &[u8], value: &GetResult) -> String {
     table(&[("#", Align::Right), ("version", Align::Left), ("value", Align::Left)], &rows)
 }
 
-/// `done` says what happened to what was `seen`: by which kind of request, and how long ago.
-fn render_receipt(done: &str, receipt: &PutResult, seen: Option<(SeenBy, Duration)>) -> String {
-    let what = match seen {
-        _ if receipt.context.is_empty() => format!("{done} whatever was there"),
-        Some((SeenBy::Read, age)) => format!("{done} what you read {}", ago(age)),
-        Some((SeenBy::Write, age)) => format!("{done} what you wrote {}", ago(age)),
+/// `verb` says what happened to what was `cached`: by which kind of request, and how long ago.
+fn render_put_result(
+    verb: &str,
+    put_result: &PutResult,
+    cached: Option<(ResponseSource, Duration)>,
+) -> String {
+    let effect = match cached {
+        _ if put_result.context.is_empty() => format!("{verb} whatever was there"),
+        Some((ResponseSource::Read, age)) => format!("{verb} what you read {}", format_age(age)),
+        Some((ResponseSource::Write, age)) => format!("{verb} what you wrote {}", format_age(age)),
         None => "replaced nothing, other values stay as siblings".to_owned(),
     };
-    format!("ok on {}: {what}\n", receipt.replicas.join(", "))
+    format!("ok on {}: {effect}\n", put_result.replicas.join(", "))
 }
 
-fn ago(age: Duration) -> String {
+fn format_age(age: Duration) -> String {
     match age.as_secs() {
         0 => "just now".to_owned(),
         seconds => format!("{} ago", humantime::format_duration(Duration::from_secs(seconds))),
@@ -281,20 +320,20 @@ mod tests {
     }
 
     #[test]
-    fn a_write_says_what_it_replaced() {
-        let receipt =
+    fn write_reports_what_it_replaced() {
+        let put_result =
             PutResult { context: "YQ".parse().unwrap(), dot: (1, 1), replicas: vec!["a".into(), "b".into()] };
-        let seen = |by, seconds| Some((by, Duration::from_secs(seconds)));
+        let cached = |by, seconds| Some((by, Duration::from_secs(seconds)));
         assert_eq!(
-            render_receipt("replaced", &receipt, seen(SeenBy::Read, 0)),
+            render_put_result("replaced", &put_result, cached(ResponseSource::Read, 0)),
             "ok on a, b: replaced what you read just now\n"
         );
         assert_eq!(
-            render_receipt("deleted", &receipt, seen(SeenBy::Write, 65)),
+            render_put_result("deleted", &put_result, cached(ResponseSource::Write, 65)),
             "ok on a, b: deleted what you wrote 1m 5s ago\n"
         );
         assert_eq!(
-            render_receipt("replaced", &receipt, None),
+            render_put_result("replaced", &put_result, None),
             "ok on a, b: replaced nothing, other values stay as siblings\n"
         );
     }
@@ -302,17 +341,18 @@ mod tests {
     #[test]
     fn a_choice_is_one_of_the_siblings_last_read_or_a_value() {
         let GetResult { siblings, context, .. } = value(&["tea", "milk"]);
-        let read = Seen { context, siblings, by: SeenBy::Read, at: Instant::now() };
-        let choose = |seen, choice| chosen(b"cart", seen, choice).map_err(|error| error.to_string());
-        assert_eq!(choose(&read, Choice::Sibling(2)), Ok("milk".into()));
-        assert_eq!(choose(&read, Choice::Value("rum".into())), Ok("rum".into()));
+        let read = CachedResponse { context, siblings, source: ResponseSource::Read, at: Instant::now() };
+        let choose =
+            |cached, choice| resolve_choice(b"cart", cached, choice).map_err(|error| error.to_string());
+        assert_eq!(choose(&read, Resolution::Sibling(2)), Ok("milk".into()));
+        assert_eq!(choose(&read, Resolution::Value("rum".into())), Ok("rum".into()));
         for number in [0, 3, usize::MAX] {
-            let none = format!("cart had 2 values when last read, and number {number} is none of them");
-            assert_eq!(choose(&read, Choice::Sibling(number)), Err(none));
+            let expected = format!("cart had 2 values when last read, and number {number} is none of them");
+            assert_eq!(choose(&read, Resolution::Sibling(number)), Err(expected));
         }
-        let written = Seen { by: SeenBy::Write, siblings: Vec::new(), ..read.clone() };
+        let written = CachedResponse { source: ResponseSource::Write, siblings: Vec::new(), ..read.clone() };
         let stale = "cart was written since you read it: get it first".to_owned();
-        assert_eq!(choose(&written, Choice::Sibling(1)), Err(stale));
-        assert_eq!(choose(&written, Choice::Value("rum".into())), Ok("rum".into()));
+        assert_eq!(choose(&written, Resolution::Sibling(1)), Err(stale));
+        assert_eq!(choose(&written, Resolution::Value("rum".into())), Ok("rum".into()));
     }
 }

@@ -27,13 +27,13 @@ impl Word {
 pub(super) enum WordError {
     /// A quote is not closed.
     #[error("the quote {0} is not closed")]
-    Open(char),
+    UnclosedQuote(char),
     /// Something follows a closing quote.
     #[error("a quoted word ends with its quote: leave a space behind {0}")]
-    Glued(char),
+    TextAfterQuote(char),
     /// A backslash and something unknown.
     #[error(r#"unknown escape \{0}: there are \n \r \t \0 \\ \" \' \xff \u{{1f375}}"#)]
-    Escape(String),
+    InvalidEscape(String),
 }
 
 /// The words of `line`.
@@ -41,56 +41,56 @@ pub(super) fn split(line: &str) -> Result<Vec<Word>, WordError> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while !rest.is_empty() {
-        let (word, behind) = next(rest)?;
+        let (word, remainder) = next_word(rest)?;
         words.push(word);
-        rest = behind.trim_start();
+        rest = remainder.trim_start();
     }
     Ok(words)
 }
 
 /// The first word of `text`, which begins with one, and what follows it.
-fn next(text: &str) -> Result<(Word, &str), WordError> {
+fn next_word(text: &str) -> Result<(Word, &str), WordError> {
     let quoted = |bytes| Word { bytes, quoted: true };
     if let Some(inner) = text.strip_prefix('\'') {
-        let (content, behind) = inner.split_once('\'').ok_or(WordError::Open('\''))?;
-        return Ok((quoted(content.as_bytes().to_vec()), unglued(behind, '\'')?));
+        let (content, remainder) = inner.split_once('\'').ok_or(WordError::UnclosedQuote('\''))?;
+        return Ok((quoted(content.as_bytes().to_vec()), require_separator(remainder, '\'')?));
     }
     if let Some(inner) = text.strip_prefix('"').or_else(|| text.strip_prefix("b\"")) {
-        let (content, behind) = escaped(inner)?;
-        return Ok((quoted(content), unglued(behind, '"')?));
+        let (content, remainder) = parse_double_quoted(inner)?;
+        return Ok((quoted(content), require_separator(remainder, '"')?));
     }
     let end = text.find(char::is_whitespace).unwrap_or(text.len());
-    let (bare, behind) = text.split_at(end);
-    Ok((Word { bytes: bare.as_bytes().to_vec(), quoted: false }, behind))
+    let (bare, remainder) = text.split_at(end);
+    Ok((Word { bytes: bare.as_bytes().to_vec(), quoted: false }, remainder))
 }
 
-fn unglued(behind: &str, quote: char) -> Result<&str, WordError> {
-    if behind.is_empty() || behind.starts_with(char::is_whitespace) {
-        Ok(behind)
+fn require_separator(remainder: &str, quote: char) -> Result<&str, WordError> {
+    if remainder.is_empty() || remainder.starts_with(char::is_whitespace) {
+        Ok(remainder)
     } else {
-        Err(WordError::Glued(quote))
+        Err(WordError::TextAfterQuote(quote))
     }
 }
 
 /// What stands before the closing double quote, and what follows it.
-fn escaped(inner: &str) -> Result<(Vec<u8>, &str), WordError> {
+fn parse_double_quoted(inner: &str) -> Result<(Vec<u8>, &str), WordError> {
     let mut bytes = Vec::new();
     let mut chars = inner.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
             '"' => {
-                let behind: usize = chars.map(char::len_utf8).sum();
-                return Ok((bytes, &inner[inner.len() - behind..]));
+                let remainder: usize = chars.map(char::len_utf8).sum();
+                return Ok((bytes, &inner[inner.len() - remainder..]));
             }
-            '\\' => escape(&mut chars, &mut bytes)?,
+            '\\' => parse_escape(&mut chars, &mut bytes)?,
             c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
-    Err(WordError::Open('"'))
+    Err(WordError::UnclosedQuote('"'))
 }
 
 /// Reads what follows a backslash.
-fn escape(chars: &mut Peekable<Chars<'_>>, bytes: &mut Vec<u8>) -> Result<(), WordError> {
+fn parse_escape(chars: &mut Peekable<Chars<'_>>, bytes: &mut Vec<u8>) -> Result<(), WordError> {
     match chars.next() {
         Some('n') => bytes.push(b'\n'),
         Some('r') => bytes.push(b'\r'),
@@ -101,16 +101,16 @@ fn escape(chars: &mut Peekable<Chars<'_>>, bytes: &mut Vec<u8>) -> Result<(), Wo
             let digits: String = chars.by_ref().take(2).collect();
             let is_hex = digits.len() == 2 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
             let byte = u8::from_str_radix(&digits, 16).ok().filter(|_| is_hex);
-            bytes.push(byte.ok_or_else(|| WordError::Escape(format!("x{digits}")))?);
+            bytes.push(byte.ok_or_else(|| WordError::InvalidEscape(format!("x{digits}")))?);
         }
         Some('u') if chars.next_if_eq(&'{').is_some() => {
             let digits: String = chars.by_ref().take_while(|&c| c != '}').collect();
             let c = u32::from_str_radix(&digits, 16).ok().and_then(char::from_u32);
-            let c = c.ok_or_else(|| WordError::Escape(format!("u{{{digits}}}")))?;
+            let c = c.ok_or_else(|| WordError::InvalidEscape(format!("u{{{digits}}}")))?;
             bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
         }
-        Some(other) => return Err(WordError::Escape(other.to_string())),
-        None => return Err(WordError::Open('"')),
+        Some(other) => return Err(WordError::InvalidEscape(other.to_string())),
+        None => return Err(WordError::UnclosedQuote('"')),
     }
     Ok(())
 }
@@ -140,14 +140,14 @@ mod tests {
     }
 
     #[test]
-    fn broken_quotes_and_escapes_are_refused() {
+    fn broken_quotes_and_escapes_are_rejected() {
         for (line, error) in [
-            ("put 'a", WordError::Open('\'')),
-            (r#"put "a\"#, WordError::Open('"')),
-            (r#"put "a"b"#, WordError::Glued('"')),
-            (r#""\q""#, WordError::Escape("q".to_owned())),
-            (r#""\x+f""#, WordError::Escape("x+f".to_owned())),
-            (r#""\u{d800}""#, WordError::Escape("u{d800}".to_owned())),
+            ("put 'a", WordError::UnclosedQuote('\'')),
+            (r#"put "a\"#, WordError::UnclosedQuote('"')),
+            (r#"put "a"b"#, WordError::TextAfterQuote('"')),
+            (r#""\q""#, WordError::InvalidEscape("q".to_owned())),
+            (r#""\x+f""#, WordError::InvalidEscape("x+f".to_owned())),
+            (r#""\u{d800}""#, WordError::InvalidEscape("u{d800}".to_owned())),
         ] {
             assert_eq!(split(line), Err(error), "{line}");
         }
@@ -155,7 +155,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_in_quotes_can_be_typed_back(bytes: Vec<u8>, text: String) {
+        fn quoted_output_round_trips(bytes: Vec<u8>, text: String) {
             for bytes in [bytes, text.into_bytes()] {
                 let shown = readable(&bytes);
                 if shown.starts_with('"') || shown.starts_with("b\"") {

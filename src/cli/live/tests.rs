@@ -35,15 +35,15 @@ fn levels() -> Vec<LevelStats> {
 }
 
 #[test]
-fn the_picture_fits_any_width() {
-    let course = Course { stale: vec![0.0, 0.1, 0.4, 0.8], differing: vec![0.5; 300] };
+fn frame_fits_terminal_width() {
+    let series = TimeSeries { stale: vec![0.0, 0.1, 0.4, 0.8], differing: vec![0.5; 300] };
     for width in [20, 80, 200] {
-        let lines = picture("quickstart", &progress(4), &levels(), &course, width);
+        let lines = render_frame("quickstart", &progress(4), &levels(), &series, width);
         let widest = lines.iter().map(|line| measure_text_width(line)).max();
         assert!(width < 80 || widest <= Some(width), "{width}: {lines:#?}");
         assert!(lines.len() < 24, "{lines:#?}");
     }
-    let lines = picture("quickstart", &progress(4), &levels(), &course, 80);
+    let lines = render_frame("quickstart", &progress(4), &levels(), &series, 80);
     assert!(lines[0].starts_with("quickstart  12.4 of 40 s  [=====") && lines[0].ends_with("   ]"));
     for line in [
         "phase     replica2 crashed",
@@ -58,13 +58,13 @@ fn the_picture_fits_any_width() {
 }
 
 #[test]
-fn of_many_members_those_are_named_that_are_down() {
-    assert_eq!(members(&progress(40), 70), "39 of 40 up; down: replica2");
+fn long_node_list_names_only_down_nodes() {
+    assert_eq!(render_nodes(&progress(40), 70), "39 of 40 up; down: replica2");
 }
 
 #[test]
 fn a_pipe_gets_a_line_without_escapes() {
-    let line = line(&progress(4), &levels());
+    let line = render_line(&progress(4), &levels());
     assert_eq!(
         line,
         " 12.4 s  replica2 crashed; one: 2.30 % stale, - lately, 250 operations/s, p99 -; quorum: 0.00 % stale, - lately, \
@@ -73,7 +73,7 @@ fn a_pipe_gets_a_line_without_escapes() {
 }
 
 #[test]
-fn bars_grow_with_what_they_stand_for() {
-    assert_eq!(bars(&[0.0, 0.01, 0.5, 1.0], 1.0, 10), "▁▁▄█");
-    assert_eq!((bars(&[0.0; 5], 0.0, 3).as_str(), bars(&[], 0.0, 3).as_str()), ("▁▁▁", ""));
+fn sparkline_height_follows_value() {
+    assert_eq!(sparkline(&[0.0, 0.01, 0.5, 1.0], 1.0, 10), "▁▁▄█");
+    assert_eq!((sparkline(&[0.0; 5], 0.0, 3).as_str(), sparkline(&[], 0.0, 3).as_str()), ("▁▁▁", ""));
 }

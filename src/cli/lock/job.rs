@@ -28,7 +28,7 @@ const STOPPING: [Signal; 3] = [Signal::TSTP, Signal::TTIN, Signal::TTOU];
 /// A running command. The signals of this process are forwarded to it.
 pub(super) struct Job {
     child: Child,
-    members: Arc<JobProcesses>,
+    processes: Arc<JobProcesses>,
     forwarding: Handle,
 }
 
@@ -49,9 +49,9 @@ impl Job {
             .env("CHINWAG_FENCING_TOKEN", fencing_token.to_string())
             .spawn()?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        let members = Arc::new(JobProcesses { child: pid.expect("a new child has a pid"), unrelated });
-        let job = Self { child, members: members.clone(), forwarding: signals.handle() };
-        thread::spawn(move || signals.forever().for_each(|origin| members.forward(&origin)));
+        let job_processes = Arc::new(JobProcesses { child: pid.expect("a new child has a pid"), unrelated });
+        let job = Self { child, processes: job_processes.clone(), forwarding: signals.handle() };
+        thread::spawn(move || signals.forever().for_each(|origin| job_processes.forward(&origin)));
         Ok(job)
     }
 
@@ -69,14 +69,14 @@ impl Job {
     /// Sends SIGTERM to the job.
     pub(super) fn terminate(&self) {
         if self.child.id().is_some() {
-            processes::send(&[self.members.child], Signal::TERM);
+            processes::send(&[self.processes.child], Signal::TERM);
         }
     }
 
     /// Kills every process of the job, and waits until none is left.
     pub(super) async fn kill(&mut self) {
         self.child.kill().await.ok();
-        while let running @ [_, ..] = &self.members.running()[..] {
+        while let running @ [_, ..] = &self.processes.running()[..] {
             processes::send(running, Signal::KILL);
             sleep(KILL_INTERVAL).await;
         }

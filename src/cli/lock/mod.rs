@@ -7,7 +7,7 @@ mod job;
 mod processes;
 mod supervisor;
 
-pub(crate) use supervisor::HelperCommand;
+pub(crate) use supervisor::LockHelperCommand;
 
 use std::ffi::OsString;
 use std::io;
@@ -19,18 +19,18 @@ use chinwag_client::{Client, Expectation, RegisterError, RegisterVersion, Reques
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::connection::Connection;
-use super::failure::{Exit, Explained, Failure, NoRandomness};
+use super::connection::ConnectionArgs;
+use super::failure::{CliError, Diagnostic, Exit, RandomnessError};
 use super::output;
-use super::request::{decision_failed, read_failed};
+use super::request::{admin_failed, read_failed};
 use super::text::readable;
 use job::Job;
 
-const BUCKET: &str = "locks";
+const DEFAULT_BUCKET: &str = "locks";
 /// How often one who waits looks at the lock.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A rival waits longer by this factor: its clock may run faster than the holder's.
-const DRIFT: f64 = 1.02;
+const CLOCK_DRIFT_FACTOR: f64 = 1.02;
 
 /// Run a command while holding a lock
 ///
@@ -58,16 +58,16 @@ pub(crate) struct LockCommand {
     wait: Option<Duration>,
 
     /// A bucket of kind register; `locks` is made when it is first needed
-    #[arg(long, value_name = "NAME", default_value = BUCKET)]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_BUCKET)]
     bucket: String,
 
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 /// What the register holds, as JSON.
 #[derive(Debug, Serialize, Deserialize)]
-struct Claim {
+struct LockClaim {
     /// Host and process, for a person.
     holder: String,
     lease_ms: u32,
@@ -78,20 +78,20 @@ struct Claim {
 #[derive(Debug, thiserror::Error)]
 enum LockError {
     #[error("the register holds something else than a lock: choose another name")]
-    NoLock,
+    NotALock,
     #[error("the lock was not free in time: the command was not run")]
-    Taken,
+    WaitTimedOut,
     #[error("cannot run {}: {}", .0.display(), .1)]
     Run(OsString, #[source] io::Error),
     #[error("the lock was lost, and the command was ended: {0}")]
     Lost(String),
 }
 
-impl Explained for LockError {
+impl Diagnostic for LockError {
     fn exit(&self) -> Exit {
         match self {
-            Self::Taken => Exit::NotFound,
-            Self::NoLock | Self::Run(..) => Exit::Failed,
+            Self::WaitTimedOut => Exit::NotFound,
+            Self::NotALock | Self::Run(..) => Exit::Failed,
             Self::Lost(_) => Exit::Unknown,
         }
     }
@@ -99,7 +99,7 @@ impl Explained for LockError {
 
 fn parse_lease(text: &str) -> Result<Duration, &'static str> {
     let lease = humantime::parse_duration(text).ok();
-    lease.filter(|it| (1..=86_400).contains(&it.as_secs())).ok_or("give a time from 1s to 24h")
+    lease.filter(|duration| (1..=86_400).contains(&duration.as_secs())).ok_or("give a time from 1s to 24h")
 }
 
 /// One process's claim on a lock.
@@ -107,25 +107,27 @@ struct Lease {
     client: Client,
     key: Bytes,
     claim: Bytes,
-    length: Duration,
+    duration: Duration,
 }
 
 impl LockCommand {
-    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let host = rustix::system::uname();
-        let claim = Claim {
+        let claim = LockClaim {
             holder: format!("process {} on {}", std::process::id(), host.nodename().to_string_lossy()),
             lease_ms: self.lease.as_millis().try_into().unwrap_or(u32::MAX),
-            id: format!("{:016x}", getrandom::u64().map_err(NoRandomness)?),
+            id: format!("{:016x}", getrandom::u64().map_err(RandomnessError)?),
         };
         let lease = Lease {
             client: self.connection.client()?.bucket(&self.bucket),
             key: Bytes::copy_from_slice(self.name.as_encoded_bytes()),
             claim: serde_json::json!(claim).to_string().into(),
-            length: self.lease,
+            duration: self.lease,
         };
         match lease.client.read(lease.key.clone()).await {
-            Err(RequestError::Invalid(_)) if self.bucket == BUCKET => make_bucket(&lease.client).await?,
+            Err(RequestError::Invalid(_)) if self.bucket == DEFAULT_BUCKET => {
+                ensure_default_bucket(&lease.client).await?
+            }
             first => drop(first.map_err(read_failed)?),
         }
         let (token, since) = lease.acquire(self.wait).await?;
@@ -141,57 +143,57 @@ impl LockCommand {
         lease: &Lease,
         token: RegisterVersion,
         since: Instant,
-    ) -> Result<Exit, Failure> {
+    ) -> Result<Exit, CliError> {
         let cannot_run = |error| LockError::Run(self.command[0].clone(), error);
         let mut job = Job::start(&self.command, token).map_err(cannot_run)?;
-        let (why, lease_end) = tokio::select! {
+        let (reason, lease_end) = tokio::select! {
             biased;
-            lost = lease.keep(since) => lost,
+            lost = lease.renew_until_lost(since) => lost,
             exit = job.wait() => return Ok(exit.map_err(cannot_run)?),
         };
         job.terminate();
         if timeout_at(lease_end, job.wait()).await.is_err() {
             job.kill().await;
         }
-        Err(LockError::Lost(why).into())
+        Err(LockError::Lost(reason).into())
     }
 }
 
 /// The exit code that a shell reports for a process that exited with `code` or died of `signal`.
 fn exit_of(code: Option<i32>, signal: Option<i32>) -> Exit {
     let code = code.or_else(|| Some(128 + signal?));
-    code.and_then(|code| code.try_into().ok()).map_or(Exit::Failed, Exit::As)
+    code.and_then(|code| code.try_into().ok()).map_or(Exit::Failed, Exit::Child)
 }
 
-async fn make_bucket(client: &Client) -> Result<(), Failure> {
-    if !client.buckets().await.map_err(read_failed)?.iter().any(|it| it.name == BUCKET) {
-        output::note(&format!("making the bucket {BUCKET}"));
+async fn ensure_default_bucket(client: &Client) -> Result<(), CliError> {
+    if !client.buckets().await.map_err(read_failed)?.iter().any(|it| it.name == DEFAULT_BUCKET) {
+        output::print_stderr(&format!("making the bucket {DEFAULT_BUCKET}"));
         let bucket = BucketSettings {
-            name: BUCKET.to_owned(),
+            name: DEFAULT_BUCKET.to_owned(),
             kind: Some(BucketKind::Register),
             ..BucketSettings::default()
         };
-        client.create_bucket(bucket).await.map_err(decision_failed)?;
+        client.create_bucket(bucket).await.map_err(admin_failed)?;
     }
     Ok(())
 }
 
 impl Lease {
     /// Waits for the lock; returns the fencing token, and since when the lease runs.
-    async fn acquire(&self, wait: Option<Duration>) -> Result<(RegisterVersion, Instant), Failure> {
-        let (began, mut watched, mut said) = (Instant::now(), None, String::new());
+    async fn acquire(&self, wait: Option<Duration>) -> Result<(RegisterVersion, Instant), CliError> {
+        let (start, mut watched, mut last_reason) = (Instant::now(), None, String::new());
         loop {
-            let waits_for = match self.client.read(self.key.clone()).await {
+            let reason = match self.client.read(self.key.clone()).await {
                 Err(error @ (RequestError::Invalid(_) | RequestError::WrongKind(_))) => {
                     return Err(read_failed(error));
                 }
                 Err(error) => error.to_string(),
-                Ok(held) => match self.unless_held(held, &mut watched)? {
+                Ok(current) => match self.acquire_precondition(current, &mut watched)? {
                     Err(holder) => format!("it is held by {}", readable(holder.as_bytes())),
                     Ok(expect) => {
                         let since = Instant::now();
                         match self.client.cas(self.key.clone(), expect, self.claim.clone()).await {
-                            Ok(token) if since.elapsed() < self.length / 2 => return Ok((token, since)),
+                            Ok(token) if since.elapsed() < self.duration / 2 => return Ok((token, since)),
                             Ok(_) => "the cluster is too slow for this --lease".to_owned(),
                             Err(RegisterError::Mismatch { .. }) => continue,
                             Err(error) => error.to_string(),
@@ -199,47 +201,47 @@ impl Lease {
                     }
                 },
             };
-            if waits_for != said {
-                output::note(&format!("waiting for {}: {waits_for}", readable(&self.key)));
-                said = waits_for;
+            if reason != last_reason {
+                output::print_stderr(&format!("waiting for {}: {reason}", readable(&self.key)));
+                last_reason = reason;
             }
-            if wait.is_some_and(|it| began.elapsed() >= it) {
-                return Err(LockError::Taken.into());
+            if wait.is_some_and(|limit| start.elapsed() >= limit) {
+                return Err(LockError::WaitTimedOut.into());
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// What to expect in taking the lock now, or who holds it. `watched` is the last version seen, and since when.
-    fn unless_held(
+    fn acquire_precondition(
         &self,
-        held: Option<VersionedValue>,
+        current: Option<VersionedValue>,
         watched: &mut Option<(RegisterVersion, Instant)>,
     ) -> Result<Result<Expectation, String>, LockError> {
-        let Some(VersionedValue { value, version }) = held else { return Ok(Ok(Expectation::Absent)) };
-        let Claim { holder, lease_ms, .. } =
-            serde_json::from_slice(&value).map_err(|_other| LockError::NoLock)?;
+        let Some(VersionedValue { value, version }) = current else { return Ok(Ok(Expectation::Absent)) };
+        let LockClaim { holder, lease_ms, .. } =
+            serde_json::from_slice(&value).map_err(|_other| LockError::NotALock)?;
         watched.take_if(|(seen, _)| *seen != version);
         let (_, since) = watched.get_or_insert_with(|| (version, Instant::now()));
-        let is_over = since.elapsed() > Duration::from_millis(lease_ms.into()).mul_f64(DRIFT);
-        Ok(if is_over || value == self.claim { Ok(Expectation::Version(version)) } else { Err(holder) })
+        let is_expired = since.elapsed() > Duration::from_millis(lease_ms.into()).mul_f64(CLOCK_DRIFT_FACTOR);
+        Ok(if is_expired || value == self.claim { Ok(Expectation::Version(version)) } else { Err(holder) })
     }
 
     /// Renews the lease until that fails with a fifth of it left; returns why, and when it ends.
-    async fn keep(&self, mut since: Instant) -> (String, Instant) {
+    async fn renew_until_lost(&self, mut since: Instant) -> (String, Instant) {
         loop {
-            sleep_until((since + self.length / 4).max(Instant::now() + POLL)).await;
-            let (sent, last_chance) = (Instant::now(), since + self.length * 4 / 5);
+            sleep_until((since + self.duration / 4).max(Instant::now() + POLL_INTERVAL)).await;
+            let (sent, deadline) = (Instant::now(), since + self.duration * 4 / 5);
             let renewal =
                 self.client.cas(self.key.clone(), Expectation::Value(self.claim.clone()), self.claim.clone());
-            match timeout_at(last_chance, renewal).await {
+            match timeout_at(deadline, renewal).await {
                 Ok(Ok(_)) => since = sent,
                 Ok(Err(RegisterError::Mismatch { .. })) => {
                     return ("somebody has taken or deleted it".to_owned(), Instant::now());
                 }
-                Ok(Err(_)) if Instant::now() + POLL < last_chance => {}
+                Ok(Err(_)) if Instant::now() + POLL_INTERVAL < deadline => {}
                 Ok(Err(_)) | Err(_) => {
-                    return ("its lease could not be renewed in time".to_owned(), since + self.length);
+                    return ("its lease could not be renewed in time".to_owned(), since + self.duration);
                 }
             }
         }
@@ -253,7 +255,9 @@ impl Lease {
             .await
         {
             Ok(_) | Err(RegisterError::Mismatch { .. }) => {}
-            Err(error) => output::note(&format!("warning: the lock stays until its lease is over: {error}")),
+            Err(error) => {
+                output::print_stderr(&format!("warning: the lock stays until its lease is over: {error}"))
+            }
         }
     }
 }

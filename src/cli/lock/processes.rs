@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parent_is_found_behind_any_program_name() {
+    fn parent_pid_is_parsed_despite_odd_program_name() {
         let stat = |state, threads| format!("7 (a) R 1 (b) {state} 42 {}{threads} 0", "0 ".repeat(15));
         let parents =
             [stat("S", 1), stat("Z", 1), stat("Z", 2)].map(|text| parent_if_running(text.as_bytes()));

@@ -20,7 +20,7 @@ use signal_hook::iterator::Signals;
 
 use super::processes::{self, ProcessTable};
 use super::{LockError, exit_of};
-use crate::cli::failure::{Exit, Failure};
+use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
 /// The time between SIGTERM and SIGKILL for the processes that an interrupted command leaves behind.
@@ -32,8 +32,8 @@ const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal
 
 /// A helper process of `chinwag lock`
 #[derive(Debug, clap::Args)]
-pub(crate) struct HelperCommand {
-    stage: Stage,
+pub(crate) struct LockHelperCommand {
+    stage: HelperStage,
     /// The pid of the process that started this one
     parent: i32,
     #[arg(last = true, required = true)]
@@ -41,7 +41,7 @@ pub(crate) struct HelperCommand {
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum Stage {
+enum HelperStage {
     Supervise,
     Exec,
 }
@@ -64,11 +64,11 @@ fn direct(command: &[OsString]) -> Command {
     direct
 }
 
-impl HelperCommand {
-    pub(crate) fn run(self) -> Result<Exit, Failure> {
+impl LockHelperCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         let outcome = match self.stage {
-            Stage::Supervise => self.supervise(),
-            Stage::Exec => self.exec(),
+            HelperStage::Supervise => self.supervise(),
+            HelperStage::Exec => self.exec(),
         };
         outcome.map_err(|error| LockError::Run(self.command[0].clone(), error).into())
     }
@@ -91,7 +91,7 @@ impl HelperCommand {
         if self.is_orphan() {
             return Ok(Exit::Failed);
         }
-        let mut tree = Tree {
+        let mut tree = ProcessTree {
             command: Pid::from_child(&helper("exec", &self.command).spawn()?),
             status: None,
             is_interrupted: false,
@@ -115,7 +115,7 @@ impl HelperCommand {
 }
 
 /// The command and its descendants.
-struct Tree {
+struct ProcessTree {
     command: Pid,
     /// How the command ended, once it has.
     status: Option<WaitStatus>,
@@ -125,7 +125,7 @@ struct Tree {
     is_ending: bool,
 }
 
-impl Tree {
+impl ProcessTree {
     fn forward(&mut self, signal: Signal) {
         let is_terminating = TERMINATING.contains(&signal);
         self.is_interrupted |= is_terminating;
@@ -155,7 +155,7 @@ impl Tree {
                 kill_descendants();
             });
         } else if self.status.is_some() && was_running {
-            output::note(
+            output::print_stderr(
                 "the command has ended; the lock is held until its background processes have ended too",
             );
         }

@@ -7,7 +7,7 @@ use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings};
 use chinwag_node::{Node, WallClock};
 
 use super::SystemClock;
-use crate::cli::failure::{Failure, NoRandomness};
+use crate::cli::failure::{CliError, RandomnessError};
 use crate::cli::gateway;
 
 /// A node's gateway. It hands requests for keys to the node directly. Requests for registers go through a QUIC client, which
@@ -25,7 +25,7 @@ impl NodeGateway {
         mut address: SocketAddr,
         secret: &ClusterSecret,
         allowed_hosts: Vec<String>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CliError> {
         if address.ip().is_unspecified() {
             address.set_ip(if address.is_ipv4() {
                 Ipv4Addr::LOCALHOST.into()
@@ -33,7 +33,7 @@ impl NodeGateway {
                 Ipv6Addr::LOCALHOST.into()
             });
         }
-        let register_client = Client::new(&[address], &mint(secret)?)?;
+        let register_client = Client::new(&[address], &mint_client_credential(secret)?)?;
         let gateway = listener.serve(GatewaySettings {
             client: Client::in_process(node.in_process()),
             is_embedded: true,
@@ -47,7 +47,7 @@ impl NodeGateway {
         gateway::refresh(&self.gateway, Some(secret));
         let renew =
             |credential| Ok(self.register_client.set_credential(&credential).map_err(SetupError::from)?);
-        if let Err(error) = mint(secret).and_then(renew) {
+        if let Err(error) = mint_client_credential(secret).and_then(renew) {
             tracing::warn!(%error, "the gateway keeps its previous client certificate");
         }
     }
@@ -59,8 +59,8 @@ impl NodeGateway {
     }
 }
 
-fn mint(secret: &ClusterSecret) -> Result<Credential, Failure> {
+fn mint_client_credential(secret: &ClusterSecret) -> Result<Credential, CliError> {
     let mut key_seed = [0; 32];
-    getrandom::fill(&mut key_seed).map_err(NoRandomness)?;
+    getrandom::fill(&mut key_seed).map_err(RandomnessError)?;
     Ok(Credential::mint(secret, Role::Client, key_seed, SystemClock.now()).map_err(SetupError::from)?)
 }

@@ -2,10 +2,10 @@
 
 mod http;
 mod memory;
+mod priority;
 mod running;
 mod settings;
 mod threads;
-mod urgent;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -24,17 +24,17 @@ use chinwag_node::{
 };
 use tokio::runtime::Runtime;
 
-use super::addresses::{Addresses, AddressesError};
-use super::backup::note_address;
-use super::buckets::BucketSettingsError;
+use super::addresses::{AddressesError, PersistedAddresses};
+use super::backup::persist_client_address;
+use super::buckets::BucketTableError;
 use super::connection::AddressError;
-use super::failure::{Exit, Explained, Failure, NoRandomness};
-use super::log::Log;
-use super::signals::Orders;
+use super::failure::{CliError, Diagnostic, Exit, RandomnessError};
+use super::log::Logger;
+use super::signals::ServerSignals;
 use super::{panics, secret, store};
 use http::NodeGateway;
-use running::Running;
-use settings::Settings;
+use running::NodeProcess;
+use settings::NodeSettings;
 pub(crate) use settings::Switch;
 
 /// Run a member of a cluster
@@ -51,12 +51,12 @@ pub(crate) struct NodeCommand {
     config: Option<PathBuf>,
 
     #[command(flatten)]
-    settings: Settings,
+    settings: NodeSettings,
 }
 
 /// A member did not start, or could not go on.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NodeError {
+pub(crate) enum NodeCommandError {
     #[error("cannot read {}: {source}", path.display())]
     ReadFile { path: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
@@ -76,15 +76,15 @@ pub(crate) enum NodeError {
     #[error(transparent)]
     Preset(#[from] PresetError),
     #[error("a preset fixes {0}: leave --{0} out")]
-    PresetFixes(&'static str),
+    FixedByPreset(&'static str),
     #[error(transparent)]
     Partitions(#[from] PartitionsError),
     #[error(transparent)]
     Partitioner(#[from] PartitionerError),
     #[error(transparent)]
-    Copies(#[from] ReplicationFactorError),
+    ReplicationFactor(#[from] ReplicationFactorError),
     #[error(transparent)]
-    Buckets(#[from] BucketSettingsError),
+    Buckets(#[from] BucketTableError),
     #[error("--{flag} {text}: {reason}")]
     Time { flag: &'static str, text: String, reason: String },
     #[error("--{flag} {text}: a size is a number and a unit, e.g. 512MiB")]
@@ -109,17 +109,14 @@ pub(crate) enum NodeError {
     Thread(#[source] io::Error),
 }
 
-impl Explained for NodeError {
+impl Diagnostic for NodeCommandError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Seed(error) => error.hint(),
-            Self::Open(EngineOpenError::Corrupt { .. }) => Some(store::START_EMPTY.to_owned()),
+            Self::Open(EngineOpenError::Corrupt { .. }) => Some(store::START_EMPTY_HINT.to_owned()),
             Self::Addresses(_) => Some("--listen HOST:PORT says it anew".to_owned()),
             Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
-                hint_about_listening(
-                    if *channel == "gossip" { "--gossip-listen" } else { "--listen" },
-                    source,
-                )
+                bind_error_hint(if *channel == "gossip" { "--gossip-listen" } else { "--listen" }, source)
             }
             _ => None,
         }
@@ -127,7 +124,7 @@ impl Explained for NodeError {
 }
 
 /// What can be done about an address that the system does not give.
-fn hint_about_listening(flag: &str, error: &io::Error) -> Option<String> {
+fn bind_error_hint(flag: &str, error: &io::Error) -> Option<String> {
     match error.kind() {
         io::ErrorKind::AddrInUse => Some(format!("another process listens there: {flag} names another port")),
         io::ErrorKind::AddrNotAvailable => Some(format!(
@@ -153,96 +150,109 @@ impl WallClock for SystemClock {
     fn time_suspended(&self) -> Duration {
         use rustix::time::{ClockId, clock_gettime};
 
-        let [awake, in_all] = [ClockId::Monotonic, ClockId::Boottime].map(|clock| {
+        let [awake, since_boot] = [ClockId::Monotonic, ClockId::Boottime].map(|clock| {
             let time = clock_gettime(clock);
             Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
         });
-        in_all.saturating_sub(awake)
+        since_boot.saturating_sub(awake)
     }
 }
 
 impl NodeCommand {
-    fn settings(&self) -> Result<Settings, NodeError> {
+    fn settings(&self) -> Result<NodeSettings, NodeCommandError> {
         let file = self.config.as_deref().map(settings::read_config).transpose()?;
-        Ok(self.settings.clone().over(file.unwrap_or_default()))
+        Ok(self.settings.clone().with_fallback(file.unwrap_or_default()))
     }
 
-    pub(crate) fn run(self, runtime: Runtime) -> Result<Exit, Failure> {
+    pub(crate) fn run(self, runtime: Runtime) -> Result<Exit, CliError> {
         panics::exit_on_panic();
         chinwag_allocator::keep_freed_memory();
-        let (mut executor, urgent) = urgent::Executor::new(runtime);
-        let (running, orders, appender) = executor.block_on(self.start(urgent))?;
-        Ok(threads::run(executor, appender, running.serve(orders)).map_err(NodeError::Thread)??)
+        let (mut executor, priority_spawner) = priority::PriorityExecutor::new(runtime);
+        let (running, signals, appender) = executor.block_on(self.start(priority_spawner))?;
+        Ok(threads::run(executor, appender, running.serve(signals)).map_err(NodeCommandError::Thread)??)
     }
 
-    async fn start(self, urgent: urgent::Urgent) -> Result<(Running, Orders, WalAppender), Failure> {
-        let given = self.settings()?;
-        let mut settings = given.clone();
-        let log = Log::start(
-            settings.log(),
+    async fn start(
+        self,
+        priority_spawner: priority::PrioritySpawner,
+    ) -> Result<(NodeProcess, ServerSignals, WalAppender), CliError> {
+        let initial_settings = self.settings()?;
+        let mut settings = initial_settings.clone();
+        let log = Logger::start(
+            settings.log_filter(),
             settings.log_format.unwrap_or_default(),
             settings.log_file.as_deref(),
         )?;
-        let followed = secret::Followed::read(
+        let secret_file = secret::ReloadableSecret::read(
             settings.secret.as_deref().unwrap_or_else(|| Path::new("cluster.secret")),
         )?;
         let mut config = settings.config()?;
         let directory = settings.data.clone().unwrap_or_else(|| PathBuf::from(config.name.as_str()));
         if settings.listen.is_none() && settings.replicas.is_none() {
-            settings.listen_as_before(Addresses::read(&directory).map_err(NodeError::from)?);
+            settings.reuse_addresses(PersistedAddresses::read(&directory).map_err(NodeCommandError::from)?);
             config = settings.config()?;
         }
-        let names = settings.look_up(&mut config).await?;
+        let resolver = settings.resolve_addresses(&mut config).await?;
         // Before the directory is made.
-        config.validate().map_err(NodeError::from)?;
+        config.validate().map_err(NodeCommandError::from)?;
         let listener = settings.listener().await?;
         let is_new = !directory.exists();
         let durability = settings.durability()?;
         let options =
             DiskOptions { durability, memory_bytes: config.limits.memory / 4, ..DiskOptions::default() };
-        let engine = Arc::new(DiskEngine::open(&directory, options).map_err(NodeError::from)?);
+        let engine = Arc::new(DiskEngine::open(&directory, options).map_err(NodeCommandError::from)?);
         let mut seed = [0; 32];
-        getrandom::fill(&mut seed).map_err(NoRandomness)?;
-        let parts = Environment {
+        getrandom::fill(&mut seed).map_err(RandomnessError)?;
+        let environment = Environment {
             sockets: Arc::new(UdpSockets),
             runtime: Arc::new(quinn::TokioRuntime),
-            gossip_runtime: Arc::new(urgent),
+            gossip_runtime: Arc::new(priority_spawner),
             clock: Arc::new(SystemClock),
             tls: TlsEnvironment::default(),
             engine: engine.clone(),
             seed,
             tracer: None,
         };
-        let started = config.clone();
-        let node = Node::start(config, &followed.secret, parts).await.map_err(NodeError::from)?;
+        let startup_config = config.clone();
+        let node =
+            Node::start(config, &secret_file.secret, environment).await.map_err(NodeCommandError::from)?;
         // Before anybody is told: who reads that the member serves may stop it at once, and it is to stop cleanly.
-        let orders = Orders::new().map_err(NodeError::Signal)?;
-        note_address(&directory, node.address());
-        note_addresses(&directory, &started, settings.advertise, &node);
-        announce(&started.name, &node, listener.as_ref(), &directory, is_new);
-        let address = listen_address(&started, &node);
+        let signals = ServerSignals::new().map_err(NodeCommandError::Signal)?;
+        persist_client_address(&directory, node.address());
+        persist_addresses(&directory, &startup_config, settings.advertise, &node);
+        announce(&startup_config.name, &node, listener.as_ref(), &directory, is_new);
+        let address = listen_address(&startup_config, &node);
         let serve = |listener| {
-            NodeGateway::start(listener, &node, address, &followed.secret, settings.http_allow_host)
+            NodeGateway::start(listener, &node, address, &secret_file.secret, settings.http_allow_host)
         };
         let gateway = listener.map(serve).transpose()?;
-        tell_if_alone(&started, &node);
-        let memory = memory::Limit::new(started.limits.memory);
-        let running = Running { command: self, given, log, followed, names, node, gateway, memory };
-        Ok((running, orders, engine.appender()))
+        log_if_alone(&startup_config, &node);
+        let memory = memory::MemoryGovernor::new(startup_config.limits.memory);
+        let running = NodeProcess {
+            command: self,
+            initial_settings,
+            log,
+            secret_file,
+            resolver,
+            node,
+            gateway,
+            memory,
+        };
+        Ok((running, signals, engine.appender()))
     }
 }
 
 /// The address on which the node listens for clients and peers. The system may have chosen the port.
-fn listen_address(started: &Config, node: &Node) -> SocketAddr {
-    if started.advertise.is_none() { node.address() } else { started.listen }
+fn listen_address(config: &Config, node: &Node) -> SocketAddr {
+    if config.advertise.is_none() { node.address() } else { config.listen }
 }
 
 /// Says in a member's directory which addresses it has, for a restart that is told none.
-fn note_addresses(directory: &Path, started: &Config, advertise: Option<String>, node: &Node) {
-    let addresses = Addresses {
-        listen: Some(listen_address(started, node)),
+fn persist_addresses(directory: &Path, config: &Config, advertise: Option<String>, node: &Node) {
+    let addresses = PersistedAddresses {
+        listen: Some(listen_address(config, node)),
         advertise,
-        gossip_listen: started.gossip_listen,
+        gossip_listen: config.gossip_listen,
     };
     if let Err(error) = addresses.write(directory) {
         tracing::warn!(%error, "the addresses could not be noted: give --listen at the next start, too");
@@ -250,9 +260,9 @@ fn note_addresses(directory: &Path, started: &Config, advertise: Option<String>,
 }
 
 /// A member that was to join others and was not told where they are looks like any other, but for the keys it lacks.
-fn tell_if_alone(started: &Config, node: &Node) {
+fn log_if_alone(config: &Config, node: &Node) {
     let address = node.address();
-    if !started.more_seeds && node.members().len() == 1 && started.seeds.iter().all(|&seed| seed == address) {
+    if !config.more_seeds && node.members().len() == 1 && config.seeds.iter().all(|&seed| seed == address) {
         tracing::info!(
             "alone in a cluster of its own: others join it with --seed {address}; to join theirs, start it with --seed and \
              the address of any of them"
@@ -267,7 +277,7 @@ fn announce(name: &Name, node: &Node, http: Option<&GatewayListener>, directory:
         "member {name} listens on {} (gossip on {}){}, data in {}{}",
         node.address(),
         node.gossip_address(),
-        http.map(|it| format!(", serves {}", it.url())).unwrap_or_default(),
+        http.map(|listener| format!(", serves {}", listener.url())).unwrap_or_default(),
         directory.display(),
         if is_new { " (new)" } else { "" }
     );
@@ -281,12 +291,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reason_not_to_listen_has_a_hint_of_its_own() {
-        let hint = |flag, kind: io::ErrorKind| hint_about_listening(flag, &kind.into()).unwrap_or_default();
+    fn each_bind_error_has_its_own_hint() {
+        let hint = |flag, kind: io::ErrorKind| bind_error_hint(flag, &kind.into()).unwrap_or_default();
         assert!(hint("--listen", io::ErrorKind::AddrInUse).contains("another process"));
         assert!(hint("--gossip-listen", io::ErrorKind::AddrInUse).contains("--gossip-listen names"));
-        let elsewhere = hint("--listen", io::ErrorKind::AddrNotAvailable);
-        assert!(elsewhere.contains("no such address") && !elsewhere.contains("process"), "{elsewhere}");
+        let not_available = hint("--listen", io::ErrorKind::AddrNotAvailable);
+        assert!(
+            not_available.contains("no such address") && !not_available.contains("process"),
+            "{not_available}"
+        );
         assert!(hint("--listen", io::ErrorKind::PermissionDenied).contains("1024"));
         assert_eq!(hint("--listen", io::ErrorKind::OutOfMemory), "");
     }

@@ -4,32 +4,32 @@ use chinwag_node::{Node, NodeFailure};
 use sd_notify::NotifyState;
 
 use super::http::NodeGateway;
-use super::memory::Limit;
-use super::settings::Settings;
-use super::{NodeCommand, NodeError};
-use crate::cli::failure::{Exit, Failure};
-use crate::cli::log::Log;
-use crate::cli::names::Names;
+use super::memory::MemoryGovernor;
+use super::settings::NodeSettings;
+use super::{NodeCommand, NodeCommandError};
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::log::Logger;
+use crate::cli::resolver::AddressResolver;
 use crate::cli::secret;
-use crate::cli::signals::{Order, Orders};
+use crate::cli::signals::{ServerAction, ServerSignals};
 
-pub(super) struct Running {
+pub(super) struct NodeProcess {
     pub(super) command: NodeCommand,
     /// The settings at the start, with the log's file as it is now.
-    pub(super) given: Settings,
-    pub(super) log: Log,
-    pub(super) followed: secret::Followed,
-    pub(super) names: Names,
+    pub(super) initial_settings: NodeSettings,
+    pub(super) log: Logger,
+    pub(super) secret_file: secret::ReloadableSecret,
+    pub(super) resolver: AddressResolver,
     pub(super) node: Node,
     pub(super) gateway: Option<NodeGateway>,
-    pub(super) memory: Limit,
+    pub(super) memory: MemoryGovernor,
 }
 
-impl Running {
+impl NodeProcess {
     /// Runs the member until a signal or a failure, then stops it. A second signal does not wait for the stop.
-    pub(super) async fn serve(mut self, mut orders: Orders) -> Result<Exit, NodeError> {
+    pub(super) async fn serve(mut self, mut signals: ServerSignals) -> Result<Exit, NodeCommandError> {
         notify(NotifyState::Ready);
-        let failure = self.follow(&mut orders).await;
+        let failure = self.run_until_stopped(&mut signals).await;
         notify(NotifyState::Stopping);
         match &failure {
             None => tracing::info!("stopping; a second signal stops at once"),
@@ -50,47 +50,47 @@ impl Running {
             stopped = stopping => match failure {
                 Some(NodeFailure::Store(_) | NodeFailure::Panicked(_)) => Ok(Exit::Failed),
                 Some(failure @ NodeFailure::Rejected(_)) => Err(failure.into()),
-                None => stopped.map(|()| Exit::Done).map_err(NodeError::from),
+                None => stopped.map(|()| Exit::Success).map_err(NodeCommandError::from),
             },
-            () = orders.ending.asked() => Ok(Exit::Failed),
+            () = signals.shutdown.recv() => Ok(Exit::Failed),
         }
     }
 
-    async fn follow(&mut self, orders: &mut Orders) -> Option<NodeFailure> {
+    async fn run_until_stopped(&mut self, signals: &mut ServerSignals) -> Option<NodeFailure> {
         loop {
-            let order = tokio::select! {
+            let action = tokio::select! {
                 biased;
-                order = orders.next() => order,
+                action = signals.next() => action,
                 failure = self.node.failure() => return Some(failure),
                 () = self.node.decommissioned() => {
                     tracing::info!("this member has left or was removed, and holds nothing: its data directory can be deleted");
-                    Order::End
+                    ServerAction::Shutdown
                 }
-                never = self.names.follow(&self.node) => match never {},
-                never = self.memory.hold(&self.node) => match never {},
+                never = self.resolver.run(&self.node) => match never {},
+                never = self.memory.enforce(&self.node) => match never {},
             };
-            match order {
-                Order::End => return None,
-                Order::Reload => self.reload(),
-                Order::Refresh => self.refresh(),
+            match action {
+                ServerAction::Shutdown => return None,
+                ServerAction::Reload => self.reload(),
+                ServerAction::Refresh => self.refresh(),
             }
             if self.node.is_idle() {
-                chinwag_allocator::give_back();
+                chinwag_allocator::release_memory();
             }
         }
     }
 
     fn refresh(&mut self) {
-        let secret = self.followed.changed();
-        if let Some(Err(error)) = secret.map(|it| self.node.set_secret(it)) {
+        let secret = self.secret_file.reload();
+        if let Some(Err(error)) = secret.map(|secret| self.node.set_secret(secret)) {
             tracing::error!(%error, "handshakes go by the secret as it was");
         }
-        self.gateway.as_ref().inspect(|gateway| gateway.refresh(&self.followed.secret));
+        self.gateway.as_ref().inspect(|gateway| gateway.refresh(&self.secret_file.secret));
     }
 
     fn reload(&mut self) {
-        let needs_restart = self.take_settings();
-        if let Err(error) = self.log.reopen(self.given.log_file.as_deref()) {
+        let needs_restart = self.reload_settings();
+        if let Err(error) = self.log.reopen(self.initial_settings.log_file.as_deref()) {
             tracing::warn!(%error, "the log goes where it went");
         }
         self.refresh();
@@ -104,16 +104,16 @@ impl Running {
     }
 
     /// Takes all of the settings that can change, or none. Returns whether others have changed too.
-    fn take_settings(&mut self) -> Result<bool, Failure> {
+    fn reload_settings(&mut self) -> Result<bool, CliError> {
         let settings = self.command.settings()?;
         let mut config = settings.config()?;
         config.advertise = Some(self.node.address());
-        config.validate().map_err(NodeError::from)?;
+        config.validate().map_err(NodeCommandError::from)?;
         let seeds = settings.seeds(&config)?;
-        self.log.filter(settings.log())?;
+        self.log.set_filter(settings.log_filter())?;
         self.node.set_repair_bandwidth(config.limits.repair_bandwidth);
-        (self.names.seeds, self.given.log_file) = (seeds, settings.log_file.clone());
-        Ok(settings.fixed() != self.given.fixed())
+        (self.resolver.seeds, self.initial_settings.log_file) = (seeds, settings.log_file.clone());
+        Ok(settings.without_reloadable() != self.initial_settings.without_reloadable())
     }
 }
 

@@ -15,18 +15,18 @@ use chinwag_node::membership::{
 use chinwag_node::storage::Durability;
 use serde::Deserialize;
 
-use super::NodeError;
-use crate::cli::addresses::Addresses;
+use super::NodeCommandError;
+use crate::cli::addresses::PersistedAddresses;
 use crate::cli::buckets;
 use crate::cli::connection::with_port;
-use crate::cli::failure::Failure;
+use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
-use crate::cli::names::Names;
+use crate::cli::resolver::AddressResolver;
 
 /// All that can be set, by flag or in the file.
 #[derive(Debug, Clone, Default, PartialEq, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-pub(super) struct Settings {
+pub(super) struct NodeSettings {
     /// The member's name, its identity in the cluster: 1 to 64 letters, digits, `.`, `_` or `-`
     #[arg(long, env = "CHINWAG_NAME")]
     name: Option<String>,
@@ -37,16 +37,16 @@ pub(super) struct Settings {
     #[arg(long, env = "CHINWAG_DATA", value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
     /// Where it takes clients and members, UDP [default: where it did before, 127.0.0.1:7001 at first]
-    #[arg(long, env = "CHINWAG_LISTEN", value_name = "ADDR", value_parser = address)]
+    #[arg(long, env = "CHINWAG_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
     pub(super) listen: Option<SocketAddr>,
     /// The address the others are told, if it is not the one of --listen: HOST or HOST:PORT
     #[arg(long, env = "CHINWAG_ADVERTISE", value_name = "ADDR")]
     pub(super) advertise: Option<String>,
     /// Where it takes gossip, UDP [default: the host of --listen, a port the system chooses]
-    #[arg(long, env = "CHINWAG_GOSSIP_LISTEN", value_name = "ADDR", value_parser = address)]
+    #[arg(long, env = "CHINWAG_GOSSIP_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
     gossip_listen: Option<SocketAddr>,
     /// Where it takes HTTP, with a dashboard and metrics. Anywhere but on loopback it needs --http-cert and --http-key [default: nowhere]
-    #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", value_parser = address)]
+    #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", value_parser = parse_listen_address)]
     http: Option<SocketAddr>,
     /// A PEM file with the certificate chain for TLS. With it every request needs a token from `chinwag token new`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE")]
@@ -93,7 +93,7 @@ pub(super) struct Settings {
     weight: Option<NonZeroU16>,
     /// When it is admitted [default: auto]
     #[arg(long, env = "CHINWAG_JOIN", value_name = "WHEN")]
-    join: Option<Join>,
+    join: Option<JoinMode>,
     /// Whether a read hands what it merged to replicas that had less [default: on]
     #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "SWITCH")]
     read_repair: Option<Switch>,
@@ -132,14 +132,14 @@ pub(super) struct Settings {
 }
 
 /// An address to listen on: names may stand for several, and so are none.
-fn address(text: &str) -> Result<SocketAddr, String> {
+fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_malformed| "an address is IP:PORT, such as 127.0.0.1:7001".to_owned())
 }
 
 /// When a newcomer is admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Join {
+enum JoinMode {
     /// Once it has stayed for five seconds; at once while the cluster has no data, or fewer members than N
     Auto,
     /// With `chinwag join` or `chinwag replace`
@@ -154,9 +154,9 @@ pub(crate) enum Switch {
     Off,
 }
 
-impl Settings {
+impl NodeSettings {
     /// These settings where they are given, `file`'s otherwise.
-    pub(super) fn over(self, file: Self) -> Self {
+    pub(super) fn with_fallback(self, file: Self) -> Self {
         Self {
             name: self.name.or(file.name),
             secret: self.secret.or(file.secret),
@@ -198,27 +198,27 @@ impl Settings {
     }
 
     /// Without those that can change while the member runs.
-    pub(super) fn fixed(&self) -> Self {
+    pub(super) fn without_reloadable(&self) -> Self {
         Self { log: None, log_file: None, seed: Vec::new(), repair_bandwidth: None, ..self.clone() }
     }
 
-    pub(super) fn log(&self) -> &str {
+    pub(super) fn log_filter(&self) -> &str {
         // The database's own lines are for its authors; what comes of them the store says in its words.
         self.log.as_deref().unwrap_or("info,lsm_tree=off")
     }
 
-    pub(super) fn config(&self) -> Result<Config, NodeError> {
-        let name = Name::new(self.name.as_deref().ok_or(NodeError::NameMissing)?)?;
+    pub(super) fn config(&self) -> Result<Config, NodeCommandError> {
+        let name = Name::new(self.name.as_deref().ok_or(NodeCommandError::NameMissing)?)?;
         let mut config = Config::new(name, SocketAddr::from(([127, 0, 0, 1], 7001)));
         let preset = self.preset.as_deref().map(str::parse::<Preset>).transpose()?;
         if let Some(path) = &self.replicas {
-            place(&mut config, path, preset)?;
+            apply_replicas_file(&mut config, path, preset)?;
         }
         config.listen = self.listen.unwrap_or(config.listen);
 
         config.gossip_listen = self.gossip_listen;
         (config.placement.zone, config.placement.weight) = (self.zone.clone(), self.weight);
-        config.placement.joins_manually = self.join == Some(Join::Manual);
+        config.placement.joins_manually = self.join == Some(JoinMode::Manual);
         config.repair.read_repair = self.read_repair != Some(Switch::Off);
         config.repair.hinted_handoff = self.hinted_handoff != Some(Switch::Off);
         config.repair.anti_entropy = match self.anti_entropy.as_deref() {
@@ -230,17 +230,17 @@ impl Settings {
         config.limits.value_bytes = self.value_limit.unwrap_or(config.limits.value_bytes);
         if let Some(text) = &self.memory {
             let size = text.parse::<ByteSize>();
-            let bad = |_reason| NodeError::Size { flag: "memory", text: text.clone() };
-            config.limits.memory = size.map_err(bad)?.as_u64();
+            let invalid_size = |_reason| NodeCommandError::Size { flag: "memory", text: text.clone() };
+            config.limits.memory = size.map_err(invalid_size)?.as_u64();
         }
-        config.buckets = buckets::buckets(&self.buckets, self.last_write_wins)?;
+        config.buckets = buckets::parse_buckets(&self.buckets, self.last_write_wins)?;
         match preset {
             Some(preset) => self.with_preset(config, preset),
             None => self.with_ring(config),
         }
     }
 
-    fn with_preset(&self, config: Config, preset: Preset) -> Result<Config, NodeError> {
+    fn with_preset(&self, config: Config, preset: Preset) -> Result<Config, NodeCommandError> {
         let fixed = [
             ("partitions", self.partitions.is_some()),
             ("partitioner", self.partitioner.is_some()),
@@ -248,12 +248,12 @@ impl Settings {
             ("tokens", self.tokens.is_some()),
         ];
         match fixed.into_iter().find(|(_, given)| *given) {
-            Some((flag, _)) => Err(NodeError::PresetFixes(flag)),
+            Some((flag, _)) => Err(NodeCommandError::FixedByPreset(flag)),
             None => Ok(config.with_preset(preset)?),
         }
     }
 
-    fn with_ring(&self, mut config: Config) -> Result<Config, NodeError> {
+    fn with_ring(&self, mut config: Config) -> Result<Config, NodeCommandError> {
         if let Some(count) = self.partitions {
             config.parameters.partitions = Partitions::new(count)?;
         }
@@ -270,40 +270,47 @@ impl Settings {
     }
 
     /// Has a member that is told no address take those it had.
-    pub(super) fn listen_as_before(&mut self, before: Addresses) {
-        self.listen = before.listen;
-        self.advertise = self.advertise.take().or(before.advertise);
-        self.gossip_listen = self.gossip_listen.or(before.gossip_listen);
+    pub(super) fn reuse_addresses(&mut self, previous: PersistedAddresses) {
+        self.listen = previous.listen;
+        self.advertise = self.advertise.take().or(previous.advertise);
+        self.gossip_listen = self.gossip_listen.or(previous.gossip_listen);
     }
 
-    /// Those that were named, and then those of the file of replicas, as `HOST:PORT`.
-    pub(super) fn seeds(&self, config: &Config) -> Result<Vec<String>, NodeError> {
+    /// Those that were named, and then those of the file of replicas, as `HOST:DEFAULT_PORT`.
+    pub(super) fn seeds(&self, config: &Config) -> Result<Vec<String>, NodeCommandError> {
         let listed = config.seeds.iter().map(|it| Ok(it.to_string()));
-        Ok(self.seed.iter().map(|it| with_port(it)).chain(listed).collect::<Result<_, _>>()?)
+        Ok(self.seed.iter().map(|seed| with_port(seed)).chain(listed).collect::<Result<_, _>>()?)
     }
 
     /// Gives `config` the addresses behind the seeds' names, and behind its own.
-    pub(super) async fn look_up(&self, config: &mut Config) -> Result<Names, NodeError> {
+    pub(super) async fn resolve_addresses(
+        &self,
+        config: &mut Config,
+    ) -> Result<AddressResolver, NodeCommandError> {
         let seeds = self.seeds(config)?;
-        let names =
-            Names::look_up(seeds, self.advertise.as_deref().map(with_port).transpose()?, config.listen).await;
-        config.advertise = names.own();
-        config.more_seeds = names.seeds().contains(&None);
-        config.seeds = names.seeds().into_iter().flatten().collect();
-        Ok(names)
+        let resolver = AddressResolver::resolve(
+            seeds,
+            self.advertise.as_deref().map(with_port).transpose()?,
+            config.listen,
+        )
+        .await;
+        config.advertise = resolver.advertised();
+        config.more_seeds = resolver.seeds().contains(&None);
+        config.seeds = resolver.seeds().into_iter().flatten().collect();
+        Ok(resolver)
     }
 
-    pub(super) async fn listener(&self) -> Result<Option<GatewayListener>, Failure> {
+    pub(super) async fn listener(&self) -> Result<Option<GatewayListener>, CliError> {
         match (self.http, self.http_cert.as_deref(), self.http_key.as_deref()) {
             (None, None, None) => Ok(None),
             (Some(address), chain, key) if chain.is_some() == key.is_some() => {
                 Ok(Some(GatewayListener::bind(address, chain.zip(key)).await?))
             }
-            _ => Err(NodeError::HttpTls.into()),
+            _ => Err(NodeCommandError::HttpTls.into()),
         }
     }
 
-    pub(super) fn durability(&self) -> Result<Durability, NodeError> {
+    pub(super) fn durability(&self) -> Result<Durability, NodeCommandError> {
         match self.durability.as_deref() {
             None | Some("buffered") => Ok(Durability::Buffered),
             Some("fsync") => Ok(Durability::Fsync),
@@ -312,37 +319,43 @@ impl Settings {
     }
 }
 
-fn parse_time(flag: &'static str, text: &str) -> Result<Duration, NodeError> {
-    humantime::parse_duration(text).map_err(|error| NodeError::Time {
+fn parse_time(flag: &'static str, text: &str) -> Result<Duration, NodeCommandError> {
+    humantime::parse_duration(text).map_err(|error| NodeCommandError::Time {
         flag,
         text: text.to_owned(),
         reason: format!("{error}; give a number and a unit, e.g. 5s"),
     })
 }
 
-fn read_file(path: &Path) -> Result<String, NodeError> {
-    std::fs::read_to_string(path).map_err(|source| NodeError::ReadFile { path: path.to_owned(), source })
+fn read_file(path: &Path) -> Result<String, NodeCommandError> {
+    std::fs::read_to_string(path)
+        .map_err(|source| NodeCommandError::ReadFile { path: path.to_owned(), source })
 }
 
-pub(super) fn read_config(path: &Path) -> Result<Settings, NodeError> {
+pub(super) fn read_config(path: &Path) -> Result<NodeSettings, NodeCommandError> {
     toml::from_str(&read_file(path)?)
-        .map_err(|source| NodeError::ConfigFile { path: path.to_owned(), source })
+        .map_err(|source| NodeCommandError::ConfigFile { path: path.to_owned(), source })
 }
 
 /// Finds the member's own line in the file of replicas, and takes the others as seeds.
-fn place(config: &mut Config, path: &Path, preset: Option<Preset>) -> Result<(), NodeError> {
+fn apply_replicas_file(
+    config: &mut Config,
+    path: &Path,
+    preset: Option<Preset>,
+) -> Result<(), NodeCommandError> {
     let replicas = parse_replicas(&read_file(path)?)
-        .map_err(|source| NodeError::Replicas { path: path.to_owned(), source })?;
+        .map_err(|source| NodeCommandError::Replicas { path: path.to_owned(), source })?;
     if let Some(preset) = preset {
         preset
             .check(&replicas)
-            .map_err(|source| NodeError::ReplicasOfPreset { path: path.to_owned(), source })?;
+            .map_err(|source| NodeCommandError::ReplicasOfPreset { path: path.to_owned(), source })?;
     }
-    config.initial_members = replicas.iter().map(|it| (it.name.clone(), Tokens::default())).collect();
+    config.initial_members =
+        replicas.iter().map(|replica| (replica.name.clone(), Tokens::default())).collect();
     let (own, others): (Vec<ReplicaEntry>, Vec<ReplicaEntry>) =
-        replicas.into_iter().partition(|it| it.name == config.name);
+        replicas.into_iter().partition(|replica| replica.name == config.name);
     let Some(own) = own.first() else {
-        return Err(NodeError::NotInReplicas { path: path.to_owned(), name: config.name.clone() });
+        return Err(NodeCommandError::NotInReplicas { path: path.to_owned(), name: config.name.clone() });
     };
     config.listen = own.address;
     config.seeds.extend(others.into_iter().map(|it| it.address));
@@ -353,25 +366,25 @@ fn place(config: &mut Config, path: &Path, preset: Option<Preset>) -> Result<(),
 mod tests {
     use super::*;
 
-    fn settings(toml: &str) -> Settings {
+    fn settings(toml: &str) -> NodeSettings {
         toml::from_str(toml).unwrap()
     }
 
     #[test]
-    fn flags_win_over_the_file() {
+    fn flags_override_config_file() {
         let file = settings("name = \"a\"\nn = 5\nread-repair = \"off\"\nseeds = [\"127.0.0.1:1\"]");
-        let flags = Settings { name: Some("b".to_owned()), ..Settings::default() };
-        let both = flags.over(file);
-        let config = both.config().unwrap();
+        let flags = NodeSettings { name: Some("b".to_owned()), ..NodeSettings::default() };
+        let merged = flags.with_fallback(file);
+        let config = merged.config().unwrap();
         assert_eq!(
             (config.name.as_str(), config.parameters.n.get(), config.repair.read_repair),
             ("b", 5, false)
         );
-        assert_eq!(both.seed, ["127.0.0.1:1"]);
+        assert_eq!(merged.seed, ["127.0.0.1:1"]);
     }
 
     #[test]
-    fn every_flag_has_its_variable() {
+    fn every_flag_has_an_environment_variable() {
         for flag in <super::super::NodeCommand as clap::Args>::augment_args(clap::Command::new("node"))
             .get_arguments()
         {
@@ -383,8 +396,8 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_setting_is_refused_with_its_line() {
-        let error = toml::from_str::<Settings>("name = \"a\"\nsede = []").unwrap_err().to_string();
+    fn unknown_setting_is_rejected_with_line_number() {
+        let error = toml::from_str::<NodeSettings>("name = \"a\"\nsede = []").unwrap_err().to_string();
         assert!(error.contains("line 2") && error.contains("sede"), "{error}");
     }
 
@@ -397,22 +410,22 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_told_no_address_takes_those_it_had() {
-        let before = Addresses {
+    fn node_without_listen_flag_reuses_previous_addresses() {
+        let before = PersistedAddresses {
             listen: "0.0.0.0:7002".parse().ok(),
             advertise: "192.0.2.10:7002".parse().ok(),
             gossip_listen: None,
         };
-        let mut told = settings("name = \"b\"\ngossip-listen = \"0.0.0.0:7102\"");
-        told.listen_as_before(Addresses::default());
+        let mut node_settings = settings("name = \"b\"\ngossip-listen = \"0.0.0.0:7102\"");
+        node_settings.reuse_addresses(PersistedAddresses::default());
         assert_eq!(
-            told.config().unwrap().listen,
+            node_settings.config().unwrap().listen,
             "127.0.0.1:7001".parse().unwrap(),
             "a new directory knows none"
         );
-        told.listen_as_before(before.clone());
-        let config = told.config().unwrap();
-        assert_eq!((Some(config.listen), told.advertise), (before.listen, before.advertise));
+        node_settings.reuse_addresses(before.clone());
+        let config = node_settings.config().unwrap();
+        assert_eq!((Some(config.listen), node_settings.advertise), (before.listen, before.advertise));
         assert_eq!(config.gossip_listen, "0.0.0.0:7102".parse().ok(), "what is told wins");
     }
 

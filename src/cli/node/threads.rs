@@ -15,18 +15,18 @@ use std::time::Duration;
 use chinwag_node::storage::WalAppender;
 use parking_lot::Mutex;
 
-use super::urgent::Executor;
+use super::priority::PriorityExecutor;
 
 /// The stand-in takes over once an append has taken this long, or twice as long at most.
-const PATIENCE: Duration = Duration::from_millis(10);
+const STALL_THRESHOLD: Duration = Duration::from_millis(10);
 
 /// What has to be done between tasks, and may block.
-pub(super) trait Chore: Send + 'static {
+pub(super) trait BlockingStep: Send + 'static {
     async fn due(&self);
     fn run(&mut self);
 }
 
-impl Chore for WalAppender {
+impl BlockingStep for WalAppender {
     async fn due(&self) {
         self.wait_for_batches().await;
     }
@@ -36,48 +36,48 @@ impl Chore for WalAppender {
     }
 }
 
-/// Runs `member` to its end, with the calling thread as the stand-in. The other thread ends with the process: it may hang.
+/// Runs `node_task` to its end, with the calling thread as the stand-in. The other thread ends with the process: it may hang.
 pub(super) fn run<T: Send + 'static>(
-    executor: Executor,
-    mut chore: impl Chore,
-    member: impl Future<Output = T> + Send + 'static,
+    executor: PriorityExecutor,
+    mut blocking_step: impl BlockingStep,
+    node_task: impl Future<Output = T> + Send + 'static,
 ) -> io::Result<T> {
-    let (mut member, waker) =
-        (executor.runtime.spawn(member), Waker::from(Arc::new(Unpark(thread::current()))));
+    let (mut node_task, waker) =
+        (executor.runtime.spawn(node_task), Waker::from(Arc::new(UnparkWaker(thread::current()))));
     // How often the member's thread has left the runtime or come back: odd while it is away.
     let shared = Arc::new((Mutex::new(executor), AtomicU64::new(0)));
-    let (theirs, stand_in) = (shared.clone(), thread::current());
+    let (thread_shared, watchdog) = (shared.clone(), thread::current());
     thread::Builder::new().name("chinwag-member".to_owned()).spawn(move || {
-        let (executor, crossings) = &*theirs;
+        let (executor, transitions) = &*thread_shared;
         loop {
-            executor.lock().block_on(chore.due());
-            crossings.fetch_add(1, Relaxed);
-            stand_in.unpark();
-            chore.run();
-            crossings.fetch_add(1, Relaxed);
+            executor.lock().block_on(blocking_step.due());
+            transitions.fetch_add(1, Relaxed);
+            watchdog.unpark();
+            blocking_step.run();
+            transitions.fetch_add(1, Relaxed);
         }
     })?;
-    let (executor, crossings) = &*shared;
+    let (executor, transitions) = &*shared;
     loop {
-        if let Poll::Ready(ended) = Pin::new(&mut member).poll(&mut Context::from_waker(&waker)) {
-            return Ok(ended.unwrap_or_else(|error| resume_unwind(error.into_panic())));
+        if let Poll::Ready(joined) = Pin::new(&mut node_task).poll(&mut Context::from_waker(&waker)) {
+            return Ok(joined.unwrap_or_else(|error| resume_unwind(error.into_panic())));
         }
         thread::park();
-        let before = crossings.load(Relaxed);
-        thread::sleep(PATIENCE);
+        let before = transitions.load(Relaxed);
+        thread::sleep(STALL_THRESHOLD);
         while before % 2 == 1
-            && crossings.load(Relaxed) == before
-            && !member.is_finished()
+            && transitions.load(Relaxed) == before
+            && !node_task.is_finished()
             && let Some(mut executor) = executor.try_lock()
         {
-            executor.block_on(async { tokio::time::sleep(PATIENCE).await });
+            executor.block_on(async { tokio::time::sleep(STALL_THRESHOLD).await });
         }
     }
 }
 
-struct Unpark(Thread);
+struct UnparkWaker(Thread);
 
-impl Wake for Unpark {
+impl Wake for UnparkWaker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
@@ -92,9 +92,9 @@ mod tests {
     use super::*;
 
     /// Says when it begins, and blocks until it is released.
-    struct Stuck(UnboundedSender<()>, mpsc::Receiver<()>);
+    struct StuckStep(UnboundedSender<()>, mpsc::Receiver<()>);
 
-    impl Chore for Stuck {
+    impl BlockingStep for StuckStep {
         async fn due(&self) {
             if self.0.is_closed() {
                 std::future::pending().await
@@ -108,18 +108,18 @@ mod tests {
     }
 
     #[test]
-    fn a_member_goes_on_and_ends_while_its_thread_is_held_up() {
-        let ((began, mut begun), (release, released)) = (unbounded_channel(), mpsc::channel());
+    fn watchdog_runs_tasks_while_node_thread_is_blocked() {
+        let ((started_tx, mut started_rx), (release, released)) = (unbounded_channel(), mpsc::channel());
         let _held_to_the_end = release.clone();
-        let member = async move {
-            begun.recv().await;
+        let node_task = async move {
+            started_rx.recv().await;
             release.send(()).unwrap();
-            begun.recv().await;
+            started_rx.recv().await;
             thread::current().id()
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         assert_eq!(
-            run(Executor::new(runtime).0, Stuck(began, released), member).unwrap(),
+            run(PriorityExecutor::new(runtime).0, StuckStep(started_tx, released), node_task).unwrap(),
             thread::current().id()
         );
     }

@@ -14,7 +14,7 @@ use chinwag_storage::{
     AdmissionError, ColumnFamily, DiskEngine, DiskOptions, Engine as _, WalAppender, WriteBatch,
 };
 
-const GROUP: u64 = 16;
+const BATCH_SIZE: u64 = 16;
 const WRITES_MIN: u64 = 1_000_000;
 const READS: u64 = 100_000;
 /// As those of a key of 15 bytes with a value of 100.
@@ -24,7 +24,7 @@ const RECORD_BYTES: usize = 150;
 /// A key, and its record.
 type Entry = [u8; KEY_BYTES + RECORD_BYTES];
 
-enum Engine {
+enum EngineUnderTest {
     Chinwag(WalAppender, DiskEngine),
     Bitcask { log: File, end: u64, index: HashMap<Box<[u8]>, u64> },
     Fjall(fjall::Database, fjall::Keyspace),
@@ -32,12 +32,12 @@ enum Engine {
 
 fn main() -> Result<()> {
     if let [step, name, keys, path] = &std::env::args().skip(1).collect::<Vec<_>>()[..] {
-        let began = Instant::now();
-        let engine = Engine::open(name, path.as_ref())?;
+        let start = Instant::now();
+        let engine = EngineUnderTest::open(name, path.as_ref())?;
         return if step == "write" {
             write(engine, keys.parse()?)
         } else {
-            read(&engine, keys.parse()?, began.elapsed())
+            read(&engine, keys.parse()?, start.elapsed())
         };
     }
     println!("    keys           write CPU us  longest ms  open ms  read CPU us  MiB");
@@ -59,41 +59,42 @@ fn main() -> Result<()> {
 }
 
 /// Prints the CPU of all threads, and how long a group was held up at most.
-fn write(mut engine: Engine, keys: u64) -> Result<()> {
+fn write(mut engine: EngineUnderTest, keys: u64) -> Result<()> {
     let (writes, mut longest) = (keys.max(WRITES_MIN), Duration::ZERO);
-    for group in 0..writes / GROUP {
-        let entries: Vec<_> = (0..GROUP).map(|it| entry((group * GROUP + it) % keys)).collect();
-        let began = Instant::now();
+    for batch in 0..writes / BATCH_SIZE {
+        let entries: Vec<_> =
+            (0..BATCH_SIZE).map(|offset| entry((batch * BATCH_SIZE + offset) % keys)).collect();
+        let start = Instant::now();
         engine.write(&entries)?;
-        longest = longest.max(began.elapsed());
+        longest = longest.max(start.elapsed());
     }
     drop(engine);
     print!("  {:>12.1}  {:>10}", cpu_micros()? / writes as f64, longest.as_millis());
     Ok(())
 }
 
-fn read(engine: &Engine, keys: u64, opening: Duration) -> Result<()> {
+fn read(engine: &EngineUnderTest, keys: u64, open_time: Duration) -> Result<()> {
     let before = cpu_micros()?;
     for number in 0..READS {
         let entry = entry(mix(number) % keys);
         ensure!(
-            engine.read(&entry[..KEY_BYTES])?.is_some_and(|it| it == entry[KEY_BYTES..]),
+            engine.read(&entry[..KEY_BYTES])?.is_some_and(|record| record == entry[KEY_BYTES..]),
             "a record is lost"
         );
     }
     let status = fs::read_to_string("/proc/self/status")?;
     let kib: u64 =
-        status.split_whitespace().skip_while(|it| *it != "VmRSS:").nth(1).context("no VmRSS")?.parse()?;
+        status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1).context("no VmRSS")?.parse()?;
     println!(
         "  {:>7}  {:>11.1} {:>4}",
-        opening.as_millis(),
+        open_time.as_millis(),
         (cpu_micros()? - before) / READS as f64,
         kib >> 10
     );
     Ok(())
 }
 
-impl Engine {
+impl EngineUnderTest {
     fn open(name: &str, path: &Path) -> Result<Self> {
         Ok(match name {
             "chinwag" => {
@@ -109,7 +110,7 @@ impl Engine {
                 let (mut reader, mut entry, mut index, mut end) =
                     (BufReader::new(&log), entry(0), HashMap::new(), 0);
                 while reader.read_exact(&mut entry).is_ok() {
-                    note(&mut index, &mut end, &entry);
+                    index_entry(&mut index, &mut end, &entry);
                 }
                 Self::Bitcask { log, end, index }
             }
@@ -130,7 +131,7 @@ impl Engine {
             }
             Self::Bitcask { log, end, index } => {
                 log.write_all(entries.as_flattened())?;
-                entries.iter().for_each(|entry| note(index, end, entry));
+                entries.iter().for_each(|entry| index_entry(index, end, entry));
             }
             Self::Fjall(database, keyspace) => {
                 let mut batch = database.batch();
@@ -153,7 +154,7 @@ impl Engine {
     }
 }
 
-fn note(index: &mut HashMap<Box<[u8]>, u64>, end: &mut u64, entry: &Entry) {
+fn index_entry(index: &mut HashMap<Box<[u8]>, u64>, end: &mut u64, entry: &Entry) {
     index.insert(entry[..KEY_BYTES].into(), *end + KEY_BYTES as u64);
     *end += entry.len() as u64;
 }
@@ -168,11 +169,11 @@ fn entry(number: u64) -> Entry {
 }
 
 fn mix(number: u64) -> u64 {
-    (0..2).fold(number, |it, _| it.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29))
+    (0..2).fold(number, |state, _| state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29))
 }
 
 /// Of this process (proc(5): fields 14 and 15, in ticks of 10 ms).
 fn cpu_micros() -> Result<f64> {
     let stat = fs::read_to_string("/proc/self/stat")?;
-    stat.split_whitespace().skip(13).take(2).map(|it| Ok(it.parse::<f64>()? * 1e4)).sum()
+    stat.split_whitespace().skip(13).take(2).map(|ticks| Ok(ticks.parse::<f64>()? * 1e4)).sum()
 }

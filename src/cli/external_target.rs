@@ -13,47 +13,47 @@ use chinwag_observer::lab::{
 };
 
 use super::connection::{client_at, resolve_all};
-use super::failure::Failure;
+use super::failure::CliError;
 use super::output;
 use super::request::read_failed;
 
 /// How a cluster of chinwag's begins.
-const OWN: &str = "chinwag://";
+const CHINWAG_SCHEME: &str = "chinwag://";
 /// What a member has to say who the others are.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where an experiment runs, if not on members started for it.
 #[derive(Debug, Clone)]
-pub(crate) enum Elsewhere {
+pub(crate) enum ExternalTarget {
     /// Another store.
     Store(StoreSpec),
     /// A cluster that runs, by the addresses of one or more of its members.
     Cluster(Vec<String>),
 }
 
-impl FromStr for Elsewhere {
+impl FromStr for ExternalTarget {
     type Err = ParseStoreError;
 
     fn from_str(text: &str) -> Result<Self, ParseStoreError> {
-        match text.strip_prefix(OWN) {
+        match text.strip_prefix(CHINWAG_SCHEME) {
             Some(addresses) => Ok(Self::Cluster(addresses.split(',').map(str::to_owned).collect())),
             None => text.parse().map(Self::Store),
         }
     }
 }
 
-impl fmt::Display for Elsewhere {
+impl fmt::Display for ExternalTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Store(store) => store.fmt(f),
-            Self::Cluster(addresses) => write!(f, "{OWN}{}", addresses.join(",")),
+            Self::Cluster(addresses) => write!(f, "{CHINWAG_SCHEME}{}", addresses.join(",")),
         }
     }
 }
 
-impl Elsewhere {
+impl ExternalTarget {
     /// Whether it runs already, and so is spared faults.
-    pub(crate) fn runs(&self) -> bool {
+    pub(crate) fn is_already_running(&self) -> bool {
         match self {
             Self::Store(store) => store.node_count().is_some(),
             Self::Cluster(_) => true,
@@ -61,7 +61,7 @@ impl Elsewhere {
     }
 
     /// How many members it has, if that was said.
-    pub(crate) fn members(&self) -> Option<u16> {
+    pub(crate) fn node_count(&self) -> Option<u16> {
         match self {
             Self::Store(store) => store.node_count(),
             Self::Cluster(_) => None,
@@ -78,7 +78,11 @@ impl Elsewhere {
 
     /// What the lab is handed: a cluster's members are asked with its secret, and members of other stores that are started
     /// have their data below `directory`.
-    pub(crate) async fn world(&self, secret: &Path, directory: PathBuf) -> Result<SystemUnderTest, Failure> {
+    pub(crate) async fn system_under_test(
+        &self,
+        secret: &Path,
+        directory: PathBuf,
+    ) -> Result<SystemUnderTest, CliError> {
         let addresses = match self {
             Self::Store(store) => {
                 return Ok(SystemUnderTest::ExternalStore { store: store.clone(), directory });
@@ -90,7 +94,10 @@ impl Elsewhere {
             if member.state == MemberState::Alive {
                 clients.insert(member.name, client_at(secret, &[member.address], TIMEOUT)?);
             } else {
-                output::note(&format!("warning: {} is not asked: it is {}", member.name, member.state));
+                output::print_stderr(&format!(
+                    "warning: {} is not asked: it is {}",
+                    member.name, member.state
+                ));
             }
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -21,19 +21,19 @@ type Task = BoxFuture<'static, ()>;
 
 /// Spawns them.
 #[derive(Debug)]
-pub(super) struct Urgent(UnboundedSender<Task>);
+pub(super) struct PrioritySpawner(UnboundedSender<Task>);
 
 /// A runtime, and the tasks that go before its own. One that panics ends alone, as those do.
-pub(super) struct Executor {
+pub(super) struct PriorityExecutor {
     pub(super) runtime: Runtime,
     spawned: UnboundedReceiver<Task>,
     running: FuturesUnordered<CatchUnwind<AssertUnwindSafe<Task>>>,
 }
 
-impl Executor {
-    pub(super) fn new(runtime: Runtime) -> (Self, Urgent) {
-        let (spawning, spawned) = unbounded_channel();
-        (Self { runtime, spawned, running: FuturesUnordered::new() }, Urgent(spawning))
+impl PriorityExecutor {
+    pub(super) fn new(runtime: Runtime) -> (Self, PrioritySpawner) {
+        let (sender, spawned) = unbounded_channel();
+        (Self { runtime, spawned, running: FuturesUnordered::new() }, PrioritySpawner(sender))
     }
 
     /// Runs all tasks until `future` is ready.
@@ -49,7 +49,7 @@ impl Executor {
     }
 }
 
-impl quinn::Runtime for Urgent {
+impl quinn::Runtime for PrioritySpawner {
     fn spawn(&self, task: Task) {
         // Without an executor the process is ending.
         self.0.send(task).ok();
@@ -71,16 +71,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_urgent_task_overtakes_thousands_that_wait() {
-        let (mut executor, urgent) =
-            Executor::new(tokio::runtime::Builder::new_current_thread().build().unwrap());
-        let (tell, told) = tokio::sync::oneshot::channel();
+    fn priority_task_overtakes_queued_tasks() {
+        let (mut executor, spawner) =
+            PriorityExecutor::new(tokio::runtime::Builder::new_current_thread().build().unwrap());
+        let (count_tx, count_rx) = tokio::sync::oneshot::channel();
         let metrics = executor.runtime.metrics();
-        let look = async move { tell.send(metrics.num_alive_tasks()).unwrap() };
+        let count_tasks = async move { count_tx.send(metrics.num_alive_tasks()).unwrap() };
         executor.runtime.spawn(async move {
             (0..10_000).for_each(|_| drop(tokio::spawn(async {})));
-            urgent.spawn(Box::pin(look));
+            spawner.spawn(Box::pin(count_tasks));
         });
-        assert!(executor.block_on(told).unwrap() > 9_900);
+        assert!(executor.block_on(count_rx).unwrap() > 9_900);
     }
 }

@@ -10,12 +10,12 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::clusters::{Cluster, Kind};
-use crate::load::{Case, fill, measure};
-use crate::table::{Table, mean, median, print};
+use crate::clusters::{Cluster, TargetKind};
+use crate::load::{LoadCase, measure, preload};
+use crate::table::{ComparisonTable, mean, median, print};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Strain {
+pub enum StressTest {
     /// 256 in flight
     InFlight,
     /// A million keys, loaded 256 at a time
@@ -32,14 +32,14 @@ pub enum Strain {
     Disk,
 }
 
-impl Strain {
-    pub async fn run(self, table: Table, keys: usize) -> Result<()> {
+impl StressTest {
+    pub async fn run(self, table: ComparisonTable, keys: usize) -> Result<()> {
         match self {
-            Self::InFlight => more_in_flight(table, Case::USUAL, 256).await.map(drop),
+            Self::InFlight => more_in_flight(table, LoadCase::DEFAULT, 256).await.map(drop),
             Self::Keys => many_keys(table, keys).await,
             Self::Members => six_members(table).await,
             Self::Values => {
-                let case = Case { sessions: 4, keys: 50, value_bytes: 1 << 20, ..Case::USUAL };
+                let case = LoadCase { sessions: 4, keys: 50, value_bytes: 1 << 20, ..LoadCase::DEFAULT };
                 print_memory(&more_in_flight(table, case, 50).await?).await
             }
             Self::HotKey => hot_key(table).await,
@@ -49,27 +49,27 @@ impl Strain {
     }
 }
 
-async fn many_keys(table: Table, keys: usize) -> Result<()> {
+async fn many_keys(table: ComparisonTable, keys: usize) -> Result<()> {
     let (full, small) = (Cluster::chinwag().await?, Cluster::chinwag().await?);
     eprintln!("loading {keys} keys");
     let mut loads = [
-        ("many keys", fill(&full, Case { keys, sessions: 256, ..Case::USUAL }).await?),
-        ("4000 keys", fill(&small, Case::USUAL).await?),
+        ("many keys", preload(&full, LoadCase { keys, sessions: 256, ..LoadCase::DEFAULT }).await?),
+        ("4000 keys", preload(&small, LoadCase::DEFAULT).await?),
     ];
     println!("64 in flight, gets, {keys} keys");
-    loads.iter_mut().for_each(|(_, it)| it.case = Case { reads: 100, sessions: 64, ..it.case });
+    loads.iter_mut().for_each(|(_, load)| load.case = LoadCase { reads: 100, sessions: 64, ..load.case });
     table.compare(&loads).await?;
 
     println!(
         "64 in flight, puts, {keys} keys: as many rounds as put every key twice, each until all is quiet"
     );
-    loads.iter_mut().for_each(|(_, it)| it.case.reads = 0);
+    loads.iter_mut().for_each(|(_, load)| load.case.reads = 0);
     let (mut rounds, mut puts) = ([Vec::new(), Vec::new()], 0.0);
     while puts < 2.0 * keys as f64 {
         for ((_, load), rounds) in loads.iter().zip(&mut rounds) {
-            load.cluster.come_to_rest().await?;
+            load.cluster.wait_until_idle().await?;
             let mut measured = measure(load, table.time).await?;
-            measured.cpu += load.cluster.come_to_rest().await?.as_secs_f64() * 1e6 / measured.count;
+            measured.cpu += load.cluster.wait_until_idle().await?.as_secs_f64() * 1e6 / measured.count;
             rounds.push(measured);
         }
         puts = rounds[0].iter().map(|it| it.count).sum();
@@ -81,22 +81,23 @@ async fn many_keys(table: Table, keys: usize) -> Result<()> {
     print_memory(&full).await
 }
 
-async fn six_members(table: Table) -> Result<()> {
-    let (six, three) = (Cluster::new(Kind::Chinwag, 6)?.start_chinwag().await?, Cluster::chinwag().await?);
+async fn six_members(table: ComparisonTable) -> Result<()> {
+    let (six, three) =
+        (Cluster::new(TargetKind::Chinwag, 6)?.start_chinwag().await?, Cluster::chinwag().await?);
     for sessions in [1, 64, 1024] {
         println!("{sessions} in flight, gets");
-        let case = Case { sessions, reads: 100, clients: Some(3), ..Case::USUAL };
+        let case = LoadCase { sessions, reads: 100, clients: Some(3), ..LoadCase::DEFAULT };
         table
-            .compare(&[("six members", fill(&six, case).await?), ("three", fill(&three, case).await?)])
+            .compare(&[("six members", preload(&six, case).await?), ("three", preload(&three, case).await?)])
             .await?;
     }
     Ok(())
 }
 
-async fn more_in_flight(table: Table, case: Case, sessions: usize) -> Result<Cluster> {
+async fn more_in_flight(table: ComparisonTable, case: LoadCase, sessions: usize) -> Result<Cluster> {
     println!("{} keys of {} bytes", case.keys, case.value_bytes);
     let cluster = Cluster::chinwag().await?;
-    let few = fill(&cluster, case).await?;
+    let few = preload(&cluster, case).await?;
     let mut many = few.clone();
     many.case.sessions = sessions;
     table
@@ -105,11 +106,12 @@ async fn more_in_flight(table: Table, case: Case, sessions: usize) -> Result<Clu
     Ok(cluster)
 }
 
-async fn hot_key(table: Table) -> Result<()> {
+async fn hot_key(table: ComparisonTable) -> Result<()> {
     println!("64 in flight, beside 100 blind writers on a key that is reconciled every second");
     let cluster = Cluster::chinwag().await?;
-    let load = fill(&cluster, Case::USUAL).await?;
-    let clients: Vec<_> = cluster.addresses.iter().map(|&it| cluster.client(it)).collect::<Result<_>>()?;
+    let load = preload(&cluster, LoadCase::DEFAULT).await?;
+    let clients: Vec<_> =
+        cluster.addresses.iter().map(|&address| cluster.client(address)).collect::<Result<_>>()?;
     let row = async |row| {
         let mut writers = JoinSet::new();
         if row == 0 {
@@ -123,8 +125,8 @@ async fn hot_key(table: Table) -> Result<()> {
             let client = clients[0].clone();
             writers.spawn(async move {
                 loop {
-                    if let Ok(got) = client.get("hot").await {
-                        client.put("hot", "one").context(got.context).await.ok();
+                    if let Ok(result) = client.get("hot").await {
+                        client.put("hot", "one").context(result.context).await.ok();
                     }
                     sleep(Duration::from_secs(1)).await;
                 }
@@ -135,7 +137,7 @@ async fn hot_key(table: Table) -> Result<()> {
     table.rows(&["beside them", "alone"], row).await
 }
 
-async fn connections(table: Table) -> Result<()> {
+async fn connections(table: ComparisonTable) -> Result<()> {
     println!("1000 in flight, gets, beside four busy threads for each core");
     let cluster = Cluster::chinwag().await?;
     let measuring = Arc::new(());
@@ -143,18 +145,18 @@ async fn connections(table: Table) -> Result<()> {
         let measuring = Arc::downgrade(&measuring);
         std::thread::spawn(move || while measuring.strong_count() > 0 {});
     }
-    let case = Case { sessions: 1000, reads: 100, ..Case::USUAL };
-    let many = fill(&cluster, Case { clients: Some(1000), ..case }).await?;
-    table.compare(&[("1000 clients", many), ("3 clients", fill(&cluster, case).await?)]).await
+    let case = LoadCase { sessions: 1000, reads: 100, ..LoadCase::DEFAULT };
+    let many = preload(&cluster, LoadCase { clients: Some(1000), ..case }).await?;
+    table.compare(&[("1000 clients", many), ("3 clients", preload(&cluster, case).await?)]).await
 }
 
-async fn frozen_disk(table: Table) -> Result<()> {
+async fn frozen_disk(table: ComparisonTable) -> Result<()> {
     println!("64 in flight, from two seconds after one disk has stopped");
-    let (cluster, disk) = (Cluster::new(Kind::Chinwag, 3)?, Disk(tempfile::tempdir()?));
+    let (cluster, disk) = (Cluster::new(TargetKind::Chinwag, 3)?, LoopbackDisk(tempfile::tempdir()?));
     disk.run("truncate -s 2G image && mkfs.ext4 -q image && mkdir top && mount -o loop image top && mkdir top/data")?;
     std::os::unix::fs::symlink(disk.0.path().join("top/data"), cluster.data(2))?;
     let cluster = cluster.start_chinwag().await?;
-    let load = fill(&cluster, Case::USUAL).await?;
+    let load = preload(&cluster, LoadCase::DEFAULT).await?;
     let row = async |row| {
         disk.run(["fsfreeze --freeze top", "fsfreeze --unfreeze top"][row])?;
         measure(&load, Duration::from_secs([2, 6][row])).await?;
@@ -167,9 +169,9 @@ async fn frozen_disk(table: Table) -> Result<()> {
 }
 
 /// Where a file system of its own is mounted at `top`.
-struct Disk(TempDir);
+struct LoopbackDisk(TempDir);
 
-impl Disk {
+impl LoopbackDisk {
     fn run(&self, script: &str) -> Result<()> {
         ensure!(
             Command::new("sh").args(["-c", script]).current_dir(&self.0).status()?.success(),
@@ -179,7 +181,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopbackDisk {
     fn drop(&mut self) {
         self.run("fsfreeze --unfreeze top 2>/dev/null; umount --lazy top").ok();
     }
@@ -190,8 +192,8 @@ async fn print_memory(cluster: &Cluster) -> Result<()> {
     sleep(Duration::from_secs(90)).await;
     println!(
         "  a member had {} MiB at most, and {} when idle",
-        cluster.memory("VmHWM")?,
-        cluster.memory("VmRSS")?
+        cluster.max_memory_mib("VmHWM")?,
+        cluster.max_memory_mib("VmRSS")?
     );
     Ok(())
 }

@@ -7,12 +7,12 @@ use serde_json::{Value as Json, json};
 
 use super::node::Switch;
 
-const PACE: Pace = Pace(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL));
+const DEFAULT_INTERVAL: AntiEntropyInterval = AntiEntropyInterval(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL));
 
 /// The three ways in which replicas come to agree. Each can be switched off, to study the others alone.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Repair")]
-pub(crate) struct RepairSettings {
+pub(crate) struct RepairArgs {
     /// Whether a read hands what it merged to replicas that had less
     #[arg(long, value_name = "SWITCH", value_enum, default_value_t = Switch::On)]
     read_repair: Switch,
@@ -22,15 +22,15 @@ pub(crate) struct RepairSettings {
     hinted_handoff: Switch,
 
     /// Mean time between two rounds of background repair of a member, or `off`
-    #[arg(long, value_name = "TIME", default_value_t = PACE, value_parser = parse_pace)]
-    anti_entropy: Pace,
+    #[arg(long, value_name = "TIME", default_value_t = DEFAULT_INTERVAL, value_parser = parse_interval)]
+    anti_entropy: AntiEntropyInterval,
 }
 
 /// Mean time between two rounds; none without rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Pace(Option<Duration>);
+struct AntiEntropyInterval(Option<Duration>);
 
-impl std::fmt::Display for Pace {
+impl std::fmt::Display for AntiEntropyInterval {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             Some(interval) => humantime::format_duration(interval).fmt(f),
@@ -39,22 +39,24 @@ impl std::fmt::Display for Pace {
     }
 }
 
-fn parse_pace(text: &str) -> Result<Pace, String> {
+fn parse_interval(text: &str) -> Result<AntiEntropyInterval, String> {
     if text == "off" {
-        return Ok(Pace(None));
+        return Ok(AntiEntropyInterval(None));
     }
     let interval = humantime::parse_duration(text);
-    interval.map(|it| Pace(Some(it))).map_err(|error| format!("{error}; give `off`, or a time such as 5s"))
+    interval
+        .map(|duration| AntiEntropyInterval(Some(duration)))
+        .map_err(|error| format!("{error}; give `off`, or a time such as 5s"))
 }
 
-impl RepairSettings {
-    /// A cluster of `shape` that repairs so.
-    pub(crate) fn cluster(&self, shape: ClusterShape) -> ClusterPlan {
+impl RepairArgs {
+    /// A cluster of `topology` that repairs so.
+    pub(crate) fn cluster(&self, topology: ClusterShape) -> ClusterPlan {
         ClusterPlan {
             anti_entropy: self.anti_entropy.0,
             read_repair: self.read_repair == Switch::On,
             hinted_handoff: self.hinted_handoff == Switch::On,
-            ..ClusterPlan::new(shape)
+            ..ClusterPlan::new(topology)
         }
     }
 
@@ -73,12 +75,14 @@ impl RepairSettings {
             Switch::On => String::new(),
             Switch::Off => format!(" --{name} off"),
         };
-        let pace = match self.anti_entropy {
-            PACE => String::new(),
+        let anti_entropy_flag = match self.anti_entropy {
+            DEFAULT_INTERVAL => String::new(),
             // A time may have several parts.
-            pace => format!(" --anti-entropy {}", pace.to_string().replace(' ', "")),
+            interval => format!(" --anti-entropy {}", interval.to_string().replace(' ', "")),
         };
-        switch("read-repair", self.read_repair) + &switch("hinted-handoff", self.hinted_handoff) + &pace
+        switch("read-repair", self.read_repair)
+            + &switch("hinted-handoff", self.hinted_handoff)
+            + &anti_entropy_flag
     }
 }
 
@@ -92,20 +96,20 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Flags {
         #[command(flatten)]
-        repairs: RepairSettings,
+        repairs: RepairArgs,
     }
 
-    fn parse(flags: &str) -> RepairSettings {
+    fn parse(flags: &str) -> RepairArgs {
         Flags::parse_from(format!("chinwag {flags}").split_whitespace()).repairs
     }
 
-    fn settings(repairs: &RepairSettings) -> (bool, bool, Option<Duration>) {
+    fn settings(repairs: &RepairArgs) -> (bool, bool, Option<Duration>) {
         let plan = repairs.cluster(ClusterShape::Preset(Preset::FourNode));
         (plan.read_repair, plan.hinted_handoff, plan.anti_entropy)
     }
 
     #[test]
-    fn each_way_can_be_switched_off_and_is_again_in_a_replay() {
+    fn each_mechanism_can_be_disabled_and_flags_round_trip() {
         let second = Some(Duration::from_secs(1));
         let cases = [
             ("", (true, true, second), ""),
@@ -119,21 +123,21 @@ mod tests {
                 " --anti-entropy 1s500ms",
             ),
         ];
-        for (given, wanted, flags) in cases {
+        for (given, expected, flags) in cases {
             let repairs = parse(given);
-            assert_eq!((settings(&repairs), repairs.flags().as_str()), (wanted, flags), "{given}");
-            assert_eq!(settings(&parse(flags)), wanted, "{given}");
+            assert_eq!((settings(&repairs), repairs.flags().as_str()), (expected, flags), "{given}");
+            assert_eq!(settings(&parse(flags)), expected, "{given}");
         }
         let configuration = parse("--read-repair off --anti-entropy off").configuration();
-        let wanted =
+        let expected =
             [("read_repair", json!(false)), ("hinted_handoff", json!(true)), ("anti_entropy_ms", Json::Null)];
-        assert_eq!(configuration, wanted);
+        assert_eq!(configuration, expected);
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn invalid_interval_is_rejected() {
         for text in ["5", "never", ""] {
-            assert!(parse_pace(text).is_err_and(|it| it.contains("such as 5s")), "{text}");
+            assert!(parse_interval(text).is_err_and(|error| error.contains("such as 5s")), "{text}");
         }
     }
 }

@@ -15,33 +15,33 @@ use chinwag_observer::workload::{
 use serde_json::{Value as Json, json};
 
 /// Operations per second, unless told otherwise.
-const RATE: f64 = 500.0;
+const DEFAULT_RATE: f64 = 500.0;
 /// How many keys a workload chooses from at first: as many as the preset has.
-const RECORDS: u16 = 256;
+const DEFAULT_RECORDS: u16 = 256;
 /// The share of writes of the usual mix that delete.
-const DELETES: f64 = 0.03;
+const DEFAULT_DELETE_FRACTION: f64 = 0.03;
 /// The customary skew of Zipf's law.
-const THETA: f64 = 0.99;
+const ZIPF_THETA: f64 = 0.99;
 
 /// What is asked, when, by whom, and of which keys.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Load")]
-pub(crate) struct LoadSettings {
+pub(crate) struct WorkloadArgs {
     /// What is asked: `mixed` (three reads to two writes, most of which read first what they overwrite), `probe` (a write,
     /// and after a time that is varied a read by another session at another member), or YCSB's core workload `a` (half
     /// reads, half updates), `b` (95 % reads), `c` (reads alone), `d` (95 % reads of what is new, 5 % inserts) or `f` (half
     /// reads, half read-modify-writes), on records that are put first; or `registers` (half reads, then compare-and-sets,
     /// writes and deletes), which implies --kind register
-    #[arg(long, value_name = "WORKLOAD", default_value_t = Mix::Mixed)]
-    workload: Mix,
+    #[arg(long, value_name = "WORKLOAD", default_value_t = OperationMix::Mixed)]
+    workload: OperationMix,
 
     /// Operations per second, over all sessions; of `probe`, pairs of a write and a read
-    #[arg(long, value_name = "OPS", default_value_t = RATE)]
+    #[arg(long, value_name = "OPS", default_value_t = DEFAULT_RATE)]
     rate: f64,
 
     /// The gaps between operations: drawn as from many independent users, or all alike
-    #[arg(long, value_name = "ARRIVALS", value_enum, default_value_t = Gaps::Poisson)]
-    arrivals: Gaps,
+    #[arg(long, value_name = "ARRIVALS", value_enum, default_value_t = ArrivalsArg::Poisson)]
+    arrivals: ArrivalsArg,
 
     /// Closed loop: each session sends its next operation when the last is answered. A slow cluster is asked less, and its
     /// latencies look better than they are
@@ -57,8 +57,8 @@ pub(crate) struct LoadSettings {
     sessions: u32,
 
     /// Which member a session asks: always the same one, each time the next, or the one with the shortest round trip
-    #[arg(long, value_name = "PLACE", value_enum, default_value_t = Place::Pinned)]
-    sessions_at: Place,
+    #[arg(long, value_name = "PLACE", value_enum, default_value_t = SessionsAtArg::Pinned)]
+    sessions_at: SessionsAtArg,
 
     /// What each session is promised: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
     /// writes-follow-reads. A read that breaks it breaks an invariant
@@ -86,16 +86,16 @@ pub(crate) struct LoadSettings {
     probe_until: Duration,
 
     /// How many keys there are at first; the preset has no more than 256
-    #[arg(long, value_name = "COUNT", default_value_t = RECORDS, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "COUNT", default_value_t = DEFAULT_RECORDS, value_parser = clap::value_parser!(u16).range(1..))]
     records: u16,
 
     /// Which keys are asked for [default: latest for `d`, else zipfian]
     #[arg(long, value_name = "CHOOSER", value_enum)]
-    keys: Option<Chooser>,
+    keys: Option<KeyDistributionArg>,
 
     /// Choose keys by the members that own them: every preference list alike, or those of --lists alone
     #[arg(long, value_name = "PATTERN", value_enum)]
-    pattern: Option<Pattern>,
+    pattern: Option<KeyPatternArg>,
 
     /// The preference lists of `clustered`, counted from 0
     #[arg(long, value_name = "LIST,...", value_delimiter = ',', default_value = "0")]
@@ -116,14 +116,14 @@ pub(crate) struct LoadSettings {
 
 /// What is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mix {
+enum OperationMix {
     Mixed,
     Probe,
     Registers,
     Ycsb(YcsbWorkload),
 }
 
-impl Mix {
+impl OperationMix {
     const ALL: [(&str, Self); 8] = [
         ("mixed", Self::Mixed),
         ("probe", Self::Probe),
@@ -135,12 +135,12 @@ impl Mix {
         ("f", Self::Ycsb(YcsbWorkload::F)),
     ];
 
-    const fn deletes(self) -> bool {
+    const fn has_deletes(self) -> bool {
         matches!(self, Self::Mixed | Self::Registers)
     }
 }
 
-impl FromStr for Mix {
+impl FromStr for OperationMix {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
@@ -153,7 +153,7 @@ impl FromStr for Mix {
     }
 }
 
-impl fmt::Display for Mix {
+impl fmt::Display for OperationMix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = Self::ALL.iter().find(|(_, mix)| mix == self);
         f.write_str(named.map_or("mixed", |(name, _)| name))
@@ -162,14 +162,14 @@ impl fmt::Display for Mix {
 
 /// The gaps between operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Gaps {
+enum ArrivalsArg {
     Poisson,
     Fixed,
 }
 
 /// Which member a session asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Place {
+enum SessionsAtArg {
     Pinned,
     Roaming,
     Nearest,
@@ -177,7 +177,7 @@ enum Place {
 
 /// How keys are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Chooser {
+enum KeyDistributionArg {
     /// All alike
     Uniform,
     /// Few often, most seldom, as with YCSB: the most popular of 1000 one time in 26, and the same ones in every run
@@ -196,38 +196,40 @@ enum Chooser {
 
 /// How keys are chosen by the members that own them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Pattern {
+enum KeyPatternArg {
     Distributed,
     Clustered,
 }
 
 /// A flag's own word for a value.
-fn word(value: &impl clap::ValueEnum) -> String {
+fn value_name(value: &impl clap::ValueEnum) -> String {
     value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
 }
 
 /// A time as a flag takes it; it may have several parts.
-fn time(time: Duration) -> String {
-    humantime::format_duration(time).to_string().replace(' ', "")
+fn duration_flag(duration_flag: Duration) -> String {
+    humantime::format_duration(duration_flag).to_string().replace(' ', "")
 }
 
 fn parse_value_bytes(text: &str) -> Result<ValueSize, String> {
     /// A value of 1 MiB is the largest that members take with what surrounds it.
-    const MOST: u32 = 1 << 20;
-    let number = |text: &str| text.parse::<u32>().ok().filter(|&bytes| (1..=MOST).contains(&bytes));
+    const VALUE_BYTES_MAX: u32 = 1 << 20;
+    let number =
+        |text: &str| text.parse::<u32>().ok().filter(|&bytes| (1..=VALUE_BYTES_MAX).contains(&bytes));
     let sizes = match text.split_once("..") {
         None => number(text).map(ValueSize::Fixed),
-        Some((least, most)) => match (number(least), number(most.trim_start_matches('='))) {
-            (Some(least), Some(most)) if least <= most => Some(ValueSize::Uniform(least, most)),
+        Some((min, max)) => match (number(min), number(max.trim_start_matches('='))) {
+            (Some(min), Some(max)) if min <= max => Some(ValueSize::Uniform(min, max)),
             _ => None,
         },
     };
-    sizes.ok_or_else(|| format!("give a number of bytes from 1 to {MOST}, or two such as 10..1000"))
+    sizes
+        .ok_or_else(|| format!("give a number of bytes from 1 to {VALUE_BYTES_MAX}, or two such as 10..1000"))
 }
 
 /// The load does not fit the cluster or itself; nothing was done.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LoadSettingsError {
+pub(crate) enum WorkloadArgsError {
     #[error(transparent)]
     Keys(#[from] WorkloadKeysError),
     #[error("the preset has 256 keys: give --members for {0} of them")]
@@ -242,14 +244,14 @@ pub(crate) enum LoadSettingsError {
     NotForRegisters(&'static str),
 }
 
-impl LoadSettings {
+impl WorkloadArgs {
     /// Whether the workload is the one that is made for registers.
-    pub(crate) fn asks_registers(&self) -> bool {
-        self.workload == Mix::Registers
+    pub(crate) fn is_register_workload(&self) -> bool {
+        self.workload == OperationMix::Registers
     }
 
     /// The same for keys that are registers: there is one level.
-    pub(crate) fn for_registers(&self) -> Result<Self, LoadSettingsError> {
+    pub(crate) fn for_registers(&self) -> Result<Self, WorkloadArgsError> {
         let flags = [
             (
                 !matches!(
@@ -262,14 +264,14 @@ impl LoadSettings {
             (self.sessions_guarantee.is_some(), "--sessions-guarantee"),
         ];
         match flags.into_iter().find(|(is_given, _)| *is_given) {
-            Some((_, flag)) => Err(LoadSettingsError::NotForRegisters(flag)),
+            Some((_, flag)) => Err(WorkloadArgsError::NotForRegisters(flag)),
             None => Ok(Self { levels: vec![ConsistencyLevel::Quorum], ..self.clone() }),
         }
     }
 
     /// The names of the keys there are at first.
-    pub(crate) fn records(&self, shape: ClusterShape) -> Vec<String> {
-        match shape {
+    pub(crate) fn initial_keys(&self, topology: ClusterShape) -> Vec<String> {
+        match topology {
             ClusterShape::Preset(Preset::FourNode) => (0..self.records).map(|key| key.to_string()).collect(),
             ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => {
                 (0..self.records).map(|key| format!("key{key}")).collect()
@@ -277,110 +279,117 @@ impl LoadSettings {
         }
     }
 
-    /// The workload of these settings on a cluster of `shape`.
-    pub(crate) fn workload(&self, shape: ClusterShape, seed: u64) -> Result<Workload, LoadSettingsError> {
-        let is_preset = matches!(shape, ClusterShape::Preset(_));
-        if is_preset && self.records > RECORDS {
-            return Err(LoadSettingsError::Records(self.records));
+    /// The workload of these settings on a cluster of `topology`.
+    pub(crate) fn workload(&self, topology: ClusterShape, seed: u64) -> Result<Workload, WorkloadArgsError> {
+        let is_preset = matches!(topology, ClusterShape::Preset(_));
+        if is_preset && self.records > DEFAULT_RECORDS {
+            return Err(WorkloadArgsError::Records(self.records));
         }
-        if self.workload == Mix::Ycsb(YcsbWorkload::D) && is_preset {
-            return Err(LoadSettingsError::PresetInserts);
+        if self.workload == OperationMix::Ycsb(YcsbWorkload::D) && is_preset {
+            return Err(WorkloadArgsError::PresetInserts);
         }
-        if self.workload == Mix::Ycsb(YcsbWorkload::D) && self.pattern.is_some() {
-            return Err(LoadSettingsError::PatternInserts);
+        if self.workload == OperationMix::Ycsb(YcsbWorkload::D) && self.pattern.is_some() {
+            return Err(WorkloadArgsError::PatternInserts);
         }
-        if self.deletes.is_some() && !self.workload.deletes() {
-            return Err(LoadSettingsError::Deletes);
+        if self.deletes.is_some() && !self.workload.has_deletes() {
+            return Err(WorkloadArgsError::Deletes);
         }
         let workload = Workload {
             sessions: self.sessions,
             rate: self.rate,
             arrivals: match self.arrivals {
                 _ if self.closed => ArrivalProcess::Closed { think: self.think },
-                Gaps::Poisson => ArrivalProcess::Poisson,
-                Gaps::Fixed => ArrivalProcess::Fixed,
+                ArrivalsArg::Poisson => ArrivalProcess::Poisson,
+                ArrivalsArg::Fixed => ArrivalProcess::Fixed,
             },
             sessions_at: match self.sessions_at {
-                Place::Pinned => SessionRouting::Pinned,
-                Place::Roaming => SessionRouting::Roaming,
-                Place::Nearest => SessionRouting::Nearest,
+                SessionsAtArg::Pinned => SessionRouting::Pinned,
+                SessionsAtArg::Roaming => SessionRouting::Roaming,
+                SessionsAtArg::Nearest => SessionRouting::Nearest,
             },
             levels: self.levels.iter().map(|&level| (level, 1.0)).collect(),
             write_level: self.write_level,
             primaries: self.primaries,
             guarantees: self.sessions_guarantee,
-            delete_share: self.deletes.unwrap_or(DELETES),
+            delete_share: self.deletes.unwrap_or(DEFAULT_DELETE_FRACTION),
             value_bytes: self.value_bytes.unwrap_or_default(),
             ramp: self.ramp,
             warm_up: self.warm_up,
-            ..Workload::new(self.choose(shape, seed)?, seed)
+            ..Workload::new(self.key_chooser(topology, seed)?, seed)
         };
         Ok(match self.workload {
-            Mix::Mixed => workload,
-            Mix::Registers => Workload { read_share: 0.5, context_share: 0.7, ..workload },
-            Mix::Probe => Workload { probe: Some(Duration::ZERO..=self.probe_until), ..workload },
-            Mix::Ycsb(ycsb) => ycsb.apply_to(workload),
+            OperationMix::Mixed => workload,
+            OperationMix::Registers => Workload { read_share: 0.5, context_share: 0.7, ..workload },
+            OperationMix::Probe => Workload { probe: Some(Duration::ZERO..=self.probe_until), ..workload },
+            OperationMix::Ycsb(ycsb) => ycsb.apply_to(workload),
         })
     }
 
-    fn choose(&self, shape: ClusterShape, seed: u64) -> Result<WorkloadKeys, WorkloadKeysError> {
-        let spread = match self.chooser() {
-            Chooser::Uniform => KeyDistribution::Uniform,
-            Chooser::Zipfian => KeyDistribution::Zipfian,
-            Chooser::Zipf => KeyDistribution::Zipf { theta: THETA, seed },
-            Chooser::Latest => KeyDistribution::Latest,
-            Chooser::Hotspot => KeyDistribution::Hotspot,
-            Chooser::Exponential => KeyDistribution::Exponential,
-            Chooser::Sequential => KeyDistribution::Sequential,
+    fn key_chooser(&self, topology: ClusterShape, seed: u64) -> Result<WorkloadKeys, WorkloadKeysError> {
+        let distribution = match self.key_distribution() {
+            KeyDistributionArg::Uniform => KeyDistribution::Uniform,
+            KeyDistributionArg::Zipfian => KeyDistribution::Zipfian,
+            KeyDistributionArg::Zipf => KeyDistribution::Zipf { theta: ZIPF_THETA, seed },
+            KeyDistributionArg::Latest => KeyDistribution::Latest,
+            KeyDistributionArg::Hotspot => KeyDistribution::Hotspot,
+            KeyDistributionArg::Exponential => KeyDistribution::Exponential,
+            KeyDistributionArg::Sequential => KeyDistribution::Sequential,
         };
-        let keys = self.records(shape);
-        match (self.pattern, shape) {
-            (None, ClusterShape::Preset(_)) => WorkloadKeys::distributed(vec![keys], spread),
+        let keys = self.initial_keys(topology);
+        match (self.pattern, topology) {
+            (None, ClusterShape::Preset(_)) => WorkloadKeys::distributed(vec![keys], distribution),
             (None, ClusterShape::Nodes(_) | ClusterShape::Custom { .. }) => {
-                WorkloadKeys::records("key", keys.len(), spread)
+                WorkloadKeys::records("key", keys.len(), distribution)
             }
-            (Some(Pattern::Distributed), _) => {
-                WorkloadKeys::distributed(shape.by_preference_list(&keys), spread)
+            (Some(KeyPatternArg::Distributed), _) => {
+                WorkloadKeys::distributed(topology.by_preference_list(&keys), distribution)
             }
-            (Some(Pattern::Clustered), _) => {
-                WorkloadKeys::clustered(shape.by_preference_list(&keys), &self.lists, spread)
+            (Some(KeyPatternArg::Clustered), _) => {
+                WorkloadKeys::clustered(topology.by_preference_list(&keys), &self.lists, distribution)
             }
         }
     }
 
-    fn chooser(&self) -> Chooser {
-        let usual =
-            if self.workload == Mix::Ycsb(YcsbWorkload::D) { Chooser::Latest } else { Chooser::Zipfian };
-        self.keys.unwrap_or(usual)
+    fn key_distribution(&self) -> KeyDistributionArg {
+        let default = if self.workload == OperationMix::Ycsb(YcsbWorkload::D) {
+            KeyDistributionArg::Latest
+        } else {
+            KeyDistributionArg::Zipfian
+        };
+        self.keys.unwrap_or(default)
     }
 
     /// The settings by name, for the record of a run.
     pub(crate) fn configuration(&self) -> Vec<(&'static str, Json)> {
-        let lists = (self.pattern == Some(Pattern::Clustered)).then_some(&self.lists);
+        let lists = (self.pattern == Some(KeyPatternArg::Clustered)).then_some(&self.lists);
         vec![
             ("workload", json!(self.workload.to_string())),
             ("sessions", json!(self.sessions)),
-            ("sessions_at", json!(word(&self.sessions_at))),
+            ("sessions_at", json!(value_name(&self.sessions_at))),
             ("sessions_guarantee", json!(self.sessions_guarantee.map(|it| it.to_string()))),
             ("rate", if self.closed { Json::Null } else { json!(self.rate) }),
-            ("arrivals", if self.closed { json!("closed") } else { json!(word(&self.arrivals)) }),
+            ("arrivals", if self.closed { json!("closed") } else { json!(value_name(&self.arrivals)) }),
             ("think_ms", if self.closed { json!(self.think.as_secs_f64() * 1000.0) } else { Json::Null }),
             (
                 "delete_share",
-                json!(if self.workload.deletes() { self.deletes.unwrap_or(DELETES) } else { 0.0 }),
+                json!(if self.workload.has_deletes() {
+                    self.deletes.unwrap_or(DEFAULT_DELETE_FRACTION)
+                } else {
+                    0.0
+                }),
             ),
-            ("keys", json!(format!("{}, {}", self.records, word(&self.chooser())))),
-            ("pattern", json!(self.pattern.as_ref().map(word))),
+            ("keys", json!(format!("{}, {}", self.records, value_name(&self.key_distribution())))),
+            ("pattern", json!(self.pattern.as_ref().map(value_name))),
             ("lists", json!(lists)),
             ("levels", json!(self.levels)),
             ("write_level", json!(self.write_level)),
             ("primaries", json!(self.primaries)),
-            ("value_bytes", json!(self.value_bytes.map(describe))),
+            ("value_bytes", json!(self.value_bytes.map(value_bytes_flag))),
             ("ramp_ms", json!(self.ramp.as_secs_f64() * 1000.0)),
             ("warm_up_ms", json!(self.warm_up.as_secs_f64() * 1000.0)),
             ("probe_until_ms", {
                 let until = self.probe_until.as_secs_f64() * 1000.0;
-                if self.workload == Mix::Probe { json!(until) } else { Json::Null }
+                if self.workload == OperationMix::Probe { json!(until) } else { Json::Null }
             }),
         ]
     }
@@ -400,11 +409,11 @@ impl LoadSettings {
         };
         flag(!self.closed, "rate", self.rate.to_string());
         flag(true, "sessions", self.sessions.to_string());
-        flag(self.workload != Mix::Mixed, "workload", self.workload.to_string());
-        flag(self.workload == Mix::Probe, "probe-until", time(self.probe_until));
-        flag(self.arrivals != Gaps::Poisson, "arrivals", word(&self.arrivals));
-        flag(self.closed, "closed --think", time(self.think));
-        flag(self.sessions_at != Place::Pinned, "sessions-at", word(&self.sessions_at));
+        flag(self.workload != OperationMix::Mixed, "workload", self.workload.to_string());
+        flag(self.workload == OperationMix::Probe, "probe-until", duration_flag(self.probe_until));
+        flag(self.arrivals != ArrivalsArg::Poisson, "arrivals", value_name(&self.arrivals));
+        flag(self.closed, "closed --think", duration_flag(self.think));
+        flag(self.sessions_at != SessionsAtArg::Pinned, "sessions-at", value_name(&self.sessions_at));
         let guarantee = self.sessions_guarantee.map(|it| it.to_string());
         flag(guarantee.is_some(), "sessions-guarantee", guarantee.unwrap_or_default());
         let levels = self.levels.iter().map(ConsistencyLevel::to_string).collect::<Vec<_>>().join(",");
@@ -414,24 +423,28 @@ impl LoadSettings {
         flag(self.primaries, "primaries", String::new());
         let deletes = self.deletes.map(|it| it.to_string());
         flag(deletes.is_some(), "deletes", deletes.unwrap_or_default());
-        flag(self.records != RECORDS, "records", self.records.to_string());
-        flag(self.keys.is_some(), "keys", self.keys.as_ref().map(word).unwrap_or_default());
-        flag(self.pattern.is_some(), "pattern", self.pattern.as_ref().map(word).unwrap_or_default());
+        flag(self.records != DEFAULT_RECORDS, "records", self.records.to_string());
+        flag(self.keys.is_some(), "keys", self.keys.as_ref().map(value_name).unwrap_or_default());
+        flag(self.pattern.is_some(), "pattern", self.pattern.as_ref().map(value_name).unwrap_or_default());
         let lists = self.lists.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
         flag(lists != "0", "lists", lists.clone());
-        flag(self.value_bytes.is_some(), "value-bytes", self.value_bytes.map(describe).unwrap_or_default());
-        flag(!self.ramp.is_zero(), "ramp", time(self.ramp));
-        flag(!self.warm_up.is_zero(), "warm-up", time(self.warm_up));
+        flag(
+            self.value_bytes.is_some(),
+            "value-bytes",
+            self.value_bytes.map(value_bytes_flag).unwrap_or_default(),
+        );
+        flag(!self.ramp.is_zero(), "ramp", duration_flag(self.ramp));
+        flag(!self.warm_up.is_zero(), "warm-up", duration_flag(self.warm_up));
         flags
     }
 }
 
 /// Sizes as their flag takes them.
-fn describe(bytes: ValueSize) -> String {
+fn value_bytes_flag(bytes: ValueSize) -> String {
     match bytes {
         ValueSize::Name => String::new(),
         ValueSize::Fixed(bytes) => bytes.to_string(),
-        ValueSize::Uniform(least, most) => format!("{least}..{most}"),
+        ValueSize::Uniform(min, max) => format!("{min}..{max}"),
     }
 }
 
@@ -445,10 +458,10 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Flags {
         #[command(flatten)]
-        load: LoadSettings,
+        load: WorkloadArgs,
     }
 
-    fn parse(flags: &str) -> Result<LoadSettings, clap::Error> {
+    fn parse(flags: &str) -> Result<WorkloadArgs, clap::Error> {
         let words = format!("chinwag {flags}");
         Flags::try_parse_from(words.split_whitespace()).map(|it| it.load)
     }
@@ -456,7 +469,7 @@ mod tests {
     const PRESET: ClusterShape = ClusterShape::Preset(Preset::FourNode);
 
     #[test]
-    fn flags_give_the_same_load_again() {
+    fn flags_round_trip() {
         let cases = [
             "",
             "--workload a --rate 1000 --arrivals fixed --value-bytes 100",
@@ -468,8 +481,8 @@ mod tests {
         ];
         for given in cases {
             let load = parse(given).unwrap();
-            let again = parse(&load.flags()).unwrap();
-            assert_eq!(again.configuration(), load.configuration(), "{given}: {}", load.flags());
+            let reparsed = parse(&load.flags()).unwrap();
+            assert_eq!(reparsed.configuration(), load.configuration(), "{given}: {}", load.flags());
             for flag in given.split_whitespace() {
                 assert!(load.flags().contains(flag), "{flag} is missing in {}", load.flags());
             }
@@ -478,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn workload_e_is_refused_with_what_to_use_instead() {
+    fn invalid_flags_are_rejected_with_alternatives() {
         let error = parse("--workload e").unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ValueValidation);
         let text = error.to_string();
@@ -491,25 +504,26 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_the_cluster_is_refused() {
-        let refused = |flags: &str, shape| parse(flags).unwrap().workload(shape, 1).unwrap_err().to_string();
-        assert!(refused("--records 300", PRESET).contains("give --members"));
-        assert!(refused("--workload d", PRESET).contains("give --members"));
-        assert!(refused("--workload d --pattern distributed", ClusterShape::Nodes(4)).contains("--pattern"));
-        assert!(refused("--workload a --deletes 0.1", PRESET).contains("mixed"));
-        assert!(refused("--pattern clustered --lists 9", PRESET).contains("no preference list 9"));
+    fn workload_incompatible_with_cluster_is_rejected() {
+        let error =
+            |flags: &str, topology| parse(flags).unwrap().workload(topology, 1).unwrap_err().to_string();
+        assert!(error("--records 300", PRESET).contains("give --members"));
+        assert!(error("--workload d", PRESET).contains("give --members"));
+        assert!(error("--workload d --pattern distributed", ClusterShape::Nodes(4)).contains("--pattern"));
+        assert!(error("--workload a --deletes 0.1", PRESET).contains("mixed"));
+        assert!(error("--pattern clustered --lists 9", PRESET).contains("no preference list 9"));
         parse("--workload d --records 300").unwrap().workload(ClusterShape::Nodes(4), 1).unwrap();
     }
 
     #[test]
     fn settings_reach_the_workload() {
         let workload = |flags: &str| parse(flags).unwrap().workload(ClusterShape::Nodes(3), 7).unwrap();
-        let usual = workload("");
+        let default = workload("");
         assert_eq!(
-            (usual.sessions, usual.rate, usual.read_share, usual.delete_share),
+            (default.sessions, default.rate, default.read_share, default.delete_share),
             (64, 500.0, 0.6, 0.03)
         );
-        assert!(!usual.preload && usual.probe.is_none() && usual.arrivals == ArrivalProcess::Poisson);
+        assert!(!default.preload && default.probe.is_none() && default.arrivals == ArrivalProcess::Poisson);
         let b = workload("--workload b --ramp 1s --warm-up 2s");
         assert_eq!((b.read_share, b.delete_share, b.preload), (0.95, 0.0, true));
         assert_eq!(b.measured_after(), Duration::from_secs(3));

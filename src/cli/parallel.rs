@@ -6,22 +6,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 /// Does something on a thread of its own.
-pub(crate) fn off_runtime<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    let done = std::thread::scope(|scope| scope.spawn(work).join());
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+pub(crate) fn run_outside_runtime<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let joined = std::thread::scope(|scope| scope.spawn(work).join());
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Does something for each number, as many at once as the machine has cores. The results are in the order of the numbers.
-pub(crate) fn on_all_cores<T: Send>(numbers: RangeInclusive<u64>, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
+pub(crate) fn parallel_map<T: Send>(numbers: RangeInclusive<u64>, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     let next = AtomicU64::new(*numbers.start());
-    let done: Mutex<Vec<(u64, T)>> = Mutex::default();
+    let results: Mutex<Vec<(u64, T)>> = Mutex::default();
     let worker = || loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         if !numbers.contains(&number) {
             return;
         }
         let result = work(number);
-        done.lock().push((number, result));
+        results.lock().push((number, result));
     };
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     std::thread::scope(|scope| {
@@ -29,7 +29,7 @@ pub(crate) fn on_all_cores<T: Send>(numbers: RangeInclusive<u64>, work: impl Fn(
             scope.spawn(worker);
         }
     });
-    let mut done = done.into_inner();
-    done.sort_by_key(|(number, _)| *number);
-    done.into_iter().map(|(_, result)| result).collect()
+    let mut results = results.into_inner();
+    results.sort_by_key(|(number, _)| *number);
+    results.into_iter().map(|(_, result)| result).collect()
 }
