@@ -1,5 +1,6 @@
-//! How often three members on disks allocate for a get and for a put by quorum, QUIC included: 100 bytes, 64 in flight. The members share
-//! the thread that is counted, and the clients have another.
+//! Counts the allocations per quorum get and put in a cluster of three nodes on disk, including QUIC's.
+//! Values have 100 bytes, and 64 requests are in flight. The nodes share the measured thread, and the clients
+//! run on another.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,

@@ -1,8 +1,7 @@
-//! The buckets of a cluster: which there are, and what each asks of its keys. Owns which tables make sense; refuses to read
-//! files.
+//! The cluster's bucket table and the validation of bucket settings.
 //!
-//! The table is part of the cluster's configuration. A bucket's kind and N never change, as its records are made for them, and no
-//! bucket goes away.
+//! The table is part of the cluster configuration. A bucket's kind and replication factor (N) never change,
+//! because its stored records depend on them. Buckets are never deleted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +14,18 @@ use chinwag_storage::{BucketId, Content};
 
 use crate::config::{ConfigError, VALUE_BYTES_LIMIT};
 
-/// The name of the bucket that is always there.
+/// The name of the bucket that every cluster has.
 pub const DEFAULT: &str = "default";
-/// Most buckets of a cluster.
+/// The maximum number of buckets in a cluster.
 pub const BUCKETS_MAX: usize = 64;
-/// Longest name of a bucket, in bytes.
+/// The maximum length of a bucket name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
-/// Most siblings a put may leave in a bucket that has no limit of its own. Each put stores and sends all of them.
+/// The maximum number of siblings that a put may leave, unless the bucket sets its own limit. Each put stores
+/// and sends all siblings of its key.
 pub const SIBLINGS_MAX: usize = 100;
 
-/// What a put of `value`, or a delete, at `now_ms` writes.
+/// Returns the content that a put of `value` writes at `now_ms`, with the bucket's TTL applied. `None` is a
+/// delete and yields a tombstone.
 pub(crate) fn content(bucket: &Bucket, value: Option<Bytes>, now_ms: u64) -> Content {
     match (value, bucket.ttl) {
         (None, _) => Content::Tombstone,
@@ -60,57 +61,57 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
     }
 }
 
-/// A table of buckets makes no sense. Nothing was started.
+/// An invalid bucket table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BucketsError {
-    /// One of them cannot be.
+    /// One bucket has invalid settings.
     #[error("[buckets.{name}]: {reason}")]
     Bucket {
-        /// Which.
+        /// The bucket's name.
         name: String,
-        /// Why not.
+        /// The invalid setting.
         reason: InvalidBucketReason,
     },
-    /// Two have one name.
+    /// Two buckets have the same name.
     #[error("[buckets.{0}] is there twice")]
     Duplicate(String),
-    /// Two have names that hash alike, and would share keys.
+    /// Two bucket names hash to the same id, so the buckets would share their keys.
     #[error(
         "[buckets.{0}] and [buckets.{1}] have names that cannot be told apart on disk: rename one of them"
     )]
     IdCollision(String, String),
-    /// There are more than [`BUCKETS_MAX`].
+    /// The table has more than [`BUCKETS_MAX`] buckets.
     #[error("{0} buckets are too many: a cluster has {BUCKETS_MAX} at most")]
     TooMany(usize),
 }
 
-/// What is wrong with a bucket.
+/// The reason why a bucket's settings are invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBucketReason {
-    /// Its name.
+    /// The name is empty, longer than 64 bytes, or contains a character that is not allowed.
     #[error("a bucket's name has 1 to {NAME_BYTES_MAX} letters, digits, `.`, `_` or `-`")]
     Name,
-    /// An N of its own for `default`.
+    /// The `default` bucket sets its own replication factor.
     #[error("the bucket that is always there has the cluster's n: leave n out")]
     DefaultN,
-    /// Its values would not live at all.
+    /// The TTL is shorter than 1 ms.
     #[error("a ttl is 1ms at least")]
     Ttl,
-    /// See [`VALUE_BYTES_LIMIT`].
+    /// The value size limit is zero or exceeds [`VALUE_BYTES_LIMIT`].
     #[error("value-bytes-max is {0}: it may be 1 to {VALUE_BYTES_LIMIT}")]
     ValueBytes(usize),
-    /// Nothing could be put.
+    /// The sibling limit is zero, so no put could succeed.
     #[error("siblings-max is 1 at least")]
     ZeroSiblingLimit,
-    /// There are none to limit.
+    /// A sibling limit is set for a bucket kind that has no siblings.
     #[error("keys of kind {0} have no siblings: leave siblings-max out")]
     SiblingLimitUnsupported(ConflictPolicy),
-    /// Members would not agree on when a value is gone.
+    /// A register bucket has a TTL. Nodes could not agree on the moment at which a value expires.
     #[error("registers go by no clock, and so do not expire: leave ttl out")]
     RegisterWithTtl,
 }
 
-/// The table of buckets. `default` is always in it.
+/// The bucket table. It always contains the `default` bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Buckets(BTreeMap<BucketId, Arc<Bucket>>);
 
@@ -121,10 +122,11 @@ impl Default for Buckets {
 }
 
 impl Buckets {
-    /// A table of these buckets, and of `default` whether it is among them or not.
+    /// Builds a table of `buckets`, and adds `default` if it is missing.
     ///
     /// # Errors
-    /// [`BucketsError`] names the one that cannot be.
+    /// Returns [`BucketsError`] if a bucket is invalid, two buckets have the same name or id, or there are
+    /// too many buckets.
     pub fn new(buckets: impl IntoIterator<Item = Bucket>) -> Result<Self, BucketsError> {
         let mut table: BTreeMap<_, Arc<Bucket>> = BTreeMap::new();
         for bucket in buckets {
@@ -140,12 +142,12 @@ impl Buckets {
         if table.len() > BUCKETS_MAX { Err(BucketsError::TooMany(table.len())) } else { Ok(Self(table)) }
     }
 
-    /// Whether there is but `default`.
+    /// Returns true if `default` is the only bucket.
     pub fn has_only_default(&self) -> bool {
         self.0.len() == 1
     }
 
-    /// Refuses limits on values above the member's own.
+    /// Fails if a bucket's value size limit exceeds `limit`, the node's own limit in bytes.
     pub(crate) fn check_value_limit(&self, limit: usize) -> Result<(), ConfigError> {
         let exceeds_limit =
             |candidate: &&Arc<Bucket>| candidate.value_bytes_max.is_some_and(|bytes| bytes > limit);
@@ -167,19 +169,19 @@ impl Buckets {
         self.0.get(&id)
     }
 
-    /// All of them, in name order.
+    /// Returns all buckets, sorted by name.
     pub fn to_vec(&self) -> Vec<Bucket> {
         let mut all: Vec<Bucket> = self.0.values().map(|it| Bucket::clone(it)).collect();
         all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         all
     }
 
-    /// The name of the bucket that a key is of; its id if the table has none.
+    /// Returns the name of the bucket with this id, or the id in hexadecimal if the table has no such bucket.
     pub(crate) fn name_of(&self, id: BucketId) -> String {
         self.by_id(id).map_or_else(|| format!("{:08x}", id.0), |it| it.name.clone())
     }
 
-    /// How many replicas the keys of each bucket with an N of its own have.
+    /// Returns the replication factor of each bucket that overrides the cluster's.
     pub(crate) fn replication_overrides(&self) -> BTreeMap<BucketId, u8> {
         self.0.iter().filter_map(|(&id, bucket)| Some((id, bucket.n?.get()))).collect()
     }
@@ -214,7 +216,7 @@ mod tests {
         assert_eq!(Buckets::new([bucket(), bucket()]), Err(BucketsError::Duplicate("carts".to_owned())));
     }
 
-    /// The ids have 32 bits: among some hundred thousand names two share one.
+    /// Bucket ids have 32 bits, so a few hundred thousand names are enough to find a collision.
     #[test]
     fn names_with_colliding_ids_are_rejected() {
         let mut seen = BTreeMap::new();

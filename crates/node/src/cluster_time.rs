@@ -1,10 +1,11 @@
-//! What time it is for the whole cluster. Owns what the members' wall clocks show and what most of them agree on; refuses to
-//! set any clock.
+//! Cluster time: an estimate of the current time on which a majority of the nodes agree. This module does not
+//! set any system clock.
 //!
-//! Which version is the last, and which are old enough to be compared, rests on members telling the same time. One whose
-//! wall clock is wrong does not: so a member asks the others, and from then on goes by the time they told and the machine's
-//! steady clock, whatever its wall clock does. Members that are the first to meet take the time that most of their
-//! clocks show. Those that come later take it from them.
+//! Last-writer-wins ordering and the anti-entropy cutoff need the nodes to agree on the time, and a node's
+//! wall clock can be wrong. Each node therefore asks its peers for the time and stores the result as an
+//! offset from its monotonic clock, so later jumps of its wall clock have no effect. The first nodes to meet
+//! adopt the time that a majority of their wall clocks show. Nodes that start later adopt the cluster time
+//! from their peers.
 //!
 //! A comparison over the network is only as exact as half its round trip. A node whose wall clock agrees with its peers' wall
 //! clocks within that error therefore follows its own, so that cluster time is never worse than synchronised clocks.
@@ -23,85 +24,88 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::environment::WallClock;
 
-/// How far clocks may differ that are right.
+/// The maximum skew between two clocks that both count as correct.
 pub(crate) const SKEW_MAX: Duration = Duration::from_secs(1);
-/// A time that was agreed on is moved if most others are off by more than this.
+/// This node's cluster time is corrected if it differs from the majority's by more than this.
 const DRIFT_MAX: Duration = Duration::from_millis(250);
 /// The most by which cluster time is moved to follow synchronised wall clocks: the largest error of a comparison. Wall clocks
 /// that jump further together are not followed.
 const CORRECTION_MAX: Duration = Duration::from_millis(500);
 /// The resolution of the times in [`TimeResponse`].
 const RESOLUTION: Duration = Duration::from_millis(1);
-/// An answer that takes longer says too little of what time it is.
+/// The timeout of a time request. A slower response would give too imprecise an estimate.
 pub(crate) const TIME_REQUEST_TIMEOUT: Duration = SKEW_MAX;
-/// How often the others are asked, once the time is known, and at first before.
+/// The interval between synchronisation rounds once cluster time is known.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The initial interval between rounds. It doubles after each round while cluster time is unknown.
 pub(crate) const FIRST_INTERVAL: Duration = Duration::from_millis(100);
-/// For so long after the time was compared because of a doubt there is none.
+/// How long a confirmation of cluster time stays valid. See [`ClusterTime::is_confirmed`].
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
-/// A member that hears nobody goes by its own clock after this long.
+/// A node that has not learned cluster time this long after its start falls back to its own wall clock.
 const FALLBACK_AFTER: Duration = Duration::from_secs(10);
-/// Most members that are asked at once.
+/// The maximum number of peers sampled in one round.
 pub(crate) const SAMPLED_PEERS_MAX: usize = 8;
 
-/// What a member says when it is asked for the time, in milliseconds since 1970.
+/// A node's response to a time request. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TimeResponse {
-    /// Who says it.
+    /// The responding node.
     pub(crate) node: NodeId,
-    /// What its wall clock shows.
+    /// The node's wall clock time.
     pub(crate) wall_ms: u64,
-    /// The time it goes by, if that was agreed on.
+    /// The node's cluster time, if known.
     pub(crate) agreed_ms: Option<u64>,
-    /// How many members it knows of that have not left, itself included.
+    /// The number of members known to the node that have not left, including itself.
     pub(crate) members: usize,
 }
 
-/// The same, with the times as what is to be added to this member's steady clock: microseconds.
+/// A [`TimeResponse`] with its times converted to offsets from this node's monotonic clock, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ClockOffsets {
     wall_us: i64,
     agreed_us: Option<i64>,
-    /// How far both times may be off.
+    /// The maximum measurement error of both offsets.
     error: Duration,
     members: usize,
 }
 
-/// The clocks of the cluster, as this member knows them.
+/// This node's estimate of cluster time and of its peers' wall clocks.
 #[derive(Debug)]
 pub(crate) struct ClusterTime {
     wall_clock: Arc<dyn WallClock>,
     origin: Instant,
-    /// For how long the machine had slept at the origin.
+    /// The total time for which the machine had been suspended at `origin`.
     suspended_at_origin: Duration,
     estimate: Mutex<TimeEstimate>,
-    /// Whether stamps can be given: the time is known, there are no others, or nobody has told it for long enough.
+    /// Whether HLC timestamps may be issued: cluster time is known, the node is alone, or `FALLBACK_AFTER`
+    /// has passed.
     is_ready: AtomicBool,
     became_ready: Notify,
-    /// Told when the others are to be asked at once.
+    /// Notified to start a synchronisation round immediately.
     pub(crate) sync_requested: Notify,
-    /// Told when they were, because of a doubt.
+    /// Notified when a round confirms cluster time after it was in doubt.
     confirmed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct TimeEstimate {
+    /// The offset of cluster time from the monotonic clock, if known.
     agreed_offset_us: Option<i64>,
-    /// What each member said last.
+    /// The latest measurement of each peer's clocks.
     peer_offsets: BTreeMap<NodeId, ClockOffsets>,
     sync_state: SyncState,
-    /// Whose clocks were reported as wrong.
+    /// The offsets of the wall clocks that were last reported as skewed.
     skewed_ms: BTreeMap<NodeId, i64>,
 }
 
-/// Whether this member may be the one whose clock is wrong, as after its machine stood still.
+/// Whether this node's own cluster time is in doubt, as it is after the machine was paused.
 #[derive(Debug, Default)]
 enum SyncState {
     #[default]
     Trusted,
-    /// Somebody seems to be ahead.
+    /// A peer has appeared to be ahead since this instant.
     InDoubt(Instant),
-    /// The time was compared after that.
+    /// A round that began after the doubt arose finished at this instant.
     Confirmed(Instant),
 }
 
@@ -119,7 +123,8 @@ impl ClusterTime {
         }
     }
 
-    /// Whether the time was compared because of a doubt, and just now. If not it will be, at once.
+    /// Returns true if a round confirmed cluster time within the last `CONFIRMED_FOR`. Otherwise marks the
+    /// time as in doubt and starts a round immediately.
     pub(crate) fn is_confirmed(&self) -> bool {
         let mut estimate = self.estimate.lock();
         match estimate.sync_state {
@@ -134,7 +139,8 @@ impl ClusterTime {
         false
     }
 
-    /// Takes in what another replica holds; if the time is in doubt, once it was compared.
+    /// Calls `merge` to merge another replica's state. If the merge fails because cluster time is in doubt,
+    /// waits for a confirmation and retries once.
     pub(crate) async fn merge_with_time_check(
         &self,
         mut merge: impl FnMut() -> Result<StoreMergeResult, StateExchangeError>,
@@ -147,23 +153,25 @@ impl ClusterTime {
         merge()
     }
 
-    /// Returns once the time was compared after this was called, or that takes too long.
+    /// Returns a future that completes at the first confirmation of cluster time after this call, or after
+    /// `TIME_REQUEST_TIMEOUT`.
     pub(crate) fn next_confirmation(&self) -> impl Future<Output = ()> {
         let confirmation = self.confirmed.notified();
         async { drop(timeout(TIME_REQUEST_TIMEOUT, confirmation).await) }
     }
 
-    /// The time in milliseconds since 1970: the cluster's, or this member's own until that is known.
+    /// Returns cluster time in milliseconds since the Unix epoch, or the wall clock time while cluster time
+    /// is unknown.
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_us() / 1000
     }
 
-    /// [`now`](Self::now) in microseconds.
+    /// Like [`ClusterTime::now_ms`], but in microseconds.
     pub(crate) fn now_us(&self) -> u64 {
         self.agreed_us().unwrap_or_else(|| micros(self.wall_clock.now()).unsigned_abs())
     }
 
-    /// The cluster's time in milliseconds since 1970, if it is known.
+    /// Returns cluster time in milliseconds since the Unix epoch, if it is known.
     pub(crate) fn agreed_ms(&self) -> Option<u64> {
         Some(self.agreed_us()? / 1000)
     }
@@ -173,25 +181,25 @@ impl ClusterTime {
         Some(self.monotonic_us().saturating_add(offset_us).try_into().unwrap_or(0))
     }
 
-    /// What this member says when it is asked, which knows of so many `members`.
+    /// Builds this node's response to a time request. `members` is the number of members that it knows of.
     pub(crate) fn time_response(&self, me: NodeId, members: usize) -> TimeResponse {
         TimeResponse { node: me, wall_ms: self.wall_ms(), agreed_ms: self.agreed_ms(), members }
     }
 
-    /// Whether stamps can be given.
+    /// Returns true if HLC timestamps may be issued.
     pub(crate) fn is_ready(&self) -> bool {
         self.is_ready.load(Ordering::Acquire)
     }
 
-    /// Returns once stamps can be given; false if that is not before `deadline`.
+    /// Waits until HLC timestamps may be issued. Returns false if `deadline` passes first.
     pub(crate) async fn wait_until_ready(&self, deadline: Instant) -> bool {
-        // Made before it is looked at, so that nothing that happens in between is missed.
+        // Register before checking the flag, so that a notification in between is not lost.
         let became_ready = self.became_ready.notified();
         self.is_ready() || timeout_at(deadline, became_ready).await.is_ok()
     }
 
-    /// How far each member's wall clock is ahead of the cluster's time, in milliseconds, this one's included; while that
-    /// is not known, of this one's.
+    /// Returns how far each node's wall clock, including this node's, is ahead of cluster time, in
+    /// milliseconds. While cluster time is unknown, the reference is this node's wall clock.
     pub(crate) fn offsets_ms(&self, me: NodeId) -> BTreeMap<NodeId, i64> {
         let own = self.own_offset_us();
         let estimate = self.estimate.lock();
@@ -201,7 +209,8 @@ impl ClusterTime {
         all.map(|(node, wall_us)| (node, wall_us.saturating_sub(reference_us) / 1000)).collect()
     }
 
-    /// The [`offsets_ms`](Self::offsets_ms) of the clocks that are wrong. Empty while this node may still be told the time.
+    /// Returns the entries of [`Self::offsets_ms`] that exceed `SKEW_MAX`. The result is empty while this
+    /// node is still waiting to learn cluster time.
     pub(crate) fn skewed_offsets_ms(&self, me: NodeId) -> BTreeMap<NodeId, i64> {
         if self.agreed_ms().is_none() && self.origin.elapsed() < FALLBACK_AFTER {
             return BTreeMap::new();
@@ -209,9 +218,10 @@ impl ClusterTime {
         self.offsets_ms(me).into_iter().filter(|(_, offset_ms)| is_skewed(*offset_ms)).collect()
     }
 
-    /// What a member said, in answer to a question sent then.
+    /// Converts a peer's response to a request sent at `sent_at` into clock offsets.
     pub(crate) fn measure(&self, sent_at: Instant, response: TimeResponse) -> ClockOffsets {
-        // It was read half way between question and answer, give or take as much.
+        // Assume that the peer read its clocks halfway through the round trip. The error is at most the other
+        // half.
         let one_way = sent_at.elapsed() / 2;
         let monotonic_us = self.monotonic_us() - micros(one_way);
         let offset = |time_ms: u64| micros(Duration::from_millis(time_ms)).saturating_sub(monotonic_us);
@@ -224,18 +234,18 @@ impl ClusterTime {
         }
     }
 
-    /// How long to wait before the others are asked again, after a pause of `last`.
+    /// Returns the pause before the next round, given that the previous pause was `last`.
     pub(crate) fn pause_after(&self, last: Duration) -> Duration {
         if self.agreed_ms().is_some() {
             return INTERVAL;
         }
-        // Whoever hears nobody goes by its own clock no later than it may.
+        // Do not sleep past the moment at which the node may fall back to its own wall clock.
         let until_fallback = FALLBACK_AFTER.saturating_sub(self.origin.elapsed()).max(FIRST_INTERVAL);
         (last * 2).min(INTERVAL).min(until_fallback)
     }
 
-    /// Draws the conclusion from what the others said since `began`, in a cluster of `members`, this one included, or of as
-    /// many more as one of the others knows of.
+    /// Updates cluster time from the responses of a round that started at `began`. Majorities are computed
+    /// from `members`, which includes this node, or from a larger cluster size that a peer reported.
     pub(crate) fn finish_round(
         &self,
         began: Instant,
@@ -266,7 +276,8 @@ impl ClusterTime {
             estimate.sync_state = SyncState::Confirmed(Instant::now());
             self.confirmed.notify_waiters();
         }
-        // One that differs from the only other it has met may be the wrong one: a third will tell, if there is one.
+        // If this node disagrees with the only peer it has met, either could be wrong. A third node, if there
+        // is one, will decide.
         let is_sure = estimate.agreed_offset_us.is_some() || members == 1;
         drop(estimate);
         if is_sure || self.origin.elapsed() >= FALLBACK_AFTER {
@@ -275,12 +286,13 @@ impl ClusterTime {
         }
     }
 
-    /// Forgets what those said that have left.
+    /// Drops the measurements of all nodes that are not in `others`.
     pub(crate) fn retain_peers(&self, others: &[NodeId]) {
         self.estimate.lock().peer_offsets.retain(|node, _| others.contains(node));
     }
 
-    /// Clocks that are newly found wrong, and by how many milliseconds they are ahead.
+    /// Returns the nodes whose wall clocks have become skewed, or have jumped again, since the last call, and
+    /// how many milliseconds each is ahead.
     pub(crate) fn newly_skewed(&self, me: NodeId) -> Vec<(NodeId, i64)> {
         let skewed = self.skewed_offsets_ms(me);
         let before = std::mem::replace(&mut self.estimate.lock().skewed_ms, skewed.clone());
@@ -294,12 +306,12 @@ impl ClusterTime {
         u64::try_from(self.wall_clock.now().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// What this member's own wall clock shows, less its steady one.
+    /// Returns the offset of this node's wall clock from its monotonic clock.
     fn own_offset_us(&self) -> i64 {
         micros(self.wall_clock.now()).saturating_sub(self.monotonic_us())
     }
 
-    /// Microseconds since the start, by a clock that nobody sets.
+    /// Returns the monotonic time since `origin`, including any time for which the machine was suspended.
     fn monotonic_us(&self) -> i64 {
         let slept = self.wall_clock.time_suspended().saturating_sub(self.suspended_at_origin);
         micros(self.origin.elapsed() + slept)
@@ -326,8 +338,9 @@ fn is_synchronised(own: i64, responses: &BTreeMap<NodeId, ClockOffsets>) -> bool
     agreeing > 0 && 2 * (agreeing + 1) > responses.len() + 1
 }
 
-/// The time that a member goes by who knew one and is told others: that of most members, if that is another. If there is none,
-/// and as many contradict as agree, nobody knows.
+/// Returns the new cluster time offset of a node that has the offset `agreed` and whose peers report
+/// `peer_times`. A majority's offset replaces `agreed` if the two differ by more than `DRIFT_MAX`. Without a
+/// majority, the result is `None` (unknown) if at least as many nodes contradict `agreed` as support it.
 fn keep_or_correct(agreed: i64, peer_times: &[i64], members: usize) -> Option<i64> {
     if let Some(majority_offset) = majority(peer_times.iter().copied().chain([agreed]), members) {
         return Some(if distance(majority_offset, agreed) > DRIFT_MAX { majority_offset } else { agreed });
@@ -337,8 +350,8 @@ fn keep_or_correct(agreed: i64, peer_times: &[i64], members: usize) -> Option<i6
     (against < peer_times.len() - against + 1).then_some(agreed)
 }
 
-/// What more than half of so many clocks show that are no further apart than right ones may be, the middle one of
-/// the closest; of fewer clocks, what more than half of those show that there are.
+/// Finds the tightest group of `offsets` that forms a majority, and returns its median if the group spans at
+/// most `SKEW_MAX`. The majority is of `clock_count` or of the number of offsets, whichever is greater.
 fn majority(offsets: impl IntoIterator<Item = i64>, clock_count: usize) -> Option<i64> {
     let mut offsets: Vec<i64> = offsets.into_iter().collect();
     offsets.sort_unstable();
@@ -378,7 +391,7 @@ mod tests {
         Name::new(name).unwrap().id()
     }
 
-    /// Draws the conclusion from what these members say: their wall clocks, and the time they go by.
+    /// Finishes a round with these responses, each a peer's name, wall clock time and cluster time.
     fn finish_round(cluster_time: &ClusterTime, members: usize, responses: &[(&str, u64, Option<u64>)]) {
         let now = Instant::now();
         let measure = |&(from, wall_ms, agreed_ms)| {

@@ -1,4 +1,4 @@
-//! A member's settings. Owns their defaults and which combinations make sense.
+//! A node's settings, with their defaults and validation.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
@@ -12,69 +12,77 @@ use chinwag_membership::{
 
 use crate::buckets::Buckets;
 
-/// Least bytes a second for repair.
+/// The minimum repair bandwidth, in bytes per second.
 const REPAIR_BANDWIDTH_MIN: u64 = 1 << 10;
 
-/// Least memory that leaves something for each.
+/// The minimum memory limit, which leaves a usable share for each consumer.
 const MEMORY_MIN_MIB: u64 = 64;
 
-/// Largest limit on values, and what the siblings of a key may add up to at the member that coordinates a put. With the
-/// most replicas a key can have, each of which may coordinate, its state still fits into one message.
+/// The highest allowed value size limit, in bytes. It also limits the total size of a key's siblings at the
+/// coordinator of a put. A key's state therefore fits into one message even if the maximum number of replicas
+/// all coordinate puts.
 pub const VALUE_BYTES_LIMIT: usize = 2 << 20;
 
-/// What an operator decides about one member.
+/// The settings of one node.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The member's name: its identity, and with derived tokens its place on the ring.
+    /// The node's name. It identifies the node and, with derived tokens, determines its positions on the
+    /// ring.
     pub name: Name,
-    /// Where it takes clients and other members (UDP). Port 0 lets the system choose.
+    /// The UDP address on which the node accepts clients and peers. Port 0 lets the system choose.
     pub listen: SocketAddr,
-    /// What the others are told to use in place of `listen`: needed when that is an unspecified address.
+    /// The address that peers should use instead of `listen`. Required if `listen` has an unspecified IP
+    /// address.
     pub advertise: Option<SocketAddr>,
-    /// Where it takes gossip (UDP); by default the address of `listen` with a port the system chooses. The others
-    /// learn it from gossip: nobody has to be told.
+    /// The UDP address for gossip. The default is the IP address of `listen` with a port that the system
+    /// chooses. Peers learn this address through the membership protocol.
     pub gossip_listen: Option<SocketAddr>,
-    /// Addresses of members to join through. They are retried for ever. Without any, a member on an empty directory
-    /// founds a cluster; so does one that is the first of them, if most of them answer and none knows of a cluster.
+    /// The addresses of nodes through which to join; they are retried forever. A node with no seeds and an
+    /// empty data directory bootstraps a new cluster. So does a node that is the first of its seeds, if a
+    /// majority of the seeds respond and none knows of a cluster.
     pub seeds: Vec<SocketAddr>,
-    /// Whether there are others to join that are not known yet: see [`Node::join`](crate::Node::join). It then never takes itself
-    /// for alone.
+    /// Whether more seeds will be supplied later through [`Node::join`](crate::Node::join). If set, the node
+    /// never assumes that it is alone.
     pub more_seeds: bool,
-    /// What all members of a cluster share.
+    /// The parameters that are fixed at bootstrap and must be equal on all nodes.
     pub parameters: ClusterParameters,
-    /// The buckets of a cluster that this member founds. `default` alone unless said otherwise.
+    /// The initial buckets, if this node bootstraps the cluster. The default is only the `default` bucket.
     pub buckets: Buckets,
-    /// The founders, if all of them are given this list: they own the ring from the start, whether they have met or not.
+    /// A static list of initial members, which must be the same on all of them. These nodes own the ring from
+    /// the start, even before they have met.
     pub initial_members: Vec<(Name, Tokens)>,
-    /// What it asks of the ring.
+    /// The node's tokens, zone and weight.
     pub placement: PlacementConfig,
-    /// How it makes replicas equal that are not.
+    /// The repair mechanisms that the node runs.
     pub repair: RepairConfig,
-    /// How much it takes.
+    /// The limits on value size, repair bandwidth and memory.
     pub limits: NodeLimits,
 }
 
-/// What a member asks of the ring.
+/// The settings that determine which partitions a node owns.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PlacementConfig {
-    /// Its places on the ring; fixed once it is admitted.
+    /// The node's positions on the ring. They are fixed once the node has joined.
     pub tokens: Tokens,
-    /// What fails together with it. `None` keeps the zone it has, which is none at first.
+    /// The node's failure domain. `None` keeps the current zone; a new node has none.
     pub zone: Option<Name>,
-    /// How much it is to own, beside the others' weights. `None` keeps the weight it has, which is 1 at first.
+    /// The node's share of the ring relative to the other nodes' weights. `None` keeps the current weight; a
+    /// new node has weight 1.
     pub weight: Option<NonZeroU16>,
-    /// Whether it waits until an operator admits it.
+    /// Whether the node waits for an operator to join it to the ring.
     pub joins_manually: bool,
 }
 
-/// How a member makes replicas equal that are not: each way can be switched off, so that the others can be studied alone.
+/// The mechanisms by which a node repairs divergent replicas. Each can be switched off, so that the others
+/// can be studied in isolation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairConfig {
-    /// Whether a get hands what it merged to replicas that had less. On by default.
+    /// Enables read repair: a get writes the merged state back to stale replicas. On by default.
     pub read_repair: bool,
-    /// Whether writes for an unreachable primary are parked and delivered later. On by default.
+    /// Enables hinted handoff: writes for an unreachable primary are stored as hints and delivered later. On
+    /// by default.
     pub hinted_handoff: bool,
-    /// Mean time between two rounds of anti-entropy; `None` switches them off. 10 s by default.
+    /// The mean interval between anti-entropy rounds. `None` disables anti-entropy. The default is 10 s.
     pub anti_entropy: Option<Duration>,
 }
 
@@ -84,16 +92,16 @@ impl Default for RepairConfig {
     }
 }
 
-/// How much a member takes.
+/// A node's resource limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// Longest value in bytes, up to [`VALUE_BYTES_LIMIT`]. 1 MiB by default.
+    /// The maximum value size in bytes, from 1 to [`VALUE_BYTES_LIMIT`]. The default is 1 MiB.
     pub value_bytes: usize,
-    /// Bytes a second that background repair may send; a quarter of it while requests are being answered. 1 KiB at least,
-    /// 16 MiB by default.
+    /// The bytes per second that background repair may send. Only a quarter of it is used while the node is
+    /// serving requests. The minimum is 1 KiB and the default is 16 MiB.
     pub repair_bandwidth: u64,
-    /// Bytes of memory by which is sized how much is kept of what was asked for lately, and how much clients may ask for at
-    /// once. The engine has a share of its own. 64 MiB at least, 512 MiB by default.
+    /// The memory budget in bytes, from which the key cache and the admission limit for client requests are
+    /// sized. The storage engine has a separate budget. The minimum is 64 MiB and the default is 512 MiB.
     pub memory: u64,
 }
 
@@ -103,37 +111,37 @@ impl Default for NodeLimits {
     }
 }
 
-/// The settings contradict each other. Nothing was started.
+/// Invalid or contradictory settings. The node was not started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// Nobody could reach an unspecified address.
+    /// The listen address is unspecified and no advertised address is set, so peers could not reach the node.
     #[error("{0} cannot be told to other members: give the address they should use with --advertise")]
     Unspecified(SocketAddr),
-    /// See [`VALUE_BYTES_LIMIT`].
+    /// The value size limit is zero or exceeds [`VALUE_BYTES_LIMIT`].
     #[error("a value limit of {0} bytes is out of range: 1 to {VALUE_BYTES_LIMIT}")]
     ValueLimit(usize),
-    /// A bucket's values could be longer than this member takes.
+    /// A bucket's value size limit exceeds the node's.
     #[error("[buckets.{name}]: value-bytes-max is {bytes}, and this member's limit on values is {limit}")]
     BucketValueLimit {
-        /// Which bucket.
+        /// The bucket's name.
         name: String,
-        /// Its limit.
+        /// The bucket's limit, in bytes.
         bytes: usize,
-        /// The member's.
+        /// The node's limit, in bytes.
         limit: usize,
     },
-    /// A preset's members have one bucket.
+    /// A preset is combined with buckets other than `default`.
     #[error("a preset has the bucket `default` alone: leave the others out")]
     PresetBuckets,
-    /// Repair would never end.
+    /// The repair bandwidth is below 1 KiB per second, so repair would never finish.
     #[error(
         "a repair bandwidth of {0} bytes a second is too little: give at least {REPAIR_BANDWIDTH_MIN}, or switch anti-entropy off"
     )]
     RepairBandwidth(u64),
-    /// Little would be left for any request.
+    /// The memory budget is below 64 MiB.
     #[error("{0} bytes of memory are too little: give at least {MEMORY_MIN_MIB} MiB")]
     Memory(u64),
-    /// Rounds without a pause would take all bandwidth.
+    /// The anti-entropy interval is below 100 ms, so rounds would use all bandwidth.
     #[error("anti-entropy every {0:?} is too often: give at least 100ms, or `off`")]
     AntiEntropy(Duration),
     /// The tokens are out of range.
@@ -142,7 +150,7 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Settings with their defaults, for a member of a new cluster.
+    /// Returns the default settings, with which the node bootstraps a new cluster.
     pub fn new(name: Name, listen: SocketAddr) -> Self {
         Self {
             name,
@@ -165,10 +173,10 @@ impl Config {
         }
     }
 
-    /// The same with a preset's ring.
+    /// Sets the tokens, cluster parameters and initial members from `preset`.
     ///
     /// # Errors
-    /// [`PresetError`] if the name is not one of the preset's.
+    /// Returns [`PresetError`] if the node's name is not one of the preset's members.
     pub fn with_preset(mut self, preset: Preset) -> Result<Self, PresetError> {
         self.placement.tokens = preset.tokens(&self.name)?;
         self.parameters = ClusterParameters {
@@ -181,10 +189,10 @@ impl Config {
         Ok(self)
     }
 
-    /// Whether a member can be started so; [`Node::start`](crate::Node::start) asks first of all.
+    /// Checks the settings. [`Node::start`](crate::Node::start) calls this first.
     ///
     /// # Errors
-    /// [`ConfigError`] says what contradicts what.
+    /// Returns a [`ConfigError`] for the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let limits = &self.limits;
         self.placement.tokens.validate()?;
@@ -212,7 +220,7 @@ impl Config {
         }
     }
 
-    /// The cluster that this member founds alone.
+    /// Returns the initial configuration of a cluster that this node bootstraps alone.
     pub(crate) fn bootstrap_configuration(&self, storage_id: StorageId) -> ClusterConfiguration {
         let first_member = (self.name.clone(), self.placement.tokens.clone());
         ClusterConfiguration::bootstrap(
@@ -223,7 +231,7 @@ impl Config {
         )
     }
 
-    /// Where gossip is bound.
+    /// Returns the address to which the gossip socket is bound.
     pub(crate) fn gossip_bind(&self) -> SocketAddr {
         self.gossip_listen.unwrap_or_else(|| SocketAddr::new(self.listen.ip(), 0))
     }

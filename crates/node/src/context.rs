@@ -1,5 +1,5 @@
-//! What all parts of a member run on: its tasks, the sign to stop, time, randomness, what others ask of it, and a way to
-//! say that it cannot go on. Refuses to know what runs.
+//! The node context: task spawning, cancellation, time, randomness, load tracking and fatal error reporting,
+//! shared by all components of a node.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::counters::QueueHighWaterMarks;
 use crate::environment::WallClock;
 use crate::foreground_load::ForegroundLoad;
 
-/// Shared by all parts of one member.
+/// The runtime services that all components of one node share.
 #[derive(Debug)]
 pub(crate) struct NodeContext {
     pub(crate) tasks: TaskGroup,
-    /// Everything ends.
+    /// Cancelled when the node stops. Every task must then exit.
     pub(crate) stop: CancellationToken,
-    /// What time it is for all members.
+    /// The time that the nodes of the cluster have agreed on.
     pub(crate) cluster_time: Arc<ClusterTime>,
     pub(crate) foreground_load: Arc<ForegroundLoad>,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
@@ -31,13 +31,14 @@ pub(crate) struct NodeContext {
     rng: Mutex<StdRng>,
 }
 
-/// Why a running member cannot go on. The caller should shut it down and tell the operator.
+/// A fatal error of a running node. The caller should shut the node down and report the error to the
+/// operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeFailure {
-    /// The cluster does not take this member; the text says why and what to do.
+    /// The cluster rejected this node. The message gives the reason and the remedy.
     #[error("{0}")]
     Rejected(String),
-    /// The disk does not answer or refuses writes.
+    /// The disk has stalled or fails writes.
     #[error("the store failed: {0}")]
     Store(String),
     /// One of the node's tasks panicked, which is a bug. The text is the panic's message.
@@ -63,18 +64,18 @@ impl NodeContext {
         }
     }
 
-    /// This member's wall time in milliseconds since 1970: by it values expire. What members compare with each other goes by
-    /// [`ClusterTime::now_ms`].
+    /// Returns this node's wall clock time in milliseconds since the Unix epoch. Values expire by this time.
+    /// Timestamps that nodes compare with each other use [`ClusterTime::now_ms`] instead.
     pub(crate) fn now_ms(&self) -> u64 {
         u64::try_from(self.wall_clock.now().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Draws from the member's seeded randomness.
+    /// Calls `generate` with the node's seeded random number generator.
     pub(crate) fn with_rng<T>(&self, generate: impl FnOnce(&mut StdRng) -> T) -> T {
         generate(&mut self.rng.lock())
     }
 
-    /// What `work` comes to; `None` if the member stops before.
+    /// Runs `work` and returns its output, or `None` if the node stops first.
     pub(crate) async fn run_until_cancelled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -83,17 +84,17 @@ impl NodeContext {
         }
     }
 
-    /// Says that the member cannot go on. The first reason is the one that is reported.
+    /// Reports a fatal error. Only the first error reaches the node's owner.
     pub(crate) fn fail(&self, failure: NodeFailure) {
         self.tasks.failure_sender.try_send(failure).ok();
     }
 }
 
-/// The tasks of a member: spawned on the runtime it was handed, and counted until they end; none is aborted. A handle:
-/// clones count together.
+/// A group of a node's tasks. The tasks run on the runtime that the caller supplied and are tracked until
+/// they finish; none is ever aborted. Clones share one tracker.
 ///
-/// The runtime is the one that QUIC's own tasks run on, so that whoever hands it in has the whole member in hand: a
-/// simulation can stop all of it for a while, as the machine would.
+/// QUIC's own tasks run on the same runtime, so the runtime's owner controls the whole node. A simulation
+/// uses this to pause all of the node's tasks at once.
 #[derive(Debug, Clone)]
 pub(crate) struct TaskGroup {
     runtime: Arc<dyn quinn::Runtime>,
@@ -107,12 +108,13 @@ impl TaskGroup {
         Self { runtime, tracker: TaskTracker::new(), failure_sender }
     }
 
-    /// Counted with these, and run by another.
+    /// Returns a handle to this group that spawns its tasks on `runtime`.
     pub(crate) fn with_runtime(&self, runtime: Arc<dyn quinn::Runtime>) -> Self {
         Self { runtime, ..self.clone() }
     }
 
-    /// Starts `task`, which must end soon after the member is told to stop. If the task panics, the node fails.
+    /// Spawns `task`, which must finish soon after the node is told to stop. If the task panics, the node
+    /// fails.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let failure_sender = self.failure_sender.clone();
         let supervised = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
@@ -127,18 +129,18 @@ impl TaskGroup {
         self.runtime.spawn(Box::pin(self.tracker.track_future(supervised)));
     }
 
-    /// Counts as a task as long as it is held.
+    /// Returns a token that counts as a running task until it is dropped.
     pub(crate) fn token(&self) -> TaskTrackerToken {
         self.tracker.token()
     }
 
-    /// Waits until there is none; forbids none to be started.
+    /// Waits until all tasks have finished. New tasks can still be spawned.
     pub(crate) async fn wait(&self) {
         self.tracker.close();
         self.tracker.wait().await;
     }
 
-    /// How many have not ended.
+    /// Returns the number of running tasks.
     pub(crate) fn len(&self) -> usize {
         self.tracker.len()
     }

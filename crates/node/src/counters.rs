@@ -1,8 +1,8 @@
-//! What a member counts: things that happened, and how full its bounded queues ever were. Refuses to hold what waits.
+//! Event counters, and the high-water marks of a node's bounded queues.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// A number that only grows.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -20,45 +20,46 @@ impl Counter {
     }
 }
 
-/// What an endpoint has turned away since it was opened.
+/// Counts the connections and requests that an endpoint has rejected since it was opened.
 #[derive(Debug, Default)]
 pub(crate) struct RejectionCounters {
-    /// Handshakes of others that came to nothing: strangers, and connections that broke off.
+    /// Inbound handshakes that failed, because the other side was not authenticated or the connection broke.
     pub(crate) handshakes: Counter,
-    /// Connections that were closed because something came over them that had no place there.
+    /// Connections that were closed because of a protocol error.
     pub(crate) connections: Counter,
-    /// Requests of clients for which there was no memory in time.
+    /// Client requests that timed out waiting for memory in admission control.
     pub(crate) requests: Counter,
 }
 
-/// A bounded queue of a member. One that fills up blocks whoever has more for it, or drops what comes; where there are
-/// several of a kind, such as one per stream, this is the fullest.
+/// The peak load of one of a node's bounded queues. A full queue applies backpressure to its producers or
+/// drops new items. For a queue that exists several times, such as once per stream, this describes the
+/// fullest instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueLoad {
-    /// What waits, and where.
+    /// The queue's name.
     pub name: &'static str,
-    /// The most that ever waited at once since the member started.
+    /// The greatest length that the queue has had since the node started.
     pub high_water: u64,
-    /// The most that may wait.
+    /// The queue's capacity.
     pub bound: u64,
 }
 
-/// The high-water marks of one member's queues.
+/// The high-water marks of one node's queues.
 #[derive(Debug, Default)]
 pub(crate) struct QueueHighWaterMarks {
-    /// What other tasks hand to the membership machine.
+    /// Inputs that other tasks send to the membership state machine.
     pub(crate) gossip_inputs: HighWaterMark,
-    /// Datagrams for the membership machine.
+    /// Datagrams for the membership state machine.
     pub(crate) datagrams: HighWaterMark,
-    /// Frames of this member's calls, on one stream to another member.
+    /// Outgoing request frames on one stream to a peer.
     pub(crate) request_frames: HighWaterMark,
-    /// Frames of this member's answers, on one stream.
+    /// Outgoing response frames on one stream.
     pub(crate) response_frames: HighWaterMark,
-    /// Requests of one stream that this member works on.
+    /// Inbound requests in flight on one stream.
     pub(crate) requests: HighWaterMark,
 }
 
-/// The most there ever was of something.
+/// The greatest value observed so far.
 #[derive(Debug, Default)]
 pub(crate) struct HighWaterMark(AtomicU64);
 
@@ -69,13 +70,13 @@ impl HighWaterMark {
 
     pub(crate) fn record(&self, length: usize) {
         let length = length as u64;
-        // Mostly it is no record, and then nothing is written.
+        // A new maximum is rare, so the common case avoids the atomic write.
         if length > self.value() {
             self.0.fetch_max(length, Relaxed);
         }
     }
 
-    /// What waits in `queue` now.
+    /// Records the current length of `queue`.
     pub(crate) fn record_channel<T>(&self, queue: &tokio::sync::mpsc::Sender<T>) {
         self.record(queue.max_capacity() - queue.capacity());
     }

@@ -1,5 +1,5 @@
-//! What a member is handed instead of reaching for it: sockets, clocks, randomness, a disk. Production, a live
-//! experiment and a simulation differ in these and in nothing else.
+//! A node's injected dependencies: sockets, clocks, randomness and storage. Production, live experiments and
+//! simulation differ only in these.
 
 use std::fmt;
 use std::io;
@@ -14,35 +14,38 @@ use crate::tracer::RequestTracer;
 
 /// Opens UDP sockets: real, faulty or simulated ones.
 pub trait SocketFactory: fmt::Debug + Send + Sync {
-    /// A socket bound to `address`; port 0 lets the system choose.
+    /// Binds a socket to `address`. Port 0 lets the system choose.
     ///
     /// # Errors
-    /// What the operating system says when the address cannot be bound.
+    /// Returns the operating system's error if the address cannot be bound.
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>>;
 
-    /// How many datagrams for the socket at this address were dropped because its buffer was full, if that is known.
+    /// Returns how many datagrams the socket at this address has dropped because its buffer was full, if that
+    /// is known.
     fn drops(&self, _address: SocketAddr) -> Option<u64> {
         None
     }
 
-    /// Whether datagrams larger than Ethernet's are worth trying. A network that stands for Ethernet says no.
+    /// Returns true if the node should probe for jumbo datagrams, larger than Ethernet's MTU. The default is
+    /// false, which suits a network that models Ethernet.
     fn may_support_jumbo_frames(&self) -> bool {
         false
     }
 }
 
-/// Tells the wall time. Nothing in a member asks the machine for it.
+/// A source of wall clock time. A node never reads the system clock directly.
 pub trait WallClock: fmt::Debug + Send + Sync {
-    /// Time since 1970.
+    /// Returns the time since the Unix epoch.
     fn now(&self) -> Duration;
 
-    /// For how long the machine has slept, as far as it knows: meanwhile its steady clock stood still.
+    /// Returns the total time for which the machine is known to have been suspended. The monotonic clock does
+    /// not advance during a suspend. The default is zero.
     fn time_suspended(&self) -> Duration {
         Duration::ZERO
     }
 }
 
-/// Real UDP sockets of this machine.
+/// The socket factory for the operating system's UDP sockets.
 #[derive(Debug, Clone, Copy)]
 pub struct UdpSockets;
 
@@ -60,24 +63,26 @@ impl SocketFactory for UdpSockets {
     }
 }
 
-/// All that a member takes from its surroundings.
+/// The external dependencies of a node.
 #[derive(Debug, Clone)]
 pub struct Environment {
-    /// Where its sockets come from.
+    /// The factory for the node's UDP sockets.
     pub sockets: Arc<dyn SocketFactory>,
-    /// What runs its tasks, and QUIC's timers and tasks.
+    /// The runtime for the node's tasks and for QUIC's timers and tasks.
     pub runtime: Arc<dyn quinn::Runtime>,
-    /// The same for gossip: in production these go first, on the same thread.
+    /// The runtime for gossip tasks. In production they run on the same thread as the other tasks, with
+    /// priority.
     pub gossip_runtime: Arc<dyn quinn::Runtime>,
-    /// Wall time, for certificates and generations, for when values expire, and for which write is the last in a bucket of
-    /// kind `lww`; never for ordering other versions.
+    /// The wall clock. It is used for certificates, generations, value expiry and last-writer-wins
+    /// timestamps. It never orders versions in other kinds of bucket.
     pub clock: Arc<dyn WallClock>,
-    /// Cryptography, randomness and certificate time of its handshakes: the system's in production.
+    /// The cryptography, randomness and certificate clock for TLS handshakes. Production uses the system's.
     pub tls: TlsEnvironment,
-    /// Where its records are.
+    /// The storage engine.
     pub engine: Arc<dyn Engine>,
-    /// Seed of all its randomness: from the operating system in production, from the scenario in simulation.
+    /// The seed of all the node's randomness. It comes from the operating system in production and from the
+    /// scenario in simulation.
     pub seed: [u8; 32],
-    /// Who is told of the messages of traced requests: nobody in production.
+    /// The tracer that receives the events of traced requests. Production uses none.
     pub tracer: Option<Arc<dyn RequestTracer>>,
 }

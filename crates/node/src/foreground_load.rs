@@ -1,5 +1,4 @@
-//! The requests that others make of this member now. Owns the one measure of whether there are any, by which work that can
-//! wait makes way; refuses to answer them.
+//! Tracks whether the node is serving foreground requests, so that background work can yield to them.
 
 use std::time::Duration;
 
@@ -8,31 +7,33 @@ use tokio::time::Instant;
 
 use crate::counters::Counter;
 
-/// For so long after a request others are expected.
+/// The node counts as busy for this long after a request.
 pub(crate) const BUSY_WINDOW: Duration = Duration::from_millis(100);
-/// After so long without one a member is idle.
+/// The node counts as idle after this long without a request.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
-/// What was asked of this member, and when last.
+/// The number of client requests and the time of the last request for data.
 #[derive(Debug, Default)]
 pub(crate) struct ForegroundLoad {
-    /// Requests that came from clients, whatever they were about.
+    /// The number of client requests of any kind.
     pub(crate) client_requests: Counter,
     last_request: Mutex<Option<Instant>>,
 }
 
 impl ForegroundLoad {
-    /// Notes that a request for data came, from a client or another member.
+    /// Records a request for data from a client or a peer.
     pub(crate) fn record_request(&self, now: Instant) {
         *self.last_request.lock() = Some(now);
     }
 
-    /// Whether there are requests for data, which go before all that can wait.
+    /// Returns true if a request for data arrived within `BUSY_WINDOW`. Such requests take priority over
+    /// background work.
     pub(crate) fn is_busy(&self) -> bool {
         self.had_request_within(BUSY_WINDOW)
     }
 
-    /// Whether there has been none for so long that memory is better given back.
+    /// Returns true if no request for data arrived within `IDLE_AFTER`, so that cached memory should be
+    /// released.
     pub(crate) fn is_idle(&self) -> bool {
         !self.had_request_within(IDLE_AFTER)
     }

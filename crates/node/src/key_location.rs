@@ -1,4 +1,4 @@
-//! Where a key lives: its bucket, its position on the ring, and the tree it counts in. Refuses to know who is there.
+//! Maps a key to its bucket, its position on the ring and its replica group.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -12,27 +12,27 @@ use chinwag_storage::{BucketId, StoreKey};
 
 use crate::buckets::{self, Bucket, Buckets, ConflictPolicy};
 
-/// A key and where it lives.
+/// A key with its bucket and replica group.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyLocation {
     pub(crate) key: StoreKey,
     pub(crate) bucket: Arc<Bucket>,
-    /// Its partition and N: who owns it.
+    /// The key's partition and replication factor, which determine its primaries.
     pub(crate) group: TreeId,
 }
 
-/// The slot of the ring whose keys a tree accounts for.
+/// Returns the replica group whose keys a Merkle tree covers.
 pub(crate) const fn to_replica_group(TreeId { partition, n }: TreeId) -> ReplicaGroup {
     ReplicaGroup { partition, n }
 }
 
-/// The other way round.
+/// Returns the id of the Merkle tree that covers a replica group.
 pub(crate) const fn to_tree_id(ReplicaGroup { partition, n }: ReplicaGroup) -> TreeId {
     TreeId { partition, n }
 }
 
 impl Buckets {
-    /// The bucket of that name, `default` if none is given.
+    /// Returns the bucket with this name, or `default` if no name is given.
     pub(crate) fn bucket(&self, name: Option<&str>) -> Result<&Arc<Bucket>, ErrorResponse> {
         let name = name.unwrap_or(buckets::DEFAULT);
         self.by_name(name).ok_or_else(|| {
@@ -41,7 +41,7 @@ impl Buckets {
         })
     }
 
-    /// Where `key`, as a client writes it, lives.
+    /// Locates `key`, given as the client wrote it.
     pub(crate) fn locate(
         &self,
         parameters: &ClusterParameters,
@@ -65,7 +65,7 @@ impl Buckets {
 }
 
 impl KeyLocation {
-    /// Refuses a register to gets and puts.
+    /// Fails if the key is a register, which does not support get and put.
     pub(crate) fn reject_register(self) -> Result<Self, ErrorResponse> {
         if self.bucket.kind != ConflictPolicy::Register {
             return Ok(self);
@@ -76,7 +76,7 @@ impl KeyLocation {
         )))
     }
 
-    /// Refuses a value that is longer than its bucket allows, or else the member.
+    /// Fails if `value` exceeds the bucket's size limit, or `node_limit` if the bucket has none.
     pub(crate) fn check_value(&self, value: Option<&Bytes>, node_limit: usize) -> Result<(), ErrorResponse> {
         let limit = self.bucket.value_bytes_max.unwrap_or(node_limit);
         match value.map_or(0, Bytes::len) {
@@ -87,13 +87,13 @@ impl KeyLocation {
         }
     }
 
-    /// How many replicas `consistency` asks for.
+    /// Returns the number of replicas that `consistency` requires.
     pub(crate) fn required_replicas(&self, consistency: Consistency) -> Result<usize, ErrorResponse> {
         required_replicas(consistency, self.group.n, &self.bucket.name)
     }
 }
 
-/// How many of a bucket's `n` replicas `consistency` asks for.
+/// Returns how many of a bucket's `n` replicas `consistency` requires.
 pub(crate) fn required_replicas(
     consistency: Consistency,
     n: u8,

@@ -1,13 +1,21 @@
-//! One member of a chinwag cluster: coordinator of requests, replica of partitions, correspondent of the other members.
+//! A chinwag node: it coordinates client requests, stores replicas of partitions, and takes part in cluster
+//! membership. The design follows DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store"
+//! (2007).
 //!
-//! A [`Node`] is started with a [`Config`], the cluster's secret, and its [`Environment`]: sockets, clock, randomness and
-//! engine are handed in, so that the same code runs in production, in a live experiment and in a simulation. It refuses
-//! to know who hands them in.
+//! A [`Node`] is started with a [`Config`], the cluster secret and its [`Environment`]. The caller supplies
+//! the sockets, clock, random seed and storage engine, so the same code runs in production, in live
+//! experiments and in deterministic simulation.
 //!
-//! Reading order: [`node`] starts and stops it all. A member has four parts, each the owner of its state: `cluster` is the
-//! other members, `replica` this copy of the data, `coordinator` runs a client's request over both, `repair` brings copies
-//! together again. `service` answers what `transport` receives. All of them stand on the files beside this one: `context`
-//! (tasks, time, randomness), `cluster_time`, `config` with `buckets` and `key_location`, `counters`, `foreground_load`.
+//! Start reading at [`node`], which starts and stops everything else. Four components each own their state:
+//!
+//! - `cluster`: membership, the cluster configuration, preference lists, and RPCs to peers.
+//! - `replica`: the node's local copy of the data.
+//! - `coordinator`: runs client requests, with read and write quorums and read repair.
+//! - `repair`: hinted handoff, anti-entropy, and ownership handoff during a rebalance.
+//!
+//! `service` dispatches the requests that `transport` receives. The other modules are shared by all
+//! components: `context` (tasks, wall clock, randomness), `cluster_time`, `config`, `buckets`,
+//! `key_location`, `counters` and `foreground_load`.
 
 pub mod buckets;
 mod cluster;

@@ -1,5 +1,4 @@
-//! Owns what a member notes in its data directory besides its data, and its reading by others than the member. Refuses
-//! to know where notes are kept.
+//! The metadata records that a node keeps in its data directory, and a reader for offline tools.
 
 use std::collections::BTreeMap;
 
@@ -8,40 +7,42 @@ use chinwag_membership::topology::ClusterConfiguration;
 use chinwag_membership::{ClusterParameters, KeySpace, PersistedMember};
 use chinwag_storage::BucketId;
 
-/// Where the founding facts and the known members are noted in the store.
+/// The cluster parameters.
 pub(crate) const CLUSTER_PARAMETERS: &str = "founding";
+/// The known members.
 pub(crate) const MEMBERS: &str = "members";
-/// The newest configuration, followed by this member's vote on the next.
+/// The newest configuration, followed by this node's vote on the next one.
 pub(crate) const VOTER_STATE: &str = "ledger";
-/// Who gave that vote. A directory that was restored, or has lost writes, has none and draws another.
+/// The storage id under which the node votes. A directory that was restored or has lost writes has none, and
+/// generates a new one.
 pub(crate) const STORAGE_ID: &str = "own/identity";
-/// On which registers this directory may vote.
+/// The node's acceptor status for the registers of each replica group.
 pub(crate) const ACCEPTOR_STATUSES: &str = "own/seats";
-/// How far this directory has come in voting on registers, and how far the others had.
+/// The vote watermarks of this data directory and of the peers' directories.
 pub(crate) const VOTE_WATERMARKS: &str = "own/marks";
 /// The nodes that hold data of an earlier cluster to which this node belonged.
 pub(crate) const SURVIVORS: &str = "own/survivors";
-/// What sessions depended on, was lost, and is waited for no more.
+/// The lost session dependencies that sessions no longer wait for.
 pub(crate) const ABANDONED_DEPENDENCIES: &str = "given-up";
 
-/// The bytes of a note.
+/// Encodes a metadata record.
 pub(crate) fn encode(record: &impl serde::Serialize) -> Vec<u8> {
     postcard::to_stdvec(record).expect("plain values always serialize")
 }
 
-/// What the notes of a stopped member say of its cluster. What is missing or damaged is left out.
+/// The cluster information in the metadata of a stopped node. Missing or corrupt records are skipped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeMetadata {
-    /// The facts its cluster was founded with.
+    /// The parameters with which the cluster was bootstrapped.
     pub parameters: Option<ClusterParameters>,
-    /// The names of its buckets, by their ids.
+    /// The bucket names, by bucket id.
     pub buckets: BTreeMap<BucketId, String>,
-    /// The names of the other members it knew, by their ids, as hints name their targets.
+    /// The names of the known peers, by node id. Hints identify their targets by this id.
     pub names: BTreeMap<u64, String>,
 }
 
 impl NodeMetadata {
-    /// Reads notes as [`inspect`](chinwag_storage::inspect) finds them.
+    /// Decodes the metadata records that [`inspect`](chinwag_storage::inspect) returns.
     pub fn read(records: &BTreeMap<String, Bytes>) -> Self {
         let parameters = records.get(CLUSTER_PARAMETERS).and_then(|bytes| postcard::from_bytes(bytes).ok());
         let configuration = records.get(VOTER_STATE).and_then(|bytes| postcard::from_bytes(bytes).ok());
@@ -56,7 +57,7 @@ impl NodeMetadata {
         Self { parameters, buckets, names }
     }
 
-    /// A key as its clients write it.
+    /// Converts a stored key to the form in which clients write it.
     pub fn display(&self, key: &[u8]) -> Vec<u8> {
         match self.parameters.as_ref().map(|parameters| parameters.key_space) {
             Some(space @ KeySpace::Integers) => space.display(key).into_bytes(),

@@ -1,4 +1,4 @@
-//! A running member: starts its parts in order, stops them in the reverse one.
+//! A running node: starts its components in order and stops them in reverse order.
 
 mod introspection;
 mod startup;
@@ -45,20 +45,21 @@ use crate::transport::gossip::GossipTransport;
 use crate::transport::serve::{ServerContext, accept_loop, serve_connection};
 use startup::StartupState;
 
-/// A goodbye takes no longer than this; a member that cannot say it is noticed all the same.
+/// The timeout for announcing that this node leaves. If the announcement fails, the peers' failure detectors
+/// notice instead.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Requests under way get this long for their answers.
+/// The time that requests in flight get to finish during shutdown.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Tasks that do not end by then wait for a disk that hangs.
+/// The time that tasks get to exit. Tasks that take longer are assumed to be blocked on a stalled disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Certificates are minted anew this often, long before they end.
+/// The interval at which certificates are renewed, long before they expire.
 const CERTIFICATE_RENEWAL_INTERVAL: Duration = Duration::from_hours(30 * 24);
-/// Closed connections get this long to tell the other side.
+/// The time that streams and closed connections get to deliver their last data.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A running member of a cluster.
+/// A running node of a cluster.
 ///
-/// Dropping it leaves its tasks running; end it with [`Node::shutdown`] or [`Node::crash`].
+/// Dropping a node leaves its tasks running. Stop it with [`Node::shutdown`] or [`Node::crash`].
 #[derive(Debug)]
 pub struct Node {
     service: Arc<NodeService>,
@@ -67,40 +68,41 @@ pub struct Node {
     failures: tokio::sync::Mutex<mpsc::Receiver<NodeFailure>>,
 }
 
-/// A member could not be started. Nothing is running.
+/// The reason why a node could not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings contradict each other.
+    /// The settings are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The store cannot be opened.
     #[error(transparent)]
     Store(#[from] StoreOpenError),
-    /// A note in the store cannot be read.
+    /// Metadata could not be read from the store.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// A note cannot be written to the store.
+    /// Metadata could not be written to the store.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// A note could not be made durable.
+    /// Metadata could not be made durable.
     #[error(transparent)]
     Commit(#[from] CommitError),
-    /// What the data directory holds belongs to a cluster with other founding facts.
+    /// The data directory belongs to a cluster with different cluster parameters.
     #[error("the data directory was written with {} = {}, and the member is started with {}: use the one or another directory", .0.field, .0.theirs, .0.ours)]
     ParameterMismatch(ParameterMismatch),
-    /// A bucket has another kind or N than in the cluster, or than its keys were written for; the text says what to do.
+    /// A bucket's kind or N differs from the cluster's or from that of its stored keys. The message gives the
+    /// remedy.
     #[error("{0}")]
     Bucket(String),
-    /// A note in the store does not make sense.
+    /// The metadata record with this name cannot be decoded.
     #[error("the data directory holds a note that cannot be read ({0}): it was written by another version")]
     Metadata(String),
-    /// An address cannot be listened on.
+    /// An endpoint could not be opened.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
     /// The membership settings are out of range.
     #[error(transparent)]
     Membership(#[from] chinwag_membership::SwimConfigError),
-    /// The others could not be told of this member.
+    /// This node's membership record is invalid.
     #[error(transparent)]
     Record(#[from] chinwag_membership::MemberRecordError),
     /// The store could not be closed again after another error.
@@ -108,22 +110,23 @@ pub enum StartError {
     Close(#[from] CloseError),
 }
 
-/// What is left of a member that was stopped at once.
+/// The final state of a node that was stopped with [`Node::crash`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CrashReport {
-    /// What it had done.
+    /// The node's activity counters.
     pub activity: NodeActivity,
-    /// How full its queues had been.
+    /// The peak loads of the node's queues.
     pub queues: Vec<QueueLoad>,
-    /// Tasks that did not end: none, unless something is broken. QUIC's own are not counted.
+    /// The number of tasks that did not exit, excluding QUIC's own. It is zero unless something is broken.
     pub tasks: usize,
 }
 
 impl Node {
-    /// Starts a member on the ambient tokio runtime.
+    /// Starts a node. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running.
+    /// Returns [`StartError`] if the settings are invalid, an address cannot be bound, or the data directory
+    /// cannot be used. Nothing is left running.
     pub async fn start(
         config: Config,
         secret: &ClusterSecret,
@@ -132,7 +135,7 @@ impl Node {
         config.validate()?;
 
         let mut rng = StdRng::from_seed(environment.seed);
-        // A taken port is found before the store is touched.
+        // Bind first, so that a port conflict is reported before the store is touched.
         let name = config.name.as_str();
         let data = Endpoint::open(EndpointKind::Data, name, config.listen, secret, &environment, &mut rng)?;
         let gossip =
@@ -146,60 +149,65 @@ impl Node {
         Ok(Self { service, address, gossip_address, failures: tokio::sync::Mutex::new(failures) })
     }
 
-    /// Where it takes clients and members: the advertised address, with the port the system chose.
+    /// Returns the advertised address for clients and peers. If the system chose the port, the address
+    /// contains that port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where a client in this process asks it. What such a client has under way is its own to bound.
+    /// Returns a request handler for a client in the same process. Such a client must limit its own requests
+    /// in flight.
     pub fn in_process(&self) -> Arc<dyn RequestHandler> {
         self.service.clone()
     }
 
-    /// Where it takes gossip.
+    /// Returns the advertised gossip address.
     pub fn gossip_address(&self) -> SocketAddr {
         self.gossip_address
     }
 
-    /// The members it knows, in name order, itself included.
+    /// Returns the known members, including this node, sorted by name.
     pub fn members(&self) -> Vec<MemberInfo> {
         self.service.cluster.member_infos()
     }
 
-    /// Whether nobody has asked it for data in the last minute. It then frees what it had cached.
+    /// Returns true if the node has received no request for data in the last minute. An idle node frees its
+    /// caches.
     pub fn is_idle(&self) -> bool {
         self.service.context.foreground_load.is_idle()
     }
 
-    /// For who sees that the process takes too much memory: see [`chinwag_storage::Store::shrink_cache`].
+    /// Shrinks the key cache when the process uses too much memory. See
+    /// [`chinwag_storage::Store::shrink_cache`].
     pub fn shrink_cache(&self, bytes: u64) -> bool {
         self.service.store.shrink_cache(bytes)
     }
 
-    /// For who sees that there is memory to spare again: see [`chinwag_storage::Store::grow_cache`].
+    /// Lets the key cache grow again when memory is available. See [`chinwag_storage::Store::grow_cache`].
     pub fn grow_cache(&self, bytes: u64) {
         self.service.store.grow_cache(bytes);
     }
 
-    /// Its bounded queues, each with the most that ever waited in it.
+    /// Returns the node's bounded queues with their high-water marks.
     pub fn queues(&self) -> Vec<QueueLoad> {
         self.service.queue_loads()
     }
 
-    /// Tells it its seeds as they are known now, in their order: `None` for one whose name has no address.
+    /// Replaces the node's seeds. The order matters for bootstrap. `None` stands for a host name that has not
+    /// been resolved.
     pub async fn join(&self, seeds: Vec<Option<SocketAddr>>) {
         self.service.cluster.join(seeds).await;
     }
 
-    /// Has the others use another address for it from now on.
+    /// Changes the address that peers use to reach this node.
     pub async fn advertise(&self, address: SocketAddr) {
         self.service.cluster.advertise(address).await;
     }
 
-    /// Goes by a later [step](ClusterSecret::rotated) of the cluster's secret in all handshakes to come.
+    /// Uses a [rotated](ClusterSecret::rotated) cluster secret for all future handshakes.
     ///
     /// # Errors
-    /// [`CredentialError`] if no certificate can be minted.
+    /// Returns [`CredentialError`] if no certificate can be issued.
     pub fn set_secret(&self, secret: &ClusterSecret) -> Result<(), CredentialError> {
         renew_certificates(&self.service, Some(secret))
     }
@@ -209,12 +217,13 @@ impl Node {
         self.service.repair.set_bandwidth(bytes_per_second);
     }
 
-    /// Waits until the member has left or was removed, has handed over all it held, and is needed no more.
+    /// Waits until the node's decommission or removal is complete: it is no longer a member and has handed
+    /// off all its data.
     pub async fn decommissioned(&self) {
         self.service.cluster.decommissioned.cancelled().await;
     }
 
-    /// Waits until the member cannot go on. Pending as long as all is well.
+    /// Waits for a fatal error. Never completes while the node is healthy.
     pub async fn failure(&self) -> NodeFailure {
         match self.failures.lock().await.recv().await {
             Some(failure) => failure,
@@ -222,21 +231,22 @@ impl Node {
         }
     }
 
-    /// Finishes the requests under way, says goodbye, closes the store. Takes a few seconds at most, unless the
-    /// disk hangs. Of a member whose disk has failed the others are told that it is down, not that it has left.
+    /// Shuts down gracefully: finishes the requests in flight, announces that the node leaves, and closes the
+    /// store. This takes at most a few seconds unless the disk is stalled. A node whose disk has failed
+    /// announces that it is down instead.
     ///
     /// # Errors
-    /// The store's error if not all it took could be made durable.
+    /// Returns [`CloseError`] if the store could not make all accepted writes durable.
     pub async fn shutdown(self) -> Result<(), CloseError> {
         let NodeService { store, cluster, listeners, .. } = &*self.service;
         let has_disk_failed = matches!(store.admit(), Err(AdmissionError::Poisoned));
 
-        // No new requests; those under way get their answers.
+        // Stop accepting requests, and let those in flight finish.
         listeners.closing.cancel();
         if timeout(IN_FLIGHT_TIMEOUT, listeners.request_tasks.wait()).await.is_err() {
             tracing::warn!(requests = listeners.request_tasks.len(), "stopping without answering everyone");
         }
-        // Members hang up on one that has left, so they get their answers first.
+        // Peers disconnect from a node that has left, so flush their responses first.
         timeout(DRAIN_TIMEOUT, listeners.streams.wait()).await.ok();
         if timeout(LEAVE_TIMEOUT, cluster.leave(has_disk_failed)).await.is_err() {
             tracing::debug!("nobody heard the goodbye");
@@ -250,15 +260,16 @@ impl Node {
         store.close()
     }
 
-    /// Stops at once, as if the process had been killed: no goodbye, nothing written out. For experiments.
+    /// Stops immediately, as if the process had been killed: the node announces nothing and flushes nothing.
+    /// For experiments.
     ///
-    /// What is still sent (QUIC tells the other side that connections close) is the socket factory's to swallow.
+    /// QUIC still sends connection-close packets. The socket factory must drop them for a faithful crash.
     pub async fn crash(self) -> CrashReport {
         self.stop().await;
         CrashReport { activity: self.activity(), queues: self.queues(), tasks: self.tasks() }
     }
 
-    /// Its tasks that have not ended.
+    /// Returns the number of running tasks.
     fn tasks(&self) -> usize {
         self.service.context.tasks.len() + self.service.listeners.request_tasks.len()
     }
@@ -271,7 +282,7 @@ impl Node {
             endpoint.quic.close(0u32.into(), b"stopping");
         }
         let ended = async {
-            // A request that ends may leave a task behind, such as its read repair.
+            // A finishing request may spawn another task, such as its read repair.
             while self.tasks() > 0 {
                 tokio::join!(context.tasks.wait(), listeners.request_tasks.wait());
             }
@@ -282,7 +293,7 @@ impl Node {
     }
 }
 
-/// Puts a member together and starts its tasks.
+/// Assembles a node's components and starts its tasks.
 fn run(
     config: Config,
     secret: &ClusterSecret,
@@ -365,7 +376,8 @@ fn start_tasks(
     data: Endpoint,
     environment: &Environment,
 ) {
-    // Where more than warnings are wanted, there may be several in one process. It costs something each time a task runs.
+    // The span tells apart several nodes in one process. It is at debug level because entering it costs time
+    // on every poll.
     let span = tracing::debug_span!("node", name = %service.config.name);
     let tasks = &service.context.tasks;
     tasks.with_runtime(environment.gossip_runtime.clone()).spawn(gossip_task.instrument(span.clone()));
@@ -433,8 +445,8 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
     accept_loop(endpoint, closing, tasks, handle).await;
 }
 
-/// Reports a store that hangs or is broken: a silent hang is worse than a crash. A disk that is full is no reason to
-/// stop: reads go on, and it is said when it begins and when it is over.
+/// Fails the node if the store stalls or is poisoned, because a silent hang is worse than a crash. A full
+/// disk is not fatal: reads continue, and the start and end of the condition are logged.
 async fn watch_store(cluster: Arc<Cluster>, context: Arc<NodeContext>, engine: Arc<dyn Engine>) {
     const INTERVAL: Duration = Duration::from_secs(1);
     let mut full = false;
@@ -458,7 +470,8 @@ async fn watch_store(cluster: Arc<Cluster>, context: Arc<NodeContext>, engine: A
             EngineHealth::Poisoned { reason } => reason,
         };
         context.fail(NodeFailure::Store(failure));
-        // The others need not find out by themselves. If nobody hears it, they do.
+        // Announce the failure to speed up detection. If the announcement is lost, the failure detector still
+        // notices.
         timeout(LEAVE_TIMEOUT, cluster.leave(true)).await.ok();
         return;
     }
@@ -468,7 +481,7 @@ fn tree_key(secret: &ClusterSecret) -> TreeKey {
     TreeKey::new(stable_key(secret, "merkle tree"))
 }
 
-/// A key that stays the same when the secret is changed.
+/// Derives a key that does not change when the cluster secret is rotated.
 fn stable_key(secret: &ClusterSecret, label: &str) -> [u8; 16] {
     *secret.origin().derive(label).first_chunk().expect("16 bytes are fewer than 32")
 }

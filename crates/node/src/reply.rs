@@ -1,4 +1,5 @@
-//! Where the answers to requests go: back over the stream that each came on, or to a client in this process. Refuses to know who asked.
+//! Handles for sending a response: over the stream on which the request arrived, or to a client in this
+//! process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,23 +17,24 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
 
-/// Of a stream's places for requests, so many are never taken by answers that are held back.
+/// The number of a stream's request permits that deliberately delayed responses may never use.
 const RESERVED_PERMITS: usize = 128;
 
-/// The stream of a correspondent that asks.
+/// The sending half of a stream on which a client or peer sends requests.
 #[derive(Debug)]
 pub(crate) struct ResponseStream {
     pub(crate) connection: quinn::Connection,
     pub(crate) frames: FrameSender,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
-    /// Where connections are counted that are closed for what they carried.
+    /// Counts the connections that are closed for protocol errors.
     pub(crate) rejections: Arc<RejectionCounters>,
-    /// How long the last answer was: as much is expected of the next.
+    /// The size of the last response, which admission control uses as an estimate for the next.
     pub(crate) last_response_bytes: AtomicUsize,
 }
 
 impl ResponseStream {
-    /// Answers a call, with `too_long` if the answer is longer than the other side would take.
+    /// Sends the response to `call`. If it exceeds the message size limit, sends the result of `too_long`
+    /// instead.
     pub(crate) fn send<T: Serialize>(&self, call: u64, response: &T, too_long: impl FnOnce(&str) -> T) {
         let Self { frames, queues, last_response_bytes, .. } = self;
         queues.response_frames.record(frames.queued() + 1);
@@ -41,21 +43,22 @@ impl ResponseStream {
             Err(EnqueueError::TooLong) => {
                 frames.push(call, &too_long("the answer is longer than a message may be")).ok();
             }
-            // Nobody waits for the answer.
+            // The stream is closed, so the response has no receiver.
             Err(EnqueueError::Closed) => {}
         }
     }
 
-    /// Who sends what has no place here loses its connection.
+    /// Closes the connection because of a protocol error.
     pub(crate) fn close_for_protocol_error(&self) {
         close_for_protocol_error(&self.connection, &self.rejections);
     }
 }
 
-/// What a request takes as long as it is under way: a place among those of its stream, and memory if it is a client's.
+/// The permits that a request holds while it is in flight: one of its stream's request permits and, for a
+/// client request, memory.
 type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
-/// The answer that one request waits for. As long as it is held the request is under way.
+/// The handle for responding to one request. The request counts as in flight as long as the handle exists.
 #[derive(Debug)]
 pub(crate) struct ReplyHandle {
     stream: Arc<ResponseStream>,
@@ -70,22 +73,23 @@ impl ReplyHandle {
         self.stream.send(self.call, response, too_long);
     }
 
-    /// Whether who asked has gone.
+    /// Returns true if the requester's connection has closed.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.stream.connection.close_reason().is_some()
     }
 
-    /// Ends the connection: what came was no request.
+    /// Closes the connection because the request was malformed.
     pub(crate) fn close_for_protocol_error(self) {
         self.stream.close_for_protocol_error();
     }
 }
 
-/// The way back for requests that came together. What is answered at once goes straight to the line, and costs no [`ReplyHandle`].
+/// The response side of a batch of requests that arrived together. An immediate response is written directly
+/// to the stream and needs no [`ReplyHandle`].
 #[derive(Debug)]
 pub(crate) struct ReplyBatch<'a> {
     pub(crate) stream: &'a Arc<ResponseStream>,
-    /// One for each request.
+    /// One request permit for each request of the batch.
     permits: OwnedSemaphorePermit,
     request_tasks: &'a TaskGroup,
 }
@@ -99,17 +103,18 @@ impl<'a> ReplyBatch<'a> {
         Self { stream, permits, request_tasks }
     }
 
-    /// The request in a frame. If it is none the connection ends.
+    /// Decodes the request in a frame. Closes the connection if the frame is malformed.
     pub(crate) fn decode<T: DeserializeOwned>(&self, body: Bytes) -> Option<T> {
         codec::decode(&body).inspect_err(|_malformed| self.stream.close_for_protocol_error()).ok()
     }
 
-    /// To be waited for before each request: of whoever does not take its answers no more are taken.
+    /// Backpressure: waits until the stream's send queue has space. Called before each request, so that a
+    /// requester that does not read its responses cannot submit more requests.
     pub(crate) async fn wait_for_capacity(&self) {
         self.stream.frames.wait_for_capacity().await;
     }
 
-    /// For the call with this number, which is answered later.
+    /// Returns the handle for responding to `call` later.
     pub(crate) fn defer(&mut self, call: u64, memory: Option<OwnedSemaphorePermit>) -> ReplyHandle {
         let permit = self.permits.split(1).expect("there is a place for each request");
         ReplyHandle {
@@ -121,11 +126,11 @@ impl<'a> ReplyBatch<'a> {
     }
 }
 
-/// The answer that a client waits for.
+/// The handle for responding to a client.
 #[derive(Debug)]
 pub(crate) struct ClientReply {
     to: Recipient,
-    /// When the request was taken in hand.
+    /// The instant at which the node started to handle the request.
     pub(crate) began: Instant,
 }
 
@@ -156,8 +161,8 @@ impl ClientReply {
         }
     }
 
-    /// Gives its place and memory to other requests, and waits until the client has gone: for a request that changes nothing, waits
-    /// for long, and has a bound of its own.
+    /// Releases the request's permits and waits until the client disconnects. Meant for long-running
+    /// read-only requests that have their own concurrency limit.
     pub(crate) async fn release_and_wait_closed(&mut self) {
         match &mut self.to {
             Recipient::Stream(reply) => {
@@ -168,7 +173,8 @@ impl ClientReply {
         }
     }
 
-    /// Gives its memory to other requests, and says whether a short answer can be held back without keeping those of its stream waiting.
+    /// Releases the request's memory. Returns true if a short response can be delayed without blocking other
+    /// requests on the stream.
     pub(crate) fn release_memory(&mut self) -> bool {
         let Recipient::Stream(ReplyHandle { permits: Some((permit, memory)), .. }) = &mut self.to else {
             return true;
@@ -177,7 +183,7 @@ impl ClientReply {
         permit.semaphore().available_permits() >= RESERVED_PERMITS
     }
 
-    /// Whether the client has gone.
+    /// Returns true if the client has disconnected.
     pub(crate) fn is_abandoned(&self) -> bool {
         match &self.to {
             Recipient::Stream(reply) => reply.is_abandoned(),
@@ -186,9 +192,9 @@ impl ClientReply {
     }
 }
 
-/// Closes a connection because of what came over it.
+/// Closes a connection because of a protocol error.
 pub(crate) fn close_for_protocol_error(connection: &quinn::Connection, rejections: &RejectionCounters) {
-    // Requests may come after the one that was refused.
+    // More requests may follow the malformed one, so count and log only the first.
     if connection.close_reason().is_none() {
         rejections.connections.increment();
         tracing::warn!(remote = %connection.remote_address(), "sent bytes that have no place here; disconnecting it");

@@ -1,40 +1,43 @@
-//! Tells an instrument when the messages of a traced request came and went. The moments are the witness's own to measure:
-//! told of by several members, they compare only if all of them tell the same witness, within one process.
+//! Hooks for tracing the messages of individual requests. The tracer takes its own timestamps, so events from
+//! several nodes are comparable only if those nodes share one tracer in one process.
 
 use std::fmt;
 
 use chinwag_membership::NodeId;
 
-/// Is told of the messages of traced requests as they come and go. It is called on the members' own tasks: it must not
-/// block.
+/// Receives the events of traced requests as they happen. The methods run on the node's own tasks and must
+/// not block.
 pub trait RequestTracer: fmt::Debug + Send + Sync {
-    /// Something happened just now between the coordinator of the request with this number and one replica.
+    /// Called when `event` occurs between the coordinator of the request with id `trace` and `replica`.
     fn on_message(&self, trace: u64, replica: NodeId, event: TraceEvent);
 
-    /// A replica's versions of a key (as clients spell it) changed just now, by what `source` brought. `versions` are the dots,
-    /// `(actor, seq)`, of all that it holds since. A version that it gives itself is not told of, nor is a hint it keeps.
+    /// Called when a merge from `source` has changed the versions of `key` on `replica`. `key` is in the form
+    /// that clients write. `versions` holds the dots, as `(actor, seq)`, of all versions that the replica now
+    /// has. The method is not called for versions that the replica creates itself, or for hints that it
+    /// stores.
     fn on_merge(&self, replica: NodeId, key: &[u8], versions: Vec<(u64, u64)>, source: MergeSource);
 }
 
-/// What brings a replica versions of a key.
+/// The origin of versions that a replica merges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MergeSource {
-    /// The traced request with this number: a write, or a read that found the replica lagging.
+    /// The traced request with this id: a write, or the read repair of a read.
     Request(u64),
-    /// A hint, or a request that is not traced.
+    /// A hint delivery, or a request that is not traced.
     Hint,
-    /// An exchange of anti-entropy.
+    /// An anti-entropy exchange.
     Exchange,
 }
 
-/// What happens between a coordinator and one replica, in this order. Between a coordinator and itself, where it is a
-/// replica, all three do as well, with no message in between.
+/// The events of one request between a coordinator and a replica, in order. If the coordinator is itself the
+/// replica, all three still occur, without any message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TraceEvent {
     /// The coordinator sends the request.
     RequestSent,
-    /// The replica has read the key, or has the write where reads see it; it may not be durable yet.
+    /// The replica has read the key, or has made the write visible to reads. The write may not be durable
+    /// yet.
     Served,
-    /// The coordinator has the answer.
+    /// The coordinator has received the response.
     ResponseReceived,
 }

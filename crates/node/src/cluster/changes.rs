@@ -1,5 +1,5 @@
-//! What became of the members, as this one learned it: the last changes in order and all of them counted. Owns who
-//! waits for more; refuses to interpret them.
+//! The log of membership changes that this node has observed: the most recent changes in order, a count per
+//! kind, and long polling for watchers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -13,15 +13,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::Cluster;
 
-/// Changes that are kept. A watcher that is further behind is given the whole table.
+/// The number of changes retained. A watcher that is further behind receives the whole member table.
 const RETAINED_MAX: usize = 1024;
-/// A watcher is answered after this long even if it would wait longer.
+/// The maximum duration of a watcher's long poll.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// All changes since the member's start.
+/// The membership changes since this node started.
 #[derive(Debug)]
 pub(crate) struct MembershipChanges {
-    /// Tells this start from every other, of this member and of others.
+    /// A random id that distinguishes this start from every other start of any node.
     run_id: u64,
     log: Mutex<MembershipLog>,
     appended: Notify,
@@ -39,7 +39,7 @@ impl MembershipChanges {
         Self { run_id, log: Mutex::default(), appended: Notify::new() }
     }
 
-    /// Takes in changes that the view shows already, and wakes who waits for them.
+    /// Appends changes that the view already reflects, and wakes the watchers.
     pub(crate) fn record(&self, changes: Vec<MemberChange>) {
         if changes.is_empty() {
             return;
@@ -58,12 +58,12 @@ impl MembershipChanges {
         self.appended.notify_waiters();
     }
 
-    /// How many changes of this kind there were.
+    /// Returns the number of changes of this kind since the start.
     pub(crate) fn count(&self, kind: MemberChangeKind) -> u64 {
         self.log.lock().counts.get(&kind).copied().unwrap_or_default()
     }
 
-    /// The changes that are kept, each with the moment at which it was learned.
+    /// Returns the retained changes, each with the instant at which this node learned of it.
     pub(crate) fn retained(&self) -> Vec<(Instant, MemberChange)> {
         self.log.lock().retained.iter().cloned().collect()
     }
@@ -72,7 +72,7 @@ impl MembershipChanges {
         WatchCursor { run: self.run_id, seen: self.log.lock().total }
     }
 
-    /// The changes after the cursor; `None` if they are not, or no longer, known.
+    /// Returns the changes after `cursor`, or `None` if the cursor is unknown or too old.
     fn after(&self, cursor: WatchCursor) -> Option<Vec<MemberChange>> {
         let log = self.log.lock();
         let missed = log.total.checked_sub(cursor.seen).filter(|_| cursor.run == self.run_id)?;
@@ -82,8 +82,8 @@ impl MembershipChanges {
 }
 
 impl Cluster {
-    /// Answers a watcher: at once if it does not know everything, otherwise when there is more to know, its patience is
-    /// over or the member closes.
+    /// Serves a membership watch. Responds immediately if the watcher is behind. Otherwise waits for a
+    /// change, for `wait` to pass, or for the node to shut down.
     pub(crate) async fn watch(
         &self,
         after: Option<WatchCursor>,
@@ -92,7 +92,7 @@ impl Cluster {
     ) -> WatchResponse {
         let changes = &self.changes;
         let deadline = Instant::now() + wait.min(WAIT_MAX);
-        // Made before the look, so that nothing that happens after it goes unnoticed.
+        // Register before checking the log, so that no later change is missed.
         let mut appended = pin!(changes.appended.notified());
         appended.as_mut().enable();
         if let Some(new_changes) = after.and_then(|cursor| changes.after(cursor))
@@ -101,14 +101,14 @@ impl Cluster {
             tokio::select! {
                 biased;
                 () = closing.cancelled() => {}
-                // Time that is up is no error: the answer below is then that nothing happened.
+                // A timeout is not an error: the response is then an empty list of changes.
                 _ = timeout_at(deadline, appended) => {}
             }
         }
         let cursor = changes.cursor();
         match after.and_then(|cursor| changes.after(cursor)) {
             Some(new_changes) => WatchResponse { cursor, update: WatchUpdate::Changes(new_changes) },
-            // The cursor was read first: the table is as new or newer.
+            // The cursor was read first, so the table is at least as new as the cursor.
             None => WatchResponse { cursor, update: WatchUpdate::Snapshot(self.member_infos()) },
         }
     }

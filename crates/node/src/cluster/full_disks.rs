@@ -1,5 +1,5 @@
-//! Which members have said that they take no writes now, because their disk is full. Refuses to guess: a member is believed
-//! until it says otherwise, and it is asked every second.
+//! Tracks the peers that reject writes because their disks are full. A peer is recorded only when it reports
+//! a full disk, and is then polled every second.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use super::view::KnownMember;
 use super::{Cluster, PEER_TIMEOUT, RpcError};
 
-/// Members that take no writes, and why.
+/// The peers that reject writes, each with its reason.
 #[derive(Debug, Default)]
 pub(super) struct FullPeers(Mutex<BTreeMap<NodeId, String>>);
 
 impl Cluster {
-    /// Why the member takes no writes; `None` if it does, as far as is known.
+    /// Returns the reason why `node` rejects writes, or `None` if it is not known to reject them.
     pub(crate) fn write_rejection_reason(&self, node: NodeId) -> Option<String> {
         if node == self.me {
             return self.store.admit().err().map(|error| error.to_string());
@@ -32,15 +32,15 @@ impl Cluster {
         }
     }
 
-    /// Takes in that a member has refused a write: until it takes them again it is passed over.
+    /// Records that a peer rejected a write. Writes skip the peer until it accepts them again.
     pub(crate) fn record_full_peer(&self, node: NodeId, reason: &str) {
         if self.full_peers.0.lock().insert(node, reason.to_owned()).is_none() {
             tracing::warn!(member = %self.view().name(node), %reason, "a member takes no writes");
         }
     }
 
-    /// Asks the members that took no writes whether they do now. One that does not answer is no longer believed: whether
-    /// it can be reached at all is the view's business.
+    /// Asks each full peer whether it accepts writes again. A peer that does not respond is dropped from the
+    /// list, because reachability is tracked by the view.
     pub(crate) async fn poll_full_peers(&self) {
         let peers: Vec<NodeId> = self.full_peers.0.lock().keys().copied().collect();
         for node in peers {
@@ -54,7 +54,7 @@ impl Cluster {
         }
     }
 
-    /// The members as clients are told of them, in name order.
+    /// Returns the member list as shown to clients, sorted by name.
     pub(crate) fn member_infos(&self) -> Vec<MemberInfo> {
         let view = self.view();
         let info = |(node, known): (NodeId, &KnownMember)| MemberInfo {

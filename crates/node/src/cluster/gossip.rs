@@ -1,5 +1,6 @@
-//! The shell around the membership machine: gives it datagrams, exchanges and deadlines, carries out what it asks for,
-//! publishes what it believes as the member's view and what happens to it as changes.
+//! The driver of the SWIM membership state machine. It feeds the state machine datagrams, push/pull messages
+//! and timer events, executes its outputs, and publishes its state as the cluster view and as membership
+//! changes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,44 +21,45 @@ use crate::context::NodeFailure;
 use crate::metadata;
 use crate::transport::gossip::{GossipTransport, ReceivedDatagram};
 
-/// Most inputs that wait for the machine.
+/// The capacity of the state machine's input queue.
 pub(crate) const INPUTS_MAX: usize = 256;
-/// Most datagrams that wait for the machine; more are dropped, as the network would.
+/// The capacity of the state machine's datagram queue. Further datagrams are dropped, as on a congested
+/// network.
 pub(crate) const DATAGRAMS_MAX: usize = 1024;
 
-/// Who is suspected so often has more than bad luck.
+/// A node that has been suspected this many times probably has a connectivity problem, and logs a warning.
 const SUSPICION_WARNING_THRESHOLD: u64 = 4;
 
-/// What other tasks hand to the machine.
+/// An input that another task sends to the membership state machine.
 #[derive(Debug)]
 pub(crate) enum GossipInput {
-    /// A member opened an exchange with us.
+    /// A peer started a push/pull with this node.
     PushPullRequest { bytes: Bytes, reply: oneshot::Sender<PushPullOutcome> },
-    /// An exchange that the machine opened has its answer, or none.
+    /// A push/pull that this node started has finished, with or without a response.
     PushPullResponse { exchange: ExchangeId, response: Option<Bytes> },
-    /// An exchange that the machine opened was refused in the handshake.
+    /// A push/pull that this node started was rejected in the handshake.
     HandshakeRejected { exchange: ExchangeId, address: SocketAddr, reason: String },
-    /// Say goodbye, or that this member has failed; `done` is dropped once it is on its way.
+    /// Announces that this node leaves or has failed. `done` is dropped once the announcement has been sent.
     Leave { failed: bool, done: oneshot::Sender<()> },
-    /// There are others to be met here.
+    /// Joins the cluster through these seeds.
     Join { seeds: Vec<SocketAddr> },
-    /// This member is to be reached here.
+    /// Changes this node's advertised address.
     Advertise { address: SocketAddr },
-    /// How is it going?
+    /// Requests the state machine's health score and counters.
     Stats { reply: oneshot::Sender<GossipStats> },
 }
 
-/// What the machine has to say to an exchange that another member opened.
+/// The state machine's reaction to a push/pull that a peer started.
 #[derive(Debug)]
 pub(crate) enum PushPullOutcome {
     Reply(Bytes),
-    /// Nothing, for now.
+    /// There is no response at present.
     NoReply,
-    /// The request was none: its sender loses the connection.
+    /// The request was malformed, and the sender's connection should be closed.
     Malformed,
 }
 
-/// What only the machine knows of itself.
+/// The membership state machine's local health score and counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GossipStats {
     pub(crate) health: u8,
@@ -65,14 +67,15 @@ pub(crate) struct GossipStats {
 }
 
 impl Cluster {
-    /// Hands something to the membership machine, waiting while its queue is full; false if the machine has ended.
+    /// Sends `input` to the membership state machine, waiting while its queue is full. Returns false if the
+    /// gossip task has exited.
     async fn send_gossip_input(&self, input: GossipInput) -> bool {
         let is_sent = self.gossip.send(input).await.is_ok();
         self.context.queues.gossip_inputs.record_channel(&self.gossip);
         is_sent
     }
 
-    /// The machine's answer to an exchange that another member opened.
+    /// Handles a push/pull that a peer started.
     pub(crate) async fn handle_push_pull(&self, bytes: Bytes) -> PushPullOutcome {
         let (reply, receiver) = oneshot::channel();
         if !self.send_gossip_input(GossipInput::PushPullRequest { bytes, reply }).await {
@@ -84,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// What the machine says of itself; `None` if it does not answer, as when the member stops.
+    /// Returns the state machine's statistics, or `None` if it does not respond, as during shutdown.
     pub(crate) async fn gossip_stats(&self) -> Option<GossipStats> {
         let (reply, receiver) = oneshot::channel();
         if !self.send_gossip_input(GossipInput::Stats { reply }).await {
@@ -93,43 +96,44 @@ impl Cluster {
         timeout(PEER_TIMEOUT, receiver).await.ok()?.ok()
     }
 
-    /// Takes the addresses at which others are to be met.
+    /// Replaces the seed list and contacts the seeds.
     pub(crate) async fn join(&self, seeds: Vec<Option<SocketAddr>>) {
         self.seeds.lock().clone_from(&seeds);
         self.topology.wake();
         self.send_gossip_input(GossipInput::Join { seeds: seeds.into_iter().flatten().collect() }).await;
     }
 
-    /// Tells the others where this member is from now on.
+    /// Announces a new address for this node to its peers.
     pub(crate) async fn advertise(&self, address: SocketAddr) {
         self.send_gossip_input(GossipInput::Advertise { address }).await;
     }
 
-    /// Tells the others that this member goes, or that it has failed and is down; returns when that was handed to the
-    /// network. What is said first counts.
+    /// Announces that this node leaves, or that it is down if `failed` is set. Returns once the announcement
+    /// has been handed to the network. Only the first announcement counts.
     pub(crate) async fn leave(&self, failed: bool) {
         let (done, sent) = oneshot::channel();
         if self.send_gossip_input(GossipInput::Leave { failed, done }).await {
-            // An error only means that the task ended: then there is nobody to say it.
+            // The sender is only ever dropped: when the announcement has been sent or the gossip task has
+            // exited.
             sent.await.ok();
         }
     }
 }
 
-/// Why the machine had something to do.
+/// The kind of event that made the state machine produce output.
 #[derive(Debug, Clone, Copy)]
 enum GossipTrigger {
-    /// Its own time had come: what it finds is its own finding.
+    /// A timer fired, so any failure that the state machine reports is this node's own verdict.
     Deadline,
-    /// It was told something.
+    /// The state machine received an input.
     Input,
 }
 
-/// What became of an input.
+/// Whether the state machine could decode an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InputValidity {
     WellFormed,
-    /// It was no message: whoever sent it loses the connection.
+    /// The input was not a valid message, and the sender's connection should be closed.
     Malformed,
 }
 
@@ -143,22 +147,22 @@ fn member_incarnation(record: &MemberRecord, incarnation: Incarnation) -> Member
     MemberIncarnation { name: record.name.clone(), generation: record.generation, incarnation }
 }
 
-/// The one task that owns the machine.
+/// The task that owns the membership state machine.
 #[derive(Debug)]
 pub(crate) struct GossipTask {
     cluster: Arc<Cluster>,
     membership: Membership,
     gossip: GossipTransport,
     started: Instant,
-    /// Where the answer to the exchange being taken in goes.
+    /// The channel for the response to the push/pull that is being handled.
     pending_reply: Option<oneshot::Sender<PushPullOutcome>>,
     last_exchange_id: u64,
     peak_members: usize,
-    /// The members as they were last noted.
+    /// The encoded member list that was last persisted.
     persisted_members: Vec<u8>,
-    /// Where strangers were met, so that each is spoken of once.
+    /// The addresses at which a handshake was rejected. Each is logged only once.
     rejected_addresses: BTreeSet<SocketAddr>,
-    /// How many requests clients had sent when that was last looked at, and when it was.
+    /// The number of client requests at the last check, and the time of that check.
     client_requests: (u64, MonotonicTime),
 }
 
@@ -201,7 +205,8 @@ impl GossipTask {
             let trigger = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                // Before the queues, which a flood could keep full; a deadline that was handled has moved on.
+                // Poll the timer before the queues, which a flood could keep full. The timer cannot starve
+                // them, because handling a deadline advances it.
                 () = due => {
                     self.membership.handle_deadline(self.now());
                     self.forget_former_members();
@@ -230,7 +235,7 @@ impl GossipTask {
         self.started + time.elapsed()
     }
 
-    /// Tells the machine if clients have reached this member since they were last looked for.
+    /// Tells the state machine if any client request has arrived since the last check.
     fn report_client_activity(&mut self) {
         let (before, at) = self.client_requests;
         let requests = self.cluster.context.foreground_load.client_requests.value();
@@ -247,7 +252,7 @@ impl GossipTask {
             WireError::TooLong(_) | WireError::Malformed(_) | WireError::OutOfRange(_) => {
                 InputValidity::Malformed
             }
-            // They are told why, or will be.
+            // The sender has been or will be told about the mismatch.
             WireError::Version(_) | WireError::ParameterMismatch => InputValidity::WellFormed,
         }
     }
@@ -259,7 +264,7 @@ impl GossipTask {
                 let exchange = ExchangeId(self.last_exchange_id);
                 self.pending_reply = Some(reply);
                 let validity = self.feed(SwimInput::Request { exchange, bytes: &bytes });
-                // An answer comes at once or not at all.
+                // The state machine responds immediately or not at all.
                 self.execute_outputs(GossipTrigger::Input);
                 if let Some(reply) = self.pending_reply.take() {
                     reply
@@ -282,7 +287,7 @@ impl GossipTask {
                 self.feed(SwimInput::Failed { exchange });
                 let is_new = self.rejected_addresses.insert(address);
                 if self.membership.members().count() == 1 && self.is_rejected_by_all_seeds() {
-                    // It has never met anybody: the mistake is its own.
+                    // This node has never met a peer, so its own settings must be wrong.
                     self.cluster.context.fail(NodeFailure::Rejected(format!("cannot join: {reason}")));
                 } else if is_new {
                     tracing::warn!(%reason, "no handshake with a known address");
@@ -305,7 +310,7 @@ impl GossipTask {
             GossipInput::Stats { reply } => {
                 let stats =
                     GossipStats { health: self.membership.health(), counters: self.membership.counters() };
-                // Who asked may have given up.
+                // The requester may have timed out.
                 reply.send(stats).ok();
             }
         }
@@ -323,7 +328,8 @@ impl GossipTask {
         }
     }
 
-    /// Has the machine stop looking for those that are down and no members any more.
+    /// Tells the state machine to stop reconnecting to nodes that are down and no longer in the
+    /// configuration.
     fn forget_former_members(&mut self) {
         let view = self.cluster.view();
         for (&member, _) in view.configuration.members().iter().filter(|(_, entry)| entry.has_departed()) {
@@ -331,7 +337,7 @@ impl GossipTask {
         }
     }
 
-    /// Whether a stranger was met at every seed, but for this member's own address.
+    /// Returns true if the handshake was rejected at every seed other than this node's own address.
     fn is_rejected_by_all_seeds(&self) -> bool {
         self.cluster
             .other_seeds()
@@ -339,7 +345,7 @@ impl GossipTask {
             .all(|seed| seed.is_some_and(|it| self.rejected_addresses.contains(&it)))
     }
 
-    /// Does what the machine asks for until it asks for nothing.
+    /// Executes the state machine's outputs until none are left.
     fn execute_outputs(&mut self, trigger: GossipTrigger) {
         let mut changes = Vec::new();
         while let Some(output) = self.membership.poll() {
@@ -360,7 +366,7 @@ impl GossipTask {
         }
     }
 
-    /// Carries one exchange over a data connection; its answer comes back as an input.
+    /// Runs one push/pull over a data connection. The result comes back as an input.
     fn start_push_pull(&self, exchange: ExchangeId, to: SocketAddr, bytes: Bytes) {
         let cluster = self.cluster.clone();
         let call = async move {
@@ -381,7 +387,7 @@ impl GossipTask {
         self.cluster.context.tasks.spawn(call.in_current_span());
     }
 
-    /// Logs an event and acts on it; gives the change of the view that it is, if it is one.
+    /// Logs and handles an event. Returns the membership change that the event represents, if any.
     fn handle_event(&self, event: MembershipEvent, trigger: GossipTrigger) -> Option<MemberChange> {
         let (kind, member_incarnation) = match event {
             MembershipEvent::Up { record, incarnation } => {
@@ -413,7 +419,7 @@ impl GossipTask {
                 return None;
             }
             MembershipEvent::SeedUnreachable { address, attempts } => {
-                // It is tried every few seconds, for ever.
+                // The seed is retried every few seconds forever, so log with exponential backoff.
                 if attempts.is_power_of_two() {
                     tracing::warn!(seed = %address, attempts, "seed cannot be reached; will keep trying");
                 }
@@ -423,7 +429,8 @@ impl GossipTask {
         self.log_change(kind, member_incarnation, trigger)
     }
 
-    /// One change, logged. `None` only if it is of nobody the machine knows.
+    /// Logs and returns one membership change. Returns `None` only if the state machine does not know the
+    /// member.
     fn log_change(
         &self,
         kind: MemberChangeKind,
@@ -455,7 +462,8 @@ impl GossipTask {
         self.membership.member(member).map_or_else(|| member.to_string(), |it| it.name().to_string())
     }
 
-    /// Makes the machine's beliefs the view; closes connections to members that went or came back as another process.
+    /// Publishes the state machine's member list as the view, and closes connections to peers that went down,
+    /// left or restarted.
     fn publish(&mut self) {
         let old = self.cluster.view();
         let view = self.cluster.update_view(|it| it.with_membership(&self.membership));
@@ -485,7 +493,7 @@ impl GossipTask {
         self.persist_members();
     }
 
-    /// Warns, once for each number of members, when there are too few partitions to share out evenly among them.
+    /// Warns, once per cluster size, if there are too few partitions to distribute evenly among the members.
     fn warn_if_too_few_partitions(&mut self, members: usize) {
         let partitions = self.cluster.config.parameters.partitions;
         if members > self.peak_members && !partitions.is_enough_for(members) {
@@ -495,7 +503,7 @@ impl GossipTask {
         self.peak_members = self.peak_members.max(members);
     }
 
-    /// Remembers the members, so that a restart finds them without a seed.
+    /// Persists the member list, so that the node finds its peers after a restart without a seed.
     fn persist_members(&mut self) {
         let me = self.cluster.me;
         let known: Vec<PersistedMember> = self

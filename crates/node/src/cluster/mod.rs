@@ -1,9 +1,10 @@
-//! The other members: what this one believes of them, what became of them, and every request it makes of them. Refuses to
-//! know what keys hold.
+//! This node's view of the cluster and its communication with peers. This module does not interpret the
+//! contents of keys.
 //!
-//! Reading order: `view` is what is believed, kept by `gossip` (who is alive) and `topology` (who owns
-//! what); `rpc` are the requests, in the words of `wire`; `full_disks` and
-//! `time_sync` are what members tell each other of their disks and clocks; `changes` is the log for whoever watches.
+//! Start reading at `view`, the snapshot from which preference lists are computed. `gossip` updates the
+//! view's liveness information and `topology` its ring ownership. `rpc` sends the requests that `wire`
+//! defines. `full_disks` tracks peers that reject writes, `time_sync` compares clocks, and `changes` logs
+//! membership changes for watchers.
 
 mod changes;
 mod full_disks;
@@ -38,40 +39,41 @@ use time_sync::InboundPeers;
 use topology::{TopologyState, VoterState};
 use view::ClusterView;
 
-/// This member among the others.
+/// The cluster as seen by this node, and the means to send requests to its peers.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) me: NodeId,
-    /// What became of the members.
+    /// The log of membership changes.
     pub(crate) changes: MembershipChanges,
-    /// A member came back: hints for it may be delivered.
+    /// Notified when a peer comes back, so that its hints can be delivered.
     pub(crate) peer_returned: Notify,
-    /// The view is another: there may be partitions to fill or to hand over.
+    /// Notified when the view changes, because there may be partitions to stream in or hand off.
     pub(crate) view_changed: Notify,
-    /// This member is none any more, and nothing depends on it.
+    /// Cancelled once this node has left or was removed, and holds no more data.
     pub(crate) decommissioned: CancellationToken,
-    /// Requests made of other members; exchanges count as none.
+    /// The number of RPCs sent to peers, excluding anti-entropy exchanges.
     pub(crate) rpcs_sent: Counter,
     config: Arc<Config>,
     context: Arc<NodeContext>,
-    /// Its own disk may be full, too, and what it knows of the others is noted there.
+    /// The local store, which reports whether this node's disk is full and persists the cluster metadata.
     store: Arc<Store>,
     connections: ConnectionPool,
     gossip: mpsc::Sender<GossipInput>,
     view: Mutex<Arc<ClusterView>>,
     topology: TopologyState,
-    /// Connections that other members have opened to this one.
+    /// The number of connections that peers have opened to this node.
     inbound_connections: Counter,
-    /// Other members whose disks are full.
+    /// The peers whose disks are full.
     full_peers: FullPeers,
-    /// Where members have connected from that may know the time.
+    /// The addresses of peers that connected recently and may know cluster time.
     inbound_peers: InboundPeers,
-    /// Where others are to be met, as far as this member has been told; `None` for a name without an address.
+    /// The seed addresses known so far. `None` stands for a host name that has not been resolved.
     seeds: Mutex<Vec<Option<SocketAddr>>>,
 }
 
 impl Cluster {
-    /// A member that believes `view` and tells its membership machine what it hears through `gossip`.
+    /// Creates the cluster state with the initial `view`. `gossip` sends inputs to the membership state
+    /// machine.
     pub(crate) fn new(
         config: Arc<Config>,
         context: Arc<NodeContext>,
@@ -104,12 +106,12 @@ impl Cluster {
         }
     }
 
-    /// The view as it is now; it does not change under the caller.
+    /// Returns an immutable snapshot of the current view.
     pub(crate) fn view(&self) -> Arc<ClusterView> {
         self.view.lock().clone()
     }
 
-    /// Makes the next view from the present one, and wakes those that go by it.
+    /// Replaces the view with the result of `next`, and wakes the tasks that depend on the view.
     fn update_view(&self, next: impl FnOnce(&ClusterView) -> ClusterView) -> Arc<ClusterView> {
         let mut view = self.view.lock();
         *view = Arc::new(next(&view));
@@ -118,24 +120,26 @@ impl Cluster {
         view.clone()
     }
 
-    /// The seeds so far but this member's own address.
+    /// Returns the known seeds, except this node's own address.
     fn other_seeds(&self) -> Vec<Option<SocketAddr>> {
         let own = self.view().address(self.me);
         self.seeds.lock().iter().copied().filter(|seed| *seed != own).collect()
     }
 
-    /// Whether this member has tried in vain for a while to connect to another. It goes on trying.
+    /// Returns true if attempts to connect to `node` have been failing for a while. The attempts continue.
     pub(crate) fn is_connection_failing(&self, view: &ClusterView, node: NodeId) -> bool {
         node != self.me && view.address(node).is_some_and(|address| self.connections.is_failing(address))
     }
 
-    /// Where to ask a member for its vote. Whether it can be connected to is known sooner than whether gossip takes it for alive.
+    /// Returns the address at which to request `node`'s vote, or `None` if it is not a current member or
+    /// connections to it are failing. Connection state is used because it reacts sooner than the failure
+    /// detector.
     pub(crate) fn voting_address(&self, view: &ClusterView, node: NodeId) -> Option<SocketAddr> {
         view.address(node)
             .filter(|_| view.configuration.is_current_member(node) && !self.is_connection_failing(view, node))
     }
 
-    /// The owners of `group` that can be reached, those first that are likely to answer.
+    /// Returns the reachable primaries of `group`, with those most likely to respond first.
     pub(crate) fn primaries_by_responsiveness(&self, view: &ClusterView, group: TreeId) -> Vec<NodeId> {
         let mut primaries = view.reachable_primaries(group);
         primaries.sort_by_key(|&it| self.is_connection_failing(view, it));

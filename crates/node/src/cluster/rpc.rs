@@ -1,5 +1,5 @@
-//! What this member asks of another, one function for each request. Owns what an answer means and why there was none;
-//! refuses to choose whom to ask.
+//! Typed RPCs to peers, with one method per request. The methods decode responses and classify errors;
+//! callers choose the peer.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -25,28 +25,28 @@ use super::wire::{
 use crate::cluster_time::TimeResponse;
 use crate::transport::data::{CONNECT_TIMEOUT, PeerConnectionError, RawResponseHandler};
 
-/// A member is given up on after this long where no client waits with a patience of its own.
+/// The timeout of RPCs that have no client deadline.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A request to another member has no answer.
+/// A failed RPC to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RpcError {
-    /// It never left; asking another member is safe.
+    /// The request was not sent, so it is safe to try another peer.
     #[error("{0}")]
     NotSent(String),
-    /// The other side is of another cluster, or this one is.
+    /// The handshake was rejected because the two nodes belong to different clusters.
     #[error("{0}")]
     Rejected(String),
-    /// It may have been carried out.
+    /// No valid response arrived. The peer may have executed the request.
     #[error("{0}")]
     NoResponse(String),
-    /// It arrived and could not be done.
+    /// The peer received the request and could not execute it.
     #[error("{0}")]
     Failed(String),
-    /// It arrived and the member has no room for it: it changed nothing, and the member takes no writes for a while.
+    /// The peer's disk is full. The peer changed nothing and rejects writes until it has space again.
     #[error("{0}")]
     NoSpace(String),
-    /// The member went by other owners, and nothing counts.
+    /// The peer uses a different configuration epoch. The request does not count towards any quorum.
     #[error("the members do not agree on the ring yet")]
     EpochMismatch,
 }
@@ -56,7 +56,7 @@ impl RpcError {
         matches!(self, Self::NotSent(_) | Self::Rejected(_))
     }
 
-    /// Why `response` is not what was asked for.
+    /// Converts a `response` that is not of the expected kind into an error.
     pub(crate) fn from_response(response: PeerResponse) -> Self {
         match response {
             PeerResponse::Failed(reason) => Self::Failed(reason),
@@ -98,22 +98,24 @@ impl From<PeerConnectionError> for RpcError {
     }
 }
 
-/// What a comparison of roots says.
+/// The result of comparing Merkle roots with a peer.
 #[derive(Debug)]
 pub(crate) enum RootComparison {
-    /// The trees that differ, and those of which the other cannot say what it held.
+    /// The replica groups whose roots differ, and those for which the peer cannot compute a root as of the
+    /// cutoff.
     Groups { differing: Vec<TreeId>, unknown: Vec<TreeId> },
-    /// Writes of after this cut may still be on their way to the other: ask again as of it.
+    /// Writes after this cutoff may still be in flight to the peer. The caller should compare again with this
+    /// cutoff.
     EarlierCutoff(Cutoff),
 }
 
-/// Is told the answers to requests that no task waits for.
+/// Receives the responses to requests that no task awaits.
 pub(crate) trait ResponseHandler: Send + Sync {
-    /// What came of the request with this tag.
+    /// Handles the result of the request that was sent with `tag`.
     fn handle_response(&self, tag: u64, result: Result<PeerResponse, RpcError>);
 }
 
-/// Decodes answers for a hearer.
+/// Decodes raw responses and passes them to a [`ResponseHandler`].
 #[derive(Debug)]
 struct ResponseDecoder(Weak<dyn ResponseHandler>);
 
@@ -132,19 +134,20 @@ fn decode_response(bytes: &[u8]) -> Result<PeerResponse, RpcError> {
 }
 
 impl Cluster {
-    /// Names who is told the answers to what is [asked](Self::send_request) without waiting; once, before anything is.
+    /// Sets the handler for responses to [`Self::send_request`]. Must be called once, before the first such
+    /// request.
     pub(crate) fn set_response_handler(&self, handler: Weak<dyn ResponseHandler>) {
         self.connections.set_handler(Arc::new(ResponseDecoder(handler)));
     }
 
-    /// Sends an encoded [`PeerRequest`] to the member at `address`. The hearer is told the answer, or nothing if that takes longer
-    /// than `deadline`.
+    /// Sends an encoded [`PeerRequest`] to `address` without waiting. The response handler receives the
+    /// result, unless it arrives after `deadline`.
     pub(crate) fn send_request(&self, address: SocketAddr, tag: u64, deadline: Instant, request: &Bytes) {
         self.rpcs_sent.increment();
         self.connections.send(address, tag, deadline, request);
     }
 
-    /// Hands a state to another member and waits until it is stored there.
+    /// Sends a key's state to the primary `primary` and waits until it is stored there.
     pub(crate) async fn write(
         &self,
         primary: NodeId,
@@ -160,7 +163,7 @@ impl Cluster {
         }
     }
 
-    /// Lets another member, which is a replica of the key, coordinate a put.
+    /// Forwards a put to `node`, a replica of the key, which then coordinates it.
     pub(crate) async fn forward_put(
         &self,
         node: NodeId,
@@ -173,7 +176,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a member that took no writes takes them now.
+    /// Asks a peer whose disk was full whether it accepts writes again.
     pub(super) async fn check_writable(&self, node: NodeId) -> Result<(), RpcError> {
         match self.send_and_wait(node, &PeerRequest::CheckWritable).await? {
             PeerResponse::Stored => Ok(()),
@@ -181,7 +184,7 @@ impl Cluster {
         }
     }
 
-    /// Which trees differ from another member's.
+    /// Compares Merkle roots with a peer to find the replica groups that differ.
     pub(crate) async fn compare_roots(
         &self,
         node: NodeId,
@@ -198,7 +201,7 @@ impl Cluster {
         }
     }
 
-    /// How stale another member's answers were.
+    /// Fetches a peer's statistics on stale reads.
     pub(crate) async fn staleness(&self, node: NodeId) -> Result<Vec<StaleReads>, RpcError> {
         match self.send_and_wait(node, &PeerRequest::Staleness).await? {
             PeerResponse::Staleness(reads) => Ok(reads),
@@ -206,7 +209,7 @@ impl Cluster {
         }
     }
 
-    /// What another member says of many keys, and of which partitions its copy is not complete.
+    /// Runs `scan` on a peer. Also returns the partitions of which the peer's replica is incomplete.
     pub(crate) async fn scan(
         &self,
         node: NodeId,
@@ -214,7 +217,8 @@ impl Cluster {
         bucket: String,
         scan: ScanRequest,
     ) -> Result<(ScanResponse, Vec<u16>), RpcError> {
-        // It would not know the request, and hang up on all others that are under way.
+        // Version 0.0.0 cannot decode this request and would close the connection, failing all other requests
+        // in flight.
         if self.view().runs_version(node, &["0.0.0"]) {
             return Err(RpcError::NotSent("it runs 0.0.0, which neither lists nor watches".to_owned()));
         }
@@ -224,7 +228,8 @@ impl Cluster {
         }
     }
 
-    /// Tells a member that has read this one's journal of a bucket that there is more. If it does not hear, it finds out later.
+    /// Notifies `reader` that the change log of `bucket` has grown since it was read. If the notification is
+    /// lost, the reader finds the new entries later.
     pub(crate) async fn notify_change_log_grew(&self, reader: NodeId, bucket: BucketId) {
         timeout_at(
             Instant::now() + PEER_TIMEOUT,
@@ -234,7 +239,7 @@ impl Cluster {
         .ok();
     }
 
-    /// Another node's settings.
+    /// Fetches a peer's settings.
     pub(crate) async fn settings(&self, node: NodeId) -> Result<NodeSettings, RpcError> {
         if self.view().runs_version(node, &["0.0.0", "0.1.0", "0.1.1"]) {
             return Err(RpcError::NotSent("its version does not report settings".to_owned()));
@@ -250,7 +255,7 @@ impl Cluster {
         self.request_time(self.address(node)?).await.map(drop)
     }
 
-    /// How much another member holds.
+    /// Fetches a peer's key counts and mean key size.
     pub(crate) async fn storage_usage(&self, node: NodeId) -> Result<StorageUsage, RpcError> {
         match self.send_and_wait(node, &PeerRequest::StorageUsage).await? {
             PeerResponse::StorageUsage(sizes) => Ok(sizes),
@@ -258,7 +263,8 @@ impl Cluster {
         }
     }
 
-    /// What a member that goes by the configuration of `epoch_tag` has seen of some actors. It may be this one.
+    /// Fetches the replica clock entries for `actors` from `node`, which may be this node. Fails unless that
+    /// node's configuration matches `epoch_tag`.
     pub(crate) async fn fetch_replica_clocks(
         &self,
         node: NodeId,
@@ -276,7 +282,7 @@ impl Cluster {
         }
     }
 
-    /// The answer to that, once it is durable.
+    /// Handles a request for replica clocks. Responds once everything that the clocks cover is durable.
     pub(crate) async fn handle_replica_clocks(
         &self,
         epoch_tag: EpochTag,
@@ -293,7 +299,7 @@ impl Cluster {
         }
     }
 
-    /// Tells another member what sessions are to wait for no more.
+    /// Tells a peer that `versions` are lost, so that sessions stop waiting for them.
     pub(crate) async fn abandon_versions(&self, node: NodeId, versions: ReplicaClocks, epoch: Epoch) {
         if let Err(error) = self.send_and_wait(node, &PeerRequest::AbandonVersions { versions, epoch }).await
         {
@@ -301,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// A page of what another member holds of a tree's registers.
+    /// Fetches one page of a peer's acceptor state for the registers of `group`.
     pub(crate) async fn fetch_registers(
         &self,
         node: NodeId,
@@ -318,7 +324,8 @@ impl Cluster {
         }
     }
 
-    /// Tells a member, which may be this one, that an operator accepts what these slots have lost of their registers.
+    /// Tells `node`, which may be this node, that an operator accepts the loss of register state in the
+    /// replica groups `groups`.
     pub(crate) async fn salvage(&self, node: NodeId, groups: &[ReplicaGroup]) -> Result<(), RpcError> {
         if node == self.me {
             self.accept_loss(groups);
@@ -327,7 +334,7 @@ impl Cluster {
         self.send_and_wait(node, &PeerRequest::Salvage(groups.to_vec())).await.map(drop)
     }
 
-    /// What time it is for the member at `address`.
+    /// Requests the time from the node at `address`.
     pub(super) async fn request_time(&self, address: SocketAddr) -> Result<TimeResponse, RpcError> {
         match self.call(address, &PeerRequest::Time).await? {
             PeerResponse::Time(response) => Ok(response),
@@ -335,7 +342,7 @@ impl Cluster {
         }
     }
 
-    /// One push/pull of the membership protocol, with whoever is at `address`.
+    /// Runs one membership push/pull with the node at `address`.
     pub(super) async fn push_pull(&self, address: SocketAddr, bytes: Bytes) -> Result<Bytes, RpcError> {
         match self.call(address, &PeerRequest::Membership(bytes)).await? {
             PeerResponse::Membership(bytes) => Ok(bytes),
@@ -343,7 +350,8 @@ impl Cluster {
         }
     }
 
-    /// Opens a stream of its own to another member, for an exchange that begins with `opening`.
+    /// Opens a dedicated stream to a peer for an anti-entropy exchange, and sends `opening` as its first
+    /// frame.
     pub(crate) async fn open_exchange(
         &self,
         node: NodeId,
@@ -352,7 +360,8 @@ impl Cluster {
         Ok(self.connections.open_exchange(self.address(node)?, opening).await?)
     }
 
-    /// Whether there is a connection to another member by `deadline`, or before a client would lose its patience.
+    /// Waits for a connection to a peer until `deadline`, but at most `CONNECT_TIMEOUT`. Returns true if the
+    /// peer is connected.
     pub(crate) async fn wait_for_connection(&self, node: NodeId, deadline: Instant) -> bool {
         let Ok(address) = self.address(node) else { return false };
         let deadline = deadline.min(Instant::now() + CONNECT_TIMEOUT);
@@ -371,7 +380,7 @@ impl Cluster {
         address.ok_or_else(|| RpcError::NotSent(format!("{node} has never been met")))
     }
 
-    /// Asks a member for what takes room on its disk, and notes if it has none.
+    /// Sends a request that needs disk space, and records the peer as full if it has none.
     async fn request_write(&self, node: NodeId, request: &PeerRequest) -> Result<PeerResponse, RpcError> {
         let response = self.send_and_wait(node, request).await?;
         if let PeerResponse::NoSpace(reason) = &response {
@@ -380,8 +389,8 @@ impl Cluster {
         Ok(response)
     }
 
-    /// Asks a member and waits as long as the connection lives; callers bound it. If the two go by different
-    /// configurations, the one that is behind catches up, and it is asked once more.
+    /// Sends a request and waits as long as the connection lives; callers add a timeout. On an epoch
+    /// mismatch, the node that is behind catches up and the request is retried once.
     pub(super) async fn send_and_wait(
         &self,
         node: NodeId,

@@ -1,4 +1,5 @@
-//! Asks the others what time it is. What follows from their answers is [`ReplicaClocksResponse`](crate::cluster_time::ClusterTime)' to say.
+//! The time synchronisation task: asks peers for their time and passes the responses to
+//! [`crate::cluster_time::ClusterTime`].
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ use super::Cluster;
 use super::view::ClusterView;
 use crate::cluster_time::{FIRST_INTERVAL, SAMPLED_PEERS_MAX, TIME_REQUEST_TIMEOUT, TimeResponse};
 
-/// Compares clocks with the others until the member stops.
+/// Compares clocks with peers until the node stops.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut pause = FIRST_INTERVAL;
     loop {
@@ -31,13 +32,14 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Where other members have connected from since this one started, the latest few, until it knows the time. One that lost
-/// its disk, and whose seeds are out of reach, has met nobody: these can tell it the time all the same.
+/// The addresses of the last few peers that connected to this node, collected while cluster time is unknown.
+/// A node that lost its disk and cannot reach its seeds knows no members, but can still learn the time from
+/// these peers.
 #[derive(Debug, Default)]
 pub(super) struct InboundPeers(Mutex<VecDeque<SocketAddr>>);
 
 impl Cluster {
-    /// Takes in that a member has connected from `address`, where it takes requests as well.
+    /// Records that a peer has connected from `address`, at which it also accepts requests.
     pub(crate) fn record_inbound_peer(&self, address: SocketAddr) {
         self.inbound_connections.increment();
         if self.context.cluster_time.agreed_ms().is_some() {
@@ -51,19 +53,19 @@ impl Cluster {
         self.context.cluster_time.sync_requested.notify_one();
     }
 
-    /// What this member says when it is asked for the time.
+    /// Returns this node's response to a time request.
     pub(crate) fn time_response(&self) -> TimeResponse {
         self.context.cluster_time.time_response(self.me, self.current_peers(&self.view()).len() + 1)
     }
 
-    /// The other members that have not left.
+    /// Returns the other members that have not left.
     fn current_peers(&self, view: &ClusterView) -> Vec<NodeId> {
         let others =
             view.listed().filter(|(id, member)| *id != self.me && member.info.state != MemberState::Left);
         others.map(|(id, _)| id).collect()
     }
 
-    /// Where to ask for the time.
+    /// Chooses the addresses to ask for the time.
     fn time_sources(&self, view: &ClusterView, others: &[NodeId]) -> BTreeSet<SocketAddr> {
         let reachable = others.iter().filter(|it| view.is_reachable(**it));
         let reachable: Vec<SocketAddr> = reachable.filter_map(|it| view.address(*it)).collect();
@@ -85,7 +87,7 @@ async fn run_round(cluster: &Cluster) {
         Some((response.node, cluster_time.measure(began, response)))
     });
     let responses = join_all(requests).await.into_iter().flatten().collect();
-    // Whoever was given a seed is not alone, though it has met nobody yet.
+    // A node that has seeds is not alone, even if it has not met any peer yet.
     let has_seeds = !cluster.other_seeds().is_empty();
     let peer_count = others.len().max(usize::from(has_seeds));
     cluster_time.finish_round(began, &responses, peer_count + 1);

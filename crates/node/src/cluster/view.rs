@@ -1,5 +1,8 @@
-//! What a member believes of the cluster at one moment: who is there, who is alive, who owns what. Liveness never
-//! changes ownership: that is the configuration's to say.
+//! The cluster view: a snapshot of the members, their liveness and the ring ownership. Liveness never changes
+//! ownership; only the configuration does.
+//!
+//! The view computes each request's preference list, including the fallbacks of a sloppy quorum (DeCandia et
+//! al., "Dynamo: Amazon's Highly Available Key-value Store", 2007, sections 4.3 and 4.6).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,61 +24,63 @@ use super::topology::survivors::{self, Survivors};
 use crate::buckets::Buckets;
 use crate::key_location::{KeyLocation, to_replica_group};
 
-/// For so long after its start a member asks those it remembers for what they own, though it has not heard of them yet.
-/// Otherwise it would take them for down, stand in for them with nothing, and answer that there is nothing.
+/// For this long after its start, a node treats the members that it loaded from disk as reachable, although
+/// it has not heard from them yet. Otherwise it would consider them down, act as their fallback without
+/// having their data, and report keys as missing.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
 
 /// One member in the view.
 #[derive(Debug, Clone)]
 pub(crate) struct KnownMember {
     pub(crate) info: MemberInfo,
-    /// Nothing was heard of it since this member started.
+    /// The member was loaded from disk, and nothing has been heard of it since this node started.
     pub(crate) is_unconfirmed: bool,
-    /// Another that is believed alive has its address: whoever answers there might be counted as both.
+    /// Another live member has the same address, so one node's response could be counted for both.
     is_shadowed: bool,
     pub(crate) record: Arc<MemberRecord>,
 }
 
-/// An immutable snapshot; a new one is made at each change.
+/// An immutable snapshot of the cluster. Every change creates a new one.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterView {
-    /// All that gossip knows of, admitted or not.
+    /// All members known to gossip, whether or not they have joined the ring.
     pub(crate) members: BTreeMap<NodeId, KnownMember>,
     pub(crate) configuration: Arc<ClusterConfiguration>,
     /// The nodes that hold data of an earlier cluster. This node serves no request while there are any.
     pub(crate) survivors: Arc<Survivors>,
-    /// The configuration's.
+    /// The configuration's bucket table.
     buckets: Buckets,
-    /// The order in which members stand in.
+    /// The ring, which determines the order of fallbacks.
     ring: Arc<Ring>,
-    /// Until then, members that are only remembered are taken to be there.
+    /// The end of the period in which members that were only loaded from disk count as reachable.
     grace_until: Instant,
 }
 
-/// One for each replica of a key: with the usual three, nothing is allocated.
+/// A vector with one element per replica of a key. It does not allocate for up to three replicas.
 pub(crate) type PerReplica<T> = SmallVec<[T; 3]>;
 
-/// A replica to ask, and for whom it stands in.
+/// A replica to send a request to. For a fallback, `hint_for` is the primary that it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReplicaTarget {
     pub(crate) replica: NodeId,
     pub(crate) hint_for: Option<NodeId>,
 }
 
-/// Whom a request about one key can go to.
+/// The preference list of a request: the nodes to which a request for one key can be sent.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PreferenceList {
-    /// Owners that can be reached, in preference order.
+    /// The reachable primaries, in preference order.
     pub(crate) primaries: PerReplica<ReplicaTarget>,
-    /// Fallbacks for the owners that cannot, in order; none for a strict request.
+    /// The fallbacks for unreachable primaries, in order. Empty for a strict quorum.
     pub(crate) fallbacks: Vec<ReplicaTarget>,
-    /// Owners that nobody stands in for.
+    /// The unreachable primaries that have no fallback.
     pub(crate) uncovered: Vec<NodeId>,
 }
 
 impl PreferenceList {
-    /// How many stand-ins may count towards a quorum: only as many as there are primaries too few. While enough primaries can
-    /// be reached, reads and writes meet at them.
+    /// Returns how many fallbacks may count towards `quorum`: only as many as there are primaries missing
+    /// from it. While enough primaries are reachable, read and write quorums therefore intersect at
+    /// primaries.
     pub(crate) fn countable_fallbacks(&self, quorum: &QuorumRequirement) -> usize {
         quorum
             .needed
@@ -83,13 +88,13 @@ impl PreferenceList {
             .min(count_in_quorum(&self.fallbacks, quorum))
     }
 
-    /// How many answers can be counted towards a quorum.
+    /// Returns how many responses can count towards `quorum`.
     pub(crate) fn countable(&self, quorum: &QuorumRequirement) -> usize {
         count_in_quorum(&self.primaries, quorum) + self.countable_fallbacks(quorum)
     }
 }
 
-/// How many of these are among a quorum's owners, or stand in for one.
+/// Returns how many of `targets` are primaries of `quorum` or fallbacks for one.
 pub(crate) fn count_in_quorum(targets: &[ReplicaTarget], quorum: &QuorumRequirement) -> usize {
     targets
         .iter()
@@ -97,13 +102,13 @@ pub(crate) fn count_in_quorum(targets: &[ReplicaTarget], quorum: &QuorumRequirem
         .count()
 }
 
-/// A configuration's buckets, which were checked before it was decided.
+/// Returns a configuration's bucket table, which was validated before the configuration was decided.
 pub(crate) fn buckets_of(configuration: &ClusterConfiguration) -> Buckets {
     Buckets::new(configuration.buckets().iter().cloned()).unwrap_or_default()
 }
 
 impl ClusterView {
-    /// Of a member that starts now and knows of nobody.
+    /// Creates the view of a node that has just started and knows no members.
     pub(crate) fn new(configuration: Arc<ClusterConfiguration>) -> Self {
         let (buckets, ring) = (buckets_of(&configuration), Arc::new(configuration.ring()));
         Self {
@@ -116,7 +121,7 @@ impl ClusterView {
         }
     }
 
-    /// The same under another configuration.
+    /// Returns a copy of this view with another configuration.
     pub(crate) fn with_configuration(&self, configuration: Arc<ClusterConfiguration>) -> Self {
         Self {
             members: self.members.clone(),
@@ -126,7 +131,7 @@ impl ClusterView {
         }
     }
 
-    /// The same with what the machine believes now.
+    /// Returns a copy of this view with the current member list of the membership state machine.
     pub(crate) fn with_membership(&self, membership: &Membership) -> Self {
         let (mut members, mut live_at) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
         for member in membership.members().filter(|it| it.is_live()) {
@@ -152,7 +157,7 @@ impl ClusterView {
         Self { members, ..self.clone() }
     }
 
-    /// This view with other survivors.
+    /// Returns a copy of this view with other survivors.
     pub(crate) fn with_survivors(&self, survivors: Arc<Survivors>) -> Self {
         Self { survivors, ..self.clone() }
     }
@@ -189,13 +194,14 @@ impl ClusterView {
         self.buckets.name_of(key.bucket)
     }
 
-    /// Where `key`, as a client writes it, lives.
+    /// Returns the location on the ring of `key`, given as the client wrote it.
     pub(crate) fn locate(&self, bucket: Option<&str>, key: &Bytes) -> Result<KeyLocation, ErrorResponse> {
         self.buckets()?.locate(self.configuration.parameters(), bucket, key)
     }
 
-    /// The tree of a key that another member asks about, if that one goes by the same owners, and `primary` is one of them
-    /// where it is asked as one: it may have taken over another's address.
+    /// Returns the replica group of a key in a peer's request, or `None` if the peer's epoch tag differs from
+    /// this node's. If the request addresses this node as a primary, `primary` must be one: the node may have
+    /// taken over another node's address.
     pub(crate) fn group_if_epoch_matches(
         &self,
         key: &StoreKey,
@@ -210,18 +216,19 @@ impl ClusterView {
         (agree || TopologyRule::CheckEpochTag.is_disabled()).then_some(group)
     }
 
-    /// Those that are members or may become so. One that is none and does not run is nobody's concern.
+    /// Returns the nodes that are in the configuration or may join it. Nodes that are neither in the
+    /// configuration nor reachable are omitted.
     pub(crate) fn listed(&self) -> impl Iterator<Item = (NodeId, &KnownMember)> {
         let all = self.members.iter().map(|(id, member)| (*id, member));
         all.filter(|&(id, _)| self.is_reachable(id) || self.configuration.is_current_member(id))
     }
 
-    /// All that a request is worth sending to, this member included.
+    /// Returns all reachable nodes, including this one.
     pub(crate) fn reachable(&self) -> impl Iterator<Item = NodeId> {
         self.members.keys().copied().filter(|&it| self.is_reachable(it))
     }
 
-    /// Whether a request to this member is worth sending: it is not believed down, and did not leave.
+    /// Returns true if a request to `node` is worth sending: it is not believed to be down and has not left.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|member| match member.info.state {
             _ if member.is_shadowed => false,
@@ -231,17 +238,17 @@ impl ClusterView {
         })
     }
 
-    /// Whether the member runs one of these versions of chinwag.
+    /// Returns true if `node` runs one of these versions of chinwag.
     pub(crate) fn runs_version(&self, node: NodeId, versions: &[&str]) -> bool {
         self.members.get(&node).is_some_and(|member| versions.contains(&&*member.record.version))
     }
 
-    /// Where the member takes requests.
+    /// Returns the address at which `node` accepts requests.
     pub(crate) fn address(&self, node: NodeId) -> Option<SocketAddr> {
         self.members.get(&node).map(|it| it.info.address)
     }
 
-    /// The member's name, or its id if it has never been heard of.
+    /// Returns the name of `node`, or its id if the node is unknown.
     pub(crate) fn name(&self, node: NodeId) -> String {
         let configured = self.configuration.members().get(&node).map(|it| &it.name);
         let name = configured.or_else(|| Some(&self.members.get(&node)?.record.name));
@@ -252,18 +259,19 @@ impl ClusterView {
         self.configuration.placement(to_replica_group(group))
     }
 
-    /// What requests about `group` carry.
+    /// Returns the epoch tag that requests for `group` carry.
     pub(crate) fn epoch_tag(&self, group: TreeId) -> EpochTag {
         self.configuration.epoch_tag(to_replica_group(group))
     }
 
-    /// The members that own the keys of `group`, in preference order: while it moves the former and the new ones, and
-    /// never one that was removed.
+    /// Returns the primaries of `group` in preference order. During a move they include both the old and the
+    /// new primaries. Removed members are excluded.
     pub(crate) fn primaries(&self, group: TreeId) -> impl Iterator<Item = NodeId> {
         self.placement(group).write_replicas().filter(|&it| self.configuration.is_current_member(it))
     }
 
-    /// Who stands in for them, in order.
+    /// Returns the rest of the preference list of `group`: the nodes that can replace an unreachable primary,
+    /// in ring order.
     pub(crate) fn fallbacks(&self, group: TreeId) -> impl Iterator<Item = NodeId> {
         self.ring
             .preference_list(PartitionId(group.partition))
@@ -276,13 +284,14 @@ impl ClusterView {
         self.placement(group).contains(node) && self.configuration.is_current_member(node)
     }
 
-    /// Whether a member is to have a copy of `group`: reads may ask a former owner until the move has ended.
+    /// Returns true if `node` must keep a replica of `group`. Reads may go to an old primary until the move
+    /// has finished.
     pub(crate) fn must_keep(&self, group: TreeId, node: NodeId) -> bool {
         self.is_primary(group, node)
             && (!TopologyRule::DropLate.is_disabled() || self.placement(group).replicas().contains(&node))
     }
 
-    /// The owners of `group` that can be reached, those nobody suspects first.
+    /// Returns the reachable primaries of `group`, with suspected ones last.
     pub(crate) fn reachable_primaries(&self, group: TreeId) -> Vec<NodeId> {
         let state = |node: &NodeId| self.members.get(node).map(|it| it.info.state);
         let mut primaries: Vec<_> = self.primaries(group).filter(|&it| self.is_reachable(it)).collect();
@@ -290,8 +299,8 @@ impl ClusterView {
         primaries
     }
 
-    /// The owners in `quorums` as they can be reached now, as if only those could be that are `is_eligible` for the request;
-    /// `sloppy` lets fallbacks stand in.
+    /// Builds the preference list for a request that needs `quorums`. A node for which `is_eligible` returns
+    /// false is treated as unreachable. If `sloppy` is set, fallbacks replace unreachable primaries.
     pub(crate) fn preference_list(
         &self,
         group: TreeId,
@@ -317,7 +326,8 @@ impl ClusterView {
         list
     }
 
-    /// Fallbacks for owners that turned out not to be there, one each, beyond those in `contacted`.
+    /// Returns one additional fallback for each primary in `missed`, as far as available, skipping the nodes
+    /// in `contacted`.
     pub(crate) fn extra_fallbacks(
         &self,
         group: TreeId,
@@ -357,13 +367,14 @@ pub(crate) mod tests {
     use crate::buckets::Bucket;
     use crate::config::Config;
 
-    /// Five members on a ring of one partition, in the order of their tokens: three owners, two fallbacks.
+    /// Builds a view of five members on a ring with one partition. In token order, three are primaries and
+    /// two are fallbacks.
     pub(crate) fn view(states: [MemberState; 5]) -> (ClusterView, Vec<NodeId>) {
         let names: Vec<Name> = (0..5).map(|i| Name::new(format!("m{i}")).unwrap()).collect();
         let nodes: Vec<NodeId> = names.iter().map(Name::id).collect();
         let mut parameters = Config::new(names[0].clone(), ([127, 0, 0, 1], 1).into()).parameters;
         parameters.partitions = Partitions::new(1).unwrap();
-        // Clockwise from the end of the ring comes its beginning.
+        // The partition ends at the end of the ring, so the clockwise walk starts at the lowest token.
         let tokens = (0..).zip(names).map(|(i, name)| (name, Tokens::Explicit(vec![Position(i)])));
         let buckets =
             [4, 7].map(|n| Bucket { n: ReplicationFactor::new(n).ok(), ..Bucket::new(format!("n{n}")) });
@@ -405,7 +416,7 @@ pub(crate) mod tests {
         })
     }
 
-    /// A machine of `a` that remembers `b` as it was.
+    /// Returns the membership state machine of node `a`, which has loaded member `b` from disk.
     fn membership(config: &Config, b: Arc<MemberRecord>) -> Membership {
         let settings = chinwag_membership::Config::default().validate().unwrap();
         let me = MemberRecord::clone(&record("a", 1, 1));

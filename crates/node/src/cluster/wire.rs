@@ -1,4 +1,4 @@
-//! The members' protocol: what one member asks of another. The bytes are `chinwag_protocol::codec`'s.
+//! The peer protocol: the messages that nodes exchange. They are encoded with `chinwag_protocol::codec`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,11 +23,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster_time::TimeResponse;
 
-/// A request from one member to another. One with a `epoch_tag` is served only by who goes by the same owners.
+/// A request from one node to another. A request with an epoch tag is served only if the receiver has the
+/// same tag.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum PeerRequest {
-    /// What do you hold of this key, hints for others included? `known_hash` is the element of the record that the asker holds. `trace` is
-    /// the number of the client's request, if an instrument follows it.
+    /// Reads a key's state, including any hints held for other nodes. `known_hash` is the entry hash of the
+    /// coordinator's own record. `trace` is the trace id of the client request, if it is traced.
     Read {
         key: StoreKey,
         epoch_tag: EpochTag,
@@ -35,7 +36,8 @@ pub(crate) enum PeerRequest {
         known_hash: Option<EntryHash>,
         trace: Option<u64>,
     },
-    /// Take in `state`; for an absent primary, keep it as a hint until that one is back. `trace` as in `Read`.
+    /// Merges `state` into the replica. With `hint_for`, the receiver stores it as a hint until that primary
+    /// is back. `trace` is the trace id of the client request, if it is traced.
     Write {
         key: StoreKey,
         epoch_tag: EpochTag,
@@ -43,53 +45,60 @@ pub(crate) enum PeerRequest {
         hint_for: Option<NodeId>,
         trace: Option<u64>,
     },
-    /// Coordinate this put: you are a replica of the key and I am not.
+    /// Asks a replica of the key to coordinate a put on behalf of the sender.
     Coordinate(ForwardedPut, EpochTag),
     /// One push/pull of the membership protocol.
     Membership(Bytes),
-    /// Which of these trees differ from yours? Those that do not tell each what the other has seen.
+    /// Compares Merkle roots. For the replica groups that are equal, each side also learns which dots the
+    /// other has seen.
     CompareRoots { from: NodeId, epoch_tag: EpochTag, roots: RootHashes },
-    /// You said that you take no writes: do you now?
+    /// Asks a node whose disk was full whether it accepts writes again.
     CheckWritable,
-    /// What time is it?
+    /// Requests the node's wall clock time and cluster time.
     Time,
-    /// This is my newest configuration, whole if you lack it. Which is yours, and how do you stand?
+    /// Announces the sender's configuration id, with the full configuration if the receiver lacks it, and
+    /// requests the receiver's report.
     SyncConfiguration { version: ConfigurationId, configuration: Option<Arc<ClusterConfiguration>> },
-    /// Vote on the configuration that follows this one, if you are `voter`: an address may have changed hands.
+    /// A Paxos request for the configuration that follows `after`. The receiver checks that it is `voter`,
+    /// because addresses can be reused.
     Vote { voter: NodeId, after: ConfigurationId, request: PaxosRequest<Arc<ClusterConfiguration>> },
-    /// How much do you hold?
+    /// Requests the node's key counts and mean key size.
     StorageUsage,
-    /// What have you seen of these actors, if you are `member`?
+    /// Requests the replica clock entries for `actors`. The receiver checks that it is `member`.
     ReplicaClocks { member: NodeId, epoch_tag: EpochTag, actors: Vec<(TreeId, Actor)> },
-    /// These versions are lost, and so is any configuration up to this one that you lack: let no session wait for them.
+    /// Declares `versions` lost, along with any configuration up to `epoch` that the receiver lacks, so that
+    /// sessions stop waiting for them.
     AbandonVersions { versions: ReplicaClocks, epoch: Epoch },
-    /// Answer this as an acceptor of the register.
+    /// A CASPaxos request to an acceptor of the register `key`.
     Register { key: RegisterKey, epoch_tag: EpochTag, request: register::AcceptorRequest },
-    /// What do you hold of a tree's registers beyond this place, if you are `member`?
+    /// Requests the next page of acceptor state for the registers of `group`, starting after the key `after`.
+    /// The receiver checks that it is `member`.
     FetchRegisters { member: NodeId, group: TreeId, epoch_tag: EpochTag, after: Option<Bytes> },
-    /// An operator lets the registers of these slots go on from whatever copies are left.
+    /// Announces that an operator allows the registers of these replica groups to continue from whatever
+    /// copies are left.
     Salvage(Vec<ReplicaGroup>),
-    /// This directory had `at_startup` at its start, and has `watermark` now. Have you known it to be further?
+    /// Reports the sender's vote watermark: `at_startup` at its start and `watermark` now. The receiver
+    /// responds whether it has seen a higher one.
     VoteWatermark {
         member: NodeId,
         storage_id: StorageId,
         at_startup: VoteWatermark,
         watermark: VoteWatermark,
     },
-    /// How stale were your answers?
+    /// Requests the node's statistics on stale reads.
     Staleness,
-    /// Answer this of a bucket, if you are `member`.
+    /// Runs `scan` on a bucket. The receiver checks that it is `member`.
     Scan { member: NodeId, epoch_tag: EpochTag, bucket: String, scan: ScanRequest },
-    /// My journal of this bucket has grown since you read it.
+    /// Announces that the sender's change log of this bucket has grown since the receiver read it.
     ChangeLogGrew(BucketId),
-    /// As a `Write` to an owner, without the siblings that you should have already.
+    /// A write to a primary that omits the siblings which the primary should already have.
     WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
     /// Requests the node's [`Settings`]. Since version 0.2.0.
     Settings,
 }
 
 impl PeerRequest {
-    /// The key whose state it reads or writes.
+    /// Returns the key whose state the request reads or writes.
     pub(crate) const fn key(&self) -> Option<&StoreKey> {
         match self {
             Self::Read { key, .. } | Self::Write { key, .. } | Self::WriteDelta { key, .. } => Some(key),
@@ -97,38 +106,39 @@ impl PeerRequest {
         }
     }
 
-    /// Whether it is about a key or a register, and no housekeeping.
+    /// Returns true for foreground requests on a key or register, and false for background and administrative
+    /// requests.
     pub(crate) const fn is_foreground(&self) -> bool {
         self.key().is_some() || matches!(self, Self::Coordinate(..) | Self::Register { .. })
     }
 }
 
-/// A question about many keys, as they are stored.
+/// A query over many keys of one replica's store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ScanRequest {
-    /// Which have a value?
+    /// Lists the keys that have a value.
     Index { prefix: Bytes, after: Bytes, limit: usize },
-    /// Which have changed? Tell `reader` once there is more.
+    /// Lists the keys that have changed, and registers `reader` to be notified of further changes.
     ChangeLog { keys: KeySelector, after: Option<WireChangeLogOffset>, reader: NodeId },
 }
 
-/// The answer to a [`ScanRequest`].
+/// The response to a [`ScanRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ScanResponse {
     Index(IndexPage),
     ChangeLog(ChangeLogSegment),
 }
 
-/// How far a data directory has come in voting on registers.
+/// A measure of how far a data directory has progressed in voting. Peers use it to detect a rollback.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct VoteWatermark {
-    /// The start in which it was made.
+    /// The generation in which the watermark was set.
     pub(crate) generation: u64,
-    /// Goes up soon after any vote.
+    /// A counter that increases soon after any vote.
     pub(crate) count: u64,
 }
 
-/// Some of what a member holds of a tree's registers.
+/// One page of a node's acceptor state for the registers of a replica group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct FetchRegistersResponse {
     pub(crate) status: AcceptorStatus,
@@ -136,99 +146,106 @@ pub(crate) struct FetchRegistersResponse {
     pub(crate) gc_watermark: register::GcWatermark,
 }
 
-/// On what terms a replica is read.
+/// The options of a read from one replica.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct ReadOptions {
-    /// Owners alone count, and only those that know their ring to be the newest.
+    /// The read uses a strict quorum: only primaries count, and only if they have confirmed that their
+    /// configuration is the newest.
     pub(crate) is_strict: bool,
-    /// An owner is to tell what it holds itself, and the clock of the key's tree.
+    /// The read belongs to a session: a primary returns its own state together with the replica clock of the
+    /// key's group.
     pub(crate) is_session_read: bool,
-    /// The session has asked in vain before: the owner is to fetch what the others have.
+    /// An earlier attempt did not satisfy the session, so the primary should start an on-demand repair from
+    /// the other replicas.
     pub(crate) requests_repair: bool,
 }
 
-/// What a member has seen of some actors.
+/// A node's replica clock entries for the requested actors.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ReplicaClocksResponse {
     pub(crate) seen: ReplicaClocks,
-    /// Whether it surely has nothing else of them, not as a hint either.
+    /// True if the node certainly holds no other versions by these actors, not even as hints.
     pub(crate) is_complete: bool,
 }
 
-/// A put on its way to a replica that coordinates it.
+/// A put that is forwarded to a replica, which then coordinates it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForwardedPut {
-    /// The key's bucket; `None` for `default`.
+    /// The key's bucket. `None` means `default`.
     pub(crate) bucket: Option<String>,
     /// The key as the client gave it.
     pub(crate) key: Bytes,
-    /// The value; `None` deletes.
+    /// The value, or `None` for a delete.
     pub(crate) value: Option<Bytes>,
-    /// The sealed context, unopened.
+    /// The causal context, still sealed.
     pub(crate) context: Option<Bytes>,
-    /// The client's options; the timeout is what is left of it.
+    /// The client's options, with the timeout reduced to the remaining time.
     pub(crate) options: RequestOptions,
-    /// Its session, unopened.
+    /// The session token, still sealed.
     pub(crate) session: Option<WireSessionToken>,
 }
 
-/// The answer to a [`PeerRequest`].
+/// The response to a [`PeerRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum PeerResponse {
-    /// To `Read`: the whole state; without siblings if nothing is held, and then with all that is over in its context.
+    /// The key's full state, in response to a read. If the replica has no record, the state has no siblings
+    /// and its causal context covers all superseded versions.
     State(Arc<KeyState>),
-    /// To `Read`: the same as the asker.
+    /// The replica's state equals the coordinator's, in response to a read.
     Same,
-    /// To `Write`: it is as durable as this member is configured to make it. To `CheckWritable`: writes are taken. To `AbandonVersions`,
-    /// `Salvage` and `ChangeLogGrew`.
+    /// The request succeeded. A write is now as durable as the node is configured to make it. This also
+    /// confirms that the node accepts writes again, and acknowledges requests that return no data.
     Stored,
-    /// To `Coordinate`.
+    /// The result of a forwarded put.
     Coordinated(Result<PutResponse, ErrorResponse>),
-    /// To `Membership`.
+    /// The response to a membership push/pull.
     Membership(Bytes),
-    /// To `CompareRoots`: the trees that differ, and those of which this member cannot say what it held at the cut, or neither owns
-    /// nor holds anything. The others are equal.
+    /// The result of a root comparison. `unknown` lists the replica groups for which the node cannot compute
+    /// a root as of the cutoff, or which it neither owns nor stores. Groups in neither list are equal.
     RootsCompared { differing: Vec<TreeId>, unknown: Vec<TreeId> },
-    /// To `CompareRoots`: writes of after this cut may still be on their way to this member. Ask again as of it.
+    /// Writes after this cutoff may still be in flight to the node. The sender should compare roots again
+    /// with this cutoff.
     EarlierCutoff(Cutoff),
-    /// It could not be done, for a person to read.
+    /// The request failed, with a human-readable reason.
     Failed(String),
-    /// To `Write`, `Coordinate` and `CheckWritable`: the disk is full, nothing was changed, and nothing will be until there is
-    /// space. For a person to read.
+    /// The disk is full, with a human-readable reason. Nothing was changed, and writes are rejected until
+    /// there is space.
     NoSpace(String),
-    /// To `Time`.
+    /// The response to a time request.
     Time(TimeResponse),
-    /// To what has a fence, and to `Vote`: this member goes by another configuration. Nothing counts; greet it and ask anew.
+    /// The node uses a different configuration than the request's epoch tag or vote refers to. The request
+    /// does not count; the sender should sync configurations and retry.
     EpochMismatch,
-    /// To `Read`: what an owner holds whose copy is not complete.
+    /// The key's state at a primary whose replica is still incomplete, in response to a read.
     Incomplete(Arc<KeyState>),
-    /// To `SyncConfiguration`, with the configuration if the asker may lack it.
+    /// The response to a configuration sync. It includes the configuration if the sender may lack it.
     ConfigurationSynced {
         member: NodeId,
         report: Box<NodeReport>,
         configuration: Option<Arc<ClusterConfiguration>>,
     },
-    /// To `Vote`.
+    /// A voter's Paxos response for the next configuration.
     Voted(PaxosResponse<Arc<ClusterConfiguration>>),
-    /// To `StorageUsage`.
+    /// The node's key counts and mean key size.
     StorageUsage(StorageUsage),
-    /// To the `Read` of a session, from a complete copy: the state unless it is the asker's, and the clock of its tree.
+    /// A complete replica's response to a session read: the state, unless it equals the coordinator's, and
+    /// the replica clock of the key's group.
     StateWithClock(Option<Arc<KeyState>>, DotSet),
-    /// To `ReplicaClocks`.
+    /// The requested replica clock entries.
     ReplicaClocks(ReplicaClocksResponse),
-    /// To `Register`, from the acceptor with this number.
+    /// A CASPaxos response from the acceptor with the index `acceptor`.
     Register { acceptor: u8, response: register::AcceptorResponse },
-    /// To `FetchRegisters`.
+    /// A page of acceptor state.
     RegistersFetched(Box<FetchRegistersResponse>),
-    /// To `VoteWatermark`.
+    /// Whether the node has seen a higher vote watermark of the sender's data directory.
     RolledBack(bool),
-    /// To `Staleness`.
+    /// The node's statistics on stale reads.
     Staleness(Vec<StaleReads>),
-    /// To `ScanRequest`, with the partitions of which its copy is not complete.
+    /// The result of a scan, and the partitions of which the node's replica is incomplete.
     Scanned(Box<ScanResponse>, Vec<u16>),
-    /// To `WriteDelta`: this member lacks some of the other siblings. Nothing was changed.
+    /// The node lacks some of the siblings that a delta write omitted. Nothing was changed.
     NeedFullState,
-    /// To `Settings`.
+    /// The node's settings.
     Settings(NodeSettings),
 }
 
@@ -241,20 +258,21 @@ impl PeerResponse {
     }
 }
 
-/// How much a member holds.
+/// The amount of data that a node stores.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct StorageUsage {
-    /// Of each tree that has any.
+    /// The number of keys in each non-empty replica group.
     pub(crate) keys: Vec<(TreeId, u64)>,
-    /// Of a key with its values: the mean of a sample.
+    /// The mean size of a key with its values, from a sample.
     pub(crate) bytes_per_key: u64,
 }
 
-/// What travels on an exchange's own stream, in turns. The side that opened it is the initiator.
+/// A frame on the dedicated stream of an anti-entropy exchange. The two sides take turns. The side that
+/// opened the stream is the initiator.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ExchangeFrame {
-    /// The initiator's first word: who it is, which tree, as of which cut, the tree's clock as it stands, and what of
-    /// that is younger than the cut.
+    /// The initiator's first frame: its id, the replica group, the cutoff, its current replica clock, and the
+    /// dots of that clock that are newer than the cutoff.
     Open {
         from: NodeId,
         group: TreeId,
@@ -263,28 +281,31 @@ pub(crate) enum ExchangeFrame {
         clock: DotSet,
         recent_dots: DotSet,
     },
-    /// The responder's first word: its clock as it stands, and what of that is younger than the cut.
+    /// The responder's first frame: its current replica clock, and the dots of that clock that are newer than
+    /// the cutoff.
     Accepted { clock: DotSet, recent_dots: DotSet },
-    /// The responder is in another exchange; ask again later.
+    /// The responder is in another exchange. The initiator should retry later.
     Busy,
-    /// A step of the tree exchange, either way.
+    /// A message of the Merkle tree comparison, in either direction.
     Tree(MerkleMessage),
-    /// Whole states for the other side to take in, as `repair/page.rs` packs them.
+    /// A page of full key states for the other side to merge.
     States(Bytes),
-    /// That was a page of what is offered. The other side answers with what it does not hold alike of it: any number of
-    /// `States` and `Purged`, then `EndOfResponse`.
+    /// Ends a page of offered states. The other side responds with its own versions of the keys that differ:
+    /// any number of `States` and `Purged` frames, then `EndOfResponse`.
     EndOfOffer,
-    /// Keys that were offered and of which nothing is left here.
+    /// Offered keys of which the sender has no record left.
     Purged(Vec<StoreKey>),
-    /// The end of an answer.
+    /// Ends the response to a page of offered states.
     EndOfResponse,
-    /// That was all that this side offers; it is the other's turn. Instead of positions the responder is to offer all it
-    /// holds, if the initiator lacks most of that.
+    /// The sender has nothing more to offer, and it is the other side's turn. The initiator sets `everything`
+    /// if it lacks most of the responder's keys; the responder then offers all its keys instead of only those
+    /// at differing positions.
     EndOfTurn { everything: bool },
-    /// All that was found was swapped. Said by both; if the exchange was whole, each now takes in the other's clock.
+    /// All differences that were found have been exchanged. Both sides send this frame. If the exchange was
+    /// complete, each side then merges the other's replica clock.
     Finished { is_complete: bool },
-    /// Many keys share this position, and some of them differ. What follows of `Tree` is an exchange over these keys alone,
-    /// opened by who says this, before it offers what it found there.
+    /// Many keys share this ring position and some of them differ. The following `Tree` frames compare only
+    /// these keys. The sender starts that comparison, and then offers the keys that differ.
     Collision(#[serde(with = "postcard::fixint::le")] u128),
 }
 

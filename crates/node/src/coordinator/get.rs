@@ -1,5 +1,5 @@
-//! A get: every reachable replica is asked, the first R answers are merged and returned, the rest still count for read
-//! repair.
+//! Coordinates a get: sends the read to every reachable replica, and merges and returns the first R
+//! responses. Later responses are still used for read repair.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, ReplicaTarget};
 use crate::key_location::KeyLocation;
 
-/// A client's get; `chinwag_protocol::wire::StreamRequest` says what its parts mean.
+/// A client's get. The fields are documented in `chinwag_protocol::wire::StreamRequest`.
 #[derive(Debug)]
 pub(crate) struct ClientGet {
     pub(crate) bucket: Option<String>,
@@ -32,7 +32,7 @@ pub(crate) struct ClientGet {
 }
 
 impl Coordinator {
-    /// Runs a get as its coordinator.
+    /// Coordinates a get.
     pub(crate) fn get(&self, get: &ClientGet, responder: Responder) {
         let view = self.cluster.view();
         let session = get.session.as_ref().map(|token| self.session_tokens.open(token)).transpose();
@@ -66,7 +66,7 @@ impl Coordinator {
         }
     }
 
-    /// Asks those that hold a key under `view`.
+    /// Starts a read of the key's replicas under `view`.
     pub(super) fn start_get(
         &self,
         location: KeyLocation,
@@ -76,7 +76,8 @@ impl Coordinator {
         session: Option<Box<SessionRead>>,
         responder: Responder,
     ) {
-        // A fallback cannot vouch for what tokens have dropped.
+        // Sessions do not use fallbacks, which may lack the stable versions that were pruned from the session
+        // token.
         let allow_fallbacks = self.is_sloppy(options) && session.is_none();
         let plan = location.required_replicas(options.consistency).and_then(|level| {
             if session.as_ref().is_some_and(|it| it.is_local) {
@@ -114,7 +115,8 @@ impl Coordinator {
         }
     }
 
-    /// This member as the only one that a session asks.
+    /// Returns this node as the only target of a session's local read. Fails if this node is not a read
+    /// replica of the key.
     fn local_target(
         &self,
         view: &ClusterView,
@@ -130,7 +132,7 @@ impl Coordinator {
         )))
     }
 
-    /// What this member holds itself, and asks nobody for.
+    /// Serves a get from the local replica only.
     fn get_local(&self, location: &KeyLocation, view: &ClusterView, responder: Responder) {
         let me = responder.replica_names(view, [self.cluster.me]);
         let state = self
@@ -145,7 +147,8 @@ impl Coordinator {
         );
     }
 
-    /// The context a client is given: none where the last writer wins, whatever it has seen.
+    /// Seals the causal context for the client. The context is empty in last-writer-wins and register
+    /// buckets, which do not use one.
     pub(super) fn seal_context(&self, location: &KeyLocation, context: &DotSet) -> Bytes {
         match location.bucket.kind {
             ConflictPolicy::Siblings => self.context_key.seal(context, &location.key),
@@ -153,7 +156,8 @@ impl Coordinator {
         }
     }
 
-    /// What a session is told of `state`, by replicas that have `seen` so much of its tree.
+    /// Builds the response to a session's read of `state`, and updates the session token. `seen` is the
+    /// merged replica clock of the responding replicas.
     pub(super) fn build_session_response(
         &self,
         read: SessionRead,
@@ -163,7 +167,7 @@ impl Coordinator {
         replicas: Option<Vec<String>>,
     ) -> Result<GetResponse, ErrorResponse> {
         let SessionRead { mut session, waiting, .. } = read;
-        // A clock that is ahead of the cluster's would end values for this session at all members.
+        // A wall clock that is ahead of cluster time would expire values early for this session on all nodes.
         let now_ms = self.context.now_ms().min(self.context.cluster_time.now_ms());
         seen.union_with(&session.superseded(location.group, state, self.replica.max_timestamp()));
         let now_ms = session.record_read(location.group, state, now_ms, self.replica.max_timestamp());
@@ -174,7 +178,8 @@ impl Coordinator {
         Ok(GetResponse { session, waited, ..self.build_response(location, state, now_ms, &seen, replicas) })
     }
 
-    /// The client's form of `state` at the wall time `now_ms`; if the replicas that gave it are named, with evidence of what they have `seen`.
+    /// Builds the client's response from `state` at the wall clock time `now_ms`. If `replicas` is given, the
+    /// response includes metadata: those replicas and the dots in `seen`.
     pub(super) fn build_response(
         &self,
         location: &KeyLocation,

@@ -1,7 +1,14 @@
-//! Runs client requests as their coordinator. `pending` is the machine that knows them all; here is what it stands on: who is
-//! asked, and how it is told. `get` and `put` are how requests begin and what clients are told in the end; which answers
-//! count is `quorum`'s. For sessions there are `session` (what the guarantees ask), `session_wait` and `session_tokens`.
-//! Registers take another way: `register` (a client's request), `paxos` (proposer and acceptor), `register_gc`.
+//! The request coordinator: runs client requests against the replicas of a key, as in DeCandia et al.,
+//! "Dynamo: Amazon's Highly Available Key-value Store" (2007), sections 4.5 and 4.6.
+//!
+//! `pending` is the sans-IO state machine that tracks all requests in flight. This module is its driver: it
+//! builds preference lists, sends requests to replicas, and executes read repair and the storing of hints.
+//! `get` and `put` start requests and build the responses. `quorum` counts responses towards the read quorum
+//! and the write quorum.
+//!
+//! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
+//! CASPaxos instead of quorum reads and writes: see `register` (client requests), `paxos` (proposer and
+//! acceptor) and `register_gc`.
 
 mod get;
 pub(crate) mod outcomes;
@@ -51,13 +58,13 @@ use pending::{
 use session_tokens::SessionTokens;
 pub(crate) use staleness::StalenessCounts;
 
-/// This member as the coordinator of requests.
+/// This node in its role as the coordinator of client requests.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
-    /// States handed to a replica that a read found lagging.
+    /// The number of key states that read repair wrote to stale replicas.
     pub(crate) read_repairs: Counter,
     pub(crate) outcomes: RequestOutcomes,
-    /// Requests of clients for keys that this member does not own.
+    /// The number of client requests for keys of which this node is not a primary.
     pub(crate) non_primary_requests: Counter,
     pub(crate) session_tokens: SessionTokens,
     pub(crate) paxos: Arc<PaxosDriver>,
@@ -68,9 +75,9 @@ pub(crate) struct Coordinator {
     replica: Arc<Replica>,
     context_key: ContextKey,
     pending: Mutex<PendingRequests<Responder>>,
-    /// Something is to be ended sooner than was known.
+    /// Notified when a new request has the earliest deadline.
     deadline_changed: Notify,
-    /// For reads that wait for what their sessions depend on.
+    /// Limits the number of reads that wait for their session's dependencies.
     session_wait_permits: Arc<Semaphore>,
 }
 
@@ -109,7 +116,8 @@ impl Coordinator {
         coordinator
     }
 
-    /// Ends requests whose time is over and keeps tokens small, until the member stops; then it drops all requests.
+    /// Expires requests at their deadlines and tracks stable versions for session tokens, until the node
+    /// stops. Then drops all requests.
     pub(crate) async fn run(&self) {
         let expiring = async {
             loop {
@@ -129,12 +137,13 @@ impl Coordinator {
         self.pending.lock().close();
     }
 
-    /// Looks at how stale its answers were.
+    /// Calls `inspect` with the staleness statistics of the reads that this node coordinated.
     pub(crate) fn staleness<T>(&self, inspect: impl FnOnce(&StalenessCounts) -> T) -> T {
         inspect(&self.pending.lock().staleness)
     }
 
-    /// Takes up a request and asks these members; `None` if the member stops. Returns the tag of the first one's answer.
+    /// Starts a request and sends it to `replicas`. Returns the response tag of the first target, or `None`
+    /// if the node is stopping.
     fn begin(&self, request: CoordinatedRequest<Responder>, replicas: &[ReplicaTarget]) -> Option<u64> {
         let mut actions = CoordinatorActions::new();
         let mut pending = self.pending.lock();
@@ -148,7 +157,7 @@ impl Coordinator {
         tag
     }
 
-    /// Takes in that a replica has done what it was asked, or why not.
+    /// Records a replica's response or failure.
     fn record_response(&self, tag: u64, result: Result<ReplicaResponse, String>) {
         self.handle_event(|pending, context, actions| pending.record_response(tag, result, context, actions));
     }
@@ -235,7 +244,7 @@ impl Coordinator {
         }
     }
 
-    /// Begins a request anew, under the newest configuration.
+    /// Restarts a request under the newest configuration.
     fn restart(&self, CoordinatedRequest { location, deadline, kind, .. }: CoordinatedRequest<Responder>) {
         match kind {
             RequestKind::Get {
@@ -253,7 +262,8 @@ impl Coordinator {
         }
     }
 
-    /// Comes to terms with a replica that goes by other owners. Meanwhile the request goes on with the others.
+    /// Syncs configurations with a replica that reported an epoch mismatch. Meanwhile the request continues
+    /// with the other replicas.
     fn catch_up(&self, tag: u64, replica: NodeId) {
         let Some(this) = self.this.upgrade() else { return };
         self.context.tasks.spawn(async move {
@@ -264,7 +274,8 @@ impl Coordinator {
         });
     }
 
-    /// Asks replicas what they hold. This member is the first: those that hold the same need not send it.
+    /// Sends a read to the replicas. The local replica is read first, so that replicas with the same state
+    /// need not send it.
     fn send_read(
         &self,
         replica_request: &ReplicaRequest,
@@ -293,7 +304,7 @@ impl Coordinator {
         }
     }
 
-    /// This member's answer to a read, and the element of the record if it is from a complete copy.
+    /// Serves a read from the local replica. Also returns the record's entry hash if the replica is complete.
     pub(crate) fn read_local(
         &self,
         view: &ClusterView,
@@ -310,7 +321,7 @@ impl Coordinator {
             self.replica.read(key, trace).map(|(state, entry_hash)| (state, entry_hash, None))
         };
         let (state, entry_hash, clock) = result.map_err(|error| error.to_string())?;
-        // Asked afterwards: the read may have found the record damaged.
+        // Check completeness after the read, which may have found the record corrupt.
         if !self.cluster.is_complete(view, group, options.is_strict)? {
             return Ok((PeerResponse::Incomplete(state), None));
         }
@@ -323,7 +334,7 @@ impl Coordinator {
         })
     }
 
-    /// Hands a state to replicas.
+    /// Sends a key's state to the replicas.
     fn send_write(
         &self,
         replica_request: &ReplicaRequest,
@@ -340,7 +351,7 @@ impl Coordinator {
             hint_for,
             trace,
         };
-        // All owners are sent the same bytes.
+        // All primaries receive the same bytes, so encode them once.
         let to_primaries = LazyCell::new(|| {
             let supports_deltas = || {
                 others.iter().all(|(_, target)| {
@@ -391,8 +402,9 @@ impl Coordinator {
         }
     }
 
+    /// Hinted handoff: stores a local hint for each primary that missed the write.
     fn store_hints(&self, location: &KeyLocation, state: &Arc<KeyState>, missed: &[NodeId]) {
-        // A member that stops fails its own requests: nobody missed anything.
+        // A stopping node fails its own requests, which does not mean that the replicas missed anything.
         if !self.config.repair.hinted_handoff || self.context.stop.is_cancelled() {
             return;
         }
@@ -405,8 +417,10 @@ impl Coordinator {
         }
     }
 
-    /// Whom a request that needs `quorums` goes to, of those that are `is_eligible`. Where fallbacks may stand in, a member that this
-    /// one has tried in vain for a while is one that cannot be reached, whatever the others think of it.
+    /// Builds the preference list for a request that needs `quorums`, from the nodes that `is_eligible`
+    /// accepts. With a sloppy quorum, a node to which connections have been failing counts as unreachable
+    /// whatever gossip says, as long as the quorums can be met without it. Fails if too few replicas are
+    /// reachable.
     fn preference_list(
         &self,
         view: &ClusterView,
@@ -438,7 +452,8 @@ impl Coordinator {
         Ok(preference_list)
     }
 
-    /// Whether fallbacks may stand in: they keep hints, so not where hinted handoff is switched off.
+    /// Returns true if the request may use a sloppy quorum. Fallbacks store hints, so this requires hinted
+    /// handoff.
     fn is_sloppy(&self, options: RequestOptions) -> bool {
         !options.primaries && self.config.repair.hinted_handoff
     }
@@ -466,7 +481,7 @@ impl ResponseHandler for Coordinator {
     }
 }
 
-/// What a replica's answer means to the machine.
+/// Converts a peer's response to an input of the state machine.
 fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcError> {
     match response {
         PeerResponse::State(state) => Ok(ReplicaResponse::State(state)),
@@ -478,7 +493,8 @@ fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcErr
     }
 }
 
-/// Nothing was sent: too few of the key's replicas can be reached, in a cluster of so many `members`.
+/// Builds the error for a request that was not sent because too few replicas are reachable. `members` is the
+/// cluster size.
 fn quorum_unavailable(reachable: usize, needed: usize, what: &str, members: usize) -> ErrorResponse {
     let fewer = if reachable > 0 { ", and a lower consistency needs fewer" } else { "" };
     let replicas = if needed == 1 { "replica" } else { "replicas" };
@@ -491,12 +507,12 @@ fn quorum_unavailable(reachable: usize, needed: usize, what: &str, members: usiz
     ))
 }
 
-/// Names of the members in `nodes`.
+/// Returns the names of `nodes`.
 fn names(view: &ClusterView, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
     nodes.into_iter().map(|it| view.name(it)).collect()
 }
 
-/// The time a request may take, from now.
+/// Returns the deadline of a request that starts now.
 fn deadline(timeout_ms: u32) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms.into())
 }

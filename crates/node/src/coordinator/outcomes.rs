@@ -1,4 +1,4 @@
-//! Who waits for the outcome of a request, and how requests came out, counted.
+//! The responder that receives a request's result, and the counters of request outcomes.
 
 use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Response};
@@ -9,7 +9,7 @@ use crate::counters::Counter;
 use crate::reply::{ClientReply, ReplyHandle};
 use chinwag_membership::NodeId;
 
-/// By what was asked.
+/// The outcome counters for each kind of request.
 #[derive(Debug, Default)]
 pub(crate) struct RequestOutcomes {
     pub(crate) gets: OutcomeCounters,
@@ -17,11 +17,11 @@ pub(crate) struct RequestOutcomes {
     pub(crate) deletes: OutcomeCounters,
     pub(crate) register_reads: OutcomeCounters,
     pub(crate) register_changes: OutcomeCounters,
-    /// Gets that were answered after they had waited for what their session depends on.
+    /// The number of gets that were served after waiting for their session's dependencies.
     pub(crate) waited: Counter,
 }
 
-/// Of one kind of request.
+/// The outcome counters for one kind of request.
 #[derive(Debug, Default)]
 pub(crate) struct OutcomeCounters {
     pub(crate) ok: Counter,
@@ -31,23 +31,23 @@ pub(crate) struct OutcomeCounters {
     pub(crate) internal: Counter,
     pub(crate) dependency_not_met: Counter,
     pub(crate) dependency_lost: Counter,
-    /// However they came out.
+    /// The latencies of all requests, whatever their outcome.
     pub(crate) durations: Histogram,
 }
 
-/// Who waits.
+/// The recipient of a request's result.
 #[derive(Debug)]
 pub(crate) enum Responder {
-    /// A client, for what a key holds; with evidence if it is an instrument.
+    /// A client that sent a get. `include_metadata` is set if it asked for response metadata.
     Get { reply: ClientReply, include_metadata: bool },
-    /// A client, for a write.
+    /// A client that sent a put or a delete.
     Put { reply: ClientReply, is_delete: bool },
-    /// Another member, for a write that it has forwarded.
+    /// A peer that forwarded a put.
     Peer { reply: ReplyHandle },
 }
 
 impl Responder {
-    /// The names of the replicas whose answers were merged, if the client wants evidence.
+    /// Returns the names of the replicas whose responses were merged, if the client asked for metadata.
     pub(super) fn replica_names(
         &self,
         view: &ClusterView,
@@ -101,7 +101,7 @@ impl Responder {
 }
 
 impl OutcomeCounters {
-    /// Answers a client, and counts it.
+    /// Sends the response to a client and counts its outcome.
     pub(super) fn respond(&self, reply: ClientReply, response: Result<Response, ErrorResponse>) {
         self.count(response.as_ref().err().map(|error| error.code));
         self.durations.observe(reply.began.elapsed());

@@ -1,5 +1,6 @@
-//! Carries asks and answers between this member's proposer and the acceptors of registers, its own among them. The rules are
-//! `chinwag_consensus::register`'s.
+//! The driver for CASPaxos (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018). It carries
+//! messages between this node's proposer and the acceptors of each register, including this node's own
+//! acceptor. The protocol itself is in `chinwag_consensus::register`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,15 +24,16 @@ use crate::context::NodeContext;
 use crate::counters::Counter;
 use crate::replica::Replica;
 
-/// A tag is this bit, the proposer's call, and in its last byte the acceptor's number.
+/// Marks the response tags of CASPaxos requests. A tag consists of this bit, the proposer's call number, and
+/// the acceptor's index in the lowest byte.
 const PAXOS_TAG_BIT: u64 = 1 << 63;
 
-/// Whether a tag is of a request that was made here.
+/// Returns true if `tag` belongs to a CASPaxos request.
 pub(super) const fn is_paxos_tag(tag: u64) -> bool {
     tag & PAXOS_TAG_BIT != 0
 }
 
-/// Who is told how an operation ended.
+/// The callback that receives an operation's result.
 struct Completion(Box<dyn FnOnce(ProposerResult) + Send>);
 
 impl fmt::Debug for Completion {
@@ -40,23 +42,24 @@ impl fmt::Debug for Completion {
     }
 }
 
-/// This member as proposer and acceptor.
+/// This node's CASPaxos proposer, and the entry point of its acceptor.
 #[derive(Debug)]
 pub(crate) struct PaxosDriver {
-    /// How often it has asked the acceptors of a register.
+    /// The number of times that the proposer has sent a request to a register's acceptors.
     pub(crate) rounds: Counter,
     pub(super) context: Arc<NodeContext>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) replica: Arc<Replica>,
-    /// `None` once the member stops.
+    /// `None` once the node has stopped.
     proposer: Mutex<Option<Proposer<RegisterKey, Completion>>>,
-    /// The proposer's time 0.
+    /// The instant that is time zero for the proposer.
     origin: Instant,
-    /// Its deadline is another.
+    /// Notified when the proposer's next deadline changes.
     deadline_changed: Notify,
 }
 
-/// One step of the proposer, under one view. What it wants done is done afterwards, without its lock.
+/// The context of one proposer step, under one view. It collects the proposer's actions, which are executed
+/// after the proposer's lock is released.
 struct ProposerContext<'a> {
     context: &'a NodeContext,
     view: Arc<ClusterView>,
@@ -90,7 +93,7 @@ impl ProposerDriver<RegisterKey, Completion> for ProposerContext<'_> {
 }
 
 impl PaxosDriver {
-    /// With so many bytes of memory for ballots that were promised ahead.
+    /// Creates the driver. `memory` is the number of bytes available for caching prepared ballots.
     pub(super) fn new(
         context: Arc<NodeContext>,
         cluster: Arc<Cluster>,
@@ -110,7 +113,7 @@ impl PaxosDriver {
         }
     }
 
-    /// Tells the proposer the time until the member stops; then it drops all operations.
+    /// Drives the proposer's timers until the node stops. Then drops all operations.
     pub(crate) async fn run(self: Arc<Self>) {
         let expiring = async {
             loop {
@@ -127,7 +130,7 @@ impl PaxosDriver {
         drop(self.proposer.lock().take());
     }
 
-    /// Begins an operation. `on_done` is called by `deadline`, unless the member stops.
+    /// Starts an operation. `on_done` is called by `deadline`, unless the node stops first.
     pub(super) fn propose(
         self: &Arc<Self>,
         key: RegisterKey,
@@ -140,11 +143,11 @@ impl PaxosDriver {
         });
     }
 
-    /// Takes in an acceptor's response, or that there is none.
+    /// Handles an acceptor's response. `None` means that the request failed.
     pub(super) fn handle_response(self: &Arc<Self>, tag: u64, response: Option<PeerResponse>) {
         let (call, [from, ..]) = ((tag & !PAXOS_TAG_BIT) >> u8::BITS, tag.to_le_bytes());
         let vote = match response {
-            // Another acceptor may have taken over the address.
+            // Check the index, because another acceptor may have taken over the address.
             Some(PeerResponse::Register { acceptor, response: vote }) if acceptor == from => Some(vote),
             Some(PeerResponse::EpochMismatch) => {
                 self.catch_up(call, from);
@@ -155,7 +158,8 @@ impl PaxosDriver {
         self.run_step(|proposer, step| proposer.handle_response(call, from, vote, step));
     }
 
-    /// Comes to terms with an acceptor that goes by another configuration, for the rounds to come.
+    /// Syncs configurations with an acceptor that reported an epoch mismatch, for the benefit of later
+    /// rounds.
     fn catch_up(&self, call: u64, acceptor: u8) {
         let group =
             self.proposer.lock().as_ref().and_then(|proposer| proposer.key_of(call)).map(RegisterKey::group);
@@ -222,7 +226,7 @@ impl PaxosDriver {
         }
     }
 
-    /// Answers a proposer as an acceptor: `on_response` is called once the response may leave.
+    /// Handles a proposer's request as an acceptor. `on_response` is called once the response may be sent.
     pub(crate) fn handle_request(
         &self,
         key: &RegisterKey,

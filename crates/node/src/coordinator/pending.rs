@@ -1,9 +1,10 @@
-//! The requests under way: whom each has asked, which answers came, and what follows. A machine without tasks, sockets or a
-//! clock: it is told what happened, and says what is to be done ([`CoordinatorAction`]). Refuses to do any of it. What follows from the answers
-//! of one request is `request`'s.
+//! The coordinator's sans-IO state machine. It tracks the requests in flight: the replicas that each was sent
+//! to, and the responses so far. It has no tasks, sockets or clock. The driver feeds it events and executes
+//! the [`CoordinatorAction`]s that it returns. The `request` module holds the logic for a single request.
 //!
-//! A request stays after its client has the answer, until all that were asked have answered or its time is over: late
-//! answers show which replicas lag behind or missed a write, and whether the answer was stale.
+//! A request stays in the table after the client has its response, until all replicas have responded or the
+//! deadline passes. Late responses drive read repair and hinted handoff, and show whether the response was
+//! stale.
 
 mod request;
 
@@ -27,37 +28,39 @@ use crate::cluster::wire::ReadOptions;
 use crate::key_location::KeyLocation;
 use request::PendingRequest;
 
-/// How many members one request may ask: former and new owners and a stand-in for each, in a few bits of a tag.
+/// The number of tag bits for the index of a replica within a request. A request can contact the old and new
+/// primaries, and a fallback for each.
 const REPLICA_INDEX_BITS: u32 = 5;
 const _: () = assert!((4 * N_MAX as usize) < 1 << REPLICA_INDEX_BITS);
 
-/// A request as it begins.
+/// A request that the coordinator runs against a key's replicas.
 #[derive(Debug)]
 pub(super) struct CoordinatedRequest<A> {
     pub(super) location: KeyLocation,
-    /// Whom it goes by to its end.
+    /// The cluster view when the request began; used until it completes.
     pub(super) view: Arc<ClusterView>,
     pub(super) trace: Option<u64>,
     pub(super) deadline: Instant,
     pub(super) kind: RequestKind<A>,
 }
 
-/// What is wanted of replicas.
+/// The kind of a request, with the state specific to that kind.
 #[derive(Debug)]
 pub(super) enum RequestKind<A> {
-    /// What they hold.
+    /// Reads the key from the replicas.
     Get {
         client: WaitingClient<A>,
         read_quorum: ReadQuorum,
-        /// How many answers must count.
+        /// The number of responses required (R).
         needed: usize,
-        /// Whether owners that lag behind are given what others hold.
+        /// Whether read repair is enabled.
         read_repair: bool,
-        /// Until the client has its answer.
+        /// The session's read state, until the client has its response.
         session: Option<Box<SessionRead>>,
     },
-    /// That they store this state. It is written at `local_replica` already, the first of those that are asked, which answers once
-    /// it is durable; a put that begins anew under other owners has no such member.
+    /// Writes `state` to the replicas. `local_replica` is the coordinator, which is the first target: it has
+    /// already written the state and responds once that is durable. `local_replica` is `None` for a put that
+    /// was restarted under a new configuration.
     Put {
         client: WaitingClient<A>,
         write_quorum: WriteQuorum,
@@ -65,69 +68,71 @@ pub(super) enum RequestKind<A> {
         local_replica: Option<NodeId>,
         written: WrittenVersion,
     },
-    /// That they store this state, which others of them hold.
+    /// Read repair: writes the merged state to stale replicas.
     ReadRepair { state: Arc<KeyState> },
 }
 
-/// Who waits for the outcome, and on what terms.
+/// The client that waits for a request's result, and its options.
 #[derive(Debug)]
 pub(super) struct WaitingClient<A> {
-    /// None once it has its answer.
+    /// `None` once the client has its response.
     pub(super) responder: Option<A>,
     pub(super) options: RequestOptions,
-    /// Whether fallbacks may stand in for owners that cannot be reached after all. They are asked once.
+    /// Whether fallbacks may still be contacted in place of primaries that fail to respond. They are
+    /// contacted at most once.
     pub(super) allow_fallbacks: bool,
 }
 
-/// What a put has made.
+/// The version that a put created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct WrittenVersion {
     pub(super) dot: WireDot,
-    /// What its client has seen now, sealed.
+    /// The sealed causal context to return to the client.
     pub(super) context: Bytes,
-    /// What its session has, likewise.
+    /// The sealed session token to return to the client.
     pub(super) session: Bytes,
 }
 
-/// What a replica has done.
+/// A replica's successful response.
 #[derive(Debug, Clone)]
 pub(super) enum ReplicaResponse {
     State(Arc<KeyState>),
-    /// The same as the first one that answered, which is this member.
+    /// The replica's state equals that of the first response, which is the coordinator's own.
     SameState,
-    /// It is an owner that is being filled.
+    /// The state at a primary that is still streaming the partition.
     IncompleteState(Arc<KeyState>),
-    /// To a session: what it holds unless that is the same, and what it has seen of the tree.
+    /// The response to a session read: the state, unless it equals the coordinator's, and the replica clock
+    /// of the key's group.
     StateWithClock(Option<Arc<KeyState>>, DotSet),
     Stored,
 }
 
-/// What is to be done next.
+/// An action for the driver to execute.
 #[derive(Debug)]
 pub(super) enum CoordinatorAction<A> {
     Send(ReplicaRequest),
-    /// Begin it anew: its key has other owners by now.
+    /// Restart the request, because its key now has other primaries.
     Restart(Box<CoordinatedRequest<A>>),
-    /// A session needs more than the answers so far: [end its attempt](PendingRequests::end_attempt) in a while.
+    /// The responses so far do not satisfy a session. Call [`PendingRequests::end_attempt`] after a delay.
     WaitForReplicas {
         id: u64,
         since: Instant,
     },
-    /// A session's attempt was in vain: begin it anew after a pause, if there is time.
+    /// An attempt did not satisfy a session. Retry it after a pause, if the deadline allows.
     RetryLater(Box<CoordinatedRequest<A>>),
-    /// Tell a client what is known of its key, and by which replicas.
+    /// Respond to a get with the merged state and the replicas that contributed to it.
     RespondToGet {
         responder: A,
         location: KeyLocation,
         view: Arc<ClusterView>,
         state: Arc<KeyState>,
         replicas: PerReplica<NodeId>,
-        /// With what these replicas have seen of the tree.
+        /// The session's read state, and the merged replica clock of the responding replicas.
         session: Option<(Box<SessionRead>, DotSet)>,
-        /// If the client has waited for it.
+        /// The staleness verdict, if the client waited for it.
         staleness: Option<Staleness>,
     },
-    /// Tell a client that its write is stored, and where.
+    /// Acknowledge a put, and name the replicas that stored it.
     RespondToPut {
         responder: A,
         view: Arc<ClusterView>,
@@ -138,7 +143,7 @@ pub(super) enum CoordinatorAction<A> {
         responder: A,
         error: ErrorResponse,
     },
-    /// Give these owners what they lack.
+    /// Read repair: write the merged state to the stale primaries.
     ReadRepair {
         location: KeyLocation,
         view: Arc<ClusterView>,
@@ -146,9 +151,9 @@ pub(super) enum CoordinatorAction<A> {
         state: Arc<KeyState>,
         stale: Vec<ReplicaTarget>,
     },
-    /// One of them has it.
+    /// A stale primary has acknowledged a read repair.
     CountReadRepair,
-    /// Keep a write for owners that missed it.
+    /// Store hints for the primaries that missed a write.
     StoreHints {
         location: KeyLocation,
         state: Arc<KeyState>,
@@ -156,37 +161,37 @@ pub(super) enum CoordinatorAction<A> {
     },
 }
 
-/// What follows from one event: mostly a step or none.
+/// The actions that result from one event. There is usually at most one.
 pub(super) type CoordinatorActions<A> = SmallVec<[CoordinatorAction<A>; 2]>;
 
-/// What replicas are asked.
+/// A read or write to send to some replicas.
 #[derive(Debug)]
 pub(super) struct ReplicaRequest {
     pub(super) location: KeyLocation,
     pub(super) view: Arc<ClusterView>,
     pub(super) trace: Option<u64>,
     pub(super) deadline: Instant,
-    /// If it is a read.
+    /// The options of a read. Ignored for a write.
     pub(super) read_options: ReadOptions,
-    /// What they are to store; they are read if there is nothing.
+    /// The state to write, or `None` for a read.
     pub(super) state: Option<Arc<KeyState>>,
-    /// The one version of it that owners are expected to lack.
+    /// The dot of the only version that the primaries are expected to lack, which allows a delta write.
     pub(super) new_dot: Option<Dot>,
-    /// Who, each with a tag that its answer is to bear.
+    /// The replicas, each with the tag that identifies its response.
     pub(super) targets: PerReplica<(u64, ReplicaTarget)>,
 }
 
-/// What a member knows that the machine does not.
+/// The state machine's access to node state and time.
 pub(super) struct CoordinatorContext<'a> {
-    /// The last stamp that can have been given to a version of this key by now.
+    /// Returns the highest timestamp that a correct clock can have issued by now for a version of this key.
     pub(super) max_timestamp: &'a dyn Fn(&KeyLocation) -> Option<HlcTimestamp>,
     pub(super) accepts_writes: &'a dyn Fn(NodeId) -> bool,
     pub(super) now: &'a dyn Fn() -> Instant,
-    /// What time it is for the cluster, in milliseconds.
+    /// Returns cluster time in milliseconds since the Unix epoch.
     pub(super) cluster_time_ms: &'a dyn Fn() -> u64,
 }
 
-/// All requests under way.
+/// The table of all requests in flight.
 #[derive(Debug)]
 pub(super) struct PendingRequests<A> {
     requests: BTreeMap<u64, Box<PendingRequest<A>>>,
@@ -209,8 +214,8 @@ impl<A> Default for PendingRequests<A> {
 }
 
 impl<A> PendingRequests<A> {
-    /// Takes up a request that asks these members. Returns the tag that the first one's answer is to bear; `None` if nothing is
-    /// taken up any more.
+    /// Starts a request to `targets`. Returns the response tag of the first target, or `None` if the table is
+    /// closed.
     pub(super) fn begin(
         &mut self,
         request: CoordinatedRequest<A>,
@@ -233,7 +238,8 @@ impl<A> PendingRequests<A> {
         Some(self.last_id << REPLICA_INDEX_BITS)
     }
 
-    /// Who was asked with a tag, and whether the request is followed; `None` if nobody waits for the answer any more.
+    /// Returns the target that `tag` refers to and the request's trace id, or `None` if that response is no
+    /// longer awaited.
     pub(super) fn awaited_target(&self, tag: u64) -> Option<(ReplicaTarget, Option<u64>)> {
         let (id, index) = split_tag(tag);
         let pending = self.requests.get(&id)?;
@@ -241,7 +247,7 @@ impl<A> PendingRequests<A> {
         Some((*pending.contacted.get(index).filter(|_| is_waiting)?, pending.request.trace))
     }
 
-    /// Takes in what came of asking somebody.
+    /// Records the response or failure of the replica that `tag` refers to.
     pub(super) fn record_response(
         &mut self,
         tag: u64,
@@ -261,8 +267,9 @@ impl<A> PendingRequests<A> {
         }
     }
 
-    /// Takes in that somebody went by other owners than the request, and that the two have caught up since: `view` is this member's
-    /// now, and `agree` whether it is the other's too.
+    /// Continues after a replica reported an epoch mismatch and the two nodes have synced their
+    /// configurations. `view` is this node's current view, and `agree` says whether the replica now has the
+    /// same configuration.
     pub(super) fn handle_catch_up(
         &mut self,
         tag: u64,
@@ -285,7 +292,7 @@ impl<A> PendingRequests<A> {
         }
     }
 
-    /// Repeats a question that is still open, with the whole state if it is a write.
+    /// Resends a request that is still awaiting a response. A write is resent with the full state.
     pub(super) fn resend(&self, tag: u64, actions: &mut CoordinatorActions<A>) {
         if let Some(((target, _), pending)) =
             self.awaited_target(tag).zip(self.requests.get(&split_tag(tag).0))
@@ -297,7 +304,7 @@ impl<A> PendingRequests<A> {
         }
     }
 
-    /// Ends what takes longer than it may.
+    /// Times out all requests whose deadlines have passed.
     pub(super) fn expire(
         &mut self,
         now: Instant,
@@ -309,7 +316,7 @@ impl<A> PendingRequests<A> {
         }
     }
 
-    /// Ends a session's attempt, unless it was served meanwhile.
+    /// Ends an attempt of a session's read, unless the read has been served meanwhile.
     pub(super) fn end_attempt(
         &mut self,
         id: u64,
@@ -330,7 +337,7 @@ impl<A> PendingRequests<A> {
         self.finish(id, context, actions);
     }
 
-    /// Removes a row from which nothing more follows. Only a session's read can still be without its answer.
+    /// Removes a finished request. Only a session's read can still be without a response at this point.
     fn finish(&mut self, id: u64, context: &CoordinatorContext<'_>, actions: &mut CoordinatorActions<A>) {
         let Some(mut pending) = self.remove(id) else { return };
         if pending.is_awaited() {
@@ -345,7 +352,7 @@ impl<A> PendingRequests<A> {
         }
     }
 
-    /// Counts whether a get that has all its replies was stale. Not inlined, so that a profile shows what it costs.
+    /// Determines and counts the staleness of a finished get. Not inlined, so that profiles show its cost.
     #[inline(never)]
     fn record_staleness(
         &mut self,
@@ -375,12 +382,12 @@ impl<A> PendingRequests<A> {
         Some(verdict)
     }
 
-    /// When something is to be ended, if nothing happens before.
+    /// Returns the earliest deadline of any request.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Drops all requests, and whatever comes.
+    /// Drops all requests, and ignores any that start later.
     pub(super) fn close(&mut self) {
         *self = Self { is_closed: true, staleness: std::mem::take(&mut self.staleness), ..Self::default() };
     }

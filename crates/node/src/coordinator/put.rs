@@ -1,5 +1,6 @@
-//! A put or delete: the coordinator is a replica of the key, gives the version its dot, and sends the whole state to
-//! the other owners. An owner that cannot be reached gets a hint.
+//! Coordinates a put or delete. The coordinator must be a replica of the key: it assigns the version's dot,
+//! sends the state to the other primaries, and waits for the write quorum. A hint is stored for each primary
+//! that cannot be reached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,17 +24,19 @@ use crate::cluster::wire::ForwardedPut;
 use crate::key_location::KeyLocation;
 use crate::tracer::TraceEvent;
 
-/// How long a put waits for its owner to hear the time, before another is asked.
+/// How long a put waits for this node to learn cluster time before another primary is tried.
 const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a client waits to hear that its key has too many siblings. It is likely to try again at once, and for ever.
+/// Backpressure on a client whose key has too many siblings: the error is delayed by this long, because the
+/// client is likely to retry immediately and forever.
 const SIBLING_ERROR_DELAY: Duration = Duration::from_millis(200);
-/// The most that one write adds to a token: an actor, a tree, a run and a stamp, to each of its two floors.
+/// The maximum number of bytes that one write adds to a session token: an actor, a replica group, a run of
+/// dots and a timestamp, in each of its two dependency sets.
 const TOKEN_GROWTH_MAX: usize = 128;
 const CLUSTER_TIME_UNKNOWN: &str = "this member has just started and has not yet heard from the others what time it is, by which the last \
                        writer wins: try again, or another member";
 
 impl Coordinator {
-    /// Runs a put: coordinates it if this member is a replica of the key, forwards it to one otherwise.
+    /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise.
     pub(crate) fn put(&self, mut put: ForwardedPut, responder: Responder) {
         let view = self.cluster.view();
         let (location, context) = match self.validate_put(&view, &put) {
@@ -45,7 +48,8 @@ impl Coordinator {
         if !is_primary {
             self.non_primary_requests.increment();
         }
-        // An owner without room for the version, or without a stamp for it, lets another give it.
+        // Forward to another primary if this node's disk is full or, in an LWW bucket, cluster time is not
+        // known yet.
         let is_primary = is_primary && self.cluster.accepts_writes(me);
         if is_primary && self.knows_time(&location) {
             return self.coordinate(view, location, &context, put, responder);
@@ -67,7 +71,7 @@ impl Coordinator {
         self.context.tasks.spawn(putting.in_current_span());
     }
 
-    /// Runs a put that another member has forwarded: it is coordinated here or refused, never forwarded again.
+    /// Coordinates or rejects a put that a peer has forwarded. The put is never forwarded again.
     pub(crate) fn put_forwarded(&self, put: ForwardedPut, responder: Responder) {
         let view = self.cluster.view();
         let (location, context) = match self.validate_put(&view, &put) {
@@ -87,7 +91,7 @@ impl Coordinator {
         self.context.tasks.spawn(putting.in_current_span());
     }
 
-    /// Refuses a bad put before anything is sent; finds its key's place and opens its context.
+    /// Validates a put before anything is sent. Returns the key's location and the unsealed causal context.
     fn validate_put(
         &self,
         view: &ClusterView,
@@ -117,7 +121,8 @@ impl Coordinator {
         Ok((location, context))
     }
 
-    /// Refuses a put that has passed its [check](Self::validate_put). One that is invalid all the same is held for [`SIBLING_ERROR_DELAY`].
+    /// Rejects a put that has passed validation. An `Invalid` error at this stage means too many siblings,
+    /// and is delayed by up to [`SIBLING_ERROR_DELAY`].
     fn reject_validated(&self, mut responder: Responder, error: ErrorResponse, options: RequestOptions) {
         let (Responder::Put { reply, .. }, ErrorCode::Invalid, Some(this)) =
             (&mut responder, error.code, self.this.upgrade())
@@ -134,9 +139,10 @@ impl Coordinator {
         });
     }
 
-    /// Sends the put to the first owner that can be connected to, and then to no other unless that one has done nothing. If
-    /// none takes it the last refusal stands, at first that of this member. `None` if it is to begin anew, in the time it has left:
-    /// this member has just learned of other owners.
+    /// Forwards the put to the first primary that can be connected to. The next primary is tried only if the
+    /// previous one certainly did nothing. If no primary accepts the put, the last error is returned;
+    /// `last_error` is this node's own. Returns `None` if this node has just learned a new configuration, so
+    /// that the put must restart with its remaining time.
     async fn forward(
         &self,
         location: &KeyLocation,
@@ -188,7 +194,7 @@ impl Coordinator {
         })))
     }
 
-    /// The refusal of a put, with what the owners that take no writes say of it.
+    /// Appends to a put's error the reasons of the primaries that reject writes.
     fn with_rejection_reasons(
         &self,
         view: &ClusterView,
@@ -203,12 +209,13 @@ impl Coordinator {
         error
     }
 
-    /// Whether this member can say when something is written, if that decides which version stays.
+    /// Returns true if this node can timestamp a write to the key. Only last-writer-wins buckets need cluster
+    /// time.
     fn knows_time(&self, location: &KeyLocation) -> bool {
         location.bucket.kind != ConflictPolicy::Lww || self.context.cluster_time.is_ready()
     }
 
-    /// Waits until it can.
+    /// Waits until this node can timestamp a write to the key, for at most `CLUSTER_TIME_TIMEOUT`.
     async fn await_time(&self, location: &KeyLocation) -> Result<(), ErrorResponse> {
         let deadline = Instant::now() + CLUSTER_TIME_TIMEOUT;
         if self.knows_time(location) || self.context.cluster_time.wait_until_ready(deadline).await {
@@ -217,7 +224,7 @@ impl Coordinator {
         Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN))
     }
 
-    /// What a write needs under `view`, and whom it goes to.
+    /// Returns the write quorum under `view` and the replicas to write to, from the key's preference list.
     fn plan_write(
         &self,
         view: &ClusterView,
@@ -237,7 +244,8 @@ impl Coordinator {
         Ok((write_quorum, preference_list.primaries))
     }
 
-    /// Hands a version that has its dot to the key's owners as they are now, and counts anew.
+    /// Restarts a put whose version already has its dot: sends the state to the key's current primaries and
+    /// counts a new write quorum.
     pub(super) fn restart_put(
         &self,
         location: KeyLocation,
@@ -265,7 +273,7 @@ impl Coordinator {
         }
     }
 
-    /// Gives a put its version; with it what its session carries from now on.
+    /// Writes the put's version to the local replica. Also returns the updated session token.
     fn write_local(
         &self,
         location: &KeyLocation,
@@ -276,7 +284,7 @@ impl Coordinator {
             return Ok((self.replica.put(location, context, put.value, Bytes::new())?, Bytes::new()));
         };
         let mut session = self.session_tokens.open(token)?;
-        // Once it is written it is too late to refuse.
+        // Check the token size first: once the version is written, the put can no longer be rejected.
         check_token_size(self.session_tokens.seal(&mut session).len() + TOKEN_GROWTH_MAX)?;
         if let Some(timestamp) = session.state.timestamp() {
             self.replica.observe_timestamp(timestamp);
@@ -292,7 +300,7 @@ impl Coordinator {
         Ok((written, self.session_tokens.seal(&mut session)))
     }
 
-    /// Writes a version here and hands it to the other replicas.
+    /// Writes the version locally and replicates it to the other replicas.
     fn coordinate(
         &self,
         view: Arc<ClusterView>,
@@ -303,7 +311,7 @@ impl Coordinator {
     ) {
         let (me, options) = (self.cluster.me, put.options);
         let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
-            // It may have waited for the time since it was found to be an owner.
+            // The configuration may have changed while the put waited for cluster time.
             if !view.is_primary(location.group, me) {
                 return Err(ErrorResponse::unavailable("the key has just got other owners: try again"));
             }
@@ -330,7 +338,7 @@ impl Coordinator {
         targets.insert(0, ReplicaTarget { replica: me, hint_for: None });
         let deadline = deadline(options.timeout_ms);
         let trace = options.trace;
-        // The version is on its way to the others while this replica makes it durable.
+        // Replication runs concurrently with the local commit.
         let Some(tag) = self.begin(CoordinatedRequest { location, view, trace, deadline, kind }, &targets)
         else {
             return;
@@ -344,7 +352,7 @@ impl Coordinator {
     }
 }
 
-/// What the client of a put is told.
+/// Builds the response to a put.
 pub(super) fn build_put_response(
     view: &ClusterView,
     WrittenVersion { dot, context, session }: WrittenVersion,

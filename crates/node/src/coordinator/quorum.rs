@@ -1,5 +1,7 @@
-//! Which answers of replicas count, and who missed a write or lags behind. Refuses to ask anybody: it is told the answers,
-//! in whatever order they come.
+//! Read quorum and write quorum accounting: decides which replica responses count, which primaries missed a
+//! write, and which need read repair. It follows the sloppy quorums of DeCandia et al., "Dynamo: Amazon's
+//! Highly Available Key-value Store" (2007). Responses can be recorded in any order, and this module does no
+//! IO.
 
 use std::sync::Arc;
 
@@ -11,30 +13,32 @@ use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
 
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
 
-/// One replica's answer to a read or write.
+/// One replica's result for a read or write.
 #[derive(Debug)]
 pub(super) struct ReplicaResult<T> {
     pub(super) target: ReplicaTarget,
     pub(super) result: Result<T, String>,
 }
 
-/// Who has a write.
+/// The write quorum of one put: tracks the replicas that have stored the write.
 #[derive(Debug, Default)]
 pub(super) struct WriteQuorum {
-    /// Owners that have it.
+    /// The primaries that have stored the write.
     primaries: PerReplica<ReplicaTarget>,
-    /// Fallbacks that keep it as a hint.
+    /// The fallbacks that have stored the write as a hint.
     fallbacks: Vec<ReplicaTarget>,
-    /// What it needs of the owners, and of the former ones while they change; each with how many stand-ins count.
+    /// The quorum of the current primaries and, during a move, that of the old primaries (a joint quorum).
+    /// Each comes with the number of fallbacks that may count towards it.
     quorums: [Option<(QuorumRequirement, usize)>; 2],
-    /// Owners known not to have it, nor anybody in their place.
+    /// The primaries known to have missed the write, with no fallback storing it for them.
     pub(super) missed: Vec<NodeId>,
-    /// Why, as they said themselves.
+    /// The errors that the replicas reported.
     pub(super) reasons: Vec<String>,
 }
 
 impl WriteQuorum {
-    /// Of a write to `preference_list`. So many stand-ins count as owners are too few.
+    /// Creates the quorum for a write to `preference_list`. Fallbacks count only as far as too few primaries
+    /// are reachable.
     pub(super) fn new(quorums: [Option<QuorumRequirement>; 2], preference_list: &PreferenceList) -> Self {
         let with_fallbacks = |quorum| {
             let counted = preference_list.countable_fallbacks(&quorum);
@@ -47,19 +51,19 @@ impl WriteQuorum {
         }
     }
 
-    /// Lets stand-ins count for the owners that turned out not to store it.
+    /// Lets fallbacks count in place of the primaries that failed to store the write.
     pub(super) fn allow_fallbacks(&mut self) {
         for (quorum, allowed_fallbacks) in self.quorums.iter_mut().flatten() {
             *allowed_fallbacks = quorum.needed.saturating_sub(count_in_quorum(&self.primaries, quorum));
         }
     }
 
-    /// Everyone who has it.
+    /// Returns all replicas that have stored the write.
     pub(super) fn acknowledged(&self) -> impl Iterator<Item = NodeId> {
         self.primaries.iter().chain(&self.fallbacks).map(|it| it.replica)
     }
 
-    /// Takes an answer in.
+    /// Records one replica's result.
     pub(super) fn record(&mut self, ReplicaResult { target, result }: ReplicaResult<()>) {
         match (result, target.hint_for) {
             (Ok(()), None) => self.primaries.push(target),
@@ -78,7 +82,8 @@ impl WriteQuorum {
         }
     }
 
-    /// Of a quorum that is not reached, how many answers count and how many must; `None` once all are.
+    /// Returns the counted and the required responses of a quorum that has not been reached, or `None` once
+    /// all quorums are reached.
     pub(super) fn shortfall(&self) -> Option<(usize, usize)> {
         let count = |(quorum, allowed_fallbacks): &(QuorumRequirement, usize)| {
             (
@@ -91,39 +96,42 @@ impl WriteQuorum {
     }
 }
 
-/// What replicas hold of a key.
+/// The read quorum of one get: collects and merges the replicas' states.
 #[derive(Debug, Default)]
 pub(super) struct ReadQuorum {
-    /// What those have seen the end of that hold nothing: for the client alone.
+    /// The merged clocks of replicas that have no record of the key. They prove deletes whose tombstones were
+    /// purged. Used for the response, never for read repair.
     superseded: Option<Arc<KeyState>>,
     responses: PerReplica<(ReplicaTarget, Arc<KeyState>)>,
-    /// Owners that are being filled: what they lack may be there all the same.
+    /// The responses of primaries that are still streaming the partition. A version that they lack may still
+    /// exist.
     incomplete: Vec<(NodeId, Arc<KeyState>)>,
     pub(super) failed: Vec<(NodeId, String)>,
-    /// What those that answered a session have seen of the key's tree, together.
+    /// The merged replica clock of the replicas that responded to a session read.
     pub(super) clock: DotSet,
-    /// Whether enough have answered, and the session needs more.
+    /// Whether enough replicas have responded but the session's dependencies are still not met.
     pub(super) is_behind: bool,
-    /// What the client was told.
+    /// The state that was returned to the client.
     pub(super) returned: Option<Arc<KeyState>>,
 }
 
 impl ReadQuorum {
-    /// What those know together that hold anything: what the others may be given. `max_timestamp` is the last stamp that can have been
-    /// given by now.
+    /// Returns the merged state of the replicas that have a record of the key. Read repair writes this state.
+    /// `max_timestamp` is the highest timestamp that a correct clock can have issued by now.
     pub(super) fn merged(&self, max_timestamp: Option<HlcTimestamp>) -> Arc<KeyState> {
         let mut states =
             self.responses.iter().map(|(_, state)| state).filter(|state| !state.siblings().is_empty());
         let Some(first) = states.next() else { return Arc::default() };
         let mut merged = first.clone();
-        // Mostly they hold the same, and then nothing is copied.
+        // The replicas usually have equal states, and then nothing is copied.
         for state in states.filter(|state| !Arc::ptr_eq(state, first) && *state != first) {
             Arc::make_mut(&mut merged).merge_response(state, max_timestamp);
         }
         merged
     }
 
-    /// What is `merged` and what those have seen the end of that hold nothing: what a reader is to know.
+    /// Returns the state for the client: `merged`, merged with the clocks of the replicas that have no record
+    /// of the key.
     pub(super) fn visible(&self, mut merged: Arc<KeyState>) -> Arc<KeyState> {
         if let Some(superseded) = &self.superseded {
             Arc::make_mut(&mut merged).merge(superseded);
@@ -131,8 +139,9 @@ impl ReadQuorum {
         merged
     }
 
-    /// Holds what the client was told against all replies, of a key with so many `primary_count`; `None` if it was told nothing. `began_ms`
-    /// says when it asked, in the cluster's milliseconds.
+    /// Compares the state returned to the client with all responses, for a key with `primary_count`
+    /// primaries. Returns `None` if no state was returned. `began_ms` gives the request's start in cluster
+    /// time.
     pub(super) fn staleness(
         &self,
         primary_count: usize,
@@ -157,17 +166,17 @@ impl ReadQuorum {
         Some(if replied < primary_count { Staleness::Unverified } else { Staleness::Fresh })
     }
 
-    /// What the first one that answered holds.
+    /// Returns the state in the first response.
     pub(super) fn first(&self) -> Option<Arc<KeyState>> {
         self.responses.first().map(|(_, state)| state.clone())
     }
 
-    /// The replicas that have answered, in that order.
+    /// Returns the replicas that have responded, in order of arrival.
     pub(super) fn replicas(&self) -> impl Iterator<Item = NodeId> {
         self.responses.iter().map(|(target, _)| target.replica)
     }
 
-    /// The owners that have not answered.
+    /// Returns the primaries that have not responded.
     pub(super) fn missed(&self, view: &ClusterView, group: TreeId) -> Vec<NodeId> {
         view.placement(group)
             .read_replicas()
@@ -177,12 +186,14 @@ impl ReadQuorum {
             .collect()
     }
 
-    /// Whether nobody has answered who would know of a value that was written before the owners were gone.
+    /// Returns true if only fallbacks have responded. They cannot know of values written before the primaries
+    /// became unreachable.
     pub(super) fn has_only_fallbacks(&self) -> bool {
         self.responses.iter().all(|(target, _)| target.hint_for.is_some())
     }
 
-    /// The owners that hold less than is `merged`. What a fallback lacks is none of its business.
+    /// Returns the primaries that lack part of `merged` and so need read repair. Fallbacks are never
+    /// repaired.
     pub(super) fn stale_primaries(&self, merged: &KeyState) -> Vec<ReplicaTarget> {
         let is_stale = |(target, state): &&(ReplicaTarget, Arc<KeyState>)| {
             target.hint_for.is_none() && !std::ptr::eq(&**state, merged) && state.is_stale_against(merged)
@@ -190,7 +201,7 @@ impl ReadQuorum {
         self.responses.iter().filter(is_stale).map(|(target, _)| *target).collect()
     }
 
-    /// Takes an answer in.
+    /// Records one replica's result.
     pub(super) fn record(&mut self, ReplicaResult { target, result }: ReplicaResult<Arc<KeyState>>) {
         match result {
             Ok(state) if state.siblings().is_empty() => {
@@ -204,18 +215,20 @@ impl ReadQuorum {
         }
     }
 
-    /// Takes in the answer of an owner that is being filled. It does not count yet.
+    /// Records the response of a primary that is still streaming the partition. The response does not count
+    /// yet.
     pub(super) fn record_incomplete(&mut self, primary: NodeId, state: Arc<KeyState>) {
         self.failed.push((primary, "it is still being filled".to_owned()));
         self.incomplete.push((primary, state));
     }
 
-    /// Whether the answers would be so many, once those owners are filled.
+    /// Returns true if the responses would reach `needed` once the incomplete primaries have finished
+    /// streaming.
     pub(super) fn will_count(&self, needed: usize) -> bool {
         self.counted() + self.incomplete.len() >= needed
     }
 
-    /// Lets such owners stand in for themselves.
+    /// Counts the incomplete primaries as if each were its own fallback.
     pub(super) fn count_incomplete(&mut self) {
         for (replica, state) in std::mem::take(&mut self.incomplete) {
             self.record(ReplicaResult {
@@ -225,7 +238,7 @@ impl ReadQuorum {
         }
     }
 
-    /// The answers that count towards the consistency level.
+    /// Returns the number of responses that count towards the consistency level.
     pub(super) fn counted(&self) -> usize {
         self.responses.len()
     }

@@ -1,4 +1,5 @@
-//! A client's request of a register: what is refused at once, and what it is told in the end. Any member proposes, owner or not.
+//! Client requests on registers: validation, and the mapping of CASPaxos outcomes to responses. Any node can
+//! act as the proposer, whether or not it is a primary of the key.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::cluster::view::ClusterView;
 use crate::key_location::KeyLocation;
 use crate::reply::ClientReply;
 
-/// An id may be so many milliseconds ahead, a thousand years: more than any wrong clock is. Later ids must be able to pass it.
+/// The maximum time by which an operation id may lie in the future: a thousand years, more than any wrong
+/// clock. The bound ensures that later ids can still exceed it.
 const ID_AHEAD_MAX_MS: u64 = 1000 * 365 * 86_400_000;
 const NO_MAJORITY: &str =
     "no majority of the register's owners agreed in time: `chinwag status` shows who does not vote";
@@ -42,7 +44,7 @@ impl Coordinator {
         }
     }
 
-    /// Refuses a bad request before anything is sent, and gives a change the dependencies of its session.
+    /// Validates a request before anything is sent, and attaches the session's dependencies to a change.
     fn check_register(
         &self,
         request: &mut RegisterRequest,
@@ -82,7 +84,8 @@ impl Coordinator {
         Ok((RegisterKey::new(location.group, &location.key), session))
     }
 
-    /// Refuses what has no chance, so that its outcome is known and its client can ask another member.
+    /// Rejects a request early if no majority of acceptors is reachable. Its outcome is then certain, and the
+    /// client can safely retry on another node.
     fn check_majority(&self, view: &ClusterView, location: &KeyLocation) -> Result<(), ErrorResponse> {
         let (acceptors, needed) =
             (view.placement(location.group).read_replicas(), usize::from(location.group.n / 2 + 1));

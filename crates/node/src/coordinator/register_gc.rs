@@ -1,5 +1,7 @@
-//! Has registers forgotten that have held nothing for a while, and their space given back. Each acceptor looks at its own
-//! records, so what one has missed is made up for.
+//! Garbage collection of registers: removes the records of registers that have had no value for a while, and
+//! reclaims their disk space. Each acceptor scans its own records, so a register that one acceptor misses is
+//! collected by another. The deletion procedure follows Rystsov, "CASPaxos: Replicated State Machines without
+//! logs" (2018).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +18,16 @@ use crate::cluster::PEER_TIMEOUT;
 
 /// The pause between two passes.
 const PAUSE: Duration = Duration::from_secs(10);
-/// For so long a deleted register remembers its last operations, in milliseconds. Then its first owner sweeps it; the
-/// second waits twice as long, and so on.
+/// How long a deleted register remembers its last operations before its first acceptor collects it. The
+/// second acceptor waits twice as long, and so on.
 const GRACE_MS: u64 = 30_000;
-/// The most registers that are swept at once.
+/// The maximum number of registers that are collected concurrently.
 const CONCURRENT_MAX: usize = 64;
-/// The disk is tidied up once so many registers are gone, and no more have followed for a pause.
+/// Disk space is reclaimed once this many registers have been collected and a whole pass has collected no
+/// more.
 const RECLAIMED_MIN: u64 = 1_000;
 
-/// Sweeps until the member stops.
+/// Collects garbage until the node stops.
 pub(crate) async fn run(paxos: Arc<PaxosDriver>) {
     let registers = &paxos.replica.registers;
     let collecting = async {
@@ -50,14 +53,15 @@ pub(crate) async fn run(paxos: Arc<PaxosDriver>) {
     paxos.context.run_until_cancelled(collecting).await;
 }
 
-/// Sweeps what is due of a tree; whether there was nothing to sweep, now or later.
+/// Collects the registers of `group` whose grace period has passed. Returns true if the group has nothing to
+/// collect, now or later.
 async fn collect_group(paxos: &Arc<PaxosDriver>, group: TreeId) -> Result<bool, ReadError> {
     let (mut after, mut is_clean) = (None, true);
     loop {
         let view = paxos.cluster.view();
         let acceptors = view.placement(group).read_replicas();
         let Some(rank) = acceptors.iter().position(|&node| node == paxos.cluster.me) else { return Ok(true) };
-        // Nothing is forgotten that an absent owner could bring back.
+        // Collect nothing while an acceptor is unreachable, because it could resurrect the register.
         if !acceptors.iter().all(|&it| view.is_reachable(it)) {
             return Ok(false);
         }

@@ -1,10 +1,12 @@
-//! What each guarantee makes of a session's reads and writes, and whether answers meet its floor. Refuses to ask or to wait.
+//! Session guarantees (Terry et al., "Session Guarantees for Weakly Consistent Replicated Data", 1994): how a
+//! session's reads and writes extend its dependencies, and whether the replicas' responses satisfy them. This
+//! module does no IO.
 //!
-//! | | is added to the floors of its reads | is passed on with its writes |
+//! | | becomes a dependency of the session's reads under | is stored with the session's writes under |
 //! |---|---|---|
-//! | a version it writes | read-your-writes | monotonic writes |
-//! | a version it reads | monotonic reads | writes-follow-reads |
-//! | what that depends on | monotonic writes, writes-follow-reads | causal |
+//! | a version that the session writes | read-your-writes | monotonic writes |
+//! | a version that the session reads | monotonic reads | writes-follow-reads |
+//! | the dependencies of a version read | monotonic writes, writes-follow-reads | causal |
 
 use std::sync::Arc;
 
@@ -20,55 +22,58 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-/// An error names so many runs of missing versions at most.
+/// The maximum number of runs of missing versions that an error message lists.
 const LISTED_RUNS_MAX: usize = 4;
 
-/// A session while one of its requests is here.
+/// A session's unsealed state while this node coordinates one of its requests.
 #[derive(Debug)]
 pub(super) struct ActiveSession {
     pub(super) guarantees: Guarantees,
     pub(super) state: SessionState,
 }
 
-/// What is not there, of a session's past: versions, and a configuration unless that is 0.
+/// The dependencies of a session that the replicas lack: some versions, and a configuration epoch unless that
+/// is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MissingDependencies {
     pub(super) versions: ReplicaClocks,
     pub(super) epoch: Epoch,
 }
 
-/// A session's read, over all its attempts.
+/// The state of a session's read across all its attempts.
 #[derive(Debug)]
 pub(super) struct SessionRead {
     pub(super) session: ActiveSession,
     pub(super) is_local: bool,
     pub(super) accepts_loss: bool,
-    /// What was lost and is waited for no more.
+    /// The lost dependencies that sessions no longer wait for.
     pub(super) abandoned: Arc<MissingDependencies>,
-    /// How many attempts have ended in vain.
+    /// The number of failed attempts.
     pub(super) attempts: u32,
-    /// Since when it waits, and what for.
+    /// The instant at which the read began to wait, and the dependencies that it is waiting for.
     pub(super) waiting: Option<(Instant, MissingDependencies)>,
-    /// Its place among those that wait, from the second attempt on.
+    /// The permit that allows the read to wait, held from the second attempt on.
     pub(super) wait_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl ActiveSession {
-    /// What is stored with its next write.
+    /// Returns the encoded dependencies to store with the session's next write.
     pub(super) fn dependencies(&self) -> Bytes {
         if self.has_dependencies() { self.state.write_dependencies.encode() } else { Bytes::new() }
     }
 
-    /// The encoded dependencies of this session's next write to `group` in a last-writer-wins bucket. They include the versions
-    /// that the session's reads need in that tree, so that the write is known to [supersede](Self::superseded) those of its key.
+    /// Returns the encoded dependencies of this session's next write to `group` in a last-writer-wins bucket.
+    /// They include the versions that the session's reads need in that replica group, so that the write is
+    /// known to [supersede](Self::superseded) those of its key.
     pub(super) fn lww_dependencies(&self, group: TreeId) -> Bytes {
         let mut dependencies = self.state.write_dependencies.clone();
         dependencies.union_in_group(group, &self.state.read_dependencies);
         dependencies.encode()
     }
 
-    /// Versions in `group` that are older than the last-writer-wins version in `state`. A read of that key need not wait for them:
-    /// each belongs to another key, or loses. Empty for siblings. `max_timestamp` is the last stamp that can have been given.
+    /// Returns versions in `group` that are older than the last-writer-wins version in `state`. A read of
+    /// that key need not wait for them: each belongs to another key or loses. The result is empty for a key
+    /// with siblings. `max_timestamp` is the highest timestamp that a correct clock can have issued.
     pub(super) fn superseded(
         &self,
         group: TreeId,
@@ -86,7 +91,8 @@ impl ActiveSession {
         superseded
     }
 
-    /// Takes in its own write. `max_timestamp` is the last stamp that can have been given.
+    /// Records the session's own write. `max_timestamp` is the highest timestamp that a correct clock can
+    /// have issued.
     pub(super) fn record_write(
         &mut self,
         group: TreeId,
@@ -97,7 +103,8 @@ impl ActiveSession {
         sets.for_each(|dependencies| dependencies.add(group, version, 0, max_timestamp));
     }
 
-    /// Takes in what it is shown when the clock says `now_ms`; returns the time as of which it is shown.
+    /// Records the versions that the session reads at the wall clock time `now_ms`. Returns the time at which
+    /// expiry is evaluated for this read.
     pub(super) fn record_read(
         &mut self,
         group: TreeId,
@@ -116,7 +123,8 @@ impl ActiveSession {
         now_ms
     }
 
-    /// What it inherits from a value that was written with these dependencies.
+    /// Decodes the dependencies that the session inherits by reading a version that was stored with
+    /// `dependencies`.
     pub(super) fn inherited_dependencies(&self, dependencies: &[u8]) -> Result<Dependencies, ErrorResponse> {
         let decoded = if self.has_dependencies() {
             Dependencies::decode(dependencies)
@@ -133,7 +141,8 @@ impl ActiveSession {
         }
     }
 
-    /// The floors of its reads if it has the one guarantee, and those of its writes if it has the other.
+    /// Returns the session's read dependencies if it has the guarantee `reads`, and its write dependencies if
+    /// it has the guarantee `writes`.
     fn dependency_sets(
         &mut self,
         reads: Guarantees,
@@ -152,10 +161,12 @@ impl ActiveSession {
 }
 
 impl SessionRead {
-    /// Whether the session may be shown `state`, merged from complete owners under `epoch` that have `seen` so much of the tree. If
-    /// so it inherits the dependencies of the versions; if not, what is missing is returned.
+    /// Checks whether the session may read `state`, which was merged from complete primaries under `epoch`
+    /// whose merged replica clock is `seen`. If so, the session inherits the versions' dependencies and
+    /// `None` is returned. Otherwise the missing dependencies are returned.
     ///
-    /// Those dependencies count at once: one of them may be a sibling that belongs into this very answer.
+    /// The inherited dependencies already apply to this read, because one of them may be a sibling that
+    /// belongs in this response.
     pub(super) fn check_dependencies(
         &mut self,
         group: TreeId,
@@ -171,7 +182,7 @@ impl SessionRead {
         let session_state = &self.session.state;
         let mut versions = session_state.read_dependencies.of_group(group);
         versions.union_with(&inherited.of_group(group));
-        // What the context covers is of another key, or this state holds or has replaced it.
+        // A dot in the causal context belongs to another key, or this state contains or supersedes it.
         let superseded = self.session.superseded(group, state, max_timestamp);
         for known in
             [seen, state.context(), &superseded].into_iter().chain(self.abandoned.versions.get(&group))
@@ -187,7 +198,7 @@ impl SessionRead {
         Ok(None)
     }
 
-    /// Notes what it waits for now; returns since when it waits.
+    /// Records the dependencies that the read is waiting for. Returns the instant at which it began to wait.
     pub(super) fn wait_for(&mut self, missing: MissingDependencies, instant: Instant) -> Instant {
         let since = self.waiting.as_ref().map_or(instant, |(since, _)| *since);
         self.waiting = Some((since, missing));
@@ -200,7 +211,7 @@ impl MissingDependencies {
         self.epoch == 0 && self.versions.values().all(DotSet::is_empty)
     }
 
-    /// For a person.
+    /// Describes the missing dependencies for an error message.
     pub(super) fn describe(&self) -> String {
         let runs = self.versions.values().flat_map(DotSet::runs).map(|(first, last_seq)| {
             if first.seq == last_seq {

@@ -1,9 +1,10 @@
-//! Opens and seals the tokens of sessions, and keeps them small: finds out what no session need wait for any more. That is what is
-//! **stable**, as all owners have seen it, and what was lost and **given up**. Refuses to ask anybody while no session is here.
+//! Seals and opens session tokens, and keeps them small by pruning dependencies that no session needs to wait
+//! for. Those are versions that are **stable**, because all primaries have seen them, and versions that were
+//! lost and **abandoned**. Peers are queried only while sessions use this node.
 //!
-//! A floor that is dropped still holds, by two rules for the reads of sessions. Only complete owners count: whoever is new or has
-//! lost its disk is filled by all others first. And only under a configuration as recent as the token's: earlier owners may
-//! never have had it.
+//! Two rules for session reads keep a pruned dependency satisfied. First, only complete primaries count: a
+//! node that is new or has lost its disk first streams from all the others. Second, a read needs a
+//! configuration at least as recent as the token's, because earlier primaries may never have had the version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,15 +28,15 @@ use crate::cluster::wire::ReplicaClocksResponse;
 use crate::metadata;
 use crate::replica::stability::{StableVersions, union_clocks};
 
-/// The pause between two inquiries about the floors that have passed through this member.
+/// The pause between two stability queries for the dependencies that this node has seen.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long a member may take to tell its clocks.
+/// The timeout for fetching a node's replica clocks.
 const CLOCK_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Members answer at different moments, between which a disk may be lost or a hint delivered. What they say is believed once
-/// it has held in so many rounds, one after the other.
+/// The number of consecutive rounds in which a query must give the same conclusion. Nodes respond at
+/// different moments, between which a disk can be lost or a hint delivered.
 const ROUNDS: usize = 2;
 
-/// This member's part in sessions, beyond single requests.
+/// The session state that outlives single requests: the token key, and the stable and abandoned versions.
 #[derive(Debug)]
 pub(crate) struct SessionTokens {
     key: ContextKey,
@@ -52,7 +53,7 @@ impl SessionTokens {
         store: Arc<Store>,
         stable_versions: Arc<StableVersions>,
     ) -> Self {
-        // Without the note a loss is reported once more.
+        // If the record is missing or unreadable, the loss is reported to clients once more.
         let stored = store
             .metadata(metadata::ABANDONED_DEPENDENCIES)
             .ok()
@@ -86,7 +87,7 @@ impl SessionTokens {
         }
     }
 
-    /// Drops what the session need not wait for any more, and seals the rest.
+    /// Prunes the dependencies that the session no longer needs to wait for, and seals the rest into a token.
     pub(super) fn seal(&self, session: &mut ActiveSession) -> Bytes {
         let SessionState { read_dependencies: before_reads, write_dependencies: before_writes, .. } =
             &mut session.state;
@@ -111,7 +112,7 @@ impl SessionTokens {
         self.abandoned.lock().clone()
     }
 
-    /// Learns what is stable, for ever.
+    /// Queries the primaries for stable versions, forever.
     pub(crate) async fn track_stability(&self) {
         loop {
             self.stable_versions.due().await;
@@ -120,7 +121,7 @@ impl SessionTokens {
         }
     }
 
-    /// What all owners have seen of the actors in these floors.
+    /// Returns the dots that all primaries have seen of the actors in `dependencies`.
     async fn query_stable(&self, dependencies: &Dependencies) -> ReplicaClocks {
         let (view, mut requests) = (self.cluster.view(), BTreeMap::<NodeId, Vec<_>>::new());
         for (group, actor) in dependencies
@@ -146,7 +147,8 @@ impl SessionTokens {
         stable
     }
 
-    /// What of `missing` no member has or will have; `None` if there is nothing such, or if not all of them can tell.
+    /// Returns the part of `missing` that no node has or will ever have. Returns `None` if nothing is lost,
+    /// or if some node cannot tell.
     pub(super) async fn find_lost(&self, mut missing: MissingDependencies) -> Option<MissingDependencies> {
         let view = self.cluster.view();
         if missing.epoch <= view.configuration.id().epoch() {
@@ -186,7 +188,8 @@ impl SessionTokens {
             .ok()
     }
 
-    /// Has all members give up what is `lost`. One that does not hear of it goes on reporting the loss.
+    /// Tells all reachable nodes to abandon the `lost` dependencies. A node that misses the message keeps
+    /// reporting the loss.
     pub(super) async fn abandon_everywhere(&self, lost: &MissingDependencies) {
         let view = self.cluster.view();
         let others = view.reachable().filter(|&it| it != self.cluster.me);
@@ -200,7 +203,7 @@ impl SessionTokens {
         .await;
     }
 
-    /// Lets no session wait for these versions any more, nor for a configuration up to this one.
+    /// Stops all sessions from waiting for `versions`, and for any configuration up to `epoch`.
     pub(crate) fn abandon(&self, versions: ReplicaClocks, epoch: Epoch) {
         let (lost, mut abandoned) = (MissingDependencies { versions, epoch }, self.abandoned.lock());
         tracing::warn!(lost = %lost.describe(), "a loss was accepted: sessions no longer wait for it");
@@ -216,7 +219,7 @@ impl SessionTokens {
     }
 }
 
-/// Refuses a token of so many bytes if that is too many.
+/// Fails if a session token of `bytes` bytes exceeds the size limit.
 pub(super) fn check_token_size(bytes: usize) -> Result<(), ErrorResponse> {
     if bytes <= TOKEN_BYTES_MAX {
         return Ok(());

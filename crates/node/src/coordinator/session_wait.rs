@@ -1,5 +1,6 @@
-//! A session's read that the first answers could not serve. It waits for the other owners, then asks all anew and has them pull
-//! what they lack, until its deadline or until it is sure that nobody has it. Only such reads have a task.
+//! Retries of a session's read whose dependencies the first responses did not satisfy. The read waits for the
+//! remaining primaries, then is repeated with a request for on-demand repair. This continues until the
+//! deadline, or until the dependencies are known to be lost. Only such reads need a task of their own.
 
 use std::time::Duration;
 
@@ -10,18 +11,20 @@ use super::Coordinator;
 use super::outcomes::Responder;
 use super::pending::{CoordinatedRequest, RequestKind};
 
-/// The most reads that wait at once; more are refused. They leave room for writes among the requests of a stream.
+/// The maximum number of waiting reads; further ones are rejected. The limit leaves some of a stream's
+/// request permits for writes.
 pub(super) const WAITING_MAX: usize = 256;
-/// How long an attempt waits for owners that are silent; longer by half of what the read has waited so far.
+/// How long an attempt waits for primaries that have not responded. Half of the read's waiting time so far is
+/// added.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
-/// The pause before the second attempt. It doubles up to the longest.
+/// The pause before the second attempt. It doubles up to `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// After so many attempts, and as many again, all members are asked whether it is lost.
+/// After every so many attempts, all nodes are asked whether the dependencies are lost.
 const ATTEMPTS_PER_LOSS_CHECK: u32 = 6;
 
 impl Coordinator {
-    /// Ends an attempt in a while, unless one of the owners that have yet to answer can serve it.
+    /// Schedules the end of an attempt, in case none of the remaining primaries satisfies the read first.
     pub(super) fn wait_for_replicas(&self, id: u64, since: Instant) {
         let Some(this) = self.this.upgrade() else { return };
         self.context.tasks.spawn(async move {
@@ -30,7 +33,7 @@ impl Coordinator {
         });
     }
 
-    /// Takes up a read whose attempt was in vain.
+    /// Schedules a retry of a read whose attempt failed.
     pub(super) fn retry_later(&self, request: CoordinatedRequest<Responder>) {
         let Some(this) = self.this.upgrade() else { return };
         self.context.tasks.spawn(async move {

@@ -1,4 +1,5 @@
-//! How stale the answers of this coordinator were, by bucket and level. The verdicts are `tally`'s.
+//! Statistics on stale reads at this coordinator, by bucket and consistency level. The read quorum determines
+//! each read's verdict.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use chinwag_storage::BucketId;
 
 use crate::key_location::KeyLocation;
 
-/// Since the member's start; with the ages of what was missed.
+/// The staleness verdicts since the node started, with histograms of the age of the missed versions.
 #[derive(Debug, Default)]
 pub(crate) struct StalenessCounts(BTreeMap<(BucketId, Consistency), (StaleReads, Histogram)>);
 

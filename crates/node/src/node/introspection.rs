@@ -1,4 +1,4 @@
-//! What an experiment sees of a member that its clients do not. A member is observed so, never steered.
+//! Read-only access to a node's internal state, for experiments and tests.
 
 use std::collections::BTreeSet;
 use std::ops::AddAssign;
@@ -15,22 +15,23 @@ use super::Node;
 use crate::coordinator::StalenessCounts;
 use crate::repair::log::RepairLogEntry;
 
-/// What a member has done since it started.
+/// A node's activity counters since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NodeActivity {
-    /// Requests made of other members; exchanges count as none.
+    /// The number of RPCs sent to peers, excluding anti-entropy exchanges.
     pub peer_requests: u64,
-    /// States handed to a replica that a read found lagging.
+    /// The number of key states that read repair wrote to stale replicas.
     pub read_repairs: u64,
-    /// Hints delivered to a member that came back.
+    /// The number of hints delivered by hinted handoff.
     pub hints_delivered: u64,
-    /// Rounds of anti-entropy in which this member compared its trees with another.
+    /// The number of anti-entropy rounds that this node started.
     pub exchanges: u64,
-    /// Key states that anti-entropy changed here, but for tombstones that went.
+    /// The number of local key states that anti-entropy changed, excluding purged tombstones.
     pub keys_repaired: u64,
-    /// Records of deleted keys removed because every owner had seen their end, as this member or another found.
+    /// The number of tombstones purged because this node or a peer found that all primaries had seen the
+    /// delete.
     pub tombstones_purged: u64,
-    /// What it found of the staleness of its own answers.
+    /// The staleness verdicts for the reads that this node coordinated.
     pub verdicts: FreshnessCounts,
 }
 
@@ -47,17 +48,18 @@ impl AddAssign for NodeActivity {
 }
 
 impl Node {
-    /// What became of the members as it learned it, each with the moment; the last thousand changes.
+    /// Returns the last 1024 membership changes, each with the instant at which this node learned of it.
     pub fn membership_changes(&self) -> Vec<(Instant, MemberChange)> {
         self.service.cluster.changes.retained()
     }
 
-    /// The newest configuration it knows.
+    /// Returns the newest configuration that this node knows.
     pub fn configuration(&self) -> Arc<ClusterConfiguration> {
         self.service.cluster.view().configuration.clone()
     }
 
-    /// Whether nothing moves as far as it knows, it holds what it owns and nothing else, and it answers any read.
+    /// Returns true if this node knows of no rebalance in progress, stores exactly the partitions that it
+    /// owns, and can serve any read.
     pub fn is_stable(&self) -> bool {
         let (cluster, report) = (&self.service.cluster, self.service.cluster.own_report());
         self.configuration().phase() == MovePhase::Stable
@@ -68,7 +70,7 @@ impl Node {
             && !cluster.is_checking_for_rollback()
     }
 
-    /// What it has done since it started.
+    /// Returns the node's activity counters since it started.
     pub fn activity(&self) -> NodeActivity {
         let counters = &self.service.repair.counters;
         let mut verdicts = FreshnessCounts::default();
@@ -88,17 +90,18 @@ impl Node {
         }
     }
 
-    /// The exchanges of anti-entropy that changed something here, the last thousand.
+    /// Returns the last 1024 anti-entropy exchanges that changed data on this node.
     pub fn repair_log(&self) -> Vec<RepairLogEntry> {
         let view = self.service.cluster.view();
         self.service.repair.log().entries(|peer| view.name(peer))
     }
 
-    /// The versions it holds of a key, looked at past its requests, so that nothing is sent or repaired by looking; none
-    /// of a key that is deleted here.
+    /// Returns the dots of the versions that this node stores for `key` in the default bucket. The store is
+    /// read directly, so the call sends no messages and triggers no read repair. The set is empty for a key
+    /// that is deleted on this node.
     ///
     /// # Errors
-    /// The store's, if the record cannot be read.
+    /// Returns [`ReadError`] if the record cannot be read.
     pub fn versions(&self, key: &str) -> Result<BTreeSet<WireDot>, ReadError> {
         let Ok(location) = self.service.cluster.view().locate(None, &Bytes::copy_from_slice(key.as_bytes()))
         else {
@@ -114,26 +117,27 @@ impl Node {
             .collect())
     }
 
-    /// A hash of all its records: it is another once any of them is.
+    /// Returns a hash of all local records, which changes whenever a record changes.
     pub fn fingerprint(&self) -> u128 {
         self.service.store.fingerprint()
     }
 
-    /// Hints it keeps for members it believes alive, and so owes to them.
+    /// Returns the number of stored hints that can be delivered now, because their target is believed to be
+    /// alive or is no longer a member.
     pub fn deliverable_hints(&self) -> u64 {
         self.service.repair.deliverable_hints()
     }
 
-    /// Deleted keys that still have a record here.
+    /// Returns the number of deleted keys whose tombstones this node has not purged.
     pub fn tombstones(&self) -> u64 {
         self.service.store.tombstones()
     }
 
-    /// The partitions whose trees do not say what its records say: none, unless something is broken. Reads every
-    /// record.
+    /// Returns the partitions whose Merkle trees do not match the stored records. The result is empty unless
+    /// something is broken. Reads every record.
     ///
     /// # Errors
-    /// The store's, if a record cannot be read.
+    /// Returns [`ReadError`] if a record cannot be read.
     pub fn partitions_with_wrong_trees(&self) -> Result<Vec<u16>, ReadError> {
         Ok(self.service.store.mismatched_groups()?.into_iter().map(|it| it.partition).collect())
     }

@@ -1,5 +1,5 @@
-//! What a member starts on: its data directory, which must have been founded with the facts that the member is started
-//! with, and what the others are told of it.
+//! Node startup: opens the data directory, checks it against the configured cluster parameters, and loads the
+//! membership and voter state.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,24 +24,24 @@ use crate::replica::hlc::HybridLogicalClock;
 use crate::replica::registers;
 use crate::transport::endpoint::Endpoint;
 
-/// A data directory that a member may start on, and what it knows at the start.
+/// The opened store and the state with which a node starts.
 pub(super) struct StartupState {
     pub(super) cluster_time: Arc<ClusterTime>,
     pub(super) hlc: Arc<HybridLogicalClock>,
     pub(super) store: Store,
     pub(super) membership: Membership,
     pub(super) voter_state: VoterState,
-    /// What the others call its gossip endpoint.
+    /// The advertised gossip address.
     pub(super) gossip_address: SocketAddr,
-    /// How long a probe may take, and so a dial for it.
+    /// The timeout for connecting to a peer's gossip endpoint, which equals the probe timeout.
     pub(super) dial_timeout: Duration,
 }
 
-/// What the others are told to use of these endpoints, for data and for gossip.
+/// Returns the advertised addresses of the data and gossip endpoints.
 pub(super) fn advertised(config: &Config, [data, gossip]: &[Endpoint; 2]) -> [SocketAddr; 2] {
     let bound = |endpoint: &Endpoint, requested| endpoint.quic.local_addr().unwrap_or(requested);
     let address = config.advertise.unwrap_or_else(|| bound(data, config.listen));
-    // Behind an unspecified address gossip is reached at the host that is advertised.
+    // If gossip listens on an unspecified address, peers reach it at the advertised host.
     let mut gossip = bound(gossip, config.gossip_bind());
     if gossip.ip().is_unspecified() {
         gossip.set_ip(address.ip());
@@ -49,7 +49,7 @@ pub(super) fn advertised(config: &Config, [data, gossip]: &[Endpoint; 2]) -> [So
     [address, gossip]
 }
 
-/// Opens the store of a member that the others reach at these addresses, and makes its membership machine.
+/// Opens the store and creates the membership state machine of a node with these advertised addresses.
 pub(super) async fn load(
     config: &Config,
     secret: &ClusterSecret,
@@ -93,14 +93,15 @@ pub(super) async fn load(
             dial_timeout,
         }),
         Err(error) => {
-            // A start that is refused leaves the directory as it was.
+            // A failed start leaves the data directory unchanged.
             store.close()?;
             Err(error)
         }
     }
 }
 
-/// The membership machine and the ledger of a member that may start: its directory was founded as its configuration says.
+/// Checks the data directory against the configured cluster parameters, then loads the membership state
+/// machine and the voter state.
 async fn load_membership(
     config: &Config,
     store: &Store,
@@ -111,14 +112,15 @@ async fn load_membership(
     let stored: Option<VoterState> = read_metadata(store, metadata::VOTER_STATE)?;
     let has_peers =
         |state: &VoterState| state.configuration.id().epoch() > 0 && state.configuration.members().len() > 1;
-    // Facts that nobody else has agreed to bind nobody before something is stored.
+    // The stored parameters are binding only once data was written under them or another node has agreed to
+    // them.
     let is_bound = store.stored_layout()?.has_records || stored.as_ref().is_some_and(has_peers);
     if let Some(stored_parameters) = read_metadata(store, metadata::CLUSTER_PARAMETERS)?.filter(|_| is_bound)
     {
         config.parameters.compare(&stored_parameters).map_err(StartError::ParameterMismatch)?;
     }
     let stored = stored.filter(|state| *state.configuration.parameters() == config.parameters);
-    // Who has lost its vote has lost the right to it.
+    // A node that has lost its voter state gets a new storage id, and so loses its right to vote.
     let storage_id = read_metadata(store, metadata::STORAGE_ID)?
         .filter(|_| stored.is_some())
         .unwrap_or_else(|| rng.random());
@@ -153,7 +155,8 @@ async fn load_membership(
     Ok((membership, voter_state))
 }
 
-/// What a member begins with that knows of no decision: its list of founders, or a cluster of its own if it has nobody to ask.
+/// Returns the initial configuration of a node that knows of no decided one. It is built from the static
+/// member list, or bootstraps a single-node cluster if the node has no seeds and knows no peers.
 fn first_configuration(
     config: &Config,
     known: &ClusterConfiguration,
@@ -181,7 +184,7 @@ fn read_metadata<T: serde::de::DeserializeOwned>(store: &Store, name: &str) -> R
 fn known_members(store: &Store) -> Result<Vec<PersistedMember>, StartError> {
     let Some(bytes) = store.metadata(metadata::MEMBERS)? else { return Ok(Vec::new()) };
     Ok(postcard::from_bytes(&bytes).unwrap_or_else(|error| {
-        // It only spares the member its seeds.
+        // The list only saves the node from contacting its seeds, so losing it is harmless.
         tracing::warn!(%error, "the members of the last run are forgotten");
         Vec::new()
     }))

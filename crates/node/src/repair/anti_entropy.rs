@@ -1,8 +1,9 @@
-//! Anti-entropy: compares partitions with another replica in the background and makes both hold the same.
+//! Anti-entropy: compares Merkle trees with another replica in the background and repairs the differences
+//! (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007, section 4.7).
 //!
-//! A round asks one member which of the common partitions differ (one message), then runs an exchange for each that
-//! does, and removes the tombstones that by then all their owners are known to have seen. The rounds are here; one
-//! exchange, from either side, is in [`super::exchange`].
+//! A round compares the roots of all replica groups shared with one peer, runs an exchange for each group
+//! that differs, and then purges the tombstones that all primaries are known to have seen (tombstone garbage
+//! collection). This module runs the rounds; [`super::exchange`] implements both sides of one exchange.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,24 +28,25 @@ use crate::cluster::wire::PeerResponse;
 use crate::cluster::{PEER_TIMEOUT, RootComparison};
 use crate::key_location::to_tree_id;
 
-/// Exchanges over different trees that run side by side, with the one partner of a round.
+/// The maximum number of concurrent exchanges with the peer of a round, each for a different replica group.
 pub(crate) const CONCURRENT_EXCHANGES_MAX: usize = 8;
-/// A member that is in another round is asked again after this long, for a while.
+/// The mean pause before retrying an exchange that the peer rejected as busy.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 const BUSY_RETRIES: u32 = 50;
 
-/// How long an operator's repair waits for a sign of life from a peer.
+/// How long a repair started by an operator waits for a peer to respond to a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A version that is younger may still be on its way to some replica: no write and no hint that is not late takes longer.
+/// Background rounds ignore versions younger than this, which may still be in flight to a replica. Writes and
+/// timely hints arrive within this time.
 const IN_FLIGHT_GRACE_MS: u64 = 5_000;
 
-/// Records of expired values are removed this long after they expired: what one member's clock has removed is over for
-/// all, so that a clock ahead by less ends no value early.
+/// The delay between a value's expiry and the purge of its record. A purge on one node takes effect on all
+/// replicas, so the delay keeps a clock that is ahead by less than this from ending a value early.
 const EXPIRY_GRACE: Duration = Duration::from_secs(60);
 
-/// Runs rounds until this member stops: with one that is owed a write for which no hint could be kept, or with a random
-/// one.
+/// Runs anti-entropy rounds until the node stops. A peer that missed a write for which no hint could be
+/// stored goes first; otherwise the peer is chosen at random.
 pub(crate) async fn run(repair: Arc<RepairService>) {
     let (Some(interval), context) = (repair.config.repair.anti_entropy, &repair.context) else { return };
     loop {
@@ -75,8 +77,9 @@ async fn background_round(repair: &RepairService, peer: NodeId) {
     }
 }
 
-/// One round with each member that may hold what this one lacks, or with the one that is named, over everything, however
-/// young. Those that are not there are reported: what they alone hold is missing.
+/// Runs a repair requested by an operator: one round without a cutoff with each peer that shares a replica
+/// group in `scope`. Unreachable peers are listed in the report, because data that only they hold is still
+/// missing.
 pub(crate) async fn repair(
     repair: &RepairService,
     scope: &RepairScope,
@@ -128,7 +131,7 @@ pub(crate) async fn repair(
     Ok(report)
 }
 
-/// Fails with the reason if `peer` is down, or if it does not respond to this node.
+/// Fails with the reason if `peer` is down or does not respond to this node.
 async fn check_reachable(repair: &RepairService, peer: NodeId) -> Result<(), String> {
     if let Some(reason) = why_unreachable(&repair.cluster.view(), peer) {
         return Err(reason.to_owned());
@@ -150,7 +153,8 @@ fn why_unreachable(view: &ClusterView, peer: NodeId) -> Option<&'static str> {
     })
 }
 
-/// Answers which of another member's trees differ from this one's, once what it says of this one is durable.
+/// Handles a root comparison: responds with the replica groups that differ, once the state that the response
+/// describes is durable.
 pub(crate) async fn handle_compare_roots(
     repair: &RepairService,
     from: NodeId,
@@ -166,7 +170,8 @@ pub(crate) async fn handle_compare_roots(
     if cutoff != Cutoff::NONE && latest < cutoff {
         return PeerResponse::EarlierCutoff(latest);
     }
-    // Whoever asks for everything waits for it; in the background what is not sure yet is left to the next round.
+    // A comparison without a cutoff waits for dirty leaves to be rebuilt. A background comparison leaves the
+    // affected groups to the next round.
     if cutoff == Cutoff::NONE
         && let Err(error) = scrubber::rebuild_dirty_leaves(repair).await
     {
@@ -196,7 +201,7 @@ pub(crate) async fn handle_compare_roots(
     PeerResponse::RootsCompared { differing, unknown }
 }
 
-/// Reachable members with which some partition is to be compared.
+/// Returns the reachable peers that share at least one replica group with this node.
 fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
     let view = repair.cluster.view();
     let others =
@@ -204,13 +209,13 @@ fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
     others.filter(|&peer| !shared_groups(repair, peer).is_empty()).collect()
 }
 
-/// The trees that this member and `peer` both own.
+/// Returns the replica groups of which both this node and `peer` are primaries.
 fn shared_groups(repair: &RepairService, peer: NodeId) -> Vec<TreeId> {
     let view = repair.cluster.view();
     groups_of(&view, repair.cluster.me).filter(|&group| view.is_primary(group, peer)).collect()
 }
 
-/// Each tree that this member owns with each other owner: what is to be equal.
+/// Returns every pair of a replica group that this node owns and another primary of that group.
 pub(crate) fn owned_pairs(repair: &RepairService) -> Vec<(TreeId, NodeId)> {
     let view = repair.cluster.view();
     let me = repair.cluster.me;
@@ -225,12 +230,12 @@ fn groups_of(view: &ClusterView, node: NodeId) -> impl Iterator<Item = TreeId> {
         .filter(move |&group| view.is_primary(group, node))
 }
 
-/// The cut of rounds in the background.
+/// Returns the cutoff for background rounds.
 pub(super) fn background_cutoff(repair: &RepairService) -> Cutoff {
     Cutoff::at(repair.context.cluster_time.now_ms(), IN_FLIGHT_GRACE_MS)
 }
 
-/// One round, when its turn has come.
+/// Runs one round, after waiting for any other round that this node has started.
 async fn run_round(
     repair: &RepairService,
     peer: NodeId,
@@ -245,8 +250,9 @@ async fn run_round(
     reconcile(repair, peer, cutoff, groups, report, &mut Vec::new()).await
 }
 
-/// Compares `groups` with `peer`, as of `cutoff` or the partner's if that is earlier, and repairs those that differ. Adds those to
-/// `completed` of which each now has all that the other had.
+/// Compares `groups` with `peer` as of `cutoff`, or as of the peer's cutoff if that is earlier, and repairs
+/// the groups that differ. Appends to `completed` each group in which both sides now have everything that the
+/// other had.
 pub(super) async fn reconcile(
     repair: &RepairService,
     peer: NodeId,
@@ -267,7 +273,8 @@ pub(super) async fn reconcile(
             }
         };
         report.partitions_differed += differing.len() as u64;
-        // Without a cut all that is on its way differs, and in a move everything does.
+        // Without a cutoff every write in flight is a difference, and during a move everything is, so space
+        // the exchanges out.
         let spaced = stream::iter(differing).then(|group| async move {
             if cutoff == Cutoff::NONE {
                 repair.exchanges.throttle.yield_to_requests().await;
@@ -282,7 +289,7 @@ pub(super) async fn reconcile(
             completed.extend(outcome.is_complete.then_some(group));
             report.keys_sent += outcome.sent;
             report.keys_received += outcome.received;
-            // One tree that cannot be repaired is no reason to leave the others.
+            // A failure in one replica group does not stop the repair of the others.
             if let Err(error) = result {
                 first_error.get_or_insert(error);
             }
@@ -291,7 +298,7 @@ pub(super) async fn reconcile(
     first_error.map_or(Ok(()), |error| Err(error.to_string()))
 }
 
-/// Asks which of `groups` differ at `peer` as of `cutoff`; adds the others to `equal`.
+/// Asks `peer` which of `groups` differ as of `cutoff`. Appends the other groups to `equal`.
 async fn find_differing(
     repair: &RepairService,
     peer: NodeId,
@@ -319,9 +326,11 @@ async fn find_differing(
     Ok(compared)
 }
 
-/// Exchanges over one tree until all of it was looked at; what was swapped before an error counts.
+/// Runs exchanges of one replica group until all of it has been compared. The outcome includes the work done
+/// before an error.
 ///
-/// Without a cut it goes on until one exchange was whole. In the background that is left to the next round.
+/// Without a cutoff, the exchanges repeat until one is complete. A background round leaves that to the next
+/// round.
 async fn exchange_group(
     repair: &RepairService,
     peer: NodeId,
@@ -352,7 +361,7 @@ async fn exchange_group(
     }
 }
 
-/// Removes what tombstones can go.
+/// Tombstone garbage collection: purges the tombstones that all primaries have seen.
 async fn purge_tombstones(repair: &RepairService) {
     for group in repair.store.groups_with_tombstones(repair.purge_horizon_ms()) {
         let Some(others) = repair.other_primary_generations(group) else { continue };
@@ -380,8 +389,8 @@ async fn purge_group(
     }
 }
 
-/// The clocks that went into roots, of trees whose tombstones wait for others to have seen them. A member whose
-/// root is the same has seen the same.
+/// The replica clocks that were hashed into the roots of groups with unpurged tombstones. A peer with an
+/// equal root has an equal replica clock, which tombstone garbage collection needs to know.
 #[derive(Debug)]
 struct ComparedClocks {
     wanted: BTreeSet<TreeId>,
@@ -394,7 +403,7 @@ impl ComparedClocks {
         Self { wanted, clocks: BTreeMap::new() }
     }
 
-    /// Notes that `peer` has seen all of them but those of the trees that differ.
+    /// Records the collected clocks as `peer`'s, except for the groups in `differing`.
     fn record_for_peer(mut self, repair: &RepairService, peer: NodeId, differing: &[TreeId]) {
         for group in differing {
             self.clocks.remove(group);
@@ -406,13 +415,14 @@ impl ComparedClocks {
 }
 
 impl RepairService {
-    /// The wall time by which what expired is over for every member whose clock is not off by more than may be.
+    /// Returns the wall clock time before which expired values may be purged: they have expired on every node
+    /// whose clock is within `EXPIRY_GRACE`.
     fn purge_horizon_ms(&self) -> u64 {
         self.context.now_ms().saturating_sub(u64::try_from(EXPIRY_GRACE.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// What the replicas of a tree compare: all its keys, and its clock as one more, since clocks are
-    /// brought together by exchanges too.
+    /// Returns the root digest that replicas compare. It covers all keys of the group, and the replica clock
+    /// as one more entry, because exchanges also reconcile the clocks.
     fn root(&self, group: TreeId, cutoff: Cutoff, compared_clocks: &mut ComparedClocks) -> Option<Digest> {
         let (mut digest, clock) = self.store.root(group, cutoff)?;
         let bytes = postcard::to_stdvec(&clock).expect("a clock always serializes");
@@ -423,7 +433,8 @@ impl RepairService {
         Some(digest)
     }
 
-    /// The owners of a tree but this member, whether they are there or not; `None` if one was never met, or this is none.
+    /// Returns the generations of the other primaries of `group`, reachable or not. Returns `None` if one of
+    /// them is unknown or this node is not a primary.
     fn other_primary_generations(&self, group: TreeId) -> Option<Vec<NodeGeneration>> {
         let view = self.cluster.view();
         let (me, placement) = (self.cluster.me, view.placement(group));

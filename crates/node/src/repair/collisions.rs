@@ -1,8 +1,10 @@
-//! Finds which keys differ where many share one position, of which trees know no more than the sum: they are compared as a
-//! tree of their own. Refuses to hand anything over.
+//! Finds the differing keys among many that share one ring position. A Merkle tree holds only one digest per
+//! position, so these keys are compared in a temporary tree of their own. This module does not transfer key
+//! states.
 //!
-//! In that tree a key lies where the element of its record says, a keyed hash of key and record. So the keys are spread
-//! evenly whoever chose them, and one whose records differ is one key here and another there.
+//! In the temporary tree, a key's position is its entry hash, a keyed hash of the key and its record. The
+//! keys are therefore spread evenly even if an adversary chose them, and a key whose records differ has a
+//! different position on each side.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +18,16 @@ use super::exchange::{
 };
 use crate::cluster::wire::ExchangeFrame;
 
-/// The keys of a crowd are held in memory while they are compared. Where there are more, all are handed over.
+/// The maximum number of colliding keys that are held in memory for a comparison. Above it, all keys at the
+/// position are transferred.
 const COLLIDING_KEYS_MAX: u64 = 1 << 17;
 
-/// The keys at one position, by the elements of their records.
+/// The keys at one ring position, indexed by entry hash.
 #[derive(Debug, Default)]
 pub(super) struct CollisionSet(BTreeMap<u128, StoreKey>);
 
 impl CollisionSet {
-    /// What is there in an interval of elements.
+    /// Returns the entries whose hashes lie in `interval`.
     pub(super) fn entries(&self, interval: PrefixInterval) -> Vec<TreeEntry> {
         let range = self.0.range(interval.first()..=interval.last());
         range.map(|(&hash, _)| TreeEntry { position: hash, entry_hash: EntryHash(hash) }).collect()
@@ -41,14 +44,15 @@ impl CollisionSet {
 }
 
 impl ExchangeSession<'_> {
-    /// Whether keys at this position are to be told apart before any is handed over.
+    /// Returns true if the keys at `position` must be compared individually before any is transferred.
     pub(super) fn has_collisions(&self, position: u128) -> bool {
         self.compared.contains_key(&position)
             || (1..=COLLIDING_KEYS_MAX)
                 .contains(&self.shared.store.collision_count(self.peer_and_group.1, position))
     }
 
-    /// Opens a comparison of the keys at a position; returns those that the other side does not hold alike.
+    /// Starts a comparison of the keys at `position`. Returns the local keys that the peer lacks or has in a
+    /// different state.
     pub(super) async fn compare_collisions(
         &mut self,
         position: u128,
@@ -64,9 +68,10 @@ impl ExchangeSession<'_> {
         Ok(collisions.keys(&differing))
     }
 
-    /// Takes part in a comparison that the other side opens, and notes which keys it does not hold alike.
+    /// Serves a comparison that the peer started, and records the local keys that differ.
     pub(super) async fn serve_collisions(&mut self, position: u128) -> Result<(), ExchangeError> {
-        // Who holds too much there compares nothing, is offered all the other has, and then hands over its own.
+        // With too many local keys, compare an empty set: the peer then offers all its keys, and this node
+        // later offers all of its own.
         let fits_in_memory =
             self.shared.store.collision_count(self.peer_and_group.1, position) <= COLLIDING_KEYS_MAX;
         let collisions = if fits_in_memory {

@@ -1,9 +1,11 @@
-//! One exchange over one tree, from either side, on a stream of its own: finds the differing positions by tree, swaps
-//! the states there in both directions. If it was whole, both sides take in the other's clock as it stood at the start:
-//! if there was no difference, or if it had no cut and went over all positions.
+//! Both sides of one anti-entropy exchange, which repairs one replica group over a dedicated stream. The two
+//! sides compare Merkle trees to find the differing ring positions, and then exchange the key states at those
+//! positions in both directions. An exchange is complete if it found no difference, or if it had no cutoff
+//! and covered all positions. After a complete exchange, each side merges the replica clock that the other
+//! had at the start.
 //!
-//! What is handed over and what is made of it is `chinwag_storage::StateExchange`'s; here it is carried. Refuses to know where the
-//! frames come from, and who else there is.
+//! `chinwag_storage::StateExchange` decides which states are sent and how they are merged. This module only
+//! transports them, and does not depend on the network or on the cluster view.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,10 +40,11 @@ use crate::context::NodeContext;
 use crate::replica::Replica;
 use crate::tracer::MergeSource;
 
-/// Keys swapped at once: requests wait for no more.
+/// The number of keys processed in one step, which bounds the delay that an exchange causes for requests.
 pub(super) const KEYS_PER_STEP: usize = 32;
 
-/// An exchange broke off. What it had repaired stays repaired; no clock was taken in. The next round tries again.
+/// A failed exchange. Keys that were already repaired stay repaired, but no replica clock was merged. The
+/// next round retries.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExchangeError {
     #[error("the member is in another exchange")]
@@ -77,33 +80,34 @@ pub(crate) enum ExchangeError {
 }
 
 impl ExchangeError {
-    /// Whether what came was no exchange: whoever sent it loses the connection.
+    /// Returns true if the peer sent malformed data, so that its connection should be closed.
     pub(super) fn is_protocol_error(&self) -> bool {
         matches!(self, Self::Decode(_) | Self::MalformedPage | Self::Frame(FrameError::TooLong(_)))
     }
 }
 
-/// What an exchange did.
+/// The result and the cost of an exchange.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ExchangeOutcome {
-    /// Whether there was no difference.
+    /// True if the exchange found no difference.
     pub(crate) was_in_sync: bool,
-    /// Whether each side now has all that the other had at the cut.
+    /// True if each side now has everything that the other had at the cutoff.
     pub(crate) is_complete: bool,
-    /// Bytes of all frames, in both directions.
+    /// The bytes of all frames, in both directions.
     pub(crate) bytes: u64,
-    /// Turns of both sides.
+    /// The number of round trips.
     pub(crate) round_trips: u64,
-    /// Key states that went to the other side.
+    /// The number of key states sent to the peer.
     pub(crate) sent: u64,
-    /// Key states from the other side, of which this one learned something.
+    /// The number of received key states that changed local data.
     pub(crate) received: u64,
-    /// Where the next exchange over the tree is to go on: one exchange swaps a bounded number.
+    /// The ring position at which the next exchange must continue. One exchange transfers a bounded number of
+    /// keys.
     pub(crate) resume: Option<u128>,
 }
 
 impl ExchangeOutcome {
-    /// Adds what another exchange took.
+    /// Adds the costs of another exchange.
     pub(crate) const fn add(&mut self, other: &Self) {
         self.bytes += other.bytes;
         self.round_trips += other.round_trips;
@@ -112,11 +116,11 @@ impl ExchangeOutcome {
     }
 }
 
-/// What all exchanges of this member work on, those it opens and those it serves.
+/// The state shared by all of a node's exchanges, both those that it starts and those that it serves.
 #[derive(Debug)]
 pub(super) struct ExchangeContext {
     pub(super) tree_key: TreeKey,
-    /// What they changed here.
+    /// The log of exchanges that changed local data.
     pub(super) log: RepairLog,
     me: NodeId,
     pub(super) context: Arc<NodeContext>,
@@ -124,13 +128,14 @@ pub(super) struct ExchangeContext {
     pub(super) store: Arc<Store>,
     counters: Arc<RepairCounters>,
     pub(super) throttle: RepairThrottle,
-    /// As many are served as one round of another member opens.
+    /// Limits the exchanges being served to the number that one peer's round starts.
     serving_permits: Semaphore,
-    /// The trees that are getting their first copy.
+    /// The replica groups whose initial copy is being streamed to this node.
     initial_copies: Mutex<BTreeSet<TreeId>>,
 }
 
-/// As long as it is held no other exchange over the tree begins: each owner would send all of it.
+/// Blocks other exchanges of a replica group during its initial copy. Otherwise every primary would send the
+/// whole group.
 pub(super) struct InitialCopyGuard<'a>(&'a ExchangeContext, TreeId);
 
 impl Drop for InitialCopyGuard<'_> {
@@ -139,7 +144,7 @@ impl Drop for InitialCopyGuard<'_> {
     }
 }
 
-/// An exchange that this member is about to open: its replica as it stood at a cut.
+/// An exchange that this node is about to start, with a snapshot of its replica as of the cutoff.
 pub(super) struct PreparedExchange {
     from: NodeId,
     group: TreeId,
@@ -148,7 +153,7 @@ pub(super) struct PreparedExchange {
 }
 
 impl PreparedExchange {
-    /// The first frame's body.
+    /// Encodes the opening frame.
     pub(super) fn opening_frame(&self, epoch_tag: EpochTag) -> Bytes {
         let &Self { from, group, cutoff, ref snapshot } = self;
         let (clock, recent_dots) = (snapshot.clock.clone(), snapshot.recent_dots.clone());
@@ -183,7 +188,8 @@ impl ExchangeContext {
         }
     }
 
-    /// Lets an exchange over a tree begin, unless it is getting its first copy in another.
+    /// Admits an exchange of `group`, unless another exchange is streaming the group's initial copy. Returns
+    /// a guard if this exchange is the initial copy.
     pub(super) fn admit(&self, group: TreeId) -> Result<Option<InitialCopyGuard<'_>>, ExchangeError> {
         let mut initial_copies = self.initial_copies.lock();
         if initial_copies.contains(&group) {
@@ -193,7 +199,7 @@ impl ExchangeContext {
         Ok((is_first && initial_copies.insert(group)).then(|| InitialCopyGuard(self, group)))
     }
 
-    /// Makes ready to open an exchange over a tree as of a cut.
+    /// Prepares an exchange of `group` as of `cutoff`.
     pub(super) async fn prepare(
         &self,
         group: TreeId,
@@ -207,7 +213,8 @@ impl ExchangeContext {
         })
     }
 
-    /// Runs an exchange from `start` on that was opened over these frames. `on_clock` is told what the partner has seen of the tree.
+    /// Runs the initiator's side of an exchange whose opening frame has been sent, beginning at the ring
+    /// position `start`. `on_clock` is called with the peer's replica clock.
     pub(super) async fn initiate(
         &self,
         peer: NodeId,
@@ -264,7 +271,8 @@ impl ExchangeContext {
         })
     }
 
-    /// This replica as it stood at a cut, once it is durable: others act upon what they are told of it.
+    /// Takes a snapshot of the replica as of `cutoff` and waits until it is durable, because peers act on its
+    /// contents.
     async fn durable_snapshot(
         &self,
         group: TreeId,
@@ -275,8 +283,8 @@ impl ExchangeContext {
         Ok(snapshot)
     }
 
-    /// Serves an exchange that another member opened. `on_clock` is told what that member has seen of which tree, and
-    /// says whether the two go by the same owners.
+    /// Runs the responder's side of an exchange. `on_clock` is called with the peer's replica clock, and
+    /// returns whether the peer's epoch tag matches this node's.
     pub(super) async fn respond(
         &self,
         opening: &Bytes,
@@ -339,25 +347,25 @@ impl ExchangeContext {
     }
 }
 
-/// What an exchange of trees is about.
+/// The set of keys that a Merkle tree comparison covers.
 #[derive(Debug)]
 pub(super) enum ComparisonScope<'a> {
-    /// A tree, as of a cut.
+    /// A replica group as of a cutoff.
     Group(TreeId, Cutoff),
-    /// The keys at one position.
+    /// The keys at one ring position.
     Collisions(&'a CollisionSet),
 }
 
-/// What the tree exchange asked for and found.
+/// The driver of one Merkle tree comparison: its pending actions and its results.
 #[derive(Debug)]
 pub(super) struct TreeComparison<'a> {
     scope: ComparisonScope<'a>,
     actions: VecDeque<MerkleAction>,
-    /// Where this side holds what the other does not hold alike.
+    /// The positions at which this side has entries that the peer lacks or has in a different state.
     pub(super) differing: Vec<u128>,
-    /// Whether this side decides how to go on.
+    /// Whether this side decides to switch to a bulk transfer.
     leads: bool,
-    /// Who is to hand over everything instead, if the other side lacks most of it.
+    /// The side that sends all its keys instead, because the other side lacks most of them.
     bulk: Option<merkle::ReplicaSide>,
     done: Option<merkle::MerkleDiffResult>,
 }
@@ -367,7 +375,7 @@ impl<'a> TreeComparison<'a> {
         Self { scope, actions: first.into(), differing: Vec::new(), leads, bulk: None, done: None }
     }
 
-    /// Takes turns with the other side until there is nothing more to find out.
+    /// Exchanges messages with the peer until the comparison is finished.
     pub(super) async fn run_to_completion(
         &mut self,
         session: &mut ExchangeSession<'_>,
@@ -382,7 +390,7 @@ impl<'a> TreeComparison<'a> {
         Ok(())
     }
 
-    /// Does what is asked until the other side's turn; true once there is nothing more to find out.
+    /// Executes the pending actions until it is the peer's turn. Returns true if the comparison is finished.
     async fn execute_actions(
         &mut self,
         session: &mut ExchangeSession<'_>,
@@ -401,7 +409,7 @@ impl<'a> TreeComparison<'a> {
                         ComparisonScope::Collisions(collisions) => collisions.entries(interval),
                     };
                     self.actions.extend(exchange.handle_event(MerkleEvent::Scanned { interval, entries })?);
-                    // Requests go first, but the other side waits for all scans of a step.
+                    // Let requests run, but do not throttle: the peer is waiting for all scans of this step.
                     yield_now().await;
                 }
                 MerkleAction::SuggestBulk(which) if self.leads => {
@@ -416,22 +424,23 @@ impl<'a> TreeComparison<'a> {
         Ok(self.done.is_some())
     }
 
-    /// Whether both trees were equal at the cut.
+    /// Returns true if both trees were equal at the cutoff.
     fn was_in_sync(&self) -> bool {
         self.done.is_some_and(|done| done.roots_equal)
     }
 }
 
-/// One side of the swap and what it is carried over.
+/// One side of a running exchange, with its stream.
 pub(super) struct ExchangeSession<'a> {
     pub(super) shared: &'a ExchangeContext,
-    /// The other side, and the tree the exchange is over.
+    /// The peer and the replica group of the exchange.
     pub(super) peer_and_group: (NodeId, TreeId),
-    /// Whether no difference may be missed: in the background the next round finds it.
+    /// Whether the comparison must find every difference. In the background, a later round finds any that
+    /// were missed.
     pub(super) is_exact: bool,
     pub(super) stream: ExchangeStream<'a>,
     state_exchange: StateExchange,
-    /// The keys that differ, of each position whose keys were compared one by one.
+    /// The differing keys at each position whose colliding keys were compared individually.
     pub(super) compared: BTreeMap<u128, Vec<StoreKey>>,
     outcome: ExchangeOutcome,
     log_position: log::RepairLogPosition,
@@ -458,8 +467,8 @@ impl<'a> ExchangeSession<'a> {
         }
     }
 
-    /// Hands over all that this side holds at `positions`, a page at a time, and takes in what becomes of it. Where many
-    /// keys share one, those that differ are found first.
+    /// Offers all local keys at `positions`, page by page, and merges the peer's responses. At positions with
+    /// many colliding keys, only the keys that differ are offered.
     async fn offer(&mut self, positions: &[u128]) -> Result<(), ExchangeError> {
         let (colliding, positions): (Vec<u128>, Vec<u128>) =
             positions.iter().partition(|position| self.has_collisions(**position));
@@ -489,7 +498,7 @@ impl<'a> ExchangeSession<'a> {
         Ok(())
     }
 
-    /// Hands over what this side holds of some keys.
+    /// Offers the local states of `keys`.
     async fn offer_keys(&mut self, keys: Vec<StoreKey>) -> Result<(), ExchangeError> {
         let mut keys = keys.into_iter();
         while keys.len() > 0 {
@@ -500,7 +509,7 @@ impl<'a> ExchangeSession<'a> {
         Ok(())
     }
 
-    /// Hands over all that this side holds.
+    /// Offers all local keys of the replica group.
     async fn offer_everything(&mut self) -> Result<(), ExchangeError> {
         let mut after = None;
         loop {
@@ -513,7 +522,7 @@ impl<'a> ExchangeSession<'a> {
         }
     }
 
-    /// Hands over a page whose reading began then.
+    /// Offers one page, whose reading started at `began`. Returns the cursor of the next page.
     async fn offer_page(
         &mut self,
         page: StatePage,
@@ -540,7 +549,7 @@ impl<'a> ExchangeSession<'a> {
         }
     }
 
-    /// Takes in what the other side offers, until that is all.
+    /// Merges and responds to the peer's offers until the peer ends its turn.
     async fn receive_offers(&mut self) -> Result<(), ExchangeError> {
         loop {
             match self.stream.next().await? {
@@ -553,7 +562,7 @@ impl<'a> ExchangeSession<'a> {
         }
     }
 
-    /// Answers what this side does not hold as the other offered it.
+    /// Responds to an offer with the local states that differ from the offered ones.
     async fn respond_to_offer(&mut self) -> Result<(), ExchangeError> {
         loop {
             let began = Instant::now();
@@ -570,11 +579,11 @@ impl<'a> ExchangeSession<'a> {
         self.stream.send(&ExchangeFrame::EndOfResponse).await
     }
 
-    /// Merges another replica's states; returns how many changed what is held here.
+    /// Merges a page of the peer's states. Returns the number of local keys that changed.
     async fn merge_page(&mut self, states: &[u8]) -> Result<u64, ExchangeError> {
         let (began, mut changed) = (Instant::now(), 0);
         for (key, state) in page::unpack(states)? {
-            // Of a bucket that this member has yet to hear of.
+            // The key belongs to a bucket that this node has not learned of yet.
             if self.shared.store.group_of(&key) != self.peer_and_group.1 {
                 return Err(RpcError::EpochMismatch.into());
             }
@@ -587,7 +596,8 @@ impl<'a> ExchangeSession<'a> {
         Ok(changed)
     }
 
-    /// Drops what the other side has seen the end of; returns of how many keys something was.
+    /// Drops the local versions of `keys` that the peer's replica clock supersedes. Returns the number of
+    /// keys that changed.
     fn apply_purged(&mut self, keys: &[StoreKey]) -> Result<u64, ExchangeError> {
         let mut changed = 0;
         for key in keys {
@@ -597,8 +607,8 @@ impl<'a> ExchangeSession<'a> {
         Ok(changed)
     }
 
-    /// Counts what became of one key. One whose tombstone the other side has removed already is not repaired, it is
-    /// done with.
+    /// Updates the counters after the merge of one key, and returns 1 if the key changed. A tombstone that
+    /// the peer has already purged counts as purged, not as repaired.
     fn record_merge(&mut self, merged: &StoreMergeResult) -> u64 {
         let (peer, group) = self.peer_and_group;
         let counters = &self.shared.counters;

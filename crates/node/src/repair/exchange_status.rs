@@ -1,5 +1,5 @@
-//! Owns what this member knows of its trees beside those of other members: when they were last equal, and what repair has
-//! cost. Refuses to outlive the process.
+//! Anti-entropy status for each pair of a replica group and a peer: when the two replicas were last equal,
+//! and what their repair has cost. The status is kept in memory only.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 use super::exchange::ExchangeOutcome;
 
-/// Every pair of a tree and a member that it was, or should have been, compared with.
+/// The status of every pair of a replica group and a peer that has been, or should be, compared.
 #[derive(Debug, Default)]
 pub(crate) struct ExchangeStatus(Mutex<BTreeMap<(TreeId, NodeId), PairState>>);
 
 #[derive(Debug, Clone, Copy)]
 struct PairState {
-    /// When it was first heard of.
+    /// The instant at which the pair was first tracked.
     since: Instant,
     last_compared: Option<Instant>,
     last_in_sync: Option<Instant>,
@@ -38,7 +38,7 @@ impl PairState {
 }
 
 impl ExchangeStatus {
-    /// Notes that these trees were compared with a member's, and which of them were not equal.
+    /// Records that `groups` were compared with `peer`, and that those in `differing` were not equal.
     pub(crate) fn record_comparison(&self, peer: NodeId, groups: &[TreeId], differing: &[TreeId]) {
         let now = Instant::now();
         let mut pairs = self.0.lock();
@@ -51,7 +51,7 @@ impl ExchangeStatus {
         }
     }
 
-    /// Notes an exchange.
+    /// Records the outcome of an exchange.
     pub(crate) fn record_exchange(&self, peer: NodeId, group: TreeId, outcome: &ExchangeOutcome) {
         let now = Instant::now();
         let mut pairs = self.0.lock();
@@ -63,8 +63,8 @@ impl ExchangeStatus {
         }
     }
 
-    /// The `owned` pairs of a partition, or of all, in order, whether they were compared or are still to be. What is known of
-    /// others is forgotten: a ring change has parted them.
+    /// Returns the status of the `owned` pairs in `partition`, or in all partitions, sorted. Pairs that have
+    /// not been compared yet are included. Pairs that are no longer owned after a ring change are dropped.
     pub(crate) fn status(
         &self,
         owned: Vec<(TreeId, NodeId)>,
@@ -99,8 +99,8 @@ impl ExchangeStatus {
             .collect()
     }
 
-    /// How long ago the pair was equal that has been so the least lately, of the `owned` ones. One that never was counts from
-    /// when it was first heard of. `None` if there are none.
+    /// Returns the longest time, in seconds, since any of the `owned` pairs was last in sync. A pair that
+    /// never was in sync counts from when it was first tracked. Returns `None` if there are no pairs.
     pub(crate) fn longest_unsynced_secs(&self, owned: Vec<(TreeId, NodeId)>) -> Option<u64> {
         let now = Instant::now();
         let mut pairs = self.0.lock();

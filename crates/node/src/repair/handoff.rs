@@ -1,8 +1,11 @@
-//! Partitions that change hands. Both ends do the same, a whole exchange with every other owner: after it a new owner is filled,
-//! and a former one drops its copy. A member that lost its disk, or a record, is filled in the same way.
+//! Ownership handoff: streams partitions between nodes during a rebalance, such as after a join or a
+//! decommission. Old and new primaries do the same thing: they run a complete exchange with every other
+//! primary. After that, a new primary is in sync and an old one drops its replica. A node that has lost its
+//! disk or a record is restored in the same way.
 //!
-//! Exchanges count only while the owners are those that they began with, which both sides knew. From then on each refuses writes
-//! that go by earlier owners, so nothing can be acknowledged behind the back of one that has copied.
+//! An exchange counts only if the group's epoch tag, which both sides checked at the start, has not changed
+//! since. From that check on, both sides reject writes under earlier epochs, so no write can be acknowledged
+//! without the knowledge of a node that has finished streaming.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,18 +24,19 @@ use super::{RepairService, scrubber};
 use crate::cluster::view::ClusterView;
 use crate::key_location::to_tree_id;
 
-/// What is left is tried again after this long, unless the view changes before.
+/// The pause before unfinished work is retried, unless the view changes first.
 const RETRY: Duration = Duration::from_millis(500);
-/// With nothing left it is looked this often whether a record was lost, or a stray one has come.
+/// With no work left, the interval at which the node checks for lost records and for data that it does not
+/// own.
 const IDLE: Duration = Duration::from_secs(3);
-/// After so many passes in a row that broke off, the operator is told.
+/// The number of consecutive failed passes after which the problem is reported to the operator.
 const FAILED_PASSES_MAX: u64 = 10;
-/// The work is done in so many parts, each of which is noted, and shows as progress.
+/// The number of batches into which a pass is split. Each finished batch is persisted and shows as progress.
 const BATCHES: usize = 16;
-/// No part has fewer trees.
+/// The minimum number of replica groups in a batch.
 const BATCH_GROUPS_MIN: usize = 32;
 
-/// Fills and hands over until the member stops.
+/// Streams in and hands off replica groups until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
     let mut handoff = OwnershipHandoff { repair: &repair, groups: BTreeMap::new(), failed: BTreeMap::new() };
     let working =
@@ -59,20 +63,22 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 struct OwnershipHandoff<'a> {
     repair: &'a RepairService,
     groups: BTreeMap<TreeId, HandoffProgress>,
-    /// With whom an exchange broke off in this pass, and why: they are not tried again before the next.
+    /// The peers with which an exchange failed in this pass, with the reasons. They are not retried until the
+    /// next pass.
     failed: BTreeMap<NodeId, String>,
 }
 
-/// How far one tree is.
+/// The progress of one replica group.
 struct HandoffProgress {
-    /// Its fence, and how often it had lost records, when this began.
+    /// The group's epoch tag and its count of record losses when the handoff began. A change in either
+    /// restarts the handoff.
     baseline: (EpochTag, u64),
-    /// The owners with which it had no whole exchange since.
+    /// The primaries with which no complete exchange has been run yet.
     remaining: BTreeSet<NodeId>,
 }
 
 impl OwnershipHandoff<'_> {
-    /// Does what can be done with those that are there.
+    /// Makes as much progress as possible with the reachable peers.
     async fn run_pass(&mut self) -> Result<(), WriteError> {
         let RepairService { cluster, store, .. } = self.repair;
         let view = cluster.view();
@@ -108,11 +114,11 @@ impl OwnershipHandoff<'_> {
         Ok(())
     }
 
-    /// Exchanges `groups` with their owners; returns the trees that are done.
+    /// Exchanges `groups` with their primaries. Returns the groups that are finished.
     async fn exchange(&mut self, view: &ClusterView, groups: &[TreeId]) -> Vec<TreeId> {
         let RepairService { cluster, store, .. } = self.repair;
         let mut peers: BTreeMap<NodeId, Vec<TreeId>> = BTreeMap::new();
-        // Without an owner there is nobody to hand over to.
+        // A group without a primary cannot be handed off.
         for &group in groups.iter().filter(|&&group| view.primaries(group).next().is_some()) {
             let baseline = (view.epoch_tag(group), store.loss_count(group));
             if self.groups.get(&group).is_none_or(|progress| progress.baseline != baseline) {
@@ -149,7 +155,7 @@ impl OwnershipHandoff<'_> {
         self.groups.extract_if(.., is_done).map(|(group, _)| group).collect()
     }
 
-    /// With whom a tree is to be exchanged: all other owners, whether they are there or not.
+    /// Returns the peers with which `group` must be exchanged: all other primaries, reachable or not.
     fn required_peers(&self, view: &ClusterView, group: TreeId) -> BTreeSet<NodeId> {
         let RepairService { cluster, store, .. } = self.repair;
         let is_primary = view.must_keep(group, cluster.me);
@@ -165,7 +171,8 @@ impl OwnershipHandoff<'_> {
         others.take(if all.is_disabled() { 1 } else { usize::MAX }).collect()
     }
 
-    /// Drops a tree for as long as it has this fence; how many keys and bytes went.
+    /// Deletes the local data of `group`, and stops if the group's epoch tag is no longer `epoch_tag`.
+    /// Returns the number of keys and bytes deleted.
     async fn drop_group(&self, group: TreeId, epoch_tag: EpochTag) -> Result<(u64, u64), WriteError> {
         let (mut keys, mut bytes, mut after) = (0, 0, None);
         while self.repair.cluster.view().epoch_tag(group) == epoch_tag {

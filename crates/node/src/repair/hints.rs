@@ -1,9 +1,11 @@
-//! Hinted handoff: delivers what is parked for a member once it is alive again, and only then deletes it. Refuses to be
-//! in a hurry: it yields to requests.
+//! Hinted handoff (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007, section 4.6):
+//! delivers the hints stored for a peer once it is alive again, and deletes each hint only after its
+//! delivery. Delivery yields to foreground requests.
 //!
-//! The hints that are left are the cursor: they lie in order of target and key, and each goes once its target has made it
-//! durable. A hint whose target no longer owns the key stands for one copy of a write all the same, so it goes to all that
-//! own the key now: any one of them may hold another of its copies already. It is never just dropped.
+//! No cursor is stored: hints are sorted by target and key, and each is deleted once its target has made it
+//! durable. A hint whose target no longer owns the key still counts as one replica of a write, so it is never
+//! dropped. It is sent to all current primaries, because any single one may already hold another replica of
+//! that write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,18 +23,20 @@ use super::RepairService;
 
 use crate::cluster::{PEER_TIMEOUT, RpcError};
 
-/// Hints are tried this often even if nobody was seen to come back: a member may miss a write and never be suspected.
+/// The mean interval between delivery attempts when no peer has come back. A peer can miss a write without
+/// ever being suspected.
 const RETRY: Duration = Duration::from_secs(1);
-/// Hints read at once.
+/// The number of hints read from the store at a time.
 const PAGE_HINTS: usize = 64;
-/// Hints under way at once, when nothing else is to be done and the target keeps up.
+/// The maximum number of hints in flight, reached when the node is otherwise idle and the target keeps up.
 const WINDOW_MAX: usize = 32;
-/// A target that takes this many times as long as at its best has enough to do.
+/// A target counts as overloaded if a batch takes more than this multiple of the fastest batch.
 const SLOWDOWN_MAX: u32 = 2;
 
-/// Delivers hints until the member stops.
+/// Delivers hints until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
-    // The configuration by which each absent target's hints were last looked through for keys that are no longer its own.
+    // For each unavailable target, the configuration under which its hints were last checked for keys that it
+    // no longer owns.
     let mut rerouted = BTreeMap::new();
     let (context, cluster) = (&repair.context, &repair.cluster);
     loop {
@@ -49,7 +53,8 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 }
 
 impl RepairService {
-    /// Hints kept for members that are believed alive or are gone for good: those that need not wait.
+    /// Returns the number of hints that can be delivered now, because their target is believed to be alive or
+    /// is no longer a member.
     pub(crate) fn deliverable_hints(&self) -> u64 {
         let view = self.cluster.view();
         let alive = |target| {
@@ -97,27 +102,28 @@ async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Epo
     }
 }
 
-/// What a pass over a target's hints came to.
+/// The result of one pass over a target's hints.
 #[derive(Debug, Default)]
 struct DeliveryOutcome {
     hints: u64,
-    /// True if some could not be stored where they belong now.
+    /// True if some hints could not be stored on their keys' current primaries.
     stuck: bool,
 }
 
-/// One pass over a target's hints, in order.
+/// One pass over a target's hints, in key order.
 #[derive(Debug)]
 struct HintDelivery<'a> {
     repair: &'a RepairService,
     target: NodeId,
-    /// And takes writes, as far as is known. If not, only what others own by now is delivered.
+    /// Whether the target is believed to be alive and to accept writes. If not, only hints for keys that now
+    /// have other primaries are delivered.
     is_alive: bool,
     pacer: DeliveryPacer,
 }
 
 impl HintDelivery<'_> {
-    /// Delivers until all hints were tried. One that a member cannot store stays parked; if a member cannot be reached all
-    /// the rest do.
+    /// Tries to deliver every hint. A hint that a primary cannot store is kept. If a primary is unreachable,
+    /// the pass ends and all remaining hints are kept.
     async fn run(mut self) -> Result<DeliveryOutcome, String> {
         let mut outcome = DeliveryOutcome::default();
         let mut after = None;
@@ -148,8 +154,8 @@ impl HintDelivery<'_> {
         }
     }
 
-    /// Stores one hint where it belongs and forgets it; false if it stays although it could have gone, `None` if it has
-    /// to wait for its target.
+    /// Delivers one hint and deletes it. Returns `Some(true)` on success, `Some(false)` if the delivery
+    /// failed, and `None` if the hint must wait for its target to come back.
     async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, String> {
         let (cluster, group) = (&self.repair.cluster, self.repair.store.group_of(key));
         let view = cluster.view();
@@ -180,7 +186,7 @@ impl HintDelivery<'_> {
                 Err(_elapsed) => return Err("no answer in time".to_owned()),
             }
         }
-        // A put that arrived meanwhile has grown the hint: then it stays for the next pass.
+        // If a concurrent put has updated the hint, the hint is kept for the next pass.
         let deletion = self.repair.store.delete_hint(self.target.0, key, state);
         if let Some(commit) = deletion.map_err(|error| error.to_string())? {
             commit.await.map_err(|error| error.to_string())?;
@@ -190,12 +196,12 @@ impl HintDelivery<'_> {
     }
 }
 
-/// How many hints are under way at once: one more after each batch that was taken readily, half as many after one that
-/// was not, or that had to share this member with requests.
+/// An additive-increase, multiplicative-decrease window for hint delivery. The window grows by one after each
+/// fast batch. It is halved after a batch that was slow or competed with foreground requests.
 #[derive(Debug)]
 struct DeliveryPacer {
     window: usize,
-    /// The shortest time a batch has taken.
+    /// The duration of the fastest batch so far.
     best: Duration,
 }
 
@@ -206,7 +212,7 @@ impl Default for DeliveryPacer {
 }
 
 impl DeliveryPacer {
-    /// Takes in how long a batch took; gives how long to leave the member to others.
+    /// Adjusts the window after a batch that lasted `took`. Returns the pause before the next batch.
     fn record_batch(&mut self, took: Duration, is_busy: bool) -> Duration {
         self.best = self.best.min(took);
         if is_busy || took > self.best.saturating_mul(SLOWDOWN_MAX) {

@@ -1,4 +1,4 @@
-//! Owns the list of exchanges that changed something here, the last of them in order. Refuses to grow without bound.
+//! A bounded log of the most recent anti-entropy exchanges that changed local data.
 
 use std::collections::VecDeque;
 
@@ -7,23 +7,23 @@ use chinwag_merkle::TreeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Exchanges that are kept.
+/// The number of exchanges retained.
 const RETAINED_MAX: usize = 1024;
 
-/// An exchange of anti-entropy that changed something on this member.
+/// An anti-entropy exchange that changed data on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepairLogEntry {
-    /// When it first did.
+    /// The instant of the exchange's first change.
     pub at: Instant,
-    /// With which member.
+    /// The name of the peer.
     pub peer: String,
-    /// Over which partition.
+    /// The partition that was exchanged.
     pub partition: u16,
-    /// Key states that it changed here.
+    /// The number of local key states that the exchange changed.
     pub keys: u64,
 }
 
-/// The exchanges that changed something since the member's start.
+/// The most recent exchanges that changed local data.
 #[derive(Debug, Default)]
 pub(crate) struct RepairLog(Mutex<RepairLogState>);
 
@@ -41,12 +41,13 @@ struct RetainedExchange {
     keys: u64,
 }
 
-/// Where an exchange stands in the list, once it has changed something.
+/// The position of an exchange in the log, or `None` until the exchange has changed a key.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RepairLogPosition(Option<u64>);
 
 impl RepairLog {
-    /// Notes that the exchange at `position`, which is with a member and over a tree, changed one key more.
+    /// Counts one more changed key for the exchange at `position`, and adds an entry if the exchange has
+    /// none.
     pub(crate) fn record_change(&self, position: &mut RepairLogPosition, peer: NodeId, group: TreeId) {
         let mut log = self.0.lock();
         let first_retained = log.total - log.retained.len() as u64;
@@ -63,7 +64,7 @@ impl RepairLog {
         log.total += 1;
     }
 
-    /// Those that are kept, in the order in which they first changed something.
+    /// Returns the retained entries, in the order of their first change.
     pub(crate) fn entries(&self, name: impl Fn(NodeId) -> String) -> Vec<RepairLogEntry> {
         let entry = |&RetainedExchange { at, peer, group, keys }: &RetainedExchange| RepairLogEntry {
             at,

@@ -1,9 +1,15 @@
-//! Brings replicas together again: hints after an absence, anti-entropy always. Read repair is the coordinator's.
+//! Background repair of divergent replicas: hinted handoff, anti-entropy and ownership handoff. Read repair
+//! is part of the coordinator.
 //!
-//! Reading order: `anti_entropy` (which partitions differ), `exchange` (what differs in one, and swapping it), `collisions` (many
-//! keys at one position), `handoff` (partitions that
-//! change hands), `state_transfer` (their registers), `recovery` (disk damage), `on_demand` (what sessions wait for), `hints`, `scrubber` (trees and records beside the traffic), and what is kept of it all: `exchange_status`,
-//! `log`, `throttle`.
+//! Reading order:
+//!
+//! - `anti_entropy` finds the replica groups that differ, and `exchange` repairs one of them. `collisions`
+//!   handles many keys at one ring position.
+//! - `handoff` streams partitions during a rebalance, and `state_transfer` copies their registers.
+//! - `hints` implements hinted handoff.
+//! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
+//! - `on_demand` repairs the replica groups that sessions are waiting for.
+//! - `exchange_status`, `log` and `throttle` track and limit this work.
 
 pub(crate) mod anti_entropy;
 mod collisions;
@@ -39,11 +45,11 @@ use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
 use exchange_status::ExchangeStatus;
 use log::RepairLog;
 
-/// This member's part in keeping replicas alike.
+/// The state that a node's background repair tasks share.
 #[derive(Debug)]
 pub(crate) struct RepairService {
     pub(crate) counters: Arc<RepairCounters>,
-    /// When trees were last equal to those of other members.
+    /// The result of the last comparison of each replica group with each peer.
     pub(crate) exchange_status: ExchangeStatus,
     config: Arc<Config>,
     context: Arc<NodeContext>,
@@ -51,23 +57,23 @@ pub(crate) struct RepairService {
     replica: Arc<Replica>,
     store: Arc<Store>,
     exchanges: ExchangeContext,
-    /// One round at a time that this member opened.
+    /// Limits this node to starting one anti-entropy round at a time.
     round_permit: Semaphore,
-    /// Requests being answered: hints make way for them.
+    /// The requests in flight. Hint delivery slows down while there are any.
     request_tasks: TaskGroup,
 }
 
-/// What repair has done since the member's start.
+/// Repair counters since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct RepairCounters {
     pub(crate) hints_delivered: Counter,
-    /// Rounds that this member opened.
+    /// The number of anti-entropy rounds that this node started.
     pub(crate) rounds: Counter,
     pub(crate) keys_repaired: Counter,
     pub(crate) tombstones_purged: Counter,
-    /// Keys that others own by now.
+    /// The number of keys dropped after they were handed off to their new primaries.
     pub(crate) keys_dropped: Counter,
-    /// Of exchanges that this member opened, in both directions.
+    /// The bytes sent and received in exchanges that this node started.
     pub(crate) bytes: Counter,
     pub(crate) round_trips: Counter,
 }
@@ -111,12 +117,13 @@ impl RepairService {
         self.exchanges.throttle.set_bandwidth(bytes_per_second);
     }
 
-    /// What exchanges changed here.
+    /// Returns the log of exchanges that changed local data.
     pub(crate) fn log(&self) -> &RepairLog {
         &self.exchanges.log
     }
 
-    /// Opens an exchange with another member, over a tree as of a cut, from `start` on.
+    /// Runs an exchange of one replica group with a peer as of `cutoff`, beginning at the ring position
+    /// `start`.
     async fn exchange(
         &self,
         peer: NodeId,
@@ -131,7 +138,7 @@ impl RepairService {
         self.exchanges.initiate(peer, opening, stream::frames(reader), writer, start, on_clock).await
     }
 
-    /// Serves an exchange that another member opened with `opening`; `None` if what came over it is no exchange.
+    /// Serves an exchange that a peer started with the frame `opening`. Returns `None` on a protocol error.
     pub(crate) async fn respond(
         &self,
         opening: &Bytes,
@@ -154,7 +161,8 @@ impl RepairService {
         (!is_protocol_error).then_some(())
     }
 
-    /// Tells the store what another member has seen of a tree, in the life in which it is known now.
+    /// Records a peer's replica clock of `group` for tombstone garbage collection, under the peer's current
+    /// generation.
     fn record_peer_clock(&self, group: TreeId, peer: NodeId, clock: &DotSet) {
         if let Some(generation) = self.generation_of(peer) {
             self.store.record_peer_clock(group, generation, clock);

@@ -1,6 +1,7 @@
-//! Trees that a session waits for are exchanged with their other owners at once, without a cut and out of turn. That brings what only
-//! a new owner has, or one that the session's coordinator cannot reach. However many reads wait, one exchange runs for each tree
-//! and owner.
+//! On-demand repair: a replica group that a session is waiting for is exchanged with its other primaries
+//! immediately, without a cutoff and outside the anti-entropy rounds. This fetches versions that only a new
+//! primary has, or that only a primary has which the session's coordinator cannot reach. At most one exchange
+//! runs per group and primary, however many reads are waiting.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use tokio::time::sleep;
 use super::RepairService;
 use super::anti_entropy::{CONCURRENT_EXCHANGES_MAX, reconcile};
 
-/// The least time between two pulls of a tree from one owner.
+/// The minimum time between two on-demand exchanges of one replica group with one primary.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Pulls until the member stops.
+/// Runs on-demand repairs until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
     repair.context.run_until_cancelled(serve(&repair)).await;
 }
@@ -37,7 +38,7 @@ async fn serve(repair: &RepairService) {
         let (view, me) = (repair.cluster.view(), repair.cluster.me);
         for group in groups {
             for primary in view.reachable_primaries(group).into_iter().filter(|&it| it != me) {
-                // A read that is passed over asks again.
+                // If this request is skipped, the waiting read repeats it.
                 let has_capacity =
                     in_flight.iter().filter(|(_, peer)| *peer == primary).count() < CONCURRENT_EXCHANGES_MAX;
                 if has_capacity && in_flight.insert((group, primary)) {

@@ -1,5 +1,6 @@
-//! The bytes of a page of key states in an exchange. Of small values a third would be positions and the same few actors again and
-//! again: a position is left out where the key tells it, and the rest is compressed (LZ4).
+//! The wire encoding of a page of key states in an exchange. With small values, a third of a plain encoding
+//! would be ring positions and repeated actor ids. A position is therefore omitted if it can be computed from
+//! the key, and the page is compressed with LZ4.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::exchange::ExchangeError;
 /// Keys with their states.
 pub(super) type KeyStates = Vec<(StoreKey, Arc<KeyState>)>;
 
-/// A key's bucket, its position unless that is its MD5, the key, and its state.
+/// A key's bucket, its position (`None` if that is the MD5 hash of the key), the key, and its state.
 type PageEntry = (BucketId, Option<u128>, Bytes, Arc<KeyState>);
 
 fn md5(key: &[u8]) -> u128 {

@@ -1,7 +1,8 @@
-//! Recovery from disk damage that is found while the node runs.
+//! Recovery from disk corruption that is detected while the node runs.
 //!
-//! The engine scrubs and salvages its files in the background. This task passes the resulting losses to the store, and
-//! rebuilds the index. The tasks in `handover` and `refill` then copy the lost keys and votes from other replicas.
+//! The engine scrubs and salvages its files in the background. This task passes the resulting losses to the
+//! store and rebuilds the index. Ownership handoff and state transfer then copy the lost keys and votes from
+//! other replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const POLL: Duration = Duration::from_millis(250);
 const REBUILD_PAUSE: Duration = Duration::from_millis(5);
 /// The SSTable bytes that the scrubber may verify per [`POLL`]: 1 MiB per second.
 const SCRUB_BYTES: u64 = 256 << 10;
-/// The scrubber leaves the disk to the start-up for this long.
+/// The delay before the scrubber starts, so that it does not compete with startup for the disk.
 const SCRUB_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.

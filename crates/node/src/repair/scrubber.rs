@@ -1,5 +1,6 @@
-//! Keeps the trees true beside the traffic: scans what is in doubt after a crash, saves sums, and walks over all records
-//! for ever, looking for rot. Has an idle store give memory back. Refuses to take more than a small share of the member's time.
+//! The scrubber: keeps the Merkle trees consistent with the stored records while the node serves requests. It
+//! rebuilds dirty leaves after a crash, checkpoints the digests, and continuously reads all records to detect
+//! corruption. It also makes an idle store release memory. It uses only a small share of the node's time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,22 +10,23 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::RepairService;
 
-/// The walk goes on this often.
+/// The interval between scrub steps.
 const TICK: Duration = Duration::from_secs(1);
-/// Leaves read at each tick: a million keys in an hour and a half.
+/// The number of leaves read per step, which covers a million keys in an hour and a half.
 const SCRUB_LEAVES: usize = 4;
-/// Leaves scanned at once while some are in doubt, and the pause after it: a million keys in about half a minute.
+/// The number of dirty leaves rebuilt per step. With `REBUILD_PAUSE` between steps, a million keys take about
+/// half a minute.
 const REBUILD_LEAVES: usize = 16;
 const REBUILD_PAUSE: Duration = Duration::from_millis(20);
-/// Sums are saved this often.
+/// The interval between checkpoints of the Merkle digests.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Tends the trees until the member stops.
+/// Runs the scrubber until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
     repair.context.run_until_cancelled(run_scrubber(&repair)).await;
 }
 
-/// Scans all that is in doubt, at once.
+/// Rebuilds all dirty Merkle leaves without pausing.
 pub(super) async fn rebuild_dirty_leaves(repair: &RepairService) -> Result<(), ReadError> {
     while repair.store.rebuild_dirty_leaves(REBUILD_LEAVES)? {
         tokio::task::yield_now().await;
@@ -56,7 +58,8 @@ async fn run_scrubber(repair: &RepairService) {
     }
 }
 
-/// The watch over the store says what is wrong with it; here the next tick tries again.
+/// Logs an error at debug level and discards it. The store's health check reports persistent failures, and
+/// the next step retries.
 fn ok_or_log<T, E: std::fmt::Display>(outcome: Result<T, E>) -> Option<T> {
     outcome.inspect_err(|error| tracing::debug!(%error, "trees cannot be tended now")).ok()
 }

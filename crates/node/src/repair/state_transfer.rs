@@ -1,8 +1,11 @@
-//! Registers that change hands, or were lost here: an acceptor copies others before it votes, and a former one drops its copy.
-//! Whom it copies is `Configuration::transfer_sources`' to say.
+//! State transfer for registers. A node that becomes an acceptor, or has lost its acceptor state, copies the
+//! state of other acceptors before it votes. A former acceptor drops its copy.
+//! `Configuration::transfer_sources` chooses the acceptors to copy from. This is the membership change of
+//! Rystsov, "CASPaxos: Replicated State Machines without logs" (2018), applied per replica group.
 //!
-//! An acceptor with disk damage copies in the same way. If too few acceptors are whole, it asks all of them, and
-//! `Configuration::copies_to_merge` decides for each key range whether their partial copies are enough.
+//! An acceptor with a corrupt disk recovers in the same way. If too few acceptors are intact, it fetches from
+//! all of them, and `Configuration::copies_to_merge` decides for each key range whether their partial copies
+//! are enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,17 +25,17 @@ use crate::cluster::topology::PendingAcceptor;
 use crate::cluster::wire::{FetchRegistersResponse, PeerResponse};
 use crate::key_location::to_replica_group;
 
-/// The pause after a pass that left something: it doubles from the first to the longest.
+/// The initial pause after a pass that left work unfinished. The pause doubles up to `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The most trees that are copied at once.
+/// The maximum number of replica groups that are transferred concurrently.
 const CONCURRENT_TRANSFERS_MAX: usize = 32;
-/// How long a page may take, beside those of the other trees.
+/// The timeout for fetching one page, which competes with the pages of the other groups.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest pause before partial copies that were not enough are fetched again.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Why a tree was not copied.
+/// The reason why the state transfer of a replica group failed.
 #[derive(Debug, thiserror::Error)]
 enum StateTransferError {
     #[error("{0} does not give its copy: {1}")]
@@ -73,7 +76,7 @@ impl TransferFailures {
     }
 }
 
-/// Refills and drops until the member stops.
+/// Transfers and drops acceptor state until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
     let cluster = &repair.cluster;
     let working = async {
@@ -108,8 +111,9 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
     repair.context.run_until_cancelled(working).await;
 }
 
-/// Takes the seats that can be taken with those that are there, first the ones that proposers wait for. Sources that `failed` in the
-/// last pass are avoided.
+/// Transfers the pending replica groups for which enough sources are reachable, and promotes this node to
+/// their acceptor. Groups that proposers are waiting for go first. Sources that failed in the last pass are
+/// avoided.
 async fn transfer_pending(
     repair: &RepairService,
     mut pending: Vec<PendingAcceptor>,
@@ -159,7 +163,8 @@ async fn transfer_pending(
     }
 }
 
-/// Copies a tree stretch by stretch. Nothing of its own goes before all sources have given that stretch: it may be the last copy.
+/// Transfers one replica group, one key range at a time. Local state in a range is dropped only after all
+/// sources have sent that range, because it may be the last copy.
 async fn transfer_group(
     repair: &RepairService,
     pending: PendingAcceptor,
@@ -189,11 +194,11 @@ async fn transfer_group(
             );
         }
         let merged = merged.ok_or(StateTransferError::TooFewCopies)?;
-        // What it has from earlier times may have been deleted and forgotten since.
+        // Stale local records may belong to registers that have since been deleted and garbage collected.
         if (!merged.contains(&me) || is_salvaged) && !TopologyRule::DiscardStaleState.is_disabled() {
             registers.drop_range(group, after, until.as_ref(), is_salvaged).await?;
         }
-        // Its floor is written anew even without a source: it may be damaged.
+        // Rewrite the local GC watermark even if there is no source, because it may be corrupt.
         let mut commit =
             registers.merge_records(group, Vec::new(), GcWatermark::default(), repair.context.now_ms())?;
         for (_, FetchRegistersResponse { page, gc_watermark, .. }) in
@@ -201,7 +206,7 @@ async fn transfer_group(
         {
             commit = registers.merge_records(group, page.records, gc_watermark, repair.context.now_ms())?;
         }
-        // After a failure nothing more is taken, a seat neither.
+        // After a failed commit the store rejects all writes, including the promotion to acceptor.
         commit.await.ok();
         after = until;
         if after.is_none() {
@@ -235,8 +240,8 @@ async fn fetch_page(
     }
 }
 
-/// A page as other nodes see it. A range with lost votes is described as vacant, and an uncertain one as damaged. Nodes of
-/// version 0.1.1 reject both.
+/// Converts a page to the form that peers see. A range with lost votes is reported as having no state, and an
+/// uncertain range as corrupt. Nodes of version 0.1.1 reject both.
 fn to_response(
     status: AcceptorStatus,
     (page, gc_watermark, integrity): (RegisterPage<RegisterRecord>, GcWatermark, VoteIntegrity),
@@ -248,11 +253,12 @@ fn to_response(
     FetchRegistersResponse { status, page, gc_watermark }
 }
 
-/// Drops the registers that other nodes own by now. Returns false if some must be kept for the time being.
+/// Drops the registers that other nodes now own. Returns false if some must be kept for now.
 async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
     let (cluster, registers) = (&repair.cluster, &repair.replica.registers);
     let groups = registers.tables.groups()?;
-    // Nobody waited for a removed node, so it may have the last copy. It asks whether the owners have their own.
+    // The cluster did not wait for a removed node, so that node may hold the last copy. It first checks that
+    // the primaries have theirs.
     let is_removed = cluster.view().configuration.ring_status(cluster.me) == Some(RingStatus::Removed);
     let primaries = groups
         .iter()
@@ -276,7 +282,8 @@ async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
     Ok(is_done)
 }
 
-/// Answers one that copies, once the page is durable, and the configuration by which this member refuses earlier proposers.
+/// Serves one page of a state transfer. Responds once the page is durable, along with the configuration under
+/// which this node rejects earlier proposers.
 pub(crate) async fn serve(
     repair: &RepairService,
     group: TreeId,

@@ -1,4 +1,5 @@
-//! The stream that an exchange runs over: its frames, paid for from the budget and counted. Refuses to know what they mean.
+//! The stream of an anti-entropy exchange: sends and receives frames, throttles them, and counts bytes and
+//! round trips.
 
 use std::time::Duration;
 
@@ -12,32 +13,32 @@ use super::page::{self, KeyStates};
 use super::throttle::RepairThrottle;
 use crate::cluster::wire::ExchangeFrame;
 
-/// The other side gets this long for one step: it may have to wait for its budget a few times.
+/// The timeout for the peer's next frame. The peer may have to wait for its throttle several times.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The call number of all frames after the opening one.
 const CALL: u64 = 1;
 
 pub(super) type InboundFrames = BoxStream<'static, Result<Frame, FrameError>>;
 
-/// The frames of a stream as they come.
+/// Returns the frames of `reader` as a stream.
 pub(super) fn frames(reader: FrameReader) -> InboundFrames {
     let next = async |mut reader: FrameReader| reader.next().await.transpose().map(|frame| (frame, reader));
     stream::unfold(reader, next).boxed()
 }
 
-/// The two halves of an exchange's stream, and what went over it.
+/// Both halves of an exchange's stream, with traffic counters.
 pub(super) struct ExchangeStream<'a> {
     throttle: &'a RepairThrottle,
     frames: InboundFrames,
     writer: FrameSender,
     pub(super) bytes: u64,
-    /// How often the direction changed.
+    /// The number of times that the direction of traffic has changed.
     pub(super) turns: u64,
     sent_last: bool,
 }
 
 impl<'a> ExchangeStream<'a> {
-    /// A stream on which the initiator has spoken.
+    /// Wraps a stream on which the initiator has sent the opening frame.
     pub(super) const fn new(
         throttle: &'a RepairThrottle,
         frames: InboundFrames,
@@ -50,7 +51,7 @@ impl<'a> ExchangeStream<'a> {
         if states.is_empty() { Ok(()) } else { self.send(&ExchangeFrame::States(page::pack(states)?)).await }
     }
 
-    /// Sends a frame, when the budget of repair allows.
+    /// Sends a frame once the repair throttle allows it.
     pub(super) async fn send(&mut self, frame: &ExchangeFrame) -> Result<(), ExchangeError> {
         let body = codec::encode(frame);
         if body.len() > codec::MESSAGE_BYTES_MAX {

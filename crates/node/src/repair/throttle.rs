@@ -1,4 +1,5 @@
-//! Owns how much of a member's network and of its thread repair may take. Refuses to stop it: what is late is done slowly.
+//! The repair throttle: limits the bandwidth and CPU time that background repair takes from foreground
+//! requests. It slows repair down but never stops it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -9,23 +10,24 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::foreground_load::ForegroundLoad;
 
-/// While there are requests, repair has this much less of the network.
+/// While the node is serving requests, the repair bandwidth is divided by this factor.
 const BUSY_BANDWIDTH_DIVISOR: u32 = 4;
-/// While there are requests, repair rests this many times as long as it has worked: they wait for the same thread. `cargo bench
-/// -p chinwag --bench repair` shows what that does to them: with 7, their 99th percentile grew by up to a half.
+/// While the node is serving requests, repair pauses for this multiple of the time it has worked, because
+/// both share one thread. `cargo bench -p chinwag --bench repair` measures the effect: with a factor of 7,
+/// the requests' 99th percentile latency grew by up to a half.
 const BUSY_PAUSE_FACTOR: u32 = 24;
-/// While there are requests, the steps of a move begin this far apart. However little they carry, several at once keep requests
-/// waiting: `cargo bench -p chinwag --bench moves` shows it.
+/// While the node is serving requests, the exchanges of a rebalance start this far apart. Several concurrent
+/// exchanges delay requests however little data they carry, as `cargo bench -p chinwag --bench moves` shows.
 const SPACING: Duration = Duration::from_millis(40);
-/// Nothing waits longer, however much it is: the other side would give up.
+/// The maximum delay that the throttle imposes. A longer one would make the peer time out.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What all exchanges may take together, both those this member opens and those it serves.
+/// The rate limit shared by all exchanges, both those that this node starts and those that it serves.
 #[derive(Debug)]
 pub(crate) struct RepairThrottle {
     bytes_per_second: AtomicU64,
     foreground_load: Arc<ForegroundLoad>,
-    /// When what was taken so far is paid for.
+    /// The instant until which earlier charges delay further work.
     busy_until: Mutex<Option<Instant>>,
 }
 
@@ -38,7 +40,7 @@ impl RepairThrottle {
         self.bytes_per_second.store(bytes_per_second.max(1), Relaxed);
     }
 
-    /// Waits until what was taken before is paid for, and charges `bytes` to be sent.
+    /// Waits until earlier charges have been paid off, and charges for `bytes` that are about to be sent.
     pub(crate) async fn charge_bytes(&self, bytes: usize) {
         let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second.load(Relaxed);
         let cost = |is_busy| Duration::from_nanos(nanos) * if is_busy { BUSY_BANDWIDTH_DIVISOR } else { 1 };
@@ -46,14 +48,15 @@ impl RepairThrottle {
         sleep_until(start).await;
     }
 
-    /// Lets requests go first, if there are any, before another step begins.
+    /// Pauses before the next exchange if the node is serving requests.
     pub(crate) async fn yield_to_requests(&self) {
         if self.foreground_load.is_busy() {
             sleep(SPACING).await;
         }
     }
 
-    /// Makes up for a stretch of work that kept the member's thread since `began`.
+    /// Charges for work that has occupied the node's thread since `began`, and waits until the charge is paid
+    /// off.
     pub(crate) async fn charge_work(&self, began: Instant) {
         let took = began.elapsed();
         let pause = |is_busy| if is_busy { took * BUSY_PAUSE_FACTOR } else { Duration::ZERO };
@@ -61,8 +64,8 @@ impl RepairThrottle {
         sleep_until(end).await;
     }
 
-    /// Charges what it costs, which depends on whether there are requests; when what was charged before is paid for, and
-    /// when this is.
+    /// Adds a charge, whose `cost` depends on whether the node is serving requests. Returns the instants at
+    /// which the earlier charges and this one are paid off.
     fn charge(&self, cost: impl FnOnce(bool) -> Duration) -> (Instant, Instant) {
         let now = Instant::now();
         let mut busy_until = self.busy_until.lock();

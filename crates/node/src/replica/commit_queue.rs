@@ -1,5 +1,5 @@
-//! What waits until a write is durable, in the order in which it was written: the answers to those who asked for it. One
-//! task waits for all of them, so that what becomes durable together is answered together.
+//! The queue of callbacks that wait for writes to become durable, in write order. One task waits for all of
+//! them, so the writes of one group commit are acknowledged together.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,16 +12,16 @@ use tokio::time::sleep;
 
 use super::Replica;
 
-/// How often the disk is asked whether it hangs, while something waits for it.
+/// The interval at which a waiting write checks whether the disk has stalled.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What is told whether a write is durable, or why not.
+/// A callback that is told that a write is durable, or why it failed.
 type CommitCallback = Box<dyn FnOnce(Result<(), String>) + Send>;
 
-/// Commits, and what follows each.
+/// The pending commits, each with its callback.
 #[derive(Default)]
 pub(super) struct CommitQueue {
-    /// None once the member stops.
+    /// `None` once the node has stopped.
     waiting: Mutex<Option<VecDeque<(Commit, CommitCallback)>>>,
     not_empty: Notify,
 }
@@ -44,8 +44,8 @@ impl CommitQueue {
 }
 
 impl Replica {
-    /// Calls `callback` with what came of a commit, as [`until_durable`](Self::until_durable) says it: at once if that is known, and
-    /// never if the member stops before.
+    /// Calls `callback` with the result that [`Replica::until_durable`] would return for `commit`. The call
+    /// is immediate if the result is already known, and never happens if the node stops first.
     pub(crate) fn on_durable(
         &self,
         commit: Commit,
@@ -62,7 +62,7 @@ impl Replica {
         }
     }
 
-    /// Waits for the disk, for everybody, until the member stops.
+    /// Waits for each queued commit and runs its callback, until the node stops.
     pub(crate) async fn run_commit_queue(&self) {
         let queue = &self.commit_queue;
         let watching = async {
@@ -76,11 +76,12 @@ impl Replica {
         };
         let never: Option<()> = self.context.run_until_cancelled(watching).await;
         debug_assert!(never.is_none());
-        // What waits holds on to those who asked.
+        // Drop the callbacks, which keep their requests alive.
         drop(self.commit_queue.waiting.lock().take());
     }
 
-    /// Waits until a write is durable. One that waits for a disk that hangs has failed, although it may become durable yet.
+    /// Waits until a write is durable. Fails if the disk stalls, although the write may still become durable
+    /// later.
     pub(crate) async fn until_durable(&self, commit: Commit) -> Result<(), String> {
         tokio::select! {
             biased;
@@ -89,7 +90,7 @@ impl Replica {
         }
     }
 
-    /// Waits until the disk has not answered for too long, and says so.
+    /// Waits until the disk has stalled, and returns the error message.
     async fn disk_stalled(&self) -> String {
         loop {
             if let Err(error @ AdmissionError::Stalled { .. }) = self.store.admit() {

@@ -1,5 +1,7 @@
-//! This member's hybrid logical clock: the stamps it gives to versions in buckets of kind `lww`, and those it takes. Owns no
-//! judgement of a version: the store asks it for the time.
+//! The node's hybrid logical clock (HLC), which issues the timestamps of last-writer-wins buckets. See
+//! Kulkarni, Demirbas, Madappa, Avva and Leone, "Logical Physical Clocks and Consistent Snapshots in Globally
+//! Distributed Databases" (2014). The physical component is cluster time. The store reads this clock and
+//! decides which version wins.
 
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::cluster_time::{ClusterTime, SKEW_MAX};
 
-/// The latest stamp that was given or taken, and the time.
+/// A hybrid logical clock: cluster time, and the highest timestamp issued or observed so far.
 #[derive(Debug)]
 pub(crate) struct HybridLogicalClock {
     cluster_time: Arc<ClusterTime>,
@@ -20,7 +22,8 @@ impl HybridLogicalClock {
         Self { cluster_time, latest: Mutex::default() }
     }
 
-    /// Takes a stamp that was given here or elsewhere, so that the next is above it. One from too far ahead moves nothing.
+    /// Observes a local or remote timestamp, so that the next one issued is higher. A timestamp too far in
+    /// the future is ignored.
     pub(crate) fn observe(&self, timestamp: HlcTimestamp) {
         let timestamp = timestamp.without_epoch();
         if timestamp <= max_timestamp_at(self.cluster_time.now_ms()) {
@@ -35,7 +38,7 @@ impl HlcSource for HybridLogicalClock {
         let now_us = self.cluster_time.now_us();
         let now_ms = now_us / 1000;
         let latest = *self.latest.lock();
-        // If the clock was set back, what was given before is from too far ahead now.
+        // If the clock was set back, earlier timestamps can now be too far in the future.
         let next = latest.map(HlcTimestamp::next).filter(|next| *next <= max_timestamp_at(now_ms));
         let current = HlcTimestamp::at_micros(now_us);
         next.map_or(current, |next| next.max(current))
@@ -50,7 +53,7 @@ impl HlcSource for HybridLogicalClock {
     }
 }
 
-/// The last stamp that a clock which is right can have given.
+/// Returns the highest timestamp that a correct clock can have issued at `now_ms`.
 fn max_timestamp_at(now_ms: u64) -> HlcTimestamp {
     HlcTimestamp::at(now_ms.saturating_add(u64::try_from(SKEW_MAX.as_millis()).unwrap_or(u64::MAX)))
 }

@@ -1,5 +1,5 @@
-//! This member's copy of the data, as requests use it: what it answers and takes in, the versions it gives, and whom it owes
-//! a write. Refuses to ask another member.
+//! The local replica as requests use it: it serves reads, merges writes, stores hints, and creates new
+//! versions. It never contacts a peer.
 
 mod commit_queue;
 pub(crate) mod hlc;
@@ -33,12 +33,12 @@ use hlc::HybridLogicalClock;
 use registers::RegisterAcceptor;
 use stability::StableVersions;
 
-/// What a sibling takes besides its value, at most: its dot and its length.
+/// An upper bound on the size of a sibling's overhead: its dot and its length.
 const SIBLING_OVERHEAD_BYTES: usize = 32;
-/// With so many siblings of a key there is a program that does not reconcile, and it is time to say so.
+/// The sibling count at which the node warns that some client does not resolve siblings.
 const SIBLING_WARNING_THRESHOLD: u64 = 25;
 
-/// The copy of this member.
+/// This node's replica of the data.
 #[derive(Debug)]
 pub(crate) struct Replica {
     me: NodeId,
@@ -46,14 +46,14 @@ pub(crate) struct Replica {
     store: Arc<Store>,
     hlc: Arc<HybridLogicalClock>,
     tracer: Option<Arc<dyn RequestTracer>>,
-    /// Members that miss a write for which no hint could be kept.
+    /// The peers that missed a write for which no hint could be stored.
     missed_writes: Mutex<BTreeSet<NodeId>>,
-    /// Trees that a session waits for, and the news that there are any.
+    /// The replica groups that sessions are waiting for, and the notification that the set is not empty.
     repair_requests: (Mutex<BTreeSet<TreeId>>, Notify),
     commit_queue: CommitQueue,
-    /// The most siblings that a put has left here.
+    /// The greatest number of siblings that a put has left on this node.
     pub(crate) peak_siblings: HighWaterMark,
-    /// Writes that came without the siblings that were here already.
+    /// The number of delta writes, which omit the siblings that this node already has.
     pub(crate) deltas: Counter,
     pub(crate) stable_versions: Arc<StableVersions>,
     pub(crate) registers: RegisterAcceptor,
@@ -83,13 +83,15 @@ impl Replica {
         }
     }
 
-    /// Tells this start from all others, also from those of a copy of the directory.
+    /// Returns an id that distinguishes this start from all others, including starts from a copy of the data
+    /// directory.
     pub(crate) fn boot_id(&self) -> u64 {
         self.store.identity().actor.0
     }
 
-    /// What this member knows of `key`, with what it keeps of it for absent primaries. If it holds nothing, the state has
-    /// no siblings, and a context of all that it has seen the end of. With it the element of the key's record, if that is all.
+    /// Reads `key`, merged with any hints stored for it. If the node has no record, the state has no siblings
+    /// and its causal context covers all superseded versions. Also returns the record's entry hash if no hint
+    /// contributed to the state.
     pub(crate) fn read(
         &self,
         key: &StoreKey,
@@ -116,12 +118,13 @@ impl Replica {
         Ok((Arc::new(hinted), None))
     }
 
-    /// As [`Replica::read`], without what it keeps for others.
+    /// Like [`Replica::read`], but ignores hints.
     pub(crate) fn read_without_hints(&self, key: &StoreKey) -> Result<Arc<KeyState>, ReadError> {
         self.store.read(key)
     }
 
-    /// The same with the clock of the key's tree, for a session. A hint may be of what has been deleted since.
+    /// Reads `key` for a session, together with its entry hash and the replica clock of its group. Hints are
+    /// ignored, because a hint may hold a version that has since been deleted.
     pub(crate) fn read_with_clock(
         &self,
         key: &StoreKey,
@@ -132,30 +135,32 @@ impl Replica {
         Ok(result)
     }
 
-    /// The state that `delta` stands for, if its other siblings are here.
+    /// Reconstructs the full state from `delta`. Returns `None` if this replica lacks the omitted siblings.
     pub(crate) fn expand_delta(&self, key: &StoreKey, delta: StateDelta) -> Option<KeyState> {
         delta.reconstruct(&*self.store.get(key).ok()??).inspect(|_| self.deltas.increment())
     }
 
-    /// Notes that a session waits for something of a tree.
+    /// Requests an on-demand repair of a replica group that a session is waiting for.
     pub(crate) fn request_repair(&self, group: TreeId) {
         self.repair_requests.0.lock().insert(group);
         self.repair_requests.1.notify_one();
     }
 
-    /// The trees that were wanted since the last call, once there are any.
+    /// Waits for repair requests, and returns the replica groups requested since the last call.
     pub(crate) async fn next_repair_requests(&self) -> BTreeSet<TreeId> {
         self.repair_requests.1.notified().await;
         std::mem::take(&mut self.repair_requests.0.lock())
     }
 
-    /// Makes the stamps of all further writes later than this one, unless it is from too far ahead.
+    /// Advances the HLC so that all further writes get timestamps after `timestamp`, unless `timestamp` is
+    /// too far in the future.
     pub(crate) fn observe_timestamp(&self, timestamp: HlcTimestamp) {
         self.hlc.observe(timestamp);
     }
 
-    /// Takes in `state`, or keeps it as a hint for an absent primary; returns once it is durable. A version whose stamp is
-    /// too far ahead does not count as stored: it is taken in, and stays until anything else is written.
+    /// Merges `state`, or stores it as a hint for the primary `hint_for`, and waits until it is durable. A
+    /// version whose timestamp is too far in the future is reported as an error. Such a version is not stored
+    /// as a hint, but is still merged, and then remains until any other version is written.
     pub(crate) async fn write(
         &self,
         key: &StoreKey,
@@ -172,7 +177,7 @@ impl Replica {
         self.until_durable(result.map_err(|error| error.to_string())??).await
     }
 
-    /// The same for who does not wait: `on_done` is told what came of it.
+    /// Like [`Replica::write`], but calls `on_done` with the result instead of waiting.
     pub(crate) fn write_with_callback(
         self: &Arc<Self>,
         key: &StoreKey,
@@ -193,7 +198,8 @@ impl Replica {
         }
     }
 
-    /// Takes in `state`, or keeps it as a hint; what resolves once it is durable, or why it does not count.
+    /// Merges `state` or stores it as a hint. Returns the commit to wait for, or the reason why the write
+    /// does not count.
     fn merge_or_store_hint(
         &self,
         key: &StoreKey,
@@ -239,7 +245,7 @@ impl Replica {
         format!("the version's stamp is {ahead:?} ahead of the cluster's time: compare the members' clocks")
     }
 
-    /// Gives a write its version, as the kind of its bucket has it.
+    /// Creates the new version for a put, according to the bucket's kind.
     pub(crate) fn put(
         &self,
         location: &KeyLocation,
@@ -265,7 +271,8 @@ impl Replica {
         Ok(written)
     }
 
-    /// Warns once of keys whose siblings pile up.
+    /// Records a key's sibling count, and warns the first time that any key reaches
+    /// `SIBLING_WARNING_THRESHOLD`.
     fn record_sibling_count(&self, bucket: &str, siblings: usize) {
         let previous_peak = self.peak_siblings.value();
         self.peak_siblings.record(siblings);
@@ -280,30 +287,32 @@ impl Replica {
         }
     }
 
-    /// The last stamp that can have been given by now; `None` while the cluster's time is not known.
+    /// Returns the highest timestamp that a correct clock can have issued by now, or `None` while cluster
+    /// time is unknown.
     pub(crate) fn max_timestamp(&self) -> Option<HlcTimestamp> {
         self.hlc.max_plausible()
     }
 
-    /// The first of these members that misses a write for which no hint could be kept: it is the next to be compared with.
+    /// Returns the first of `peers` that missed a write for which no hint could be stored. Anti-entropy
+    /// repairs that peer next.
     pub(crate) fn first_with_missed_writes(&self, peers: &[NodeId]) -> Option<NodeId> {
         let missed_writes = self.missed_writes.lock();
         peers.iter().copied().find(|it| missed_writes.contains(it))
     }
 
-    /// Notes that `peer` was compared with.
+    /// Records that anti-entropy has repaired `peer`.
     pub(crate) fn clear_missed_writes(&self, peer: NodeId) {
         self.missed_writes.lock().remove(&peer);
     }
 
-    /// Tells the witness, if there is one and the request is traced.
+    /// Reports a message event to the tracer, if there is one and the request is traced.
     pub(crate) fn trace_message(&self, trace: Option<u64>, replica: NodeId, event: TraceEvent) {
         if let (Some(trace), Some(tracer)) = (trace, &self.tracer) {
             tracer.on_message(trace, replica, event);
         }
     }
 
-    /// Tells the witness, if there is one, of what this replica took in.
+    /// Reports a merge that changed the key's versions to the tracer, if there is one.
     pub(crate) fn trace_merge(&self, key: &StoreKey, merged: &StoreMergeResult, source: MergeSource) {
         if let Some(tracer) = self.tracer.as_ref().filter(|_| merged.change == KeyStateChange::Versions) {
             let dots = merged.state.siblings().iter().map(|sibling| (sibling.dot.actor.0, sibling.dot.seq));
@@ -312,8 +321,8 @@ impl Replica {
     }
 }
 
-/// Refuses a put that would leave more siblings than its bucket allows, or than can travel together. One that reconciles
-/// them is taken.
+/// Rejects a put that would leave more siblings than the bucket allows, or more bytes than fit into one
+/// message. A put that supersedes all siblings is always accepted.
 fn check_siblings(
     location: &KeyLocation,
     state: &KeyState,
@@ -337,7 +346,7 @@ fn check_siblings(
     )))
 }
 
-/// A store that takes no write has changed nothing.
+/// Converts a store's write error to `Unavailable`, because a rejected write has changed nothing.
 fn cannot_write(error: &WriteError) -> ErrorResponse {
     ErrorResponse::unavailable(format!("the coordinating member cannot write: {error}"))
 }

@@ -1,5 +1,6 @@
-//! This member's votes on registers: loads them, has the rules applied, stores them. Refuses to know whether it may vote: whoever
-//! does holds that still for the time of a call.
+//! The storage side of a CASPaxos acceptor (Rystsov, "CASPaxos: Replicated State Machines without logs",
+//! 2018): loads a register's record, applies the acceptor rules, and stores the result. The caller must check
+//! that this node may vote, and keep that from changing during the call.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +16,15 @@ use parking_lot::Mutex;
 
 use crate::counters::Counter;
 
-/// The acceptor's side of all registers.
+/// This node's acceptor state for all registers.
 #[derive(Debug)]
 pub(crate) struct RegisterAcceptor {
     pub(crate) tables: RegisterStore,
-    /// Records that were dropped since the start because they held nothing.
+    /// The number of empty records that have been garbage collected since the start.
     pub(crate) collected: Counter,
-    /// As they are stored, once they were read.
+    /// A cache of the stored GC watermarks.
     gc_watermarks: Mutex<BTreeMap<TreeId, GcWatermark>>,
-    /// The trees that may have records without a value; `None` for all.
+    /// The replica groups that may have records without a value. `None` means all groups.
     gc_candidates: Mutex<Option<BTreeSet<TreeId>>>,
 }
 
@@ -37,7 +38,8 @@ impl RegisterAcceptor {
         }
     }
 
-    /// The answer to a proposer, and what it must wait for. `now_ms` is wall time in milliseconds.
+    /// Handles a proposer's request. Returns the response, and the commit that must be durable before the
+    /// response is sent. `now_ms` is the wall clock time.
     pub(crate) fn handle_request(
         &self,
         key: &RegisterKey,
@@ -66,19 +68,20 @@ impl RegisterAcceptor {
         Ok((effect.response, commit))
     }
 
-    /// A page of a replica group's votes for an acceptor to copy, the group's floor, and how far both can be trusted.
+    /// Returns a page of a replica group's votes for a state transfer, the group's GC watermark, and the
+    /// integrity of both.
     pub(crate) fn page(
         &self,
         group: TreeId,
         after: Option<Bytes>,
     ) -> Result<(RegisterPage<RegisterRecord>, GcWatermark, VoteIntegrity), ReadError> {
-        // The floor is read first, because reading a corrupt one changes the integrity of the first page.
+        // Read the watermark first, because reading a corrupt one changes the integrity of the first page.
         let gc_watermark = default_if_corrupt(self.gc_watermark(group))?;
         let (page, integrity) = self.tables.votes(group, after)?;
         Ok((page, gc_watermark, integrity))
     }
 
-    /// Merges another acceptor's votes into this node's. A corrupt record of its own counts as missing.
+    /// Merges another acceptor's votes into this node's. A corrupt local record counts as missing.
     pub(crate) fn merge_records(
         &self,
         group: TreeId,
@@ -120,7 +123,8 @@ impl RegisterAcceptor {
         }
     }
 
-    /// Drops the registers beyond `after` and up to `until`, or only the damaged ones, of a tree that this member does not vote on.
+    /// Drops the registers after `after` and up to `until`, or only the corrupt ones among them. This node
+    /// must not be voting on `group`.
     pub(crate) async fn drop_range(
         &self,
         group: TreeId,
@@ -134,12 +138,12 @@ impl RegisterAcceptor {
             if after.is_none() {
                 return Ok(());
             }
-            // After a failure the next read is refused.
+            // After a failed commit, the next read fails.
             commit.await.ok();
         }
     }
 
-    /// Drops all of such a tree.
+    /// Drops all registers of `group` and its GC watermark. This node must not be voting on `group`.
     pub(crate) async fn drop_group(&self, group: TreeId) -> Result<(), WriteError> {
         self.drop_range(group, None, None, false).await?;
         let mut batch = RegisterBatch::default();
@@ -148,7 +152,7 @@ impl RegisterAcceptor {
         self.tables.commit(batch).map(drop)
     }
 
-    /// The trees that may have got records without a value since the last call.
+    /// Returns and clears the set of replica groups that may have gained records without a value.
     pub(crate) fn take_gc_candidates(&self) -> Vec<TreeId> {
         let mut gc_candidates = self.gc_candidates.lock();
         let groups = gc_candidates.take().map(Vec::from_iter).or_else(|| self.tables.groups().ok());
@@ -209,7 +213,7 @@ pub(crate) fn has_value(record: &[u8]) -> bool {
     postcard::from_bytes::<RegisterRecord>(record).is_ok_and(|record| !is_absent(&record))
 }
 
-/// Replaces a corrupt record by the default. The store has marked its replica group as damaged by then.
+/// Replaces a corrupt record with the default. The store has already marked its replica group as corrupt.
 fn default_if_corrupt<T: Default>(read: Result<T, ReadError>) -> Result<T, ReadError> {
     match read {
         Err(ReadError::Corrupt { .. }) => Ok(T::default()),

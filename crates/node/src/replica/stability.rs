@@ -1,21 +1,22 @@
-//! Which versions nobody need wait for any more, as far as this member knows, and of which it would like to know. Refuses to
-//! find out: that is `requests/tokens.rs`'s.
+//! The versions known to be stable, which sessions no longer wait for, and the dependencies whose stability
+//! is still unknown. `SessionTokens` queries the primaries about the latter.
 
 use chinwag_storage::{Dependencies, KeyState, ReplicaClocks};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// What all its owners have seen, or was lost and given up.
+/// The versions that all their primaries have seen, or that were lost and abandoned.
 #[derive(Debug, Default)]
 pub(crate) struct StableVersions {
     clocks: Mutex<ReplicaClocks>,
-    /// What was left of floors since the last inquiry.
+    /// The dependencies that were found not to be stable since the last query.
     unstable: Mutex<Dependencies>,
     due: Notify,
 }
 
 impl StableVersions {
-    /// Drops what is settled, and has the rest inquired about; whether there is none.
+    /// Removes the stable versions from `dependencies`, and queues the rest for the next query. Returns true
+    /// if nothing is left.
     pub(crate) fn prune(&self, dependencies: &mut Dependencies) -> bool {
         dependencies.prune(&self.clocks.lock());
         let is_empty = dependencies.actors().len() == 0;
@@ -26,7 +27,8 @@ impl StableVersions {
         is_empty
     }
 
-    /// Whether a deleted key's record has nothing left to tell a session. Who sees that it is gone must see what came before.
+    /// Returns true if a deleted key's record may be purged, because all its dependencies are stable. A
+    /// session that observes the delete must also observe everything that preceded it.
     pub(crate) fn allows_purge(&self, state: &KeyState) -> bool {
         state
             .siblings()
@@ -34,7 +36,7 @@ impl StableVersions {
             .all(|it| Dependencies::decode(&it.dependencies).is_none_or(|mut it| self.prune(&mut it)))
     }
 
-    /// Waits until there is something to inquire about.
+    /// Waits until there are dependencies to query.
     pub(crate) async fn due(&self) {
         self.due.notified().await;
     }

@@ -1,4 +1,6 @@
-//! What an operator changes: who is a member, and which buckets there are. Puts it in the chain's words, and says what it moves.
+//! Operator commands that change the cluster configuration: join, decommission and remove nodes, and create
+//! or change buckets. Each command becomes a configuration change, and a ring change returns the resulting
+//! rebalance plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +18,11 @@ use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
 use crate::key_location::to_tree_id;
 
-/// The size of keys is estimated from so many keys of so many trees.
+/// The mean key size is estimated from this many keys in each of this many replica groups.
 const SAMPLE_SIZE: usize = 8;
 
 impl NodeService {
+    /// Proposes a ring change, unless it is a dry run, and returns the rebalance plan.
     pub(super) async fn change_ring(&self, request: &RingChange) -> Result<RebalancePlan, ErrorResponse> {
         let mut planned = None;
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
@@ -45,7 +48,8 @@ impl NodeService {
         })
     }
 
-    /// Lets the registers that have lost too many copies go on from what is left; returns their partitions.
+    /// Lets registers that have lost too many copies continue from the remaining state. Returns their
+    /// partitions.
     pub(super) async fn salvage(&self, dry_run: bool) -> Result<Vec<u16>, ErrorResponse> {
         let (view, reports) = self.cluster.collect_all_reports().await;
         let lost = view.configuration.lost_registers(&reports);
@@ -62,7 +66,7 @@ impl NodeService {
         Ok(lost.iter().map(|it| it.partition).collect::<BTreeSet<_>>().into_iter().collect())
     }
 
-    /// How much this member holds.
+    /// Returns this node's key counts and mean key size.
     pub(super) fn storage_usage(&self) -> StorageUsage {
         let groups = self.store.groups_with_data();
         let sampled = groups.iter().step_by(groups.len() / SAMPLE_SIZE + 1);
@@ -163,7 +167,8 @@ fn to_configuration_change(
     })
 }
 
-/// Who gains and loses what under a configuration. A tree is as large as its largest copy.
+/// Returns the partitions that each member gains and loses under `next`. A replica group's size is taken from
+/// its largest replica.
 fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUsage>) -> Vec<MemberMove> {
     let mut largest = BTreeMap::new();
     for StorageUsage { keys, bytes_per_key } in usage {
@@ -203,7 +208,8 @@ fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, E
     })
 }
 
-/// The next configuration with this bucket, if its table makes sense then.
+/// Returns the next configuration with `bucket` added or replaced. Fails if the resulting bucket table is
+/// invalid.
 fn with_bucket(
     view: &ClusterView,
     reports: &NodeReports,

@@ -1,5 +1,5 @@
-//! A question to all owners of a bucket, and whether enough of them have answered for every partition. Riak calls it a coverage query.
-//! Refuses to count a copy that is still being filled.
+//! Coverage queries, as in Riak: a request to all primaries of a bucket, and the check that enough of them
+//! responded for every partition. A replica that is still streaming does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,18 +21,18 @@ use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ScanRequest, ScanResponse};
 use crate::key_location::{required_replicas, to_tree_id};
 
-/// What the owners of a bucket said.
+/// The responses to a coverage query.
 pub(super) struct CoverageResult {
     view: Arc<ClusterView>,
     pub(super) bucket: Arc<Bucket>,
-    /// How many of each partition must have answered.
+    /// The number of responses required for each partition.
     required: usize,
-    /// Each with the partitions that it does not vouch for.
+    /// Each primary's response, with the partitions of which its replica is incomplete.
     pub(super) responses: BTreeMap<NodeId, Result<(ScanResponse, Vec<u16>), String>>,
 }
 
 impl CoverageResult {
-    /// For each partition, the owners whose answers count.
+    /// Returns, for each partition, the primaries whose responses count.
     pub(super) fn counted_replicas(&self) -> Vec<Vec<NodeId>> {
         placements(&self.view, &self.bucket)
             .map(|(group, placement)| self.counted_replicas_of(group, placement).collect())
@@ -46,7 +46,8 @@ impl CoverageResult {
         })
     }
 
-    /// Why these are too few in some partition, or in the `only` one that matters.
+    /// Returns an error message if too few primaries responded for some partition, or for the partition
+    /// `only` if that is set.
     pub(super) fn shortfall(&self, only: Option<u16>) -> Option<String> {
         let short = placements(&self.view, &self.bucket).filter(|&(group, placement)| {
             only.is_none_or(|partition| partition == group.partition)
@@ -69,7 +70,7 @@ impl CoverageResult {
     }
 }
 
-/// Who owns each partition of a bucket, in ring order.
+/// Returns the placement of each partition of a bucket, in ring order.
 pub(super) fn placements<'a>(
     view: &'a ClusterView,
     bucket: &Bucket,
@@ -82,7 +83,7 @@ pub(super) fn placements<'a>(
 }
 
 impl NodeService {
-    /// Asks each owner that reads go to.
+    /// Runs a scan on every read replica of the bucket.
     pub(super) async fn coverage_query(
         &self,
         coverage: &Coverage,
@@ -182,7 +183,8 @@ impl NodeService {
                     .watches
                     .read(id, &keys, after, view.members.contains_key(&reader).then_some(reader))
                     .map_err(|error| error.to_string())?;
-                // An offset that a crash takes back would make its watcher begin anew.
+                // Wait for durability: if a crash took back the returned offset, the watcher would have to
+                // start over.
                 self.replica.until_durable(self.store.barrier()).await?;
                 ScanResponse::ChangeLog(excerpt)
             }
@@ -190,7 +192,7 @@ impl NodeService {
         Ok((scanned, incomplete))
     }
 
-    /// A prefix as it is stored.
+    /// Converts a client's key prefix to its stored form.
     pub(super) fn stored_prefix(&self, prefix: &Bytes) -> Result<Bytes, ErrorResponse> {
         if self.config.parameters.key_space == KeySpace::Integers && !prefix.is_empty() {
             return Err(ErrorResponse::invalid("this cluster's keys are integers, which have no prefix"));
@@ -198,7 +200,7 @@ impl NodeService {
         self.stored_key(prefix)
     }
 
-    /// A key as it is stored; empty if none is given.
+    /// Converts a client's key to its stored form. An empty key stays empty.
     pub(super) fn stored_key(&self, key: &Bytes) -> Result<Bytes, ErrorResponse> {
         let stored = if key.is_empty() {
             Ok(Vec::new())
@@ -208,7 +210,7 @@ impl NodeService {
         stored.map(Bytes::from).map_err(|error| ErrorResponse::invalid(error.to_string()))
     }
 
-    /// A key as clients write it.
+    /// Converts a stored key to the form in which clients write it.
     pub(super) fn client_key(&self, key: &Bytes) -> Bytes {
         match self.config.parameters.key_space {
             KeySpace::Bytes => key.clone(),

@@ -1,4 +1,4 @@
-//! A page of a bucket's keys: the pages of all owners, merged.
+//! Key listing: merges the pages of all primaries into one page of a bucket's keys.
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
@@ -41,13 +41,14 @@ impl NodeService {
     }
 }
 
-/// The first keys, each with whether all witnesses of its partition have it, and after which key to go on.
+/// Returns the first `limit` keys, each with whether all counted replicas of its partition have it, and the
+/// key after which the next page starts.
 fn merge<'a>(
     pages: &[(NodeId, &'a IndexPage)],
     replicas: &[Vec<NodeId>],
     limit: usize,
 ) -> (Vec<(&'a Bytes, bool)>, Option<&'a Bytes>) {
-    // Of later keys some owner has not told yet.
+    // Beyond this key, some primary's page has ended and its keys are not known yet.
     let horizon = pages.iter().filter_map(|(_, page)| page.next.as_ref()).min();
     let mut entries = Vec::new();
     for (primary, page) in pages {

@@ -1,5 +1,5 @@
-//! What a member counts and measures of itself, gathered when somebody asks, from where each number lives. Owns the
-//! metrics' names, their order and what is said of them.
+//! The node's metrics: their names, order and help texts. Values are collected from the components on each
+//! request.
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::metrics::{Metric, MetricKind, MetricSample, sample};
@@ -15,7 +15,7 @@ use crate::repair::anti_entropy::owned_pairs;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::serve;
 
-/// All metrics of a member, in an order that never changes.
+/// Collects all metrics of a node, in a fixed order.
 pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
     let mut metrics = MetricsBuilder::default();
     requests(service, &mut metrics);
@@ -163,7 +163,7 @@ fn clocks(service: &NodeService, metrics: &mut MetricsBuilder) {
 }
 
 async fn membership_rejections(service: &NodeService, metrics: &mut MetricsBuilder) {
-    // A member that stops has no machine to ask any more.
+    // The gossip task has already exited if the node is stopping.
     let Some(stats) = service.cluster.gossip_stats().await else { return };
     metrics.gauge(
         "chinwag_membership_health",
@@ -425,7 +425,7 @@ fn queues(service: &NodeService, metrics: &mut MetricsBuilder) {
 }
 
 impl NodeService {
-    /// Its bounded queues, each with the most that ever waited in it.
+    /// Returns the node's bounded queues with their high-water marks.
     pub(crate) fn queue_loads(&self) -> Vec<QueueLoad> {
         let load = |name, high_water: &HighWaterMark, bound: usize| QueueLoad {
             name,
@@ -445,7 +445,7 @@ impl NodeService {
     }
 }
 
-/// Metrics in the making.
+/// A builder for the list of metrics.
 #[derive(Debug, Default)]
 struct MetricsBuilder(Vec<Metric>);
 

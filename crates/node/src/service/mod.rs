@@ -1,7 +1,9 @@
-//! Answers what arrives on streams, from clients and from other members: the one place that decides who may ask what.
+//! The request dispatcher for clients and peers. This is the only place that decides which role may send
+//! which request.
 //!
-//! `pages` are answers that take many messages; `metrics` is what a member says of itself, `status` of its
-//! cluster; `admin` is what an operator changes. `listing` and `watches` are about many keys, and ask all owners through `coverage`.
+//! `pages` serves dumps and backups. `metrics` reports on this node and `status` on the cluster. `admin`
+//! executes operators' changes. `listing` and `watches` cover many keys, and query all primaries through
+//! `coverage`.
 
 mod admin;
 mod coverage;
@@ -49,7 +51,7 @@ use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::DatagramCounters;
 use crate::transport::serve::StreamService;
 
-/// A running member: all its parts, and the doors through which it is asked.
+/// All components of a running node, and the listeners through which it receives requests.
 pub(crate) struct NodeService {
     pub(crate) config: Arc<Config>,
     pub(crate) context: Arc<NodeContext>,
@@ -63,23 +65,24 @@ pub(crate) struct NodeService {
 }
 
 impl fmt::Debug for NodeService {
-    /// All that is behind it would fill pages, and take seconds to compile.
+    /// Prints only the name. A derived implementation would print pages of output and take seconds to
+    /// compile.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Member").field("name", &self.config.name).finish_non_exhaustive()
     }
 }
 
-/// Where others come in.
+/// The node's endpoints, and the state for draining them at shutdown.
 #[derive(Debug)]
 pub(crate) struct Listeners {
-    /// For data and clients, and for gossip.
+    /// The data endpoint, for peers and clients, and the gossip endpoint.
     pub(crate) endpoints: [Endpoint; 2],
     pub(crate) datagrams: Arc<DatagramCounters>,
-    /// Requests being answered.
+    /// Tracks the requests in flight.
     pub(crate) request_tasks: TaskGroup,
-    /// Streams that have not said goodbye.
+    /// Tracks the streams that have not been closed gracefully yet.
     pub(crate) streams: TaskGroup,
-    /// No more requests are taken.
+    /// Cancelled when the node stops accepting requests.
     pub(crate) closing: CancellationToken,
 }
 
@@ -152,8 +155,8 @@ impl RequestHandler for NodeService {
 }
 
 impl NodeService {
-    /// Takes a member's request in hand that is not answered at once. Those for data are answered by whoever waits for the disk or the
-    /// replicas; the others have a task each.
+    /// Handles a peer request that cannot be served immediately. Data requests are completed by the commit
+    /// queue or the coordinator. Every other request gets its own task.
     fn handle_peer_request(self: &Arc<Self>, request: PeerRequest, reply: ReplyHandle) {
         let me = self.cluster.me;
         match request {
@@ -176,7 +179,8 @@ impl NodeService {
                 let (cluster, epoch_tag) = (self.cluster.clone(), view.epoch_tag(group));
                 self.replica.write_with_callback(&key, &state, hint_for, trace, move |stored| {
                     let response = match stored {
-                        // It may have waited for the time, and was stored after a new owner had copied.
+                        // The write may have waited for cluster time, and so may have been stored after a new
+                        // primary finished streaming.
                         Ok(()) if cluster.view().epoch_tag(group) != epoch_tag => PeerResponse::EpochMismatch,
                         Ok(()) => PeerResponse::Stored,
                         Err(reason) => PeerResponse::Failed(reason),
@@ -222,7 +226,7 @@ impl NodeService {
         }
     }
 
-    /// The answer to [`PeerRequest::Read`].
+    /// Serves a [`PeerRequest::Read`].
     fn handle_read(
         &self,
         key: &StoreKey,
@@ -257,7 +261,7 @@ impl NodeService {
         }
     }
 
-    /// The answer to a member that asks for no data; `None` if what it asked is nothing a member asks.
+    /// Serves a peer request that is not for data. Returns `None` on a protocol error.
     async fn handle_control_request(&self, request: PeerRequest) -> Option<PeerResponse> {
         Some(match request {
             PeerRequest::Time => PeerResponse::Time(self.cluster.time_response()),
@@ -325,7 +329,7 @@ impl NodeService {
         })
     }
 
-    /// What a write is refused with while the disk is full, or does not answer.
+    /// Returns the reason for rejecting writes if the disk is full or stalled.
     fn write_rejection_reason(&self) -> Option<String> {
         match self.store.admit() {
             Err(error @ (StoreRefusal::NoSpace { .. } | StoreRefusal::Stalled { .. })) => {
@@ -335,7 +339,8 @@ impl NodeService {
         }
     }
 
-    /// Takes a client's request in hand, likewise.
+    /// Handles a client request. Gets, puts and register operations go to the coordinator. Every other
+    /// request gets its own task.
     fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
         self.context.foreground_load.client_requests.increment();
         match request {
@@ -380,7 +385,7 @@ impl NodeService {
         }
     }
 
-    /// The answer to a client that does not ask for a key's data.
+    /// Serves a client request that does not access a key's data.
     async fn handle_admin_request(&self, request: Request) -> Result<Response, ErrorResponse> {
         match request {
             Request::Get { .. } | Request::Put { .. } | Request::Register(_) | Request::Changes(_) => {
@@ -450,7 +455,7 @@ impl NodeService {
         ))
     }
 
-    /// Whom reads ask for the keys of a bucket.
+    /// Returns the read replicas of every partition of a bucket.
     fn ring_info(&self, bucket: Option<&str>) -> Result<RingInfo, ErrorResponse> {
         let (view, parameters) = (self.cluster.view(), &self.config.parameters);
         let bucket = view.buckets()?.bucket(bucket)?;
@@ -471,7 +476,7 @@ impl NodeService {
     }
 }
 
-/// Answers another member.
+/// Sends a response to a peer.
 fn respond(reply: ReplyHandle, response: &PeerResponse) {
     reply.send(response, PeerResponse::failed);
 }

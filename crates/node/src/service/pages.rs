@@ -1,4 +1,4 @@
-//! All that a member holds, a page at a time: for whoever looks at it, and for a backup.
+//! Paged access to all data on a node, for dumps and backups.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use tokio::time::{Instant, sleep};
 
 use super::NodeService;
 
-/// Most records of one page of a dump.
+/// The maximum number of records in one page of a dump.
 const DUMP_PAGE: usize = 256;
 /// How long a page waits for the salvage of a corrupt file. It is shorter than a client's default timeout.
 const SALVAGE_TIMEOUT: Duration = Duration::from_secs(3);
 const SALVAGE_POLL: Duration = Duration::from_millis(100);
 
-/// Where a dump goes on: after a record, or after a hint.
+/// The position after which a dump continues: a record, or a hint for some target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum DumpCursor {
     Record(StoreKey),
@@ -27,7 +27,7 @@ enum DumpCursor {
 }
 
 impl NodeService {
-    /// Its records in order, then the hints it keeps.
+    /// Returns one page of a dump, which lists the node's records in order and then its hints.
     pub(super) async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, ErrorResponse> {
         let cursor = read_cursor(after)?;
         after_salvage(|| self.dump_page(cursor.clone())).await
@@ -72,7 +72,7 @@ impl NodeService {
         }
     }
 
-    /// Its records as they are on disk.
+    /// Returns one page of the node's records in their on-disk encoding.
     pub(super) async fn backup(&self, after: Option<Bytes>) -> Result<Response, ErrorResponse> {
         let cursor = read_cursor(after)?;
         let page = after_salvage(|| self.store.backup_page(cursor.as_ref())).await?;
@@ -92,7 +92,7 @@ async fn after_salvage<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, 
     }
 }
 
-/// Where a page begins: after what the client was given with the one before, or at the start.
+/// Decodes the cursor that the client received with the previous page. `None` starts from the beginning.
 fn read_cursor<T: DeserializeOwned>(after: Option<Bytes>) -> Result<Option<T>, ErrorResponse> {
     let cursor = after.map(|bytes| codec::decode(&bytes)).transpose();
     cursor

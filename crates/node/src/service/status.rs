@@ -1,4 +1,5 @@
-//! How the cluster stands, from what all members report. One that does not answer counts as holding nothing.
+//! Cluster status, assembled from the reports of all nodes. A node that does not respond is treated as
+//! holding no data.
 
 mod warnings;
 
@@ -23,7 +24,7 @@ use crate::cluster::view::ClusterView;
 use crate::cluster::wire::NodeSettings;
 use crate::coordinator::StalenessCounts;
 
-/// How long a member that has just reported may take to tell how stale it was, and its settings.
+/// The timeout for fetching the staleness statistics and settings of a node that has just reported.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeService {
@@ -58,7 +59,7 @@ impl NodeService {
         settings.map(|(flag, value)| (flag.to_owned(), value)).collect()
     }
 
-    /// The settings of each node in `reports` that tells them in time.
+    /// Fetches the settings of each node in `reports` that responds in time.
     async fn settings_of(&self, reports: &NodeReports) -> BTreeMap<NodeId, NodeSettings> {
         let requests = reports.keys().map(|&node| async move {
             if node == self.cluster.me {
@@ -69,7 +70,7 @@ impl NodeService {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Sums up how stale the answers of these members were.
+    /// Sums the staleness statistics of the nodes in `reports`.
     async fn staleness(&self, reports: &NodeReports) -> Vec<StaleReads> {
         let others = reports.keys().filter(|&&it| it != self.cluster.me);
         let responses =
@@ -88,11 +89,12 @@ impl NodeService {
     }
 }
 
+/// The reports and settings from which the status is computed.
 struct StatusSnapshot<'a> {
     view: &'a ClusterView,
     newest: &'a ClusterConfiguration,
     reports: NodeReports,
-    /// Of those that follow another chain.
+    /// The reports of nodes whose configuration has diverged from this node's.
     diverged: NodeReports,
     settings: BTreeMap<NodeId, NodeSettings>,
     /// The nodes whose wall clocks are wrong, and how far each is ahead.
@@ -164,18 +166,18 @@ impl StatusSnapshot<'_> {
         }
     }
 
-    /// Those that gossip takes for alive, and that never were members.
+    /// Returns the nodes that gossip considers alive and that have never been in the configuration.
     fn unjoined_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.view.reachable().filter(|&it| self.newest.ring_status(it).is_none())
     }
 
-    /// How many partitions have such a slot.
+    /// Returns the number of partitions that have a replica group for which `predicate` is true.
     fn partitions(&self, predicate: impl Fn(ReplicaGroup, &Placement) -> bool) -> u64 {
         let matching = self.newest.placements().filter(|&(group, placement)| predicate(group, placement));
         matching.map(|(group, _)| group.partition).collect::<BTreeSet<_>>().len() as u64
     }
 
-    /// Those that would answer a read of a slot now.
+    /// Returns the replicas that could serve a read of `group` now.
     fn serving_replicas(&self, group: ReplicaGroup, placement: &Placement) -> impl Iterator<Item = NodeId> {
         let can_serve = move |id: &NodeId| {
             self.newest.is_current_member(*id)

@@ -1,5 +1,6 @@
-//! Tells clients which keys have changed. The coordinator reads the journals of all owners, and each of them calls back once when its
-//! journal grows: no request waits between members. Refuses to keep anything of a client: its offsets travel with it.
+//! Watches: tells clients which keys have changed. The coordinator reads the change logs of all primaries,
+//! and each primary sends one notification when its log grows, so no request between nodes has to wait. Nodes
+//! keep no state per client, because each request carries its offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,17 +21,20 @@ use super::NodeService;
 use crate::buckets::ConflictPolicy;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
-/// Most requests that wait at one member, and for how long: their clients may have gone.
+/// The maximum number of watch requests that wait at one node.
 const WAITING_MAX: usize = 1024;
+/// The maximum duration of a wait, which is limited because the client may have disconnected.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The journals are read this often even if nobody calls back: a call may be lost, and so may an owner.
+/// The interval at which the change logs are read without a notification, because a notification or a primary
+/// can be lost.
 const RECHECK: Duration = Duration::from_secs(2);
-/// From a call back until the journals are read, so that the copies of one write are found together and told once. It doubles
-/// while only other keys change.
+/// The delay between a notification and the next read, so that the replicas of one write are found together
+/// and reported once. It doubles while only unwatched keys change.
 const LINGER: Duration = Duration::from_millis(10);
 const LINGER_MAX: Duration = Duration::from_millis(160);
-/// Most entries that are looked at for one excerpt, and bytes of keys after which it ends.
+/// The maximum number of entries examined for one excerpt.
 const EXCERPT_ENTRIES_MAX: u64 = 1024;
+/// An excerpt ends once its keys reach this many bytes.
 const EXCERPT_BYTES: usize = 64 << 10;
 
 /// How often expired values are added to the change logs.
@@ -38,19 +42,19 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// An expiry is logged this many milliseconds late. The watcher then reads the key through a node whose clock may be behind.
 const EXPIRY_DELAY_MS: u64 = 1000;
 
-/// Who waits for changes at this member.
+/// The watch state of a node, both as a coordinator and as a primary.
 #[derive(Debug)]
 pub(crate) struct WatchRegistry {
     change_logs: Arc<ChangeLogs>,
     grown: Arc<ChangeLogWaker>,
-    /// The members to call back, each once the journal is beyond this entry.
+    /// The nodes to notify, each once the bucket's change log grows beyond the given entry.
     readers: Mutex<BTreeMap<(BucketId, NodeId), u64>>,
-    /// Where the requests of clients wait for such a call.
+    /// For each bucket, the notification that clients' requests wait for.
     waiting: Mutex<BTreeMap<BucketId, Arc<Notify>>>,
     wait_permits: Semaphore,
 }
 
-/// Some journal has grown.
+/// A waker that signals that some change log has grown.
 #[derive(Debug, Default)]
 struct ChangeLogWaker(Notify);
 
@@ -73,7 +77,8 @@ impl WatchRegistry {
         }
     }
 
-    /// What follows an offset in this member's journal. The reader is called back once there is more.
+    /// Returns the entries after the offset `after` in this node's change log, and registers `reader` to be
+    /// notified of further entries.
     pub(super) fn read(
         &self,
         bucket: BucketId,
@@ -113,14 +118,14 @@ impl WatchRegistry {
         })
     }
 
-    /// Takes a call back.
+    /// Handles a notification that a primary's change log of `bucket` has grown.
     pub(super) fn wake(&self, bucket: BucketId) {
         self.waiting.lock().get(&bucket).inspect(|it| it.notify_waiters());
     }
 }
 
 impl NodeService {
-    /// Calls readers back, until the member stops.
+    /// Notifies registered readers when change logs grow, until the node stops.
     pub(crate) async fn notify_readers(self: Arc<Self>) {
         let WatchRegistry { change_logs, grown, readers, .. } = &self.watches;
         while self.context.run_until_cancelled(grown.0.notified()).await.is_some() {
@@ -169,7 +174,8 @@ impl NodeService {
         Ok(has_more)
     }
 
-    /// Answers once there is something to tell, the client's patience is over, or the member closes.
+    /// Serves a watch request. Responds once there are changes, the client's wait time is over, or the node
+    /// shuts down.
     pub(super) async fn changes(
         &self,
         mut request: ChangesRequest,
@@ -184,7 +190,7 @@ impl NodeService {
             BucketId::of(&self.cluster.view().buckets()?.bucket(request.coverage.bucket.as_deref())?.name);
         let (waiting, mut linger) = (self.watches.waiting.lock().entry(bucket).or_default().clone(), LINGER);
         loop {
-            // Made before the look, so that no call after it goes unnoticed.
+            // Register before reading, so that no later notification is missed.
             let notified = waiting.notified();
             let changed = self.read_change_logs(&request).await?;
             let has_changes = changed
@@ -217,7 +223,8 @@ impl NodeService {
         }
     }
 
-    /// Refused if too few owners answer: that nothing has changed would then be a guess.
+    /// Reads the change logs of all primaries. Fails if too few respond, because an empty result would then
+    /// be unreliable.
     async fn read_change_logs(
         &self,
         ChangesRequest { coverage, keys, after, .. }: &ChangesRequest,

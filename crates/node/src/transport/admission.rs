@@ -1,4 +1,5 @@
-//! The memory for clients' requests under way. Whoever asks first has the next turn, so that no client takes all of it.
+//! Admission control: limits the memory of client requests in flight, and applies backpressure when it is
+//! used up. Requests are admitted in arrival order, so that no client can take all of the memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// How long a request waits for memory at most before it is refused.
+/// The maximum time that a request waits for memory before it is rejected.
 pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Memory, in KiB.
+/// A fair semaphore over the memory for client requests, with one permit per KiB.
 #[derive(Debug, Clone)]
 pub(crate) struct MemoryLimiter {
     free: Arc<Semaphore>,
@@ -22,8 +23,8 @@ impl MemoryLimiter {
         Self { free: Arc::new(Semaphore::new(capacity_kib as usize)), capacity_kib }
     }
 
-    /// Memory for a request of so many bytes; `None` if there is none in time. One that is larger than all of it waits until
-    /// it is alone. None waits longer than its `max_wait`.
+    /// Reserves `bytes` of memory, waiting at most the duration that `max_wait` returns. Returns `None` on
+    /// timeout. A request larger than the whole limit waits until no other request is in flight.
     pub(crate) async fn acquire(
         &self,
         bytes: usize,

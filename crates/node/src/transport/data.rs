@@ -1,4 +1,5 @@
-//! Requests to other members: connections opened on demand and reused, a few long-lived framed streams on each.
+//! The connection pool for requests to peers. Connections are opened on demand and reused, and each has a few
+//! long-lived framed streams.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,36 +22,37 @@ use crate::counters::QueueHighWaterMarks;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::serve::OPENING_CALL;
 
-/// Framed streams per connection. Several, so that one lost packet does not hold up every request.
+/// The number of framed streams per connection. With several, one lost packet does not block every request.
 const STREAMS: usize = 4;
-/// A member gets this long for a handshake; dialling a closed port would otherwise take 30 s to fail.
+/// The handshake timeout. Without it, dialling a closed port would take 30 s to fail.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A member that cannot be connected to in this time is in doubt: others are asked in its place until it can be.
+/// A peer counts as failing once attempts to connect have been unsuccessful for this long. Other nodes are
+/// used in its place until a connection succeeds.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// After a dial failed, requests fail at once for this long instead of queueing behind new dials.
+/// After a failed dial, requests fail immediately for this long instead of queueing behind new dials.
 const REDIAL_PAUSE: Duration = Duration::from_millis(200);
 
-/// A request to a member got no answer.
+/// A request to a peer that received no response.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum PeerConnectionError {
-    /// It never left: nothing happened there.
+    /// The request was not sent, so it had no effect.
     #[error("cannot reach {address}: {reason}")]
     NotSent { address: SocketAddr, reason: String },
-    /// One side refused the other's certificate: nothing happened, and trying again will not help.
+    /// One side rejected the other's certificate. The request had no effect, and a retry will not help.
     #[error("{address}: {reason}")]
     Rejected { address: SocketAddr, reason: String },
-    /// It left and no answer came: it may have been carried out.
+    /// The request was sent but no response arrived. The peer may have executed it.
     #[error("{address} did not answer: {reason}")]
     NoResponse { address: SocketAddr, reason: String },
 }
 
-/// Is told what came of requests that no task waits for.
+/// Receives the undecoded responses to requests that no task awaits.
 pub(crate) trait RawResponseHandler: std::fmt::Debug + Send + Sync {
-    /// The answer to the request with this tag, or why there is none.
+    /// Handles the response to the request that was sent with `tag`, or its failure.
     fn on_response(&self, tag: u64, result: Result<Bytes, PeerConnectionError>);
 }
 
-/// One connection's part in that: it knows who was asked.
+/// Passes one connection's responses to the pool's handler, and adds the peer's address to errors.
 #[derive(Debug)]
 struct ConnectionHandler {
     address: SocketAddr,
@@ -67,7 +69,7 @@ impl ResponseListener for ConnectionHandler {
     }
 }
 
-/// All connections to other members, by their address.
+/// The connections to all peers, by address.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionPool {
     endpoint: Endpoint,
@@ -77,11 +79,12 @@ pub(crate) struct ConnectionPool {
     handler: Arc<OnceLock<Arc<dyn RawResponseHandler>>>,
 }
 
-/// One member's connection: the lock is held while dialling, so that many requests share one handshake.
+/// The connection to one peer. The state's lock is held while dialling, so that concurrent requests share one
+/// handshake.
 #[derive(Debug, Default)]
 struct PeerConnection {
     state: tokio::sync::Mutex<ConnectionState>,
-    /// Since when it has been dialled in vain.
+    /// The start of the current series of unsuccessful dials.
     failing_since: Mutex<Option<Instant>>,
 }
 
@@ -100,12 +103,12 @@ enum ConnectionState {
 struct OpenConnection {
     connection: quinn::Connection,
     callers: Vec<Caller>,
-    /// The one that was handed the last request.
+    /// The index of the stream that carried the last request.
     current: usize,
 }
 
 impl PeerConnection {
-    /// Whether it has been dialled in vain for longer than anybody should wait for it.
+    /// Returns true if dials have been unsuccessful for at least `CONNECT_TIMEOUT`.
     fn is_failing(&self) -> bool {
         self.failing_since.lock().is_some_and(|since| since.elapsed() >= CONNECT_TIMEOUT)
     }
@@ -118,12 +121,13 @@ impl ConnectionState {
 }
 
 impl OpenConnection {
-    /// Whether the last request still waits to be written. The next one then joins it: requests that are made together travel together.
+    /// Returns true if the last request has not been written yet. The next request then uses the same stream,
+    /// so that both are sent in one batch.
     fn is_batching(&self) -> bool {
         self.callers[self.current].queued() > 0
     }
 
-    /// The stream whose turn it is.
+    /// Returns the stream for the next request, in round-robin order.
     fn next(&mut self) -> &Caller {
         if !self.is_batching() {
             self.current = (self.current + 1) % self.callers.len();
@@ -131,13 +135,13 @@ impl OpenConnection {
         &self.callers[self.current]
     }
 
-    /// That and the connection, for who waits.
+    /// Returns handles to the connection and to the stream for the next request.
     fn handles(&mut self) -> (quinn::Connection, Caller) {
         (self.connection.clone(), self.next().clone())
     }
 
     fn is_usable(&self) -> bool {
-        // Asking QUIC takes its lock, so it is asked once for requests that travel together.
+        // Querying the connection takes QUIC's lock, so do it only once per batch.
         let is_open = self.is_batching() || self.connection.close_reason().is_none();
         is_open && !self.callers.iter().any(Caller::is_closed)
     }
@@ -148,13 +152,14 @@ impl ConnectionPool {
         Self { endpoint, tasks, queues, peers: Arc::default(), handler: Arc::default() }
     }
 
-    /// Names who [asks](Self::send); once, before anybody does.
+    /// Sets the handler for responses to [`ConnectionPool::send`]. Must be called once, before the first such
+    /// request.
     pub(crate) fn set_handler(&self, handler: Arc<dyn RawResponseHandler>) {
         self.handler.set(handler).expect("a member has one asker");
     }
 
-    /// Sends a request to the member at `address`, dialling it if need be. The asker is told what came of it, or nothing if
-    /// that takes longer than `deadline`.
+    /// Sends a request to the peer at `address` without waiting, and dials the peer if necessary. The handler
+    /// receives the result, unless it arrives after `deadline`.
     pub(crate) fn send(&self, address: SocketAddr, tag: u64, deadline: Instant, body: &Bytes) {
         let enqueue = |open: &mut OpenConnection| {
             let caller = open.next();
@@ -180,7 +185,7 @@ impl ConnectionPool {
         self.tasks.spawn(sending.in_current_span());
     }
 
-    /// Uses the open connection to `address`, if there is one.
+    /// Calls `using` with the open connection to `address`, if there is one.
     fn if_open<T>(&self, address: SocketAddr, using: impl FnOnce(&mut OpenConnection) -> T) -> Option<T> {
         let peers = self.peers.lock();
         match &mut *peers.get(&address)?.state.try_lock().ok()? {
@@ -189,18 +194,18 @@ impl ConnectionPool {
         }
     }
 
-    /// Sees to it that there is a connection to the member at `address`. What fails so has sent nothing.
+    /// Ensures that there is a connection to the peer at `address`. No request has been sent if this fails.
     pub(crate) async fn ready(&self, address: SocketAddr) -> Result<(), PeerConnectionError> {
         self.open(address).await.map(drop)
     }
 
-    /// Whether the member at `address` has not been reached for a while, though it was tried. It is tried again in the
-    /// background whenever somebody asks this, so that the doubt ends soon after its reason.
+    /// Returns true if attempts to connect to `address` have been failing for a while. Each such call starts
+    /// another attempt in the background, so that the condition clears soon after the peer recovers.
     pub(crate) fn is_failing(&self, address: SocketAddr) -> bool {
         let Some(peer) = self.peers.lock().get(&address).filter(|it| it.is_failing()).cloned() else {
             return false;
         };
-        // Whoever holds the lock is dialling.
+        // If the lock is held, a dial is already in progress.
         if peer.state.try_lock().is_ok_and(|state| !state.just_failed()) {
             let pool = self.clone();
             let dialling = async move { drop(pool.open_or_dial(address, &peer).await) };
@@ -209,8 +214,9 @@ impl ConnectionPool {
         true
     }
 
-    /// Takes in that the member at `address` has just been met. A dial that began before it was there may take long, as what
-    /// a closed port was sent is repeated ever more rarely: the next request dials anew.
+    /// Forgets the failed dials to `address` after the peer has been seen alive, so that the next request
+    /// dials again. An earlier dial could take long to succeed, because its retransmissions back off
+    /// exponentially.
     pub(crate) fn reset_failures(&self, address: SocketAddr) {
         let mut peers = self.peers.lock();
         if peers.get(&address).is_some_and(|peer| peer.is_failing()) {
@@ -218,7 +224,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Sends a request to the member at `address` and waits for its answer, as long as the connection lives.
+    /// Sends a request to the peer at `address` and waits for the response, as long as the connection lives.
     pub(crate) async fn call(
         &self,
         address: SocketAddr,
@@ -229,7 +235,7 @@ impl ConnectionPool {
         caller.request(request).await.map_err(|error| from_call_error(address, &connection, &error))
     }
 
-    /// Opens a stream of its own to the member at `address`, for an exchange.
+    /// Opens a dedicated stream to the peer at `address` for an anti-entropy exchange.
     pub(crate) async fn open_exchange(
         &self,
         address: SocketAddr,
@@ -245,10 +251,10 @@ impl ConnectionPool {
         Ok((FrameReader::new(recv), writer))
     }
 
-    /// Closes the connection to `address`: the member there is down, or a newer one has taken its place.
+    /// Closes the connection to `address` because the peer is down or has restarted.
     pub(crate) fn disconnect(&self, address: SocketAddr) {
         let peer = self.peers.lock().remove(&address);
-        // A link that is being dialled right now ends by its own timeout.
+        // A dial in progress ends by its own timeout.
         if let Some(peer) = peer
             && let Ok(mut state) = peer.state.try_lock()
             && let ConnectionState::Open(open) = std::mem::take(&mut *state)
@@ -257,8 +263,8 @@ impl ConnectionPool {
         }
     }
 
-    /// The connection to `address`, dialled if there is none, and the stream whose turn it is. A dial goes on when the
-    /// caller gives up: the next one finds it done.
+    /// Returns the connection to `address` and the stream for the next request, and dials if necessary. The
+    /// dial continues if the caller is cancelled, so that the next caller finds it finished.
     async fn open(&self, address: SocketAddr) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
         if let Some(opened) = self.if_open(address, OpenConnection::handles) {
             return Ok(opened);
@@ -266,7 +272,7 @@ impl ConnectionPool {
         let peer = self.peers.lock().entry(address).or_default().clone();
         let pool = self.clone();
         let (sender, opened) = oneshot::channel();
-        // The caller may have given up.
+        // The caller may have been cancelled.
         let opening = async move { drop(sender.send(pool.open_or_dial(address, &peer).await)) };
         self.tasks.spawn(opening.in_current_span());
         match opened.await {
@@ -337,7 +343,7 @@ fn from_dial_error(address: SocketAddr, error: &DialError) -> PeerConnectionErro
     }
 }
 
-/// Why a request that was handed to a connection has no answer.
+/// Classifies the failure of a request that was passed to a connection.
 fn from_call_error(
     address: SocketAddr,
     connection: &quinn::Connection,

@@ -1,4 +1,4 @@
-//! A QUIC endpoint with chinwag's settings. Each deviation from the library's defaults has its measured reason.
+//! A QUIC endpoint with chinwag's settings. Every deviation from quinn's defaults is based on a measurement.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,15 +17,15 @@ use rand::rngs::StdRng;
 use crate::counters::RejectionCounters;
 use crate::environment::{Environment, SocketFactory, WallClock};
 
-/// Datagrams that wait to be sent on one connection, in bytes.
+/// The size of one connection's datagram send buffer, in bytes.
 pub(crate) const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
-/// The two endpoints of a member.
+/// Identifies one of a node's two endpoints.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum EndpointKind {
     /// Datagrams of the membership protocol.
     Gossip,
-    /// Streams: members' requests, exchanges, clients.
+    /// Streams for peer requests, anti-entropy exchanges and clients.
     Data,
 }
 
@@ -52,18 +52,18 @@ impl EndpointKind {
     }
 }
 
-/// An endpoint could not be opened. Nothing is listening.
+/// The reason why an endpoint could not be opened. Nothing is listening.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
-    /// The address cannot be bound; the kind of `source` tells whether another process uses it, it is not this machine's, or
-    /// its port is not for everybody.
+    /// The address cannot be bound. The kind of `source` tells whether the address is in use, is not local,
+    /// or has a privileged port.
     #[error("cannot listen on {address} ({channel}): {source}")]
     Bind {
-        /// What was asked for.
+        /// The requested address.
         address: SocketAddr,
         /// `gossip` or `data`.
         channel: &'static str,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The cluster's certificate cannot be used.
@@ -71,26 +71,26 @@ pub enum EndpointError {
     Credential(#[from] CredentialError),
 }
 
-/// A listening endpoint and what is needed to dial from it.
+/// A listening QUIC endpoint that can also dial peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
     pub(crate) channel: EndpointKind,
     pub(crate) quic: quinn::Endpoint,
-    /// What runs its tasks.
+    /// The runtime for the endpoint's tasks.
     pub(crate) runtime: Arc<dyn quinn::Runtime>,
     sockets: Arc<dyn SocketFactory>,
     handshake_config: Arc<Mutex<HandshakeConfig>>,
     pub(crate) rejections: Arc<RejectionCounters>,
 }
 
-/// What the next handshakes go by.
+/// The TLS and QUIC settings for future handshakes.
 #[derive(Debug)]
 struct HandshakeConfig {
     secret: ClusterSecret,
     tls: TlsEnvironment,
     server: quinn::ServerConfig,
     client: quinn::ClientConfig,
-    /// When the certificate in these was minted, since 1970.
+    /// The time at which the certificate was issued, since the Unix epoch.
     issued_at: Duration,
 }
 
@@ -143,7 +143,7 @@ impl Endpoint {
         })
     }
 
-    /// Mints a new certificate, of another secret if one is given. Connections that are open stay so.
+    /// Issues a new certificate, from `secret` if one is given. Open connections are not affected.
     pub(crate) fn renew(
         &self,
         secret: Option<&ClusterSecret>,
@@ -165,12 +165,12 @@ impl Endpoint {
         self.sockets.drops(self.quic.local_addr().ok()?)
     }
 
-    /// When its certificate ends, since 1970.
+    /// Returns the certificate's expiry time, since the Unix epoch.
     pub(crate) fn expires(&self) -> Duration {
         self.handshake_config.lock().issued_at + VALIDITY
     }
 
-    /// Shakes hands with the member at `address`.
+    /// Connects to the node at `address`.
     pub(crate) async fn dial(&self, address: SocketAddr) -> Result<quinn::Connection, DialError> {
         let connecting = self
             .quic
@@ -180,7 +180,7 @@ impl Endpoint {
     }
 }
 
-/// Connections that it dials are set as those that `server` takes.
+/// Returns the settings for outgoing connections, which use the same transport settings as `server`.
 fn client_config(
     credential: &Credential,
     server: &quinn::ServerConfig,
@@ -191,7 +191,8 @@ fn client_config(
     Ok(client)
 }
 
-/// The reset key is fixed per member, so that a restarted one can end its predecessor's connections.
+/// Returns the endpoint settings. The stateless reset key is fixed per node, so that a restarted node can
+/// reset the connections of its previous process.
 fn endpoint_config(
     channel: EndpointKind,
     name: &str,
@@ -206,7 +207,7 @@ fn endpoint_config(
     config
 }
 
-/// The member's wall clock, as QUIC reads it to date its address tokens.
+/// Adapts the node's wall clock for QUIC, which uses it to date address validation tokens.
 struct TokenTime(Arc<dyn WallClock>);
 
 impl TimeSource for TokenTime {
@@ -220,23 +221,25 @@ fn transport(channel: EndpointKind, has_jumbos: bool) -> quinn::TransportConfig 
     if has_jumbos {
         enable_jumbo_discovery(&mut transport);
     }
-    // The first packets are repeated after three times this, if they are lost: the default of 333 ms would make a dial
-    // across a lossy or just healed link take seconds.
+    // Lost handshake packets are retransmitted after three times this value. With the default of 333 ms, a
+    // dial across a lossy or recently healed link would take seconds.
     transport.initial_rtt(Duration::from_millis(100));
     match channel {
         EndpointKind::Gossip => {
-            // Probes are the keep-alive. A full buffer drops the oldest datagram: keep little, so that what leaves is fresh.
+            // Probes act as the keep-alive. A full buffer drops the oldest datagram, so a small buffer keeps
+            // the sent datagrams fresh.
             transport.max_idle_timeout(Some(idle(Duration::from_secs(600))));
             transport.datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES);
             transport.datagram_receive_buffer_size(Some(256 << 10));
         }
         EndpointKind::Data => {
-            // Longer than a short partition, so that service resumes at once when it heals.
+            // Outlast a short network partition, so that service resumes immediately when it heals.
             transport.max_idle_timeout(Some(idle(Duration::from_secs(30))));
-            // The default of 25 ms is the tail of every lost packet.
+            // The default ACK delay of 25 ms would add to the recovery time of every lost packet.
             let mut ack = AckFrequencyConfig::default();
             ack.max_ack_delay(Some(Duration::from_millis(1)));
-            // A batch is a few packets, which its answer acknowledges in passing. By default two get a packet of their own.
+            // A batch is a few packets, and its response carries the ACK. By default, every second packet
+            // would trigger a separate ACK packet.
             ack.ack_eliciting_threshold(9_u8.into());
             transport.ack_frequency_config(Some(ack));
         }

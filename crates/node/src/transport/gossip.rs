@@ -1,9 +1,11 @@
-//! Datagrams between members: one connection per pair, opened on demand, the newest wins. A datagram that finds no
-//! connection starts one and may be lost: the protocol above repeats itself.
+//! The datagram transport for gossip. Each pair of nodes uses one connection, which is opened on demand. A
+//! datagram for a peer without a connection starts a dial and may be lost; the membership protocol tolerates
+//! that.
 //!
-//! The newest wins because a member that was restarted dials anew while the other side still holds the connection to its
-//! former life. Only where two members dialled each other at the same time, and each would take another connection for
-//! the newest, both keep the one that the member with the smaller address dialled.
+//! The newest connection replaces an older one, because a restarted node dials again while its peer still
+//! holds the connection to the previous process. The exception is a simultaneous dial, in which the two nodes
+//! could disagree on which connection is newer. Both then keep the one that the node with the smaller address
+//! dialled.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,27 +25,29 @@ use crate::reply::close_for_protocol_error;
 use crate::transport::endpoint::{DATAGRAM_BUFFER_BYTES, Endpoint};
 use crate::transport::serve::{accept_loop, role_of};
 
-/// A connection that another has replaced is read for this long: datagrams are on their way over it.
+/// A replaced connection is still read for this long, because datagrams may be in flight on it.
 const DRAIN_PERIOD: Duration = Duration::from_millis(500);
 
-/// A datagram that arrived, with the gossip address it came from.
+/// A received datagram with the gossip address of its sender.
 pub(crate) type ReceivedDatagram = (SocketAddr, Bytes);
 
-/// What became of datagrams since the member's start.
+/// Datagram counters since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct DatagramCounters {
     pub(crate) sent: Counter,
     pub(crate) received: Counter,
-    /// Those that this member dropped: too long for the path, or its own membership task lagged behind.
+    /// The datagrams that this node dropped because they were too long for the path or its gossip task was
+    /// behind.
     pub(crate) dropped: Counter,
 }
 
-/// Sends and receives datagrams.
+/// Sends and receives gossip datagrams.
 #[derive(Debug, Clone)]
 pub(crate) struct GossipTransport {
     endpoint: Endpoint,
     me: SocketAddr,
-    /// A dial that takes longer than a probe may is of no use to the probe; a closed port would take 30 s.
+    /// The timeout of a dial. A dial that outlasts a probe is of no use to the probe, and dialling a closed
+    /// port would take 30 s.
     dial_timeout: Duration,
     context: Arc<NodeContext>,
     received: mpsc::Sender<ReceivedDatagram>,
@@ -53,23 +57,23 @@ pub(crate) struct GossipTransport {
 
 #[derive(Debug)]
 enum GossipPeerState {
-    /// A handshake is under way; the newest datagram waits for it.
+    /// A handshake is in progress. Only the newest datagram waits for it.
     Dialling(Bytes),
     Open(GossipConnection),
 }
 
-/// The connection that is used to a member.
+/// The current gossip connection to a peer.
 #[derive(Debug, Clone)]
 struct GossipConnection {
     connection: quinn::Connection,
-    /// Whether this member dialled it.
+    /// Whether this node dialled the connection.
     dialled: bool,
     since: Instant,
 }
 
 impl GossipTransport {
-    /// Listens at `me`, which is what the others call it; what arrives goes to `received`, and is dropped while that queue
-    /// is full.
+    /// Starts accepting connections. `me` is this node's advertised gossip address. Received datagrams go to
+    /// `received`, and are dropped while that queue is full.
     pub(crate) fn start(
         endpoint: Endpoint,
         me: SocketAddr,
@@ -100,7 +104,7 @@ impl GossipTransport {
         gossip
     }
 
-    /// Sends one datagram to the gossip address of a member. Never waits, never fails: it may be lost.
+    /// Sends one datagram to a peer's gossip address. Never blocks or fails, but the datagram may be lost.
     pub(crate) fn send(&self, to: SocketAddr, datagram: Bytes) {
         let mut peers = self.peers.lock();
         match peers.get_mut(&to) {
@@ -122,7 +126,7 @@ impl GossipTransport {
         }
     }
 
-    /// Waits until every datagram handed in has left, or was lost with its connection.
+    /// Waits until every queued datagram has been sent, or was lost with its connection.
     pub(crate) async fn flush(&self) {
         const POLL: Duration = Duration::from_millis(2);
         let pending = |state: &GossipPeerState| match state {
@@ -137,14 +141,14 @@ impl GossipTransport {
         }
     }
 
-    /// Closes the connection to `address`: the member there is down, or a newer one has taken its place.
+    /// Closes the connection to `address` because the peer is down or has restarted.
     pub(crate) fn disconnect(&self, address: SocketAddr) {
         if let Some(GossipPeerState::Open(open)) = self.peers.lock().remove(&address) {
             open.connection.close(0u32.into(), b"gone");
         }
     }
 
-    /// Closes the connection to `address`, because of what came over it.
+    /// Closes the connection to `address` because of a protocol error.
     pub(crate) fn close_for_protocol_error(&self, address: SocketAddr) {
         if let Some(GossipPeerState::Open(open)) = self.peers.lock().remove(&address) {
             close_for_protocol_error(&open.connection, &self.endpoint.rejections);
@@ -170,8 +174,9 @@ impl GossipTransport {
         }
     }
 
-    /// Makes `connection` the one that is used, sends what waited for it, and lets the one before it go; or the other way
-    /// round, if the two members dialled each other at the same time and both keep the other.
+    /// Makes `connection` the current connection to its peer, sends the datagram that waited for it, and
+    /// retires the previous connection. After a simultaneous dial, the previous connection may be kept and
+    /// `connection` retired instead.
     fn adopt(&self, connection: quinn::Connection, dialled: bool) {
         let remote = connection.remote_address();
         let mut peers = self.peers.lock();
@@ -192,7 +197,7 @@ impl GossipTransport {
         peers.insert(remote, GossipPeerState::Open(open));
     }
 
-    /// Closes a connection that is no longer used, once what is under way over it has arrived.
+    /// Closes a replaced connection after the datagrams in flight on it have had time to arrive.
     fn retire(&self, open: GossipConnection) {
         let stop = self.context.stop.clone();
         let retiring = async move {
@@ -231,8 +236,9 @@ impl GossipTransport {
     }
 }
 
-/// Whether of two connections to one member the older is kept: if the two members dialled each other at the same time, so
-/// that their dials ended within one timeout of each other, the one that the member with the smaller address dialled.
+/// Returns true if the older of two connections to a peer should be kept. That is the case only after a
+/// simultaneous dial, meaning that both dials finished within one timeout, and only if the node with the
+/// smaller address dialled the older one.
 fn keeps_older(
     am_smaller: bool,
     dialled_older: bool,

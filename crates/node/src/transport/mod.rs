@@ -1,7 +1,8 @@
-//! QUIC between members and from clients: endpoints, connections, streams. Refuses to know what the messages mean.
+//! The QUIC transport for peers and clients: endpoints, connections and streams. It does not interpret
+//! messages.
 //!
-//! A member has two endpoints, so that bulk replication never delays a probe: [`gossip`] carries datagrams only, [`data`]
-//! carries everything that travels on streams, for members and clients alike.
+//! A node has two endpoints, so that bulk replication never delays a probe. [`gossip`] carries only
+//! datagrams. [`data`] carries all streams, for both peers and clients.
 
 pub(crate) mod admission;
 pub(crate) mod data;

@@ -1,4 +1,6 @@
-//! The answering side of streams: accepts connections, tells members from clients, feeds frames to a [`StreamService`].
+//! The server side of the data endpoint: accepts connections, distinguishes peers from clients, and passes
+//! their requests to a [`StreamService`]. It applies backpressure per stream, and admission control to
+//! clients.
 
 use std::iter::{from_fn, once};
 use std::sync::Arc;
@@ -22,37 +24,38 @@ use crate::reply::{ReplyBatch, ReplyHandle, ResponseStream};
 use crate::transport::admission::{ADMISSION_TIMEOUT, MemoryLimiter};
 use crate::transport::endpoint::Endpoint;
 
-/// A stranger gets this long to complete its handshake.
+/// The timeout for an inbound handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member that stops waits for the other side to take its last answers.
+/// How long a stopping node waits for the other side to receive its last responses.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Most requests of one stream that are worked on at once; more wait unread.
+/// The maximum number of requests in flight on one stream. Further requests stay unread, which applies
+/// backpressure to the sender.
 pub(crate) const REQUESTS_PER_STREAM_MAX: usize = 512;
 
-/// Most requests that are taken in hand together.
+/// The maximum number of requests that are dispatched as one batch.
 const BATCH_MAX: usize = 64;
 
-/// A value is in so many places at least while its request is under way.
+/// The minimum number of copies of a value that exist in memory while its request is in flight.
 const VALUE_COPIES: usize = 4;
 
-/// A stream whose first frame is of this call is an exchange, and belongs to the service.
+/// A stream whose first frame has this call number is an anti-entropy exchange, and is handed to the service.
 pub(crate) const OPENING_CALL: u64 = 0;
 
-/// What answers the requests of one kind of correspondent.
+/// The handler for the requests that arrive on streams.
 pub(crate) trait StreamService: Send + Sync + 'static {
-    /// Takes requests in hand that have come together from a member; each is answered through `replies`, now or later. `None`
-    /// if one of them is none.
+    /// Dispatches a batch of peer requests. Each gets its response through `replies`, immediately or later.
+    /// Returns `None` if a request is malformed.
     fn dispatch_peer_batch(
         self: &Arc<Self>,
         frames: Drain<'_, Frame>,
         replies: ReplyBatch<'_>,
     ) -> impl Future<Output = Option<()>> + Send;
-    /// Takes a client's request in hand; the answer goes to `reply`, now or later.
+    /// Dispatches a client request. The response goes to `reply`, immediately or later.
     fn dispatch_client_request(self: &Arc<Self>, request: Request, reply: ReplyHandle);
-    /// Refuses a client's request for which there is no memory; nothing was done.
+    /// Rejects a client request that admission control did not admit. The request had no effect.
     fn reject_overloaded(&self, reply: ReplyHandle);
-    /// A stream that opened with [`OPENING_CALL`]: runs it to its end; `None` if what came is no exchange, which ends the
-    /// connection.
+    /// Serves a stream that began with [`OPENING_CALL`] until it ends. Returns `None` on a protocol error,
+    /// which closes the connection.
     fn serve_exchange(
         &self,
         role: Role,
@@ -62,14 +65,15 @@ pub(crate) trait StreamService: Send + Sync + 'static {
     ) -> impl Future<Output = Option<()>> + Send;
 }
 
-/// The role that the handshake proved.
+/// Returns the role that the other side's certificate proves.
 pub(crate) fn role_of(connection: &quinn::Connection) -> Role {
     let identity = connection.peer_identity();
     let chain = identity.as_ref().and_then(|it| it.downcast_ref::<Vec<CertificateDer<'static>>>());
     chain.and_then(|chain| chain.first()).map_or(Role::Client, Role::from_certificate)
 }
 
-/// Accepts connections on `endpoint` until it is closed, handing each to `handle` with its role. After `stop` it refuses them.
+/// Accepts connections on `endpoint` until it is closed, and passes each to `handle` with its role. Rejects
+/// new connections once `stop` is cancelled.
 pub(crate) async fn accept_loop<F, H>(
     endpoint: Endpoint,
     stop: CancellationToken,
@@ -106,24 +110,24 @@ pub(crate) async fn accept_loop<F, H>(
     }
 }
 
-/// What serving a connection takes from the member.
+/// The node state that serving a connection needs.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerContext {
-    /// Where streams and exchanges run.
+    /// Runs the tasks of streams and exchanges.
     pub(crate) tasks: TaskGroup,
-    /// Where single requests are answered.
+    /// Tracks the requests in flight.
     pub(crate) request_tasks: TaskGroup,
-    /// How full the queues ever were.
+    /// The high-water marks of the node's queues.
     pub(crate) queues: Arc<QueueHighWaterMarks>,
-    /// Memory for clients' requests.
+    /// Admission control for client requests.
     pub(crate) memory_limiter: MemoryLimiter,
-    /// When it is called nothing more is read; answers are still written.
+    /// Once cancelled, no more requests are read. Responses are still written.
     pub(crate) closing: CancellationToken,
-    /// When it is called requests are dropped without an answer.
+    /// Once cancelled, requests are dropped without a response.
     pub(crate) stop: CancellationToken,
-    /// Counts the streams that have not said goodbye.
+    /// Tracks the streams that have not been closed gracefully yet.
     pub(crate) streams: TaskGroup,
-    /// Where connections are counted that are closed for what they carried.
+    /// Counts protocol errors and rejected requests.
     pub(crate) rejections: Arc<RejectionCounters>,
 }
 
@@ -145,7 +149,7 @@ pub(crate) async fn serve_connection<S: StreamService>(
     }
 }
 
-/// Serves one stream until it ends, or the member closes.
+/// Serves one stream until it ends or the node shuts down.
 async fn serve_stream<S: StreamService>(
     service: Arc<S>,
     role: Role,
@@ -177,7 +181,8 @@ async fn serve_stream<S: StreamService>(
     }
 }
 
-/// Once all that was taken is answered, tells the caller that it may ask another for the rest, and waits until it hangs up.
+/// Closes a stream gracefully: waits until all accepted requests have their responses, tells the caller that
+/// it may retry the rest elsewhere, and waits for it to disconnect.
 async fn close_gracefully(
     mut reader: FrameReader,
     stream: &ResponseStream,
@@ -191,8 +196,9 @@ async fn close_gracefully(
     }
 }
 
-/// Takes the requests of one stream in hand, those that arrived together without a pause: what they cause is written together as well.
-/// Returns at the stream's end, or with the opening of an exchange.
+/// Reads and dispatches the requests of one stream. Requests that arrived together are dispatched as one
+/// batch, so that their writes are batched too. Returns `None` at the end of the stream, or the opening frame
+/// if the stream is an exchange.
 async fn read_requests<S: StreamService>(
     service: &Arc<S>,
     role: Role,
@@ -205,19 +211,20 @@ async fn read_requests<S: StreamService>(
     if next.call == OPENING_CALL {
         return Some(next.body);
     }
-    // Since when the requests of this stream have found no memory.
+    // The instant since which this stream's requests have been waiting for memory.
     let mut starved_since = None;
     let mut batch = Vec::new();
     loop {
         let batch_limit = permits.available_permits().clamp(1, BATCH_MAX);
-        // What is wrong with a frame is told when it is the next.
+        // A malformed frame is ignored here, and reported when it is read as the next frame.
         batch.extend(once(next).chain(from_fn(|| reader.next_buffered().ok()?)).take(batch_limit));
         let frames = batch.drain(..);
         let acquired = permits.clone().acquire_many_owned(frames.len().try_into().ok()?).await.ok()?;
         stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());
         let replies = ReplyBatch::new(stream, acquired, request_tasks);
         match role {
-            // What members ask is part of some client's request: if it waited for memory, all might wait for each other.
+            // Peer requests bypass admission control. They are part of client requests that were already
+            // admitted, so making them wait could deadlock.
             Role::Member => service.dispatch_peer_batch(frames, replies).await?,
             Role::Client => {
                 admit_client_requests(service, frames, replies, memory_limiter, &mut starved_since).await?
@@ -227,7 +234,7 @@ async fn read_requests<S: StreamService>(
     }
 }
 
-/// `None` at the stream's end.
+/// Returns the next frame, or `None` at the end of the stream.
 async fn next_frame(reader: &mut FrameReader, stream: &ResponseStream) -> Option<Frame> {
     let ended = |error: &FrameError| {
         tracing::debug!(remote = %stream.connection.remote_address(), %error, "stream ended");
@@ -238,7 +245,8 @@ async fn next_frame(reader: &mut FrameReader, stream: &ResponseStream) -> Option
     reader.next().await.inspect_err(ended).ok()?
 }
 
-/// Takes a client's requests in hand, each once there is memory for it; `None` if one of them is none.
+/// Dispatches a batch of client requests, each once admission control has reserved its memory. Returns `None`
+/// if a request is malformed.
 async fn admit_client_requests<S: StreamService>(
     service: &Arc<S>,
     frames: Drain<'_, Frame>,
@@ -250,7 +258,7 @@ async fn admit_client_requests<S: StreamService>(
         replies.wait_for_capacity().await;
         let bytes = VALUE_COPIES * body.len().max(replies.stream.last_response_bytes.load(Ordering::Relaxed));
         let request = replies.decode(body)?;
-        // Those behind one that waited have waited as long.
+        // Requests queued behind one that waited for memory have waited just as long.
         let remaining = || {
             admission_timeout(&request)
                 .saturating_sub(starved_since.get_or_insert_with(Instant::now).elapsed())
@@ -267,7 +275,8 @@ async fn admit_client_requests<S: StreamService>(
     Some(())
 }
 
-/// How long a client's request may wait for memory, so that a refusal comes well before its deadline.
+/// Returns how long a client request may wait for memory, so that a rejection arrives well before the
+/// request's deadline.
 fn admission_timeout(request: &Request) -> Duration {
     let timeout_ms = match request {
         Request::Get { options, .. } | Request::Put { options, .. } => options.timeout_ms,

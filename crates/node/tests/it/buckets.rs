@@ -1,4 +1,4 @@
-//! Buckets: each with its own N, kind, lifetime and limits, on members that share a table.
+//! Tests of buckets with their own replication factor, kind, TTL and limits.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU8;
@@ -18,7 +18,7 @@ use super::support::{
 };
 
 const KEYS: usize = 30;
-/// More rounds than it takes members to agree, and to know that of each other.
+/// More repair rounds than the nodes need to converge and to learn that they have.
 const ROUNDS_MAX: usize = 6;
 const TTL: Duration = Duration::from_secs(600);
 
@@ -59,12 +59,12 @@ async fn dump(node: &Node) -> Vec<DumpEntry> {
     }
 }
 
-/// The keys of a bucket that a member holds.
+/// Returns the keys of `bucket` that `node` stores.
 async fn stored_keys(node: &Node, bucket: &str) -> BTreeSet<Bytes> {
     dump(node).await.into_iter().filter(|it| it.bucket == bucket).map(|it| it.key).collect()
 }
 
-/// Rounds of everyone with everyone until all trees and clocks are alike.
+/// Runs repairs on all nodes until their Merkle trees and replica clocks are equal.
 async fn repair_until_equal(nodes: &[&Node]) {
     for round in 0.. {
         assert!(round < ROUNDS_MAX, "{ROUNDS_MAX} rounds were not enough");
@@ -119,7 +119,8 @@ async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
         }
     }
 
-    // A disk is lost: what others hold too comes back, for each N to its own owners, and to nobody else.
+    // After a disk loss, the node regains exactly the keys that it owns under each bucket's N and that
+    // another replica has.
     d.crash().await;
     let d = start_with_clock(config("d", &[&a]), memory(), ManualClock::off_by(5000)).await;
     until_converged(&[&a, &b, &c, &d]).await;
@@ -156,7 +157,7 @@ async fn lww_converges_despite_clock_skew() {
         for put in futures_util::future::join_all(puts).await {
             assert!(put.unwrap().context.is_empty());
         }
-        // A write after a quorum has the others wins, also through the member whose clock is behind.
+        // A write that follows an acknowledged write wins, even through the node whose clock is behind.
         if number % 2 == 0 {
             clients[0].put(key.clone(), "early").consistency(Consistency::All).await.unwrap();
             clients[2].put(key, "late").consistency(Consistency::All).await.unwrap();
@@ -175,7 +176,7 @@ async fn lww_converges_despite_clock_skew() {
         assert!(got.siblings.len() == 1 && got.context.is_empty());
     }
 
-    // A delete is a write like any other.
+    // A delete is ordered like any other write.
     clients[2].delete("k0", None).consistency(Consistency::All).await.unwrap();
     repair_until_equal(&nodes).await;
     assert_eq!(clients[0].get("k0").await.unwrap().siblings, []);
@@ -183,7 +184,7 @@ async fn lww_converges_despite_clock_skew() {
     assert!(nodes.iter().all(|node| node.tombstones() == 0), "all have seen its end");
 }
 
-/// Waits until a metric of a member is as it should be.
+/// Waits until some sample of the metric `name` satisfies `predicate`.
 async fn until_metric(node: &Node, name: &str, predicate: impl Fn(&MetricSample) -> bool) {
     let client = client(node);
     loop {
@@ -196,7 +197,7 @@ async fn until_metric(node: &Node, name: &str, predicate: impl Fn(&MetricSample)
     }
 }
 
-/// Waits until members go by a time that they agreed on.
+/// Waits until all `nodes` know cluster time.
 async fn until_cluster_time_is_known(nodes: &[&Node]) {
     for node in nodes {
         until_metric(node, "chinwag_clock_agreed", |it| it.value == 1).await;
@@ -221,7 +222,7 @@ async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
         let got = client(node).bucket("seen").get("k").consistency(Consistency::One).local(true).await;
         assert_eq!(got.unwrap().siblings[0].value, "now");
     }
-    // It is said whose clock is off. Those of the tests stand still, so that all fall behind a little.
+    // The metrics name the skewed node. The test clocks stand still, so all of them fall slightly behind.
     let is_reported = |sample: &MetricSample| {
         let labels: Vec<&str> = sample.labels.iter().map(|(_, value)| value.as_str()).collect();
         labels == ["c", "ahead"] && sample.value.abs_diff(3_600_000) < 600_000
@@ -229,7 +230,8 @@ async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
     until_metric(&a, "chinwag_clock_offset_milliseconds", is_reported).await;
 }
 
-/// Started alone and an hour ahead, it takes a write; then its clock is set right and it meets the others.
+/// A node accepts writes while it is alone and its clock is an hour ahead. Its clock is then corrected, and
+/// it joins the others.
 #[tokio::test]
 async fn writes_with_future_timestamps_do_not_undo_acknowledged_writes() {
     let buckets = bucket_table([lww()]);
@@ -300,7 +302,8 @@ async fn expired_value_reads_as_deleted_and_is_not_resurrected() {
         "clocks differ: its record is not removed at once"
     );
 
-    // One member has lost its disk when the others remove the record: it learns of no value that could come back.
+    // The nodes purge the record, and then one loses its disk. The repair of that node must not resurrect the
+    // value.
     advance(Duration::from_secs(120));
     repair_until_equal(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {

@@ -1,4 +1,5 @@
-//! What clients may do who choose their keys: nothing that hides a difference from members, or makes finding it dear.
+//! Tests with adversarial keys: a client that chooses its keys can neither hide a difference from
+//! anti-entropy nor make it expensive to find.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +14,13 @@ use super::support::{
     ManualClock, client, quiet_config, start, start_with_clock, two_node_config, until_converged,
 };
 
-/// Keys of everybody else.
+/// The number of keys written by honest clients.
 const HONEST: u64 = 8_000;
-/// Of which one replica lacks one in so many.
+/// One replica lacks one in this many honest keys.
 const LACKED_ONE_IN: u64 = 80;
-/// Keys of the malicious client.
+/// The number of keys written by the malicious client.
 const CHOSEN: u64 = 10_000;
-/// One partition: one exchange over everything.
+/// A single partition, so that one exchange covers all keys.
 const PARTITIONS: u32 = 1;
 
 fn config(name: &str, seeds: &[&Node]) -> Config {
@@ -36,7 +37,7 @@ fn store(seed: u64) -> (Store, MemoryEngine) {
     (Store::open(Arc::new(engine.reopen()), &options).unwrap(), engine)
 }
 
-/// Who lacks a key, if one does.
+/// The replica that lacks a key, if any.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MissingOn {
     Neither,
@@ -44,14 +45,15 @@ enum MissingOn {
     Second,
 }
 
-/// What the one round took that made two members equal of which each lacks some keys.
+/// The cost of the anti-entropy round that reconciled two replicas.
 struct RepairCost {
     bytes: u64,
     round_trips: u64,
     states: u64,
 }
 
-/// Two members hold the same but for the keys that one of them lacks; then one round makes them equal.
+/// Starts two nodes whose data differs only in the keys that one of them lacks, and measures the round that
+/// reconciles them.
 async fn measure_repair(keys: impl Iterator<Item = (Vec<u8>, MissingOn)>) -> RepairCost {
     let ((one, one_engine), (two, two_engine)) = (store(1), store(2));
     for (key, lacks) in keys {
@@ -83,13 +85,13 @@ async fn measure_repair(keys: impl Iterator<Item = (Vec<u8>, MissingOn)>) -> Rep
     }
 }
 
-/// A key far from its neighbours.
+/// Returns a key whose ring position is far from those of neighbouring numbers.
 fn scattered_key(number: u64) -> Vec<u8> {
     let position = u128::from(number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
     position.to_be_bytes().to_vec()
 }
 
-/// Keys that lie evenly.
+/// Returns the honest keys, which are spread evenly over the ring.
 fn honest() -> impl Iterator<Item = (Vec<u8>, MissingOn)> {
     (0..HONEST).map(|key| {
         let lacks = if key % LACKED_ONE_IN == 0 { MissingOn::Second } else { MissingOn::Neither };
@@ -101,7 +103,7 @@ fn honest() -> impl Iterator<Item = (Vec<u8>, MissingOn)> {
 async fn colliding_keys_hide_no_difference_and_barely_raise_repair_cost() {
     let baseline = measure_repair(honest()).await;
     assert_eq!(baseline.states, HONEST / LACKED_ONE_IN);
-    // All in one place; and in neighbouring places, as keys with a common beginning lie.
+    // All keys at one ring position, and keys at adjacent positions, as with a common prefix.
     let positions: [fn(u64) -> u64; 2] = [|_| 0, |key| key];
     let lacked: [&[_]; 3] = [
         &[],
@@ -124,7 +126,8 @@ async fn colliding_keys_hide_no_difference_and_barely_raise_repair_cost() {
 
 #[tokio::test]
 async fn operator_repair_finds_every_difference() {
-    // One exchange misses about one in 20,000 differences: of these it would leave some in three runs of four.
+    // One exchange misses about one in 20,000 differences, so a single exchange would fail this test in three
+    // runs out of four.
     let keys = (0..40_000_u64).map(|key| {
         let lacks =
             [MissingOn::Neither, MissingOn::First, MissingOn::Second][usize::try_from(key % 3).unwrap()];
@@ -145,7 +148,7 @@ async fn certificate_is_renewed_after_a_month() {
         .value
     };
     let before = expires().await;
-    // The clock by which certificates are judged here stands still.
+    // The clock that validates certificates in this test stands still.
     clock.advance(Duration::from_secs(60));
     tokio::time::pause();
     tokio::time::advance(Duration::from_hours(31 * 24)).await;

@@ -1,4 +1,5 @@
-//! Deleted keys: gone from every member once all owners have seen their end, and never back.
+//! Tests of deletes: tombstones are purged from every node once all primaries have seen them, and deleted
+//! keys are never resurrected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use super::support::{
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const KEYS: usize = 40;
-/// Rounds of everyone with everyone: one to hear, one to remove, one to tell.
+/// The repair rounds needed on all nodes: one to exchange clocks, one to purge, and one to propagate the
+/// purge.
 const ROUNDS: usize = 3;
 
 fn key(number: usize) -> String {
@@ -36,7 +38,7 @@ fn open(engine: &MemoryEngine) -> Store {
     Store::open(Arc::new(engine.reopen()), &options).unwrap()
 }
 
-/// What a disk holds now, on another disk.
+/// Returns a copy of the engine's current contents.
 fn copy(engine: &MemoryEngine) -> MemoryEngine {
     let copy = MemoryEngine::new();
     let mut batch = WriteBatch::default();
@@ -87,8 +89,8 @@ async fn deleted_keys_are_purged_and_never_resurrected() {
     assert_empty(&nodes).await;
     assert!(nodes[0].activity().tombstones_purged > 0, "it heard of everyone first");
 
-    // One member is put back to an old copy that holds the deleted values. Another loses its disk, and what it finds on
-    // the new one are hints from before the delete, for a third.
+    // One node is restored from an old copy that has the deleted values. Another gets a new disk that holds
+    // hints, from before the deletes, for a third node.
     let hints = MemoryEngine::new();
     let (store, from) = (open(&hints), open(&copy(&old)));
     let target = NodeId::of(&Name::new("c").unwrap()).0;
@@ -109,7 +111,7 @@ async fn deleted_keys_are_purged_and_never_resurrected() {
     repair_all(&nodes).await;
     assert_empty(&nodes).await;
 
-    // The keys can be written anew.
+    // The keys can be written again.
     let at_a = client(&nodes[0]);
     for number in 0..KEYS {
         at_a.put(key(number), "new").consistency(Consistency::All).await.unwrap();
@@ -156,7 +158,7 @@ async fn tombstone_is_kept_while_a_primary_cannot_compute_its_root() {
     let mut often = config("a", &[]);
     often.repair.anti_entropy = Some(Duration::from_millis(100));
     let a = start_with_clock(often, Arc::new(MemoryEngine::new()), clock.clone()).await;
-    // Two whose clocks differ cannot tell which is right: each goes by its own.
+    // Two nodes with different clocks have no majority, so each uses its own.
     let ahead = || ManualClock::off_by(60_000);
     let b = start_with_clock(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
     until_converged(&[&a, &b]).await;
@@ -165,7 +167,8 @@ async fn tombstone_is_kept_while_a_primary_cannot_compute_its_root() {
     b.crash().await;
     at_a.delete("k", written.context).consistency(Consistency::One).await.unwrap();
 
-    // It remembers what it held at cuts of the last 20 seconds, and by its clock these are long ago.
+    // Node b can compute roots only for cutoffs in the last 20 seconds, and by its clock a's cutoffs are much
+    // older.
     let b = start_with_clock(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
     until_converged(&[&a, &b]).await;
     clock.advance(Duration::from_secs(15));

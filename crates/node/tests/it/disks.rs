@@ -1,4 +1,4 @@
-//! Members whose disks are full, hang or break: what they and the others do then.
+//! Tests of nodes whose disks are full, stalled or broken, and of how their peers react.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -19,12 +19,12 @@ use super::support::{client, quiet_config, start, until, until_converged};
 
 type Finish = Box<dyn FnOnce() + Send>;
 
-/// An engine in memory, as if on a disk with a will of its own.
+/// An in-memory engine that simulates disk faults.
 #[derive(Default)]
 struct FaultyEngine {
     memory: MemoryEngine,
     state: AtomicU8,
-    /// What finishes the writes that wait.
+    /// The callbacks that complete the pending writes.
     waiting: Mutex<Vec<Finish>>,
 }
 
@@ -32,7 +32,7 @@ const HEALTHY: u8 = 0;
 const FULL: u8 = 1;
 const STALLED: u8 = 2;
 const BROKEN: u8 = 3;
-/// It takes writes and finishes none.
+/// The disk accepts writes but never completes them.
 const SILENT: u8 = 4;
 
 impl FaultyEngine {
@@ -99,7 +99,7 @@ impl Engine for FaultyEngine {
     }
 }
 
-/// Three owners of every key, each with its disk; and a fallback.
+/// Starts four nodes, each with its own disk, so that every key has three primaries and one fallback.
 async fn cluster() -> (Vec<Node>, Vec<Arc<FaultyEngine>>) {
     let mut nodes: Vec<Node> = Vec::new();
     let mut disks = Vec::new();
@@ -132,7 +132,7 @@ async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     client(&nodes[first]).put("k", "before").consistency(Consistency::All).await.unwrap();
     disks[second].set(FULL);
 
-    // The first write finds out; from then on a fallback stands in, and nobody waits.
+    // The first write detects the full disk. Later writes use a fallback without waiting.
     let result = client(&nodes[first]).put("k", "one").await.unwrap();
     assert!(!result.replicas.contains(&located.owners[1]), "{result:?}");
     until("the refusal is heard", || write_rejection(&nodes, first, second).is_some()).await;
@@ -148,7 +148,7 @@ async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
         "{message}"
     );
 
-    // Asked itself, it still reads, and lets another owner give versions.
+    // The full node still serves reads, and forwards puts to another primary.
     let got = client(&nodes[second]).get("k").local(true).await.unwrap();
     assert_eq!(got.siblings.len(), 1);
     client(&nodes[second]).put("k", "four").await.unwrap();

@@ -1,4 +1,5 @@
-//! What strangers and members that talk nonsense can do: nothing, and it is counted.
+//! Tests of unauthenticated connections and of malformed messages from authenticated peers: they do no harm,
+//! and they are counted.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,7 +22,7 @@ use super::support::{
     ManualClock, client, quiet_config, secret, start, start_with_clock, tls, until_converged, wall_time,
 };
 
-/// A member's metrics by name and label values.
+/// A node's metrics, keyed by name and label values.
 #[derive(Debug)]
 struct MetricValues(BTreeMap<String, u64>);
 
@@ -43,7 +44,7 @@ impl MetricValues {
     }
 }
 
-/// Waits until a member has counted `least` of this.
+/// Waits until the metric `name` has reached `least`.
 async fn until_counted(client: &Client, name: &str, least: u64) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     while MetricValues::of(client).await.get(name) < least {
@@ -56,12 +57,12 @@ fn credential(secret: &ClusterSecret, role: Role) -> Credential {
     Credential::mint(secret, role, [3; 32], wall_time()).unwrap().with_tls(tls())
 }
 
-/// A QUIC endpoint of somebody with this secret, who asks.
+/// Returns a QUIC endpoint with a data credential issued from `secret`.
 fn data_endpoint(secret: &ClusterSecret, role: Role) -> quinn::Endpoint {
     endpoint(&credential(secret, role))
 }
 
-/// One of somebody who gossips.
+/// Returns a QUIC endpoint with a gossip credential issued from `secret`.
 fn gossip_endpoint(secret: &ClusterSecret, role: Role) -> quinn::Endpoint {
     endpoint(&credential(secret, role).for_gossip())
 }
@@ -76,7 +77,7 @@ async fn connect(endpoint: &quinn::Endpoint, to: SocketAddr) -> quinn::Connectio
     endpoint.connect(to, Role::Member.server_name()).unwrap().await.unwrap()
 }
 
-/// Two members that know each other.
+/// Starts a cluster of two nodes.
 async fn pair() -> (Node, Node) {
     let a = start(quiet_config("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
     let b = start(quiet_config("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
@@ -84,7 +85,7 @@ async fn pair() -> (Node, Node) {
     (a, b)
 }
 
-/// Both still know each other, and store what both must store.
+/// Asserts that both nodes still consider each other alive and can store a write together.
 async fn assert_unharmed(a: &Node, b: &Node) {
     until_converged(&[a, b]).await;
     client(a).put("key", "value").consistency(Consistency::All).await.unwrap();
@@ -103,15 +104,15 @@ async fn newest_gossip_connection_replaces_the_previous_one() {
     assert_unharmed(&a, &b).await;
 }
 
-/// The first byte of what members gossip: a message of another version is nobody's fault.
+/// The first byte of a gossip message. A message of another version is not treated as a protocol error.
 const GOSSIP_VERSION: u8 = 4;
 
-/// Gossip of a cluster that was founded otherwise.
+/// Returns a gossip message of a cluster with different cluster parameters.
 fn foreign_gossip() -> Bytes {
     [&[GOSSIP_VERSION][..], b"another founding, and then anything"].concat().into()
 }
 
-/// The fourth of a member's requests carries bytes of the membership protocol.
+/// The index of the peer request variant that carries membership messages.
 const MEMBERSHIP: u32 = 3;
 
 const STALE: &str = "chinwag_membership_refused_total stale";
@@ -144,7 +145,8 @@ async fn handshake_with_wrong_secret_is_rejected() {
         let (data, gossip) = (data_endpoint(&wrong_secret, role), gossip_endpoint(&wrong_secret, role));
         for (intruder, address) in [(data, a.address()), (gossip, a.gossip_address())] {
             let connecting = intruder.connect(address, Role::Member.server_name()).unwrap();
-            // Its own side refuses the member's certificate, too: what counts is what the member says.
+            // The intruder also rejects the node's certificate, so the node's counters are what this test
+            // checks.
             assert!(connecting.await.is_err());
         }
     }
@@ -179,7 +181,7 @@ async fn clients_cannot_gossip_or_open_exchanges() {
     until_counted(&at_a, REFUSED_GOSSIP, 1).await;
     assert_eq!(MetricValues::of(&at_a).await.get(MALFORMED), 0, "it was not even read");
 
-    // Nor may they open an exchange, which is between members.
+    // A client may not open an anti-entropy exchange either.
     let connection = connect(&data_endpoint(&secret(), Role::Client), a.address()).await;
     let (mut send, _recv) = connection.open_bi().await.unwrap();
     send.write_all(&[0; 12]).await.unwrap();
@@ -198,7 +200,7 @@ async fn malformed_gossip_closes_only_the_senders_connection() {
         let connection = connect(&insider, a.gossip_address()).await;
         connection.send_datagram(Bytes::copy_from_slice(bytes)).unwrap();
         if bytes.first() == Some(&0xff) {
-            // Of a newer version, perhaps: not understood, and no reason to be rude.
+            // The message could be of a newer version, so it is counted but the connection stays open.
             until_counted(&at_a, MALFORMED, so_far).await;
         } else {
             connection.closed().await;
@@ -215,8 +217,8 @@ async fn malformed_frame_is_counted_once_and_closes_the_connection() {
     let (a, b) = pair().await;
     let at_a = client(&a);
     let insider = data_endpoint(&secret(), Role::Member);
-    // A request that is none; a request of the membership protocol that is none; a frame that would never end; an
-    // exchange that is none.
+    // Four cases: a malformed request, a malformed membership message, an oversized frame, and a malformed
+    // exchange.
     let request = Bytes::from_static(&[PROTOCOL_VERSION, 0xff, 0xff]);
     let membership = codec::encode(&(MEMBERSHIP, Bytes::from_static(&[GOSSIP_VERSION, 0xff, 0xff, 0xff])));
     for (so_far, body) in (1..).zip([request, membership]) {
@@ -303,7 +305,7 @@ async fn gossip_of_another_cluster_is_ignored_without_disconnecting() {
     assert_eq!((values.get(MALFORMED), values.get(REFUSED_GOSSIP)), (0, 0));
 }
 
-/// What a member with `b`'s name and addresses said in an earlier life: the request to be let in, and the goodbye.
+/// Returns the join request and the leave message of an earlier generation of `b`.
 fn messages_of_earlier_generation(a: &Node, b: &Node) -> (Vec<u8>, Vec<u8>) {
     let parameters = quiet_config("b", 2, &[]).parameters;
     let state_machine = |name: &str, node: &Node, others: Vec<Member>| {

@@ -1,4 +1,5 @@
-//! On a path that carries them, as the loopback interface does, datagrams grow beyond Ethernet's.
+//! Tests that datagrams grow beyond Ethernet's MTU on a path that supports it, such as the loopback
+//! interface.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

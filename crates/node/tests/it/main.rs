@@ -1,4 +1,4 @@
-//! Members of one process on real loopback sockets and memory engines: what they do for each other.
+//! Integration tests of several nodes in one process, with real loopback sockets and in-memory engines.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking, as tests do")]
 
@@ -25,7 +25,7 @@ use chinwag_node::membership::Partitioner;
 use chinwag_node::storage::{BucketId, Content, DotSet, MemoryEngine, Store, StoreKey, StoreOptions};
 use support::{client, cluster_client, quiet_config, start, two_node_config, until, until_converged};
 
-/// An engine that holds `keys`, each with the value given, as a member that has never met another would.
+/// Returns an engine that holds `keys` with the given values, as written by a node that never had a peer.
 fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) -> Arc<MemoryEngine> {
     let engine = Arc::new(MemoryEngine::new());
     let options = StoreOptions { n: 2, ..StoreOptions::new(TreeKey::new([0; 16]), seed, 1) };
@@ -39,7 +39,7 @@ fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) ->
     Arc::new(engine.reopen())
 }
 
-/// Everything a member itself holds, by key.
+/// Returns everything that a node stores locally, by key.
 pub(crate) async fn dump_all(client: &Client) -> BTreeMap<Bytes, DumpEntry> {
     let mut all = BTreeMap::new();
     let mut after = None;
@@ -57,7 +57,7 @@ pub(crate) async fn dump_all(client: &Client) -> BTreeMap<Bytes, DumpEntry> {
 async fn one_anti_entropy_round_reconciles_a_thousand_differing_keys() {
     let keys =
         |prefix: &'static str, count: u32, value| (0..count).map(move |i| (format!("{prefix}{i}"), value));
-    // 350 keys on one side only, 350 on the other only, 300 on both with versions that know nothing of each other.
+    // Each side has 350 keys of its own, and 300 keys have concurrent versions on both sides.
     let one = engine_with(1, keys("one-", 350, "1").chain(keys("both-", 300, "1")));
     let two = engine_with(2, keys("two-", 350, "2").chain(keys("both-", 300, "2")));
     let a = start(two_node_config("a", 2, &[]), one).await;
@@ -110,7 +110,7 @@ async fn repair_reports_unreachable_peers_and_rejects_invalid_requests() {
     let b = start(quiet_config("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;
     until_converged(&[&a, &b]).await;
     a.shutdown().await.unwrap();
-    // Without its only voter the cluster admits nobody.
+    // Without its only voter, the cluster cannot join new nodes.
     let c = start(quiet_config("c", 2, &[&b]), Arc::new(MemoryEngine::new())).await;
     until("b knows that a has left", || b.members()[0].state == MemberState::Left).await;
     let report = client(&b).repair().await.unwrap();
@@ -139,7 +139,7 @@ fn no_task_is_left_after_shutdown() {
         drop(client);
         Node::shutdown(a).await.unwrap();
         Node::shutdown(b).await.unwrap();
-        // QUIC's own tasks end when they are next polled.
+        // QUIC's own tasks exit when they are next polled.
         let metrics = tokio::runtime::Handle::current().metrics();
         until("no task is alive", || metrics.num_alive_tasks() == 0).await;
     });

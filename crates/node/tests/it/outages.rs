@@ -1,4 +1,4 @@
-//! What members owe their clients and themselves when others are gone, when they are refused, when they crash.
+//! Tests of node behaviour when peers are down, when startup fails, and after a crash.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ fn is_down(node: &Node, name: &str) -> bool {
     node.members().iter().any(|it| it.name == name && it.state == MemberState::Down)
 }
 
-/// A member of the preset, in which key 10 belongs to replica0, replica1 and replica2, and replica3 is the fallback.
+/// Returns the settings of a node of the four-node preset. Key 10 has the primaries replica0, replica1 and
+/// replica2, and the fallback replica3.
 fn preset(index: usize, seeds: &[&Node]) -> Config {
     let name = Preset::FourNode.members()[index].0.clone();
     quiet_config(name.as_str(), 3, seeds).with_preset(Preset::FourNode).unwrap()
@@ -119,15 +120,16 @@ async fn crashed_node_writes_nothing_more() {
     panic!("each time the hint was parked before the crash");
 }
 
-/// How many hints a member parked that crashed while it waited for a dead one; `None` if it had given that one up already, as
-/// on a busy machine.
+/// Returns the number of hints stored by a node that crashed while it waited for a dead peer. Returns `None`
+/// if the write to that peer had already failed, as can happen on a busy machine.
 async fn hints_after_a_crash() -> Option<usize> {
     let engine = MemoryEngine::new();
     let a = start(preset(0, &[]), Arc::new(engine.reopen())).await;
     let b = start(preset(1, &[&a]), memory()).await;
     until_converged(&[&a, &b]).await;
     b.crash().await;
-    // Its goodbye is heard first, so that the write below dials a closed port, which takes a while to fail.
+    // Let the connection close first, so that the write below dials a closed port, which takes a while to
+    // fail.
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     client(&a).put("10", "v").consistency(Consistency::One).await.unwrap();
     let stored_hints =

@@ -1,4 +1,4 @@
-//! Clients find the owners of their keys, and do without one that is gone.
+//! Tests that clients route requests to the primaries of their keys, and fail over when one stops.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use tokio::time::timeout;
 use super::support::{client, cluster_client, quiet_config, start, until, until_converged};
 
 const KEYS: usize = 100;
-/// What a test waits for takes milliseconds; the machine may be busy.
+/// A generous timeout: the awaited events take milliseconds, but the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn keys() -> impl Iterator<Item = String> {
     (0..KEYS).map(|number| format!("key{number}"))
 }
 
-/// How many requests came to a member that does not own their key.
+/// Returns the number of requests that reached a node which is not a primary of their key.
 async fn hops(clients: &[Client]) -> u64 {
     counts(clients, "chinwag_requests_hops_total").await.into_iter().sum()
 }
 
-/// Of each member, the sum of a metric's samples.
+/// Returns the sum of a metric's samples on each node.
 async fn counts(clients: &[Client], name: &str) -> Vec<u64> {
     let mut counts = Vec::new();
     for client in clients {
@@ -36,7 +36,7 @@ async fn counts(clients: &[Client], name: &str) -> Vec<u64> {
     counts
 }
 
-/// A key that this member is asked for first.
+/// Returns a key whose first primary is the node `name`.
 async fn owned_first_by(client: &Client, name: &str) -> Option<String> {
     for key in keys() {
         if client.locate(key.clone()).await.unwrap().owners[0] == name {
@@ -50,7 +50,7 @@ fn has_left(node: &Node, name: &str) -> bool {
     node.members().iter().any(|it| it.name == name && it.state == MemberState::Left)
 }
 
-/// Asks for all keys until this takes no hop.
+/// Reads all keys repeatedly until every request goes directly to a primary.
 async fn warm_up(client: &Client, clients: &[Client]) {
     let (mut before, mut now) = (None, hops(clients).await);
     while before != Some(now) {
@@ -81,7 +81,7 @@ async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
         assert_eq!(second.dot.0, first.dot.0, "the same owner takes all writes of a key");
         assert_eq!(application.get(key).await.unwrap().siblings[0].value, "second");
     }
-    // As many as among three members. Now and then members ask each other for the time.
+    // A get takes as many peer requests as in a cluster of three. Occasional time requests add to the count.
     let requests = || nodes.iter().map(|it| it.activity().peer_requests).sum::<u64>();
     let each_get_asks_two = async {
         for key in keys() {
@@ -93,7 +93,7 @@ async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
         }
     };
     timeout(TIMEOUT, each_get_asks_two).await.expect("a get takes two requests between members");
-    // Gets that are made together keep together, and to owners.
+    // Concurrent gets are batched to a few nodes, and still go to primaries.
     let requests_before = counts(&clients, "chinwag_requests_total").await;
     assert!(
         join_all(keys().take(30).map(|key| application.get(key).into_future()))
@@ -109,7 +109,7 @@ async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
     let last = nodes.pop().unwrap();
     let key = owned_first_by(&clients[0], "f").await.expect("it has its share of the keys");
     last.shutdown().await.unwrap();
-    // Reads first: a write that was under way when its connection ended would be of unknown outcome.
+    // Read first, because a write in flight when its connection closes would have an unknown outcome.
     for key in keys() {
         assert_eq!(application.get(key).await.unwrap().siblings[0].value, "second");
     }

@@ -1,4 +1,4 @@
-//! Starts members and clients of them.
+//! Test helpers that start nodes and clients.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use tokio::time::{Instant, sleep};
 
-/// What a test waits for takes milliseconds; the machine may be busy.
+/// A generous timeout: the awaited events take milliseconds, but the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -27,12 +27,12 @@ impl WallClock for FixedClock {
     }
 }
 
-/// A clock that is set by hand, and starts with the others.
+/// A wall clock that only the test advances. It starts at an offset from the fixed test time.
 #[derive(Debug)]
 pub(crate) struct ManualClock(AtomicU64);
 
 impl ManualClock {
-    /// So many milliseconds off.
+    /// Creates a clock that is `millis` ahead of the fixed test time, or behind it if `millis` is negative.
     pub(crate) fn off_by(millis: i64) -> Arc<Self> {
         let clock = Self(AtomicU64::new(FixedClock.now().as_millis().try_into().unwrap()));
         clock.0.store(clock.0.load(Ordering::Relaxed).checked_add_signed(millis).unwrap(), Ordering::Relaxed);
@@ -68,7 +68,7 @@ pub(crate) fn secret() -> ClusterSecret {
     ClusterSecret::from_bytes([5; 32])
 }
 
-/// A member's settings with nothing going on in the background.
+/// Returns node settings with background anti-entropy disabled.
 pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     let mut config = Config::new(Name::new(name).unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     config.parameters.n = ReplicationFactor::new(n).unwrap();
@@ -77,7 +77,8 @@ pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     config
 }
 
-/// The same with `a` and `b` as founders: neither is filled, so that their disks stay as different as they were made.
+/// Like `quiet_config`, but with `a` and `b` as static initial members. Neither streams data at startup, so
+/// their stores stay as different as the test made them.
 pub(crate) fn two_node_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     Config {
         initial_members: ["a", "b"].map(|member| (Name::new(member).unwrap(), Tokens::default())).into(),
@@ -89,7 +90,7 @@ pub(crate) async fn start(config: Config, engine: Arc<dyn Engine>) -> Node {
     start_with_clock(config, engine, Arc::new(FixedClock)).await
 }
 
-/// The same with a clock of its own.
+/// Starts a node with its own wall clock.
 pub(crate) async fn start_with_clock(
     config: Config,
     engine: Arc<dyn Engine>,
@@ -118,18 +119,18 @@ pub(crate) fn credential() -> Credential {
     Credential::mint(&secret(), Role::Client, [9; 32], FixedClock.now()).unwrap().with_tls(tls())
 }
 
-/// A client of this member alone.
+/// Returns a client that sends requests only to `node`.
 pub(crate) fn client(node: &Node) -> Client {
     let endpoint = quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
     Client::with_quic(endpoint, quic_config(&credential()).unwrap(), &[node.address()]).unwrap()
 }
 
-/// A client of the cluster that this member belongs to, as applications have one.
+/// Returns a client that discovers the whole cluster through `node`, as an application's client does.
 pub(crate) fn cluster_client(node: &Node) -> Client {
     Client::new(&[node.address()], &credential()).unwrap()
 }
 
-/// Waits until every member believes every other alive, and all own their share.
+/// Waits until all `nodes` consider each other alive and the ring is stable.
 pub(crate) async fn until_converged(nodes: &[&Node]) {
     let alive = |node: &Node| {
         let members = node.members();
@@ -138,7 +139,7 @@ pub(crate) async fn until_converged(nodes: &[&Node]) {
     until("the members know each other", || nodes.iter().all(|node| alive(node))).await;
     let is_stable = |node: &&Node| {
         let configuration = node.configuration();
-        // Too few of a list of founders decide nothing.
+        // A minority of the static initial members cannot decide a configuration.
         let can_decide = 2 * nodes.len() > configuration.voters().count();
         let is_decided = configuration.id().epoch() > 0 && node.is_stable();
         configuration == nodes[0].configuration()

@@ -1,5 +1,6 @@
-//! Whether this member votes on the registers of a tree. A vote is given under the lock of the ledger, so that none falls between
-//! a new configuration and the copies that are made under it.
+//! This node's acceptor status for the registers of each replica group, including its promotion to acceptor
+//! after a state transfer. Votes are cast under the voter state's lock, so no vote can fall between a new
+//! configuration and the state transfers made under it.
 
 use std::collections::BTreeSet;
 
@@ -19,18 +20,18 @@ use crate::cluster::wire::PeerResponse;
 use crate::key_location::{to_replica_group, to_tree_id};
 use crate::metadata;
 
-/// What is known of the seats that this member has yet to take.
+/// Tracks the replica groups for which this node is waiting to become an acceptor.
 #[derive(Debug)]
 pub(super) struct AcceptorTracker {
-    /// Knows which replica groups have damaged votes.
+    /// The register tables, which know the replica groups whose acceptor state is corrupt.
     registers: RegisterStore,
-    /// There may be some, or others than before.
+    /// Notified when the set of pending acceptors may have changed.
     pub(super) due: Notify,
-    /// Those that a proposer has asked for.
+    /// The pending replica groups for which a proposer has requested this node's vote.
     requested: Mutex<BTreeSet<ReplicaGroup>>,
-    /// Those whose loss an operator has accepted.
+    /// The replica groups for which an operator has accepted the loss of register state.
     salvaged: Mutex<BTreeSet<ReplicaGroup>>,
-    /// Vacant ones that have got a new epoch since they were lost.
+    /// The replica groups without acceptor state that have received a new epoch since the state was lost.
     pub(super) renewed: Mutex<BTreeSet<ReplicaGroup>>,
 }
 
@@ -45,7 +46,8 @@ impl AcceptorTracker {
         }
     }
 
-    /// The seat that the ledger gives this node, or [`AcceptorStatus::NoState`] if the disk may have lost votes that it rests on.
+    /// Returns the status recorded in `voter_state`, or [`AcceptorStatus::NoState`] if disk corruption may
+    /// have destroyed votes.
     fn status(&self, voter_state: &VoterState, group: ReplicaGroup) -> AcceptorStatus {
         match voter_state.acceptor_statuses.status(&voter_state.configuration, group) {
             AcceptorStatus::Voting | AcceptorStatus::Former
@@ -58,22 +60,22 @@ impl AcceptorTracker {
     }
 }
 
-/// A seat that this member has yet to take.
+/// A replica group for which this node must complete a state transfer before it may vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PendingAcceptor {
     pub(crate) group: TreeId,
     pub(crate) epoch_tag: EpochTag,
-    /// The seat in the ledger, which disregards disk damage.
+    /// The status recorded in the voter state, which ignores disk corruption.
     pub(crate) status: AcceptorStatus,
     /// See [`RegisterStore::damage_count`].
     corruption_count: u64,
-    /// Whether [`Cluster::renew_epoch`] must come first.
+    /// Whether [`Cluster::renew_epoch`] must be called before the state transfer.
     pub(crate) needs_epoch: bool,
-    /// Whether any copy will do.
+    /// Whether an operator has accepted the loss of state, so that any remaining copy is enough.
     pub(crate) is_salvaged: bool,
 }
 
-/// Why this member gives no vote.
+/// The reason why this node does not vote.
 #[derive(Debug)]
 pub(crate) enum VoteRejection {
     EpochMismatch,
@@ -90,7 +92,8 @@ impl From<VoteRejection> for PeerResponse {
 }
 
 impl Cluster {
-    /// Its seats, once it is sure to be the directory that the cluster knows.
+    /// Returns this node's acceptor statuses, provided that the configuration lists this data directory and a
+    /// rollback has been ruled out.
     fn verified_statuses<'a>(&self, voter_state: &'a VoterState) -> Option<&'a AcceptorStatuses> {
         let is_verified =
             voter_state.configuration.is_member_with_storage_id(self.me, voter_state.storage_id)
@@ -98,7 +101,8 @@ impl Cluster {
         is_verified.then_some(&voter_state.acceptor_statuses)
     }
 
-    /// The seats that this node reports to others. A replica group with damaged votes is reported as vacant.
+    /// Returns the acceptor statuses that this node reports to peers. A replica group with corrupt votes is
+    /// reported as having no state.
     pub(super) fn reported_statuses(&self, voter_state: &VoterState) -> Option<AcceptorStatuses> {
         let mut statuses = self.verified_statuses(voter_state)?.clone();
         for (group, _) in voter_state.configuration.register_placements() {
@@ -109,7 +113,8 @@ impl Cluster {
         Some(statuses)
     }
 
-    /// Calls `vote` if this member is an acceptor of `group` under `epoch_tag`; returns its number among them, too.
+    /// Calls `vote` if this node is an acceptor of `group` under `epoch_tag`. Also returns the node's index
+    /// among the acceptors.
     pub(crate) fn as_acceptor<T>(
         &self,
         group: TreeId,
@@ -134,7 +139,8 @@ impl Cluster {
         Ok((index, vote()))
     }
 
-    /// Calls `read` for one that copies `group` under `epoch_tag`; returns the seat in the ledger, too.
+    /// Calls `read` to serve a state transfer of `group` under `epoch_tag`. Also returns the status recorded
+    /// in the voter state.
     pub(crate) fn as_transfer_source<T>(
         &self,
         group: TreeId,
@@ -155,7 +161,7 @@ impl Cluster {
         ))
     }
 
-    /// True if this node votes on `group` under `epoch_tag`, and its disk has lost none of the votes.
+    /// Returns true if this node votes on `group` under `epoch_tag` and its disk has lost none of the votes.
     pub(crate) fn has_all_votes(&self, group: TreeId, epoch_tag: EpochTag) -> bool {
         let voter_state = self.topology.voter_state.lock();
         let group = to_replica_group(group);
@@ -164,12 +170,12 @@ impl Cluster {
             && self.topology.acceptors.status(&voter_state, group) == AcceptorStatus::Voting
     }
 
-    /// Waits until there may be seats to take.
+    /// Waits until the set of pending acceptors may have changed.
     pub(crate) async fn pending_acceptors_changed(&self) {
         self.topology.acceptors.due.notified().await;
     }
 
-    /// The seats that this member has yet to take.
+    /// Returns the replica groups for which this node is waiting to become an acceptor.
     pub(crate) fn pending_acceptors(&self) -> Vec<PendingAcceptor> {
         let voter_state = self.topology.voter_state.lock();
         voter_state
@@ -195,12 +201,13 @@ impl Cluster {
         })
     }
 
-    /// Whether a proposer has asked for this member's vote on a tree in vain.
+    /// Returns true if this node had to reject a vote request for `group` because it is not an acceptor yet.
     pub(crate) fn is_vote_requested(&self, group: TreeId) -> bool {
         self.topology.acceptors.requested.lock().contains(&to_replica_group(group))
     }
 
-    /// Has a new epoch decided for all that this member owns. Ballots that it promised and has lost are then of no use to anybody.
+    /// Has the voters decide a new epoch for all replica groups of this node. This invalidates any ballots
+    /// that the node promised before it lost its state.
     pub(crate) async fn renew_epoch(&self) -> Result<(), ErrorResponse> {
         let without_state = self
             .pending_acceptors()
@@ -221,7 +228,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Votes on trees that it has copied, unless anything about them has changed meanwhile.
+    /// Promotes this node to acceptor of the replica groups in `transferred`, except those whose state has
+    /// changed during the transfer.
     pub(crate) fn promote_to_acceptor(&self, transferred: &[PendingAcceptor]) {
         let (voter_state, AcceptorTracker { registers, requested, salvaged, renewed, .. }) =
             (&mut *self.topology.voter_state.lock(), &self.topology.acceptors);
@@ -242,12 +250,13 @@ impl Cluster {
         }
     }
 
-    /// Has this node look for replica groups whose votes it must copy again.
+    /// Wakes the state transfer task to look for replica groups whose votes must be transferred again.
     pub(crate) fn notify_possible_corruption(&self) {
         self.topology.acceptors.due.notify_one();
     }
 
-    /// Has the store respond to newly found disk damage, while no vote is given or copied. See [`Store::recover`].
+    /// Lets the store recover from newly detected corruption, while no vote is cast or transferred. See
+    /// [`Store::recover`].
     pub(crate) fn recover_store(&self) -> Result<Option<LossRecovery>, WriteError> {
         let _no_votes_meanwhile = self.topology.voter_state.lock();
         let recovery = self.store.recover();
@@ -257,7 +266,8 @@ impl Cluster {
         recovery
     }
 
-    /// Takes in that an operator lets these slots go on from whatever is left of them.
+    /// Records that an operator allows the replica groups `groups` to continue from whatever register state
+    /// is left.
     pub(crate) fn accept_loss(&self, groups: &[ReplicaGroup]) {
         let voter_state = self.topology.voter_state.lock();
         let own = groups

@@ -1,6 +1,8 @@
-//! Proposes what nobody has to ask for: that newcomers are admitted, reads turn, moves end, voters change.
+//! The topology controller: proposes the configuration changes that need no operator. It joins new nodes,
+//! advances a rebalance by switching reads and finishing moves, and replaces voters.
 //!
-//! The steward is the first voter that a member believes to be there. That only saves messages: two at once are safe.
+//! A node acts as the controller if it is the first voter that it believes to be reachable. The rule only
+//! saves messages: two concurrent controllers are safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,20 +14,21 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::cluster::view::ClusterView;
 
-/// A newcomer is given data once it has stayed this long: one that was started by mistake is gone by then.
+/// A new node is joined only after it has been up this long, so that a node started by mistake receives no
+/// data.
 const JOIN_DELAY: Duration = Duration::from_secs(5);
 
-/// What the steward remembers from one look to the next.
+/// The controller's state between reconciliation passes.
 #[derive(Debug, Default)]
 pub(super) struct TopologyController {
-    /// Since when each newcomer has answered.
+    /// The time since which each node that waits to join has been responding.
     waiting: BTreeMap<NodeId, Instant>,
-    /// The last start of each process in which it had nothing to ask for.
+    /// For each node, the last generation in which its report called for no change.
     reconciled: BTreeMap<NodeId, u64>,
 }
 
 impl TopologyController {
-    /// Proposes what is due, if this member is the steward; whether nothing is awaited.
+    /// Proposes any change that is due, if this node is the controller. Returns true if no work is pending.
     pub(super) async fn reconcile(&mut self, cluster: &Cluster) -> bool {
         let view = cluster.view();
         let newest = &view.configuration;
@@ -53,7 +56,7 @@ impl TopologyController {
         is_done
     }
 
-    /// Those whose reports may make something due.
+    /// Returns the nodes whose reports may call for a change.
     fn awaited(&self, view: &ClusterView) -> BTreeSet<NodeId> {
         let newest = &view.configuration;
         let is_new =
@@ -69,7 +72,8 @@ impl TopologyController {
         awaited
     }
 
-    /// The newcomers that have stayed; all of them while there is nothing to move, or too few to hold it.
+    /// Returns the waiting nodes that should join now. `JOIN_DELAY` is skipped while the cluster has no keys
+    /// to move or fewer than N active members.
     fn due_joins(&mut self, view: &ClusterView, reports: &NodeReports) -> Vec<(Name, Tokens)> {
         let newest = &view.configuration;
         let candidates = reports.iter().filter(|(id, report)| newest.joins_automatically(**id, report));

@@ -1,5 +1,5 @@
-//! What each member does for the chain without being asked: finds or founds a cluster, makes sure that it missed nothing, spreads
-//! what it knows, and ends when it is needed no more.
+//! A node's lifecycle in the cluster: it bootstraps or joins a cluster, verifies that it missed no
+//! configuration, disseminates its configuration, and finishes its decommission.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,15 +14,16 @@ use super::controller::TopologyController;
 use super::{RPC_TIMEOUT, rollback, survivors};
 use crate::cluster::Cluster;
 
-/// The pause between two looks at the duties: it doubles from the first to the longest while something is awaited.
+/// The initial pause between reconciliation passes while work is pending. The pause doubles up to
+/// `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The same while nothing is.
+/// The pause between reconciliation passes while no work is pending.
 const PAUSE_IDLE: Duration = Duration::from_secs(10);
-/// A newcomer that knows of a cluster has been greeted by one of its members by then.
+/// A node that has learned of a cluster expects an inbound connection from a member within this time.
 const INBOUND_CHECK_AFTER: Duration = Duration::from_secs(10);
 
-/// Sees to it all until the member stops.
+/// Runs the topology background tasks until the node stops.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let tasks = async {
         tokio::join!(biased; disseminate(&cluster), run_lifecycle(&cluster), rollback::run_detector(&cluster), survivors::watch(&cluster))
@@ -30,6 +31,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     cluster.context.run_until_cancelled(tasks).await;
 }
 
+/// Disseminates this node's configuration by rumor mongering.
 async fn disseminate(cluster: &Arc<Cluster>) {
     let mut rumor = RumorSchedule::default();
     loop {
@@ -74,8 +76,9 @@ async fn run_lifecycle(cluster: &Cluster) {
     }
 }
 
-/// Founds a cluster if this member is the first of its seeds, most of them answer, and none knows of one. Silence is no answer:
-/// a founder that lost its disk must not found again behind a cut.
+/// Bootstraps a cluster if this node is the first of its seeds, a majority of the seeds respond, and none
+/// knows of a cluster. Seeds that do not respond do not count: a first seed that lost its disk must not
+/// bootstrap again during a network partition.
 async fn bootstrap_cluster(cluster: &Cluster) {
     let (view, others) = (cluster.view(), cluster.other_seeds());
     if cluster.seeds.lock().first() != Some(&view.address(cluster.me)) {
@@ -92,7 +95,8 @@ async fn bootstrap_cluster(cluster: &Cluster) {
     }
 }
 
-/// Makes sure once that nothing was decided while this member was away; whether that is done.
+/// Verifies, once per start, that no configuration was decided while this node was down. Returns true once
+/// that is verified.
 async fn confirm(cluster: &Cluster) -> bool {
     if !cluster.is_confirmed() && is_newest(cluster).await {
         cluster.topology.is_confirmed.store(true, Relaxed);
@@ -100,8 +104,8 @@ async fn confirm(cluster: &Cluster) -> bool {
     cluster.is_confirmed()
 }
 
-/// Whether a majority of the voters has this member's configuration and nothing after it. Where they lost their votes, all members
-/// together can say so too.
+/// Returns true if a majority of the voters has this node's configuration and has accepted no later one. If
+/// the voters have lost their votes, agreement of all members is enough.
 async fn is_newest(cluster: &Cluster) -> bool {
     let (view, mut reports) = (cluster.view(), NodeReports::new());
     let newest = &view.configuration;
@@ -129,7 +133,8 @@ async fn is_newest(cluster: &Cluster) -> bool {
     false
 }
 
-/// Lets a member that is gone end, once it holds no keys, hints or registers; false while it waits for that.
+/// Finishes the decommission of a node that has left or was removed, once it holds no keys, hints or
+/// registers. Returns false while the node still has data to hand off.
 fn finish_decommission(cluster: &Cluster) -> bool {
     let identity = cluster.topology.voter_state.lock().storage_id;
     if cluster.decommissioned.is_cancelled() || !cluster.view().configuration.is_retired(cluster.me, identity)

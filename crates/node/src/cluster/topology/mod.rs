@@ -1,11 +1,14 @@
-//! This member's end of the chain of configurations: learns them, keeps them, and says how it stands under the newest.
+//! Cluster topology: this node learns decided configurations, persists them, and reports its progress under
+//! the newest one.
 //!
-//! A configuration counts from the moment it is learned, and is on its way to the disk by then. Batches become durable in
-//! order, so whatever is acknowledged or reported under it waits for it.
+//! A configuration takes effect as soon as it is learned, and its write to disk has been submitted by then.
+//! Batches become durable in order, so nothing is acknowledged or reported under a configuration before that
+//! configuration is durable.
 //!
-//! Reading order: `voter` (the rules of voting), this file, `propose`, `lifecycle` (what each member does unasked), `controller`.
-//! For registers: `acceptors` (when this member may vote on them) and `rollback`. For a cluster that was bootstrapped
-//! twice: `survivors`.
+//! Reading order: `voter` (the Paxos rules), this module, `propose`, `lifecycle` (bootstrap and
+//! decommission), and `controller` (automatic joins and rebalancing). `acceptors` decides when this node may
+//! vote on registers, `rollback` detects a rolled-back data directory, and `survivors` detects a cluster that
+//! was bootstrapped twice.
 
 mod acceptors;
 mod controller;
@@ -47,20 +50,22 @@ use crate::key_location::to_tree_id;
 use acceptors::AcceptorTracker;
 use rollback::RollbackDetector;
 
-/// Who has not answered a greeting or given a vote by then is done without.
+/// The timeout of configuration sync and vote requests.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a member keeps of the chain.
+/// This node's state for reconfiguration.
 #[derive(Debug)]
 pub(super) struct TopologyState {
     voter_state: Mutex<VoterState>,
-    /// Whether it has made sure, since its start, that it missed no decision.
+    /// Whether this node has verified, since its start, that it missed no decided configuration.
     is_confirmed: AtomicBool,
-    /// The round of its last ballot. Held while it proposes, so that it does not outbid itself.
+    /// The round of this node's last ballot. The lock is held during a proposal, so that the node does not
+    /// preempt its own ballot.
     round: tokio::sync::Mutex<u64>,
-    /// Whether the last catching up with a member succeeded. Held during the next, which all requests share that need it.
+    /// For each peer, whether the last catch-up succeeded. The inner lock is held during a catch-up, so
+    /// concurrent requests share one.
     catching_up: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<bool>>>>,
-    /// Those that follow another chain, so that each is spoken of once.
+    /// The peers whose configuration has diverged from this node's. Each is logged only once.
     diverged_peers: Mutex<BTreeSet<NodeId>>,
     /// See [`NodeReport::problem`].
     trouble: Mutex<Option<String>>,
@@ -68,6 +73,7 @@ pub(super) struct TopologyState {
     rollback: RollbackDetector,
     /// Notified when a peer turns out to follow another cluster.
     other_cluster_seen: Notify,
+    /// Notified when the configuration should be disseminated again.
     dissemination_due: Notify,
     reconcile_due: Notify,
 }
@@ -90,26 +96,28 @@ impl TopologyState {
         }
     }
 
-    /// Has the member look at its duties now.
+    /// Wakes the lifecycle, state transfer and rollback detection tasks.
     pub(super) fn wake(&self) {
         self.reconcile_due.notify_one();
         self.acceptors.due.notify_one();
         self.rollback.due.notify_one();
     }
 
-    /// Has the member spread its configuration.
+    /// Restarts the dissemination of this node's configuration.
     pub(super) fn disseminate(&self) {
         self.dissemination_due.notify_one();
     }
 }
 
 impl Cluster {
-    /// Whether this member knows that it was not removed while it was away.
+    /// Returns true once this node has verified that it missed no configuration, such as its own removal,
+    /// while it was down.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.topology.is_confirmed.load(Relaxed)
     }
 
-    /// Whether what this member holds of a tree is all that a read expects of it, or why a strict read is refused.
+    /// Returns whether this node's replica of `group` is complete enough to serve reads, or the reason why
+    /// the read must be rejected.
     pub(crate) fn is_complete(
         &self,
         view: &ClusterView,
@@ -125,7 +133,8 @@ impl Cluster {
             || TopologyRule::CountSyncedOnly.is_disabled())
     }
 
-    /// What this member owns and has yet to compare with all other owners, each with whether its copy was complete before.
+    /// Returns the replica groups that this node owns and must still sync with all other primaries. The value
+    /// says whether the local replica was complete before.
     pub(crate) fn incoming_groups(&self, view: &ClusterView) -> BTreeMap<ReplicaGroup, bool> {
         let mut incoming = BTreeMap::new();
         for (group, placement) in
@@ -141,12 +150,12 @@ impl Cluster {
         incoming
     }
 
-    /// What this member keeps anything of and does not own.
+    /// Returns the replica groups of which this node has data but which it does not own.
     pub(crate) fn outgoing_groups(&self, view: &ClusterView) -> Vec<TreeId> {
         self.store.stored_groups().into_iter().filter(|&group| !view.must_keep(group, self.me)).collect()
     }
 
-    /// How this member stands. Not all of it may be durable yet.
+    /// Returns this node's report of its state. Parts of that state may not be durable yet.
     pub(crate) fn own_report(&self) -> NodeReport {
         let (voter_state, view, placement) =
             (self.topology.voter_state.lock(), self.view(), &self.config.placement);
@@ -185,12 +194,13 @@ impl Cluster {
         corruption.into_iter().chain(obstacle).reduce(|first, second| format!("{first}. It also {second}"))
     }
 
-    /// Notes for its reports why this member gets no further with a move, or that it does.
+    /// Sets the reason why this node cannot make progress with a move, for its reports. `None` clears the
+    /// reason.
     pub(crate) fn set_move_blocker(&self, reason: Option<String>) {
         *self.topology.trouble.lock() = reason;
     }
 
-    /// Goes by a decided configuration from now on, if it is news.
+    /// Adopts and persists a decided configuration, if it supersedes the current one.
     fn learn(&self, decided: &Arc<ClusterConfiguration>) -> Result<(), WriteError> {
         let mut voter_state = self.topology.voter_state.lock();
         let Some(learned) = voter_state.after_learning(decided, self.me) else { return Ok(()) };
@@ -210,7 +220,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Answers a greeting, once all that it says is durable.
+    /// Handles a configuration sync request. Responds once everything in the report is durable.
     pub(crate) async fn handle_sync_configuration(
         &self,
         theirs: &ConfigurationId,
@@ -230,7 +240,8 @@ impl Cluster {
         }
     }
 
-    /// Compares configurations with whoever is at `address`, so that both have the newer; who it is, and how it stands then.
+    /// Syncs configurations with the node at `address`, so that both have the newer one. Returns that node's
+    /// id and report.
     async fn sync_configuration_at(&self, address: SocketAddr) -> Option<(NodeId, NodeReport)> {
         let mut offer = None;
         loop {
@@ -258,7 +269,8 @@ impl Cluster {
         }
     }
 
-    /// The same with a member, which may be this one; `None` if it does not answer in time.
+    /// Syncs configurations with `node`, which may be this node, and returns its report. Returns `None` on
+    /// failure or timeout.
     async fn sync_configuration(&self, node: NodeId) -> Option<NodeReport> {
         let sync = async {
             if node == self.me {
@@ -271,7 +283,7 @@ impl Cluster {
         timeout(RPC_TIMEOUT, sync).await.ok()?
     }
 
-    /// Greets those of `members` that can be reached, all at once.
+    /// Syncs configurations concurrently with all reachable nodes in `members`, and returns their reports.
     pub(crate) async fn collect_reports(&self, members: BTreeSet<NodeId>) -> NodeReports {
         let view = self.view();
         let reachable = members.into_iter().filter(|&it| view.is_reachable(it));
@@ -279,7 +291,8 @@ impl Cluster {
         join_all(syncs).await.into_iter().flatten().collect()
     }
 
-    /// Greets everybody who can be reached, until all have answered under one configuration; that one, and what they said.
+    /// Collects reports from all reachable nodes, and starts again if this node's configuration changes
+    /// meanwhile. Returns the view and the reports.
     pub(crate) async fn collect_all_reports(&self) -> (Arc<ClusterView>, NodeReports) {
         loop {
             let view = self.view();
@@ -290,7 +303,8 @@ impl Cluster {
         }
     }
 
-    /// Has this member or the other, whichever is behind, learn the newer configuration; whether they then agree.
+    /// Brings this node or `node`, whichever is behind, up to the newer configuration. Returns true if both
+    /// then have the same one.
     pub(crate) async fn catch_up(&self, node: NodeId) -> bool {
         let shared = self.topology.catching_up.lock().entry(node).or_default().clone();
         let Ok(mut agree) = shared.try_lock() else { return *shared.lock().await };
@@ -302,18 +316,18 @@ impl Cluster {
     }
 }
 
-/// Whether a member at `theirs` could have use for the configuration at `own`.
+/// Returns true if a node at version `theirs` may need the configuration with version `own`.
 fn may_be_newer(own: &ConfigurationId, theirs: &ConfigurationId) -> bool {
     own.epoch() > 0 && own != theirs && !theirs.descends_from(own)
 }
 
-/// Whether both know of a cluster, and neither will ever follow the other.
+/// Returns true if both nodes have a configuration and neither configuration descends from the other.
 pub(crate) fn has_diverged(own: &ConfigurationId, theirs: &ConfigurationId) -> bool {
     let both_know = *own != ConfigurationId::default() && *theirs != ConfigurationId::default();
     both_know && own != theirs && !own.descends_from(theirs) && !theirs.descends_from(own)
 }
 
-/// Tells the operator what was decided.
+/// Logs the differences between two configurations for the operator.
 fn log_changes(before: &ClusterConfiguration, after: &ClusterConfiguration) {
     let epoch = after.id().epoch();
     for (_, node) in

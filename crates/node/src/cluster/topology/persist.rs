@@ -1,4 +1,4 @@
-//! What going from one configuration to another means for the data directory, and when it cannot be done.
+//! Applies a new configuration to the data directory, and checks that the directory is compatible with it.
 
 use chinwag_membership::NodeId;
 use chinwag_membership::topology::ClusterConfiguration;
@@ -11,7 +11,8 @@ use crate::config::Config;
 use crate::key_location::{to_replica_group, to_tree_id};
 use crate::metadata;
 
-/// Writes the ledger of a member that went by `before`, and what follows from it for its trees.
+/// Persists `voter_state`, which replaces the configuration `before`, and updates the sync state of the local
+/// replica groups.
 pub(crate) fn persist_configuration(
     store: &Store,
     me: NodeId,
@@ -27,7 +28,8 @@ pub(crate) fn persist_configuration(
     };
     let is_mine = lists_this_directory(after);
     let is_continuation = after.id() == before.id() || after.id().descends_from(before.id());
-    // Its claims were about another cluster, or another directory has acknowledged writes in its name.
+    // The sync state is void if it refers to another cluster, or if another data directory has acknowledged
+    // writes under this node's name.
     let is_reset = !is_continuation || lists_this_directory(before) && !is_mine;
     if is_reset {
         store.set_synced_epoch(
@@ -39,10 +41,11 @@ pub(crate) fn persist_configuration(
     }
     // A replica group that had no registers had no votes to lose.
     store.registers().mark_repaired(|group| !before.has_registers(to_replica_group(group)));
-    // Before the ledger: under an earlier configuration these seats allow no more than the earlier ones did.
+    // Write the acceptor statuses before the voter state: under an earlier configuration they allow no more
+    // than the earlier statuses did.
     drop(store.put_metadata(metadata::ACCEPTOR_STATUSES, &metadata::encode(&voter_state.acceptor_statuses))?);
     drop(store.put_metadata(metadata::VOTER_STATE, &metadata::encode(voter_state))?);
-    // A slot's first owners have nothing to copy, unless they have lost a disk since.
+    // The first primaries of a replica group have nothing to stream, unless they have lost a disk since.
     let is_new = |group| is_reset || before.placement(group).replicas().is_empty();
     let was_member =
         !is_reset && before.is_current_member(me) || after.id().epoch() == 0 || after.members().len() == 1;
@@ -52,7 +55,8 @@ pub(crate) fn persist_configuration(
     store.set_synced_epoch(&first.map(|(group, _)| (to_tree_id(group), Some(0))).collect::<Vec<_>>())
 }
 
-/// Refuses a cluster in which a bucket has another kind or N than this member was told, or than its keys were written for.
+/// Fails if a bucket of the cluster has a different kind or N than this node's settings or stored keys
+/// require, or if the data directory holds registers of another cluster.
 pub(crate) fn check_buckets(
     config: &Config,
     store: &Store,

@@ -1,4 +1,5 @@
-//! Carries ballots and votes between members, and tries again. What is to be decided is the caller's.
+//! The proposer for reconfiguration: runs Paxos ballots for the next configuration and retries them. It also
+//! serves vote requests. Callers supply the value to propose.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +21,18 @@ use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::metadata;
 
-/// No ballot for an operator's change begins later than this.
+/// No new ballot is started for a change after this long.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Who was outbid waits for up to this long, so that one of two rivals gets through.
+/// The maximum random backoff after a failed ballot, so that one of two competing proposers succeeds.
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-/// What is to follow a view's configuration; `None` if there is nothing left to decide.
+/// Computes the configuration that should follow the view's. Returns `None` if there is nothing left to
+/// decide.
 type ProposalFn<'a> =
     dyn FnMut(&ClusterView, &NodeReports) -> Result<Option<ClusterConfiguration>, ErrorResponse> + Send + 'a;
 
 impl Cluster {
-    /// Answers a proposer, once the vote is durable.
+    /// Handles a proposer's request. Responds once the vote is durable.
     pub(crate) async fn vote(
         &self,
         after: &ConfigurationId,
@@ -60,8 +62,9 @@ impl Cluster {
         durable.map_or_else(PeerResponse::Failed, |()| PeerResponse::Voted(response))
     }
 
-    /// Has what `proposal_fn` makes of the newest configuration decided, and tells everybody. If another's is decided first, `proposal_fn` is
-    /// asked again about that one.
+    /// Proposes the configuration that `proposal_fn` derives from the newest one, and announces the decision
+    /// to all reachable nodes. If another proposal is decided first, `proposal_fn` is called again with that
+    /// configuration.
     pub(crate) async fn decide(&self, proposal_fn: &mut ProposalFn<'_>) -> Result<(), ErrorResponse> {
         let decided = self.context.run_until_cancelled(self.propose_until_decided(proposal_fn)).await;
         decided.unwrap_or_else(|| {
@@ -74,7 +77,8 @@ impl Cluster {
         while Instant::now() < deadline {
             let (view, reports) = self.collect_all_reports().await;
             let wanted = proposal_fn(&view, &reports)?;
-            // Also if all seems to be so already: a minority may have missed the decision that undid it.
+            // Require a majority even if nothing seems to need changing: a minority may have missed a
+            // decision that undid the change.
             if let Some(reason) = explain_no_majority(&view, &reports).filter(|_| proposed.is_none()) {
                 return Err(ErrorResponse::unavailable(reason));
             }
@@ -92,7 +96,7 @@ impl Cluster {
         Err(ErrorResponse::unknown("the voters did not decide in time, and may yet: ask again"))
     }
 
-    /// Runs one ballot; whether it decided `wanted`.
+    /// Runs one ballot. Returns true if the ballot decided `wanted`.
     pub(super) async fn propose(&self, newest: &ClusterConfiguration, wanted: ClusterConfiguration) -> bool {
         let mut round = self.topology.round.lock().await;
         *round = round.saturating_add(1);
@@ -143,8 +147,8 @@ impl Cluster {
         Some((voter, response))
     }
 
-    /// Makes this member the only voter, on top of the newest configuration that anybody within reach knows. If nobody knows one,
-    /// it founds a cluster.
+    /// Disaster recovery: makes this node the only voter, starting from the newest configuration that any
+    /// reachable node has. If no node has one, this node bootstraps a cluster.
     pub(crate) async fn recover(&self, dry_run: bool) -> Result<(), ErrorResponse> {
         let (view, reports) = self.collect_all_reports().await;
         let (newest, identity) = (&view.configuration, self.topology.voter_state.lock().storage_id);
@@ -171,7 +175,8 @@ impl Cluster {
     }
 }
 
-/// Why nothing can be decided, and what to do about it; `None` if something can.
+/// Returns a message with the cause and the remedy if no majority of the voters has reported, and `None`
+/// otherwise.
 pub(crate) fn explain_no_majority(view: &ClusterView, reports: &NodeReports) -> Option<String> {
     let configuration = &view.configuration;
     let missing = configuration.voters().filter_map(|voter| match reports.get(&voter) {

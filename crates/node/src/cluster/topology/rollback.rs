@@ -1,9 +1,10 @@
-//! Notices that this member's directory was put back to an earlier state, and has forgotten votes on registers or on
-//! the configuration.
+//! Rollback detection: notices that this node's data directory was restored to an earlier state and has lost
+//! votes on registers or on the configuration.
 //!
-//! Nothing in a directory tells a copy from its original, so the others remember: soon after it has voted a member raises its
-//! [`VoteWatermark`] and tells them. Before its first vote it asks what they remember. A rollback that takes back no mark, or whose
-//! witnesses are all away, goes unnoticed.
+//! A directory cannot tell that it is an old copy, so peers keep the evidence. Soon after it votes, a node
+//! raises its [`VoteWatermark`] and sends it to its peers. Before its first vote after a start, the node asks
+//! the peers whether they have seen a higher watermark. A rollback goes undetected if it loses no watermark,
+//! or if all peers that saw the lost watermark are unreachable.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -25,23 +26,24 @@ use crate::context::NodeFailure;
 use crate::metadata;
 use crate::transport::data::CONNECT_TIMEOUT;
 
-/// A mark is raised this often at most.
+/// The minimum interval between two increases of the watermark.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after nobody has answered a member that starts.
+/// The pause before the startup check is retried when no peer has responded.
 const RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct RollbackDetector {
-    /// This member has voted, or its view is another.
+    /// Notified when this node votes or its view changes.
     pub(super) due: Notify,
-    /// The last mark of each member's directory, this one's too.
+    /// The latest watermark of each node's data directory, including this node's.
     watermarks: Mutex<BTreeMap<NodeId, (StorageId, VoteWatermark)>>,
     is_ruled_out: AtomicBool,
 }
 
 impl RollbackDetector {
     pub(super) fn new(store: &Store) -> Self {
-        // Without the note it is taken for rolled back, which is the safe side.
+        // If the record is missing or unreadable, the directory is taken to be rolled back, which is the safe
+        // choice.
         let watermarks = store
             .metadata(metadata::VOTE_WATERMARKS)
             .ok()
@@ -54,13 +56,14 @@ impl RollbackDetector {
         }
     }
 
-    /// Whether others were asked since the start.
+    /// Returns true once the peers have been asked since the start and have reported no rollback.
     pub(super) fn is_ruled_out(&self) -> bool {
         self.is_ruled_out.load(Relaxed)
     }
 }
 
-/// The nodes that vote on anything, and so remember each other's marks: all if there are registers, else the voters.
+/// Returns the nodes that vote on anything and therefore keep each other's watermarks: all members if the
+/// cluster has registers, otherwise the voters.
 fn voting_nodes(configuration: &ClusterConfiguration) -> Vec<NodeId> {
     match configuration.register_placements().next() {
         Some(_) => configuration.current_members().collect(),
@@ -68,7 +71,7 @@ fn voting_nodes(configuration: &ClusterConfiguration) -> Vec<NodeId> {
     }
 }
 
-/// Compares marks for ever, once this node votes on anything.
+/// Exchanges watermarks with peers forever, starting once this node votes on anything.
 pub(super) async fn run_detector(cluster: &Cluster) {
     let rollback = &cluster.topology.rollback;
     while !voting_nodes(&cluster.view().configuration).contains(&cluster.me) {
@@ -95,7 +98,8 @@ pub(super) async fn run_detector(cluster: &Cluster) {
     }
 }
 
-/// Tells the others `watermark`, of a directory that had `at_startup` at the start; whether any of them answered.
+/// Sends the current watermark `watermark` and the startup watermark `at_startup` to the peers. Returns true
+/// if a rollback has been ruled out.
 async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, watermark: VoteWatermark) -> bool {
     let (view, storage_id) = (cluster.view(), cluster.topology.voter_state.lock().storage_id);
     let request = PeerRequest::VoteWatermark { member: cluster.me, storage_id, at_startup, watermark };
@@ -114,7 +118,8 @@ async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, water
                 return false;
             }
             Ok(Ok(Ok(PeerResponse::RolledBack(_)))) => has_response = true,
-            // The rest is away, or slow: it is still heard, but no longer waited for.
+            // The other peers are down or slow. Their responses are still processed, but voting no longer
+            // waits for them.
             Err(_elapsed) if has_response => cluster.rule_out_rollback(),
             _ => {}
         }
@@ -126,12 +131,14 @@ async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, water
 }
 
 impl Cluster {
-    /// True if this node is to vote on anything, and has yet to ask the others whether its directory was rolled back.
+    /// Returns true if this node is to vote on anything and has not yet asked its peers whether its data
+    /// directory was rolled back.
     pub(crate) fn is_checking_for_rollback(&self) -> bool {
         !self.topology.rollback.is_ruled_out() && voting_nodes(&self.view().configuration).contains(&self.me)
     }
 
-    /// Whether another member's directory was known to be further. If not its mark is remembered; if so the evidence stays.
+    /// Handles a peer's watermark. Returns true if the peer's directory was rolled back, and then keeps the
+    /// higher watermark as evidence. Otherwise records the new watermark.
     pub(crate) fn handle_watermark(
         &self,
         node: NodeId,
@@ -145,7 +152,7 @@ impl Cluster {
         };
         let is_rolled_back = known.is_some_and(|(known_id, known)| known_id == storage_id && is_ahead(known));
         if !is_rolled_back {
-            // If the disk takes nothing it is remembered until this member stops.
+            // If the write fails, the watermark is still kept in memory until this node stops.
             self.record_watermark(node, storage_id, watermark).ok();
         }
         is_rolled_back
@@ -168,7 +175,8 @@ impl Cluster {
         }
     }
 
-    /// Goes on as if the disk had been lost, but for the data that is on it.
+    /// Takes a new storage id and drops the right to vote, as if the disk had been lost. The stored data is
+    /// kept.
     fn reset_storage_id(&self) -> Result<(), WriteError> {
         tracing::error!(
             "the data directory is older than other members remember it: this member does not vote until it is refilled"

@@ -81,8 +81,8 @@ impl Cluster {
         }
     }
 
-    /// Records whether `peer` is a survivor, from its response to a greeting. A peer in another cluster always sends its
-    /// configuration.
+    /// Records whether `peer` is a survivor, from its response to a configuration sync. A peer in another
+    /// cluster always sends its configuration.
     pub(super) fn check_for_survivor(
         &self,
         peer: NodeId,

@@ -1,4 +1,5 @@
-//! One member's part in deciding configurations, without IO: what it remembers as a voter, and one attempt as a proposer.
+//! The sans-IO core of reconfiguration: a voter's durable state and one ballot of a proposer. Each epoch is
+//! decided by one instance of single-decree Paxos (Lamport, "Paxos Made Simple", 2001).
 
 use std::sync::Arc;
 
@@ -11,18 +12,21 @@ use chinwag_membership::topology::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What is voted on.
+/// The value that voters decide on: the next configuration.
 pub(super) type ProposedConfiguration = Arc<ClusterConfiguration>;
 
-/// The newest configuration and the vote on the next: one record, so that neither is ever found with another's other half.
+/// The newest configuration and the acceptor state for the next one. Both are stored in one record, so they
+/// are always updated together.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct VoterState {
     pub(crate) configuration: ProposedConfiguration,
     acceptor: AcceptorState<ProposedConfiguration>,
-    /// Who keeps it. Noted apart: a backup has the ledger, and not the right to vote.
+    /// The id of the data directory that holds this state. It is stored separately, because a backup contains
+    /// the configuration but must not confer the right to vote.
     #[serde(skip)]
     pub(crate) storage_id: StorageId,
-    /// On which registers it votes under this configuration. Noted apart likewise.
+    /// This node's acceptor status for the registers of each replica group under this configuration. It is
+    /// stored separately, like `storage_id`.
     #[serde(skip)]
     pub(crate) acceptor_statuses: AcceptorStatuses,
 }
@@ -37,7 +41,8 @@ impl VoterState {
         }
     }
 
-    /// The same once a configuration is known to be decided; `None` if that is no news, or none for `me`.
+    /// Returns the state after learning that `decided` was chosen, or `None` if `decided` does not supersede
+    /// the current configuration for node `me`.
     pub(super) fn after_learning(&self, decided: &ProposedConfiguration, me: NodeId) -> Option<Self> {
         let acceptor = if TopologyRule::ResetAcceptorState.is_disabled() {
             self.acceptor.clone()
@@ -51,7 +56,8 @@ impl VoterState {
         Some(Self { configuration: decided.clone(), acceptor, storage_id, acceptor_statuses })
     }
 
-    /// Votes on what follows `after`; `None` if `me` has no vote on that.
+    /// Handles a Paxos request for the configuration that follows `after`. Returns `None` if `me` may not
+    /// vote on that configuration.
     pub(super) fn vote(
         &mut self,
         me: NodeId,
@@ -64,13 +70,14 @@ impl VoterState {
         (is_current && may_vote).then(|| self.acceptor.handle_request(request))
     }
 
-    /// What it has accepted as the next configuration, which may or may not have been decided.
+    /// Returns the value that this voter has accepted as the next configuration. The value may or may not
+    /// have been decided.
     pub(super) fn accepted(&self) -> Option<&ProposedConfiguration> {
         self.acceptor.accepted()
     }
 }
 
-/// One ballot for the configuration after a given one.
+/// One ballot for the configuration that follows a given one.
 #[derive(Debug)]
 pub(super) struct ReconfigurationBallot {
     pub(super) voters: Vec<NodeId>,
@@ -78,19 +85,20 @@ pub(super) struct ReconfigurationBallot {
     wanted: ProposedConfiguration,
 }
 
-/// What follows from a voter's answer.
+/// The proposer's next action after a voter's response.
 #[derive(Debug)]
 pub(super) enum BallotAction {
-    /// Ask all voters this.
+    /// Send this request to all voters.
     Broadcast(PaxosRequest<ProposedConfiguration>),
-    /// What was wanted, or what somebody else had begun.
+    /// A value was decided: the proposer's own, or one that another proposer had started.
     Decided(ProposedConfiguration),
-    /// By a ballot of this round.
+    /// A voter sent a nack because it has seen a higher ballot, of this round.
     Preempted(u64),
 }
 
 impl ReconfigurationBallot {
-    /// Begins to propose `wanted` as what follows `newest`; all voters are to be asked what is returned.
+    /// Starts a ballot that proposes `wanted` as the successor of `newest`. The caller must send the returned
+    /// prepare request to all voters.
     pub(super) fn begin(
         newest: &ClusterConfiguration,
         wanted: ProposedConfiguration,

@@ -1,4 +1,5 @@
-//! One request under way: which answers it has, and what follows from them. Refuses to know of other requests.
+//! The state machine of one request in flight: records replica responses, checks the read quorum or write
+//! quorum, and decides on fallbacks, read repair and hints.
 
 use std::sync::Arc;
 
@@ -19,14 +20,14 @@ const NO_PRIMARY_RESPONDED: &str = "none of the key's owners answered from a com
     has only what was written since they are gone: nobody can say whether it has a value";
 const TIMED_OUT: &str = "no answer in time";
 
-/// A request, and who was asked.
+/// A request in flight and the replicas that it was sent to.
 #[derive(Debug)]
 pub(super) struct PendingRequest<A> {
     pub(super) request: CoordinatedRequest<A>,
     pub(super) contacted: PerReplica<ReplicaTarget>,
-    /// Which of them have not answered, a bit each.
+    /// A bit mask of the replicas in `contacted` that have not responded.
     pub(super) waiting: u32,
-    /// The answer of a client that waits to hear whether it is stale.
+    /// The response to a client that waits for the staleness verdict.
     pub(super) deferred_response: Option<Box<CoordinatorAction<A>>>,
 }
 
@@ -108,7 +109,8 @@ impl<A> PendingRequest<A> {
             RequestKind::Put { client, local_replica, .. }
                 if Some(target.replica) == *local_replica && result.is_err() =>
             {
-                // A member that cannot store what it coordinates has no say in whether others have it.
+                // If the coordinator cannot store the write itself, the put fails whatever the other replicas
+                // respond.
                 let reason = result.err().unwrap_or_default();
                 let error = ErrorResponse::internal(reason);
                 actions.extend(
@@ -127,7 +129,7 @@ impl<A> PendingRequest<A> {
         }
     }
 
-    /// Takes whoever has not answered for failed.
+    /// Treats every replica that has not responded as failed.
     pub(super) fn time_out(&mut self, actions: &mut CoordinatorActions<A>) {
         for (index, target) in self.contacted.clone().into_iter().enumerate() {
             if self.waiting >> index & 1 == 0 {
@@ -153,7 +155,7 @@ impl<A> PendingRequest<A> {
         }
     }
 
-    /// Does what follows from the answers so far; true once nothing more can.
+    /// Emits the actions that follow from the responses so far. Returns true if the request is finished.
     pub(super) fn advance(
         &mut self,
         id: u64,
@@ -263,14 +265,14 @@ impl<A> PendingRequest<A> {
         if !fallbacks.is_empty() {
             actions.push(self.send_to(id, &fallbacks));
         } else if all_responded {
-            // It is refused, and what is known of the others still counts.
+            // The request has failed, but hints must still be stored for the replicas that missed it.
             self.reject(actions);
             return self.advance(id, context, actions);
         }
         false
     }
 
-    /// Whether it is a session's read that the answers so far cannot serve, and later ones may.
+    /// Returns true for a session's read that the responses so far do not satisfy, but later ones may.
     fn must_wait(
         &mut self,
         id: u64,
@@ -318,7 +320,7 @@ impl<A> PendingRequest<A> {
         }
     }
 
-    /// Tells the client that too few have answered.
+    /// Fails the request because too few replicas responded.
     fn reject(&mut self, actions: &mut CoordinatorActions<A>) {
         let CoordinatedRequest { view, kind, .. } = &mut self.request;
         let (client, error) = match kind {
@@ -347,7 +349,8 @@ impl<A> PendingRequest<A> {
 }
 
 impl<A> CoordinatorAction<A> {
-    /// For the owners that answered a get with less than others, if there are any.
+    /// Returns the read repair for the primaries that responded to a get with a stale state, if there are
+    /// any.
     fn read_repair(
         location: &KeyLocation,
         view: &Arc<ClusterView>,

@@ -1,4 +1,5 @@
-//! Requests among five members, three of whom own the key. Nobody is asked: the tests answer for them.
+//! Tests of the coordinator's state machine with five nodes, three of which are primaries of the key. The
+//! tests supply the replicas' responses.
 
 use std::time::Duration;
 
@@ -19,13 +20,13 @@ const OPTIONS: RequestOptions = RequestOptions {
     staleness: false,
 };
 
-/// One request and what has come of it.
+/// One request and the actions that it has produced.
 struct Fixture {
     pending: PendingRequests<()>,
     members: Vec<NodeId>,
     view: Arc<ClusterView>,
     begun: Instant,
-    /// Who was asked, in order, and the tag of each.
+    /// The contacted replicas in order, each with its response tag.
     contacted: Vec<(u64, ReplicaTarget)>,
     actions: Vec<CoordinatorAction<()>>,
 }
@@ -54,7 +55,7 @@ impl Fixture {
             fixture.members[..3].iter().map(|&replica| ReplicaTarget { replica, hint_for: None }).collect();
         let mut actions = CoordinatorActions::new();
         let first = fixture.pending.begin(request, &primaries, &mut actions).unwrap();
-        // A coordinator is not asked for what it does itself.
+        // The coordinator does not send a request to itself for its own write.
         fixture.contacted.push((first, primaries[0]));
         fixture.record_actions(actions);
         fixture
@@ -112,7 +113,7 @@ impl Fixture {
         self.record_actions(actions);
     }
 
-    /// The answer of the one that was asked at this place of the order.
+    /// Delivers the response of the replica that was contacted at position `index`.
     fn respond(&mut self, index: usize, response: Result<ReplicaResponse, &str>) {
         let tag = self.contacted[index].0;
         self.handle_event(|pending, context, actions| {
@@ -127,7 +128,7 @@ impl Fixture {
         assert_eq!(self.pending.next_deadline(), None, "nothing is left");
     }
 
-    /// What came since the last look, without who was asked.
+    /// Returns the actions since the last call, except requests to replicas.
     fn take_actions(&mut self) -> Vec<CoordinatorAction<()>> {
         self.actions
             .extract_if(.., |_| true)
@@ -136,7 +137,7 @@ impl Fixture {
     }
 }
 
-/// A key with one version.
+/// Returns a key state with one version.
 fn state(seq: u64) -> Arc<KeyState> {
     let mut state = KeyState::default();
     state.put(&DotSet::default(), Dot { actor: Actor(7), seq }, Content::Value("a".into()), 0);
@@ -343,7 +344,8 @@ fn no_request_starts_after_close() {
     assert_eq!(get.pending.begin(request, &[], &mut CoordinatorActions::new()), None);
 }
 
-/// What each that may be asked does, in which order; who is not named never answers.
+/// Generates a sequence of responses: the index of a replica, and whether it succeeds. Replicas that do not
+/// appear never respond.
 fn response_sequences() -> impl Strategy<Value = Vec<(usize, bool)>> {
     proptest::collection::vec((0..5_usize, any::<bool>()), 0..12)
 }

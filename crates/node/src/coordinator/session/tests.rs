@@ -22,7 +22,7 @@ fn session_read(guarantees: Guarantees) -> SessionRead {
     }
 }
 
-/// A key whose one version depends on `DOT` of a tree.
+/// Returns a key state whose only version depends on `DOT` in the replica group `depends_on`.
 fn state(content: Content, depends_on: TreeId) -> KeyState {
     let (mut state, mut dependencies) = (KeyState::default(), Dependencies::default());
     dependencies.insert(depends_on, DOT);

@@ -1,4 +1,4 @@
-//! Exchanges between two copies in memory, with no member around them.
+//! Tests of exchanges between two in-memory replicas, without a network or a cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl WallClock for FixedClock {
     }
 }
 
-/// An empty copy of the one tree there is.
+/// Creates an empty replica of the only replica group.
 fn new_replica(me: u64) -> ExchangeContext {
     let cluster_time = Arc::new(ClusterTime::new(Arc::new(FixedClock)));
     let hlc = Arc::new(HybridLogicalClock::new(cluster_time.clone()));
@@ -56,7 +56,7 @@ fn frames_of(queue: FrameQueue) -> InboundFrames {
     stream::unfold((queue, Bytes::new()), next).boxed()
 }
 
-/// One exchange over everything that the two hold, opened by `a`.
+/// Runs one exchange without a cutoff, initiated by `a`.
 async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<ExchangeOutcome, ExchangeError> {
     let opening = a.prepare(GROUP, Cutoff::NONE).await?;
     let message = opening.opening_frame(EpochTag::default());
@@ -73,7 +73,8 @@ fn contents(replica: &ExchangeContext) -> BTreeMap<StoreKey, Arc<KeyState>> {
     replica.store.scan(None, 1000).unwrap().states.into_iter().collect()
 }
 
-/// Writes at one copy: which of the two, the key, whether what is there was seen, and the value; without one it is a delete.
+/// A write to one replica: whether it goes to the first replica, the key, whether it supersedes the current
+/// versions, and the value (`None` for a delete).
 type Write = (bool, u8, bool, Option<u8>);
 
 fn write(replica: &ExchangeContext, (_, key, has_seen, value): Write) {

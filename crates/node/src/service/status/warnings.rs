@@ -132,7 +132,8 @@ impl StatusSnapshot<'_> {
         warnings
     }
 
-    /// The side that has the data, and then the other side. `None` if only an operator can tell.
+    /// Returns the side that has the data, followed by the other side. Returns `None` if only an operator can
+    /// decide.
     fn side_to_keep<'s>(
         &self,
         here: &'s ClusterSide,
@@ -182,7 +183,8 @@ impl StatusSnapshot<'_> {
         warnings
     }
 
-    /// Names the members to which their zone gives over 1.5 times the partitions that their weight would, as a misspelt zone does.
+    /// Warns about members whose zone gives them over 1.5 times the partitions that their weight would, as a
+    /// misspelt zone does.
     fn unbalanced_zones(&self) -> Option<String> {
         let zones: BTreeSet<_> = self.newest.active_members().map(|(_, member)| &member.zone).collect();
         let loads: Vec<_> =

@@ -1,5 +1,6 @@
-//! Random schedules: five members propose changes at once while messages are lost, repeated and reordered, members crash, and
-//! disks are lost. No epoch may be decided twice, and no decision may fail to lead on.
+//! Randomised tests of reconfiguration: five nodes propose changes concurrently while messages are lost,
+//! duplicated and reordered, nodes crash, and disks are lost. No epoch may be decided twice, and every
+//! decision must follow the configuration on which it was proposed.
 
 use std::collections::BTreeMap;
 
@@ -25,9 +26,9 @@ struct Simulation {
     names: Vec<Name>,
     memory: Vec<VoterState>,
     disks: Vec<VoterState>,
-    /// Each with its proposer and what it builds on.
+    /// Each ballot, with its proposer and the configuration on which it builds.
     attempts: Vec<(usize, ConfigurationId, ReconfigurationBallot)>,
-    /// Of an attempt, to or from a member.
+    /// The messages in flight, each with the index of its ballot and of its voter.
     network: Vec<(usize, usize, Message)>,
     decided: BTreeMap<u64, ProposedConfiguration>,
 }
@@ -57,7 +58,8 @@ impl Simulation {
         simulation
     }
 
-    /// What follows `newest` with these members, a bit each, and unlike what anybody else wishes.
+    /// Returns a successor of `newest` whose members are given by the bit mask `members`. A marker bucket
+    /// makes it differ from every other proposal.
     fn next_configuration(
         &mut self,
         newest: &ClusterConfiguration,
@@ -170,7 +172,7 @@ impl Simulation {
     }
 }
 
-/// How many epochs were decided, or what went wrong.
+/// Runs one schedule. Returns the number of decided epochs, or the invariant violation.
 fn run(seed: u64) -> Result<usize, &'static str> {
     let mut simulation = Simulation::new(seed);
     (0..300).try_for_each(|_| simulation.step()).map(|()| simulation.decided.len() - 1)
