@@ -1,8 +1,9 @@
-//! What keys cost: bytes on disk and resident memory of a store with many keys of 100-byte values, and the CPU time to
-//! open it, beside the goals.
+//! Measures a store with many keys of 100-byte values: its size on disk, its resident memory, and the CPU
+//! time to open it. Prints the goals for comparison.
 //!
-//! `cargo bench -p chinwag-storage --bench sizes [-- KEYS]`: a million keys, or as many as it is told. Memory is the
-//! process's own, from Linux's `/proc`, after the store was opened again and read here and there.
+//! Run it with `cargo bench -p chinwag-storage --bench sizes [-- KEYS]`; the default is a million keys.
+//! Memory is the process's resident set from Linux's `/proc`, after the store was reopened and a sample of
+//! its keys was read.
 
 use std::error::Error;
 use std::fs;
@@ -26,7 +27,7 @@ fn main() -> Result<()> {
     if std::env::args().all(|argument| argument != MEASURE_FLAG) {
         fill(directory.path(), keys)?;
         let me = std::env::current_exe()?;
-        // A process of its own: what filling took is not what a member has.
+        // Measure in a child process, so that the memory used to fill the store is not counted.
         for (label, path) in [("empty", tempfile::tempdir()?), ("filled", directory)] {
             let path = path.path();
             let disk = bytes_of(path)? as f64 / MIB;
@@ -51,7 +52,7 @@ fn main() -> Result<()> {
     )?)
 }
 
-/// Has the process measure a directory instead of filling one.
+/// The argument that makes the process measure a data directory instead of filling one.
 const MEASURE_FLAG: &str = "--measure";
 
 fn open(path: &Path) -> Result<Store> {
@@ -88,7 +89,7 @@ fn bytes_of(path: &Path) -> io::Result<u64> {
     Ok(sum)
 }
 
-/// Bytes of memory that the process has.
+/// The process's resident memory in bytes.
 fn resident_bytes() -> Result<f64> {
     let status = fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;

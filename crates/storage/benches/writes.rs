@@ -1,11 +1,13 @@
-//! What trees cost the path of a write to disk: overwrites on the disk engine with what a tree needs beside them, and
-//! without, in the same run.
+//! Measures the cost of Merkle trees on the write path: overwrites on the disk engine with and without tree
+//! maintenance, in the same run.
 //!
-//! `cargo bench -p chinwag-storage --bench writes [-- KEYS]`: over a million keys, or as many as it is told. Every write
-//! reads the record that is there and commits its new one together with the replica's clock, as the store does; with a
-//! tree it also hashes both, marks the leaf if it is the first since the last checkpoint, and accounts for it. A
-//! checkpoint ends each round, which is as much as a minute of 5,000 writes a second has. Times are CPU time of the
-//! process, the engine's threads included, until the engine is closed. It fails if the goal is missed.
+//! Run it with `cargo bench -p chinwag-storage --bench writes [-- KEYS]`; the default is a million keys. Like
+//! the store, every write reads the existing record and commits the new one together with the replica clock.
+//! With a tree, the write also hashes both records, stores a dirty mark if the leaf was clean, and updates
+//! the tree. Each round corresponds to one minute at 5,000 writes per second, and ends with a checkpoint.
+//!
+//! Times are the CPU time of the process, including the engine's threads, until the engine is closed. The
+//! benchmark fails if it misses the goal.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -19,17 +21,17 @@ use rustix::time::{ClockId, clock_gettime};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Bytes of a record.
+/// The size of each record in bytes.
 const RECORD_BYTES: usize = 200;
-/// Overwrites of a round.
+/// The number of overwrites in a round.
 const WRITES: u64 = 300_000;
-/// Rounds with and without a tree, in turns.
+/// The number of rounds. Each runs once without a tree and once with one.
 const ROUNDS: u64 = 3;
-/// Writes committed before any is waited for.
+/// The number of writes that are submitted before the benchmark waits for a commit.
 const IN_FLIGHT: u64 = 64;
-/// Records of a batch while a directory is filled.
+/// The number of records in each batch while the data directory is filled.
 const FILL_BATCH_RECORDS: u64 = 1_000;
-/// What a write may cost with a tree, of what it costs without.
+/// The highest acceptable ratio of a write's cost with a tree to its cost without.
 const GOAL: f64 = 1.15;
 /// Spreads indices over the ring, as hashing would.
 const SPREAD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
@@ -62,7 +64,7 @@ fn main() -> Result<()> {
     if ratio <= GOAL { Ok(()) } else { Err("the goal is missed".into()) }
 }
 
-/// Where the record of a key is: in the order of positions.
+/// The raw key of a record. Raw keys sort by ring position.
 fn raw_key(index: u64) -> Bytes {
     let position = position(index);
     let mut raw_key = position.to_be_bytes().to_vec();
@@ -74,7 +76,7 @@ fn position(index: u64) -> u128 {
     u128::from(index).wrapping_mul(SPREAD)
 }
 
-/// A record that nothing compresses.
+/// An incompressible record.
 fn record(rng: &mut StdRng) -> Bytes {
     let mut record = vec![0; RECORD_BYTES];
     rng.fill_bytes(&mut record);
@@ -89,13 +91,13 @@ fn entry_hash_of(raw_key: &[u8], record: &[u8]) -> EntryHash {
     entry_hash(&tree_key(), raw_key, record)
 }
 
-/// What a directory is filled with, the same in every round.
+/// The initial records, which are the same in every round.
 fn initial_records(keys: u64) -> impl Iterator<Item = (u64, Bytes)> {
     let mut rng = StdRng::seed_from_u64(0);
     (0..keys).map(move |index| (index, record(&mut rng)))
 }
 
-/// The tree of a filled directory, its sums saved.
+/// The checkpointed Merkle tree of the initial records.
 fn initial_tree(keys: u64) -> Result<MerkleTree> {
     let entry = |(index, record): (u64, Bytes)| TreeEntry {
         position: position(index),
@@ -108,7 +110,7 @@ fn initial_tree(keys: u64) -> Result<MerkleTree> {
     Ok(tree)
 }
 
-/// One directory, filled, and what is measured on it.
+/// One run of the benchmark, on a freshly filled data directory.
 struct Round {
     _directory: tempfile::TempDir,
     engine: DiskEngine,
@@ -118,7 +120,7 @@ struct Round {
     digests: u64,
 }
 
-/// What a round came to.
+/// The result of one run.
 struct RoundResult {
     micros: f64,
     marks: u64,
@@ -137,13 +139,13 @@ impl Round {
             }
         }
         engine.commit(batch).wait()?;
-        // What filling left to be done is done before anything is measured.
+        // Reopening the engine flushes the initial records before the measurement starts.
         engine.close()?;
         let engine = DiskEngine::open(directory.path(), DiskOptions::default())?;
         Ok(Self { _directory: directory, engine, keys, tree, marks: 0, digests: 0 })
     }
 
-    /// CPU time for each of the writes of a round.
+    /// Runs the writes of one round, and measures the CPU time per write.
     fn run(mut self, round: u64) -> Result<RoundResult> {
         let mut rng = StdRng::seed_from_u64(round);
         let before = cpu_seconds();
@@ -189,7 +191,7 @@ impl Round {
         Ok(batch)
     }
 
-    /// Saves the sums of the leaves that changed, and removes the marks.
+    /// Returns a batch that stores the digests of the changed leaves and deletes the dirty marks.
     fn checkpoint(&mut self) -> WriteBatch {
         let mut batch = WriteBatch::default();
         let checkpoint = self.tree.as_mut().map(MerkleTree::checkpoint).unwrap_or_default();

@@ -1,5 +1,6 @@
-//! Owns backups: which records go into one, in which order, and the bytes of the file. Refuses to take over a damaged
-//! record, and to make anything of a file that is not whole.
+//! Backup and restore: which records a backup contains, in which order, and the file format.
+//!
+//! Corrupt records are left out of a backup, and a truncated or corrupt file is rejected.
 //!
 //! ```text
 //! "chinwag backup 1\n" | chunk | chunk | ... | last chunk
@@ -8,14 +9,17 @@
 //! checksum = XXH3-64( number of the chunk u64 BE, from 0 | body )
 //! ```
 //!
-//! A running member goes on writing while its records are read, page by page. The clocks are read before the key states:
-//! a version that arrives in between is in the file and not in its clock, and the opening teaches a clock the versions
-//! that are there. The other way round a clock would cover a version that the file lacks, and no replica would give it
-//! back. Each key state is whole; that two keys were written one after the other does not show.
+//! A running node keeps accepting writes while its records are read page by page. The replica clocks are read
+//! before the key states. A version that arrives in between is therefore in the file but not in its replica
+//! clock, and the restored store adds such versions to the clock when it scans the records. In the opposite
+//! order a clock could contain a version that the file lacks, and anti-entropy would never restore that
+//! version. Each key state is consistent in itself, but a backup does not preserve the order of writes to
+//! different keys.
 //!
-//! A directory that is made of a backup is an old copy: its member takes a new actor, as every start does, and its clocks
-//! claim no more than the backup holds. If a damaged record was left out, they begin anew: they would claim its versions, this
-//! replica would refuse them, and have the others drop theirs.
+//! A restored data directory is a stale copy: its node generates a new actor, as at every start, and its
+//! replica clocks claim no more than the backup holds. If a corrupt record was left out, the clocks are
+//! discarded. Otherwise they would contain the lost versions, so this replica would reject those versions and
+//! make the other replicas drop them.
 
 use crate::engine::{AdmissionError, ColumnFamily, ReadError};
 use crate::engine::{CloseError, CommitError, DiskEngine, DiskOptions, Engine, EngineOpenError, WriteBatch};
@@ -29,16 +33,17 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
 const MAGIC: &[u8] = b"chinwag backup 1\n";
-/// What every version's files begin with.
+/// The prefix that the backups of all format versions share.
 const MAGIC_PREFIX: &[u8] = b"chinwag backup ";
-/// Bytes of records after which a page ends.
+/// A page ends once it holds this many bytes of records.
 const PAGE_BYTES: usize = 1 << 20;
-/// Records read from the engine at once.
+/// The number of records in one engine scan.
 const PAGE_RECORDS: usize = 256;
-/// No chunk is longer: a page, and the longest record beyond it.
+/// The maximum length of a chunk: one page plus the longest record.
 const CHUNK_BYTES_MAX: usize = 64 << 20;
 
-/// The number of a table in a backup, which is also the order in which tables are read. `None` if a backup leaves it out.
+/// The number of a column family in a backup, which also sets the order in which column families are read.
+/// `None` if backups leave the column family out.
 const fn number_in_backup(family: ColumnFamily) -> Option<u8> {
     match family {
         ColumnFamily::Meta => Some(0),
@@ -54,7 +59,7 @@ const fn number_in_backup(family: ColumnFamily) -> Option<u8> {
     }
 }
 
-/// True if a backup contains the records of `family`.
+/// True if a backup contains the records of the column family `family`.
 #[must_use]
 pub const fn is_backed_up(family: ColumnFamily) -> bool {
     number_in_backup(family).is_some()
@@ -64,16 +69,16 @@ fn family_of(number: u8) -> Option<ColumnFamily> {
     ColumnFamily::ALL.into_iter().find(|&family| number_in_backup(family) == Some(number))
 }
 
-/// A record as it is stored, and where.
+/// A stored record, with its column family and key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
-    /// Index of the table in the order in which tables are read.
+    /// The column family's number in the backup.
     family: u8,
     key: Bytes,
     record: Bytes,
 }
 
-/// Where a backup goes on.
+/// The position at which a backup continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupCursor {
     family: u8,
@@ -93,77 +98,77 @@ impl BackupCursor {
     }
 }
 
-/// Some of an engine's records.
+/// One page of an engine's records, as read for a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPage {
-    /// Sound ones.
+    /// The intact records.
     pub records: Vec<BackupRecord>,
-    /// How many were damaged and are left out; whoever knows of other losses may add them.
+    /// The number of corrupt records that were left out. A caller that knows of other losses may add them.
     pub corrupt: u64,
-    /// Where the next page begins; `None` after the last.
+    /// The position of the next page; `None` on the last page.
     pub next: Option<BackupCursor>,
 }
 
-/// What a backup holds.
+/// The record counts of a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSummary {
-    /// Records in it.
+    /// The number of records in the backup.
     pub records: u64,
-    /// Records that were damaged where it was made, and are not in it.
+    /// The number of records that were corrupt on the source node, and are missing from the backup.
     pub corrupt: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Chunk {
     Records(Vec<BackupRecord>),
-    /// The last: without it the file is cut short.
+    /// The last chunk. A file without it is truncated.
     End(BackupSummary),
 }
 
-/// Why a backup cannot be read. Nothing was made of it.
+/// The reason why a backup cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The system does not let it be read.
+    /// The operating system returned a read error.
     #[error(transparent)]
     Read(io::Error),
-    /// The file is something else.
+    /// The file is not a chinwag backup.
     #[error("it is no chinwag backup")]
     NotABackup,
-    /// Another version of chinwag made it. Restore with that one.
+    /// Another version of chinwag wrote the backup. Restore it with that version.
     #[error("it was made by another version of chinwag")]
     Version,
-    /// It ends before its end. Use another copy.
+    /// The file is truncated. Use another copy.
     #[error("it is cut short")]
     Truncated,
-    /// It is not what was written. Use another copy.
+    /// The file is corrupt. Use another copy.
     #[error("it is damaged {chunk} MiB or so from its start")]
     Corrupt {
-        /// How many chunks before were sound.
+        /// The number of intact chunks before the corrupt one.
         chunk: u64,
     },
 }
 
-/// Why a backup could not be restored. What was begun is left to whoever removes its directory.
+/// The reason why a restore failed. The caller must remove the partly written data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The backup cannot be read.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// The new directory cannot be made.
+    /// The new data directory cannot be created or opened.
     #[error(transparent)]
     Open(#[from] EngineOpenError),
-    /// The new directory's disk takes no more.
+    /// The engine of the new data directory rejects writes, for example because the disk is full.
     #[error(transparent)]
     Rejected(#[from] AdmissionError),
-    /// Writing failed.
+    /// A write failed.
     #[error(transparent)]
     Commit(#[from] CommitError),
-    /// Writing failed at the end.
+    /// Closing the engine failed.
     #[error(transparent)]
     Close(#[from] CloseError),
 }
 
-/// The page of an engine's records at `cursor`, the first without one.
+/// Reads the page of `engine`'s records that starts at `cursor`, or the first page if `cursor` is `None`.
 ///
 /// # Errors
 /// See [`ReadError`].
@@ -194,7 +199,7 @@ pub fn backup_page(engine: &dyn Engine, cursor: Option<&BackupCursor>) -> Result
     Ok(page)
 }
 
-/// Writes a backup.
+/// Writes a backup file, page by page.
 #[derive(Debug)]
 pub struct BackupWriter<W> {
     out: W,
@@ -203,29 +208,30 @@ pub struct BackupWriter<W> {
 }
 
 impl<W: Write> BackupWriter<W> {
-    /// A backup at the start of `out`.
+    /// Starts a backup by writing the file header to `out`.
     ///
     /// # Errors
-    /// What `out` says.
+    /// The I/O error of `out`.
     pub fn new(mut out: W) -> io::Result<Self> {
         out.write_all(MAGIC)?;
         Ok(Self { out, chunks: 0, summary: BackupSummary::default() })
     }
 
-    /// Adds a page.
+    /// Appends a page to the backup.
     ///
     /// # Errors
-    /// What the output says.
+    /// The I/O error of the output.
     pub fn add(&mut self, page: BackupPage) -> io::Result<()> {
         self.summary.records += page.records.len() as u64;
         self.summary.corrupt += page.corrupt;
         self.write(&Chunk::Records(page.records))
     }
 
-    /// Writes the end, without which the file is refused. Making it durable is the caller's.
+    /// Writes the final chunk, without which the file is rejected as truncated. The caller must sync the
+    /// file.
     ///
     /// # Errors
-    /// What the output says.
+    /// The I/O error of the output.
     pub fn finish(mut self) -> io::Result<(W, BackupSummary)> {
         self.write(&Chunk::End(self.summary))?;
         self.out.flush()?;
@@ -243,7 +249,7 @@ impl<W: Write> BackupWriter<W> {
     }
 }
 
-/// Reads a backup to its end and says what it holds.
+/// Reads a whole backup, verifies its checksums, and returns its record counts.
 ///
 /// # Errors
 /// See [`BackupError`].
@@ -251,8 +257,8 @@ pub fn verify_backup(input: impl Read) -> Result<BackupSummary, BackupError> {
     BackupReader::new(input)?.for_each_chunk(|_| Ok::<_, BackupError>(()))
 }
 
-/// Makes a store of a backup in `path`, a new or empty directory. The backup should
-/// have been verified: what is found to be damaged half-way leaves half a store.
+/// Restores a backup into `path`, a new or empty data directory. Verify the backup first: corruption that is
+/// found partway through leaves an incomplete store.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -260,7 +266,7 @@ pub fn restore_backup(input: impl Read, path: &Path) -> Result<BackupSummary, Re
     let engine = DiskEngine::open(path, DiskOptions::default())?;
     let mut clocks = WriteBatch::default();
     let summary = BackupReader::new(input)?.for_each_chunk(|records| {
-        // A backup may be read faster than the tables take it.
+        // Backpressure: the backup may be read faster than the engine can flush memtables.
         let started = Instant::now();
         while engine.admit() == Err(AdmissionError::Busy)
             && started.elapsed() < DiskOptions::default().stall_timeout
@@ -280,7 +286,7 @@ pub fn restore_backup(input: impl Read, path: &Path) -> Result<BackupSummary, Re
                 batch.put(family, key, record);
             }
         }
-        // One at a time: what waits in memory is a chunk.
+        // Waiting for each commit keeps at most one chunk in the write queue.
         Ok::<_, RestoreError>(engine.commit(batch).wait()?)
     })?;
     if summary.corrupt > 0 {

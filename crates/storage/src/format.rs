@@ -1,7 +1,6 @@
-//! Owns the bytes on disk: how keys are laid out so that their order is the useful one, and how a record proves that it
-//! is what was written. Refuses to serve a record that does not.
+//! The on-disk encoding: key layouts that sort in a useful order, and checksummed records.
 //!
-//! Every key is big-endian, so that byte order is order of bucket, position and key:
+//! All integers in keys are big-endian, so that byte order equals the order of bucket, ring position and key:
 //!
 //! ```text
 //! keys    | bucket u32 | position u128 | key ...                    |
@@ -13,9 +12,9 @@
 //! sums    | partition u16 | n u8 | first position u128 |
 //! marks   | partition u16 | n u8 | first position u128 | depth u8 |
 //! registers, absences
-//!         | partition u16 | n u8 | bucket u32 | key ... |      a tree's floor: the first two alone
+//!         | partition u16 | n u8 | bucket u32 | key ... |      a group's GC watermark: the first two fields only
 //! index   | bucket u32 | key ... |
-//! journal | bucket u32 | the entry's number u64, with all bits turned |
+//! journal | bucket u32 | entry number u64, with all bits inverted |
 //! ```
 //!
 //! Every record is the same envelope around a postcard body:
@@ -25,21 +24,22 @@
 //! +---------+----------------------+-----------------------------------------------+
 //! | version | checksum u64 BE      | body                                          |
 //! +---------+----------------------+-----------------------------------------------+
-//! checksum = XXH3-64( table u8 | key length u64 BE | key | version | body )
+//! checksum = XXH3-64( column family u8 | key length u64 BE | key | version | body )
 //!
-//! body in keys     KeyState                      (see `version::wire`)
-//!      in hints    HintBody
-//!      in clocks   DotSet
-//!      in meta     IdentityBody | a note's bytes
-//!      in registers  the caller's
+//! body in keys       KeyState (see `version::wire`)
+//!      in hints      HintBody
+//!      in clocks     DotSet
+//!      in meta       IdentityBody, or the bytes of a named metadata record
+//!      in registers  defined by the caller
 //!      in absences   milliseconds since 1970
-//!      in index    IndexBody
-//!      in journal  the term u64 | the key's bytes
+//!      in index      IndexBody
+//!      in journal    the term u64 | the key's bytes
 //! ```
 //!
-//! The checksum covers table and key too, so a sound record in the wrong place is as bad as a rotten one. It guards
-//! against accidents; it is no authentication. Replicas compare key states by a keyed hash over key and body, so the
-//! body of a key state is also what a cluster agrees on and outlives this file's version.
+//! The checksum also covers the column family and the key, so an intact record under the wrong key is
+//! rejected like a corrupt one. The checksum detects accidental corruption; it does not authenticate.
+//! Replicas compare key states by a keyed hash of key and body, so the body of a key state is also part of
+//! the cluster's protocol, and must stay stable across versions of this format.
 
 use crate::engine::{ColumnFamily, RawKey, WriteBatch};
 use crate::key::{BucketId, RegisterKey, StoreKey};
@@ -54,91 +54,96 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 /// The record format this code writes and reads.
 const VERSION: u8 = 3;
-/// Bytes before the body.
+/// The length of a record's header, which precedes the body.
 const HEADER_BYTES: usize = 1 + size_of::<u64>();
-/// Bytes of the key of a clock's record.
+/// The length of a replica clock's key.
 const CLOCK_KEY_BYTES: usize = 11;
-/// Bytes of the key of a sum's record.
+/// The length of a leaf digest's key.
 const DIGEST_KEY_BYTES: usize = 19;
 
-/// Every stored key is shorter than this: a client's key has at most 4,096 bytes, and a table adds at most 28.
+/// Every stored key is shorter than this: a client's key has at most 4,096 bytes, and a column family adds at
+/// most 28.
 pub(crate) const KEY_BYTES_BOUND: usize = 4200;
 
-/// The meta record that says who this directory is.
+/// The key of the metadata record that holds the data directory's identity.
 pub(crate) const IDENTITY: &[u8] = b"identity";
 
-/// A hint: what is parked for one target under one key.
+/// A stored hint: the state of one key that is kept for one target node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HintBody {
-    /// When the oldest write in it was parked, in milliseconds of wall time.
+    /// The wall time at which the hint's oldest write was stored, in milliseconds since 1970.
     pub(crate) stored_at_ms: u64,
     pub(crate) state: KeyState,
 }
 
-/// What is saved of a tree's leaf, besides where it begins.
+/// The checkpointed digest of a Merkle leaf. The leaf's first position is in the record's key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LeafDigestBody {
-    /// How and with which key its elements were hashed: see `chinwag_merkle::SCHEME`.
+    /// The scheme with which the leaf's entries were hashed; see `chinwag_merkle::SCHEME`. `key` identifies
+    /// the hash key.
     pub(crate) scheme: u8,
     pub(crate) key: TreeKeyId,
-    /// How many leading bits its positions share.
+    /// The number of leading bits that the leaf's ring positions share.
     pub(crate) depth: u8,
     pub(crate) count: u64,
     #[serde(with = "postcard::fixint::le")]
     pub(crate) sum: u128,
 }
 
-/// What a listing needs to know of a key.
+/// The index entry of a key, which listings read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IndexBody {
     pub(crate) partition: u16,
-    /// When its last value expires, in milliseconds of wall time.
+    /// The wall time at which the key's last value expires, in milliseconds since 1970.
     pub(crate) expires_at_ms: Option<u64>,
 }
 
-/// Who a directory is.
+/// The stored identity and ring layout of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IdentityBody {
     pub(crate) directory: u64,
     pub(crate) generation: u64,
-    /// How many partitions the clocks are kept for.
+    /// The number of partitions for which replica clocks are kept.
     pub(crate) partitions: u32,
-    /// How many replicas keys have, and those of buckets with a number of their own: by which keys belong to trees.
+    /// The default replication factor. With the per-bucket overrides in `bucket_n`, it assigns keys to
+    /// replica groups.
     pub(crate) n: u8,
     pub(crate) bucket_n: BTreeMap<BucketId, u8>,
 }
 
-/// Why a record cannot be used. The store treats it as absent, counts it, and lets other replicas fill it in again.
+/// The reason why a record cannot be used. The store counts such a record, treats it as absent, and lets
+/// other replicas repair it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// The record is shorter than any record.
+    /// The record is shorter than a record header, or its key cannot be parsed.
     #[error("the record is cut short")]
     Truncated,
     /// The record was written by another version of chinwag.
     #[error("the record has format {found}, this chinwag reads {VERSION}")]
     Version {
-        /// The format the record claims.
+        /// The format version in the record's header.
         found: u8,
     },
-    /// The record is not what was written, or not where it was written.
+    /// The record is corrupt, or is stored under the wrong key.
     #[error("the record's checksum is wrong")]
     Checksum,
-    /// The record is as it was written, and makes no sense: a defect in what wrote it.
+    /// The checksum matches, but the body cannot be decoded. This indicates a bug in the code that wrote the
+    /// record.
     #[error("the record's body cannot be read: {0}")]
     Body(postcard::Error),
 }
 
-/// Where a key's state is, in `ColumnFamily::Keys`.
+/// The raw key of a key's state in `ColumnFamily::Keys`.
 pub(crate) fn state_key(key: &StoreKey) -> Bytes {
     Bytes::copy_from_slice(&state_key_inline(key))
 }
 
-/// The same for who does not keep it.
+/// Like `state_key`, but avoids an allocation for a short key.
 pub(crate) fn state_key_inline(key: &StoreKey) -> RawKey {
     concat(&[&key.bucket.0.to_be_bytes(), &key.position.to_be_bytes(), &key.key])
 }
 
-/// The key whose state is at `bytes`; `None` if no key's is.
+/// Parses a raw key of `ColumnFamily::Keys`. Returns `None` if it is malformed.
 pub(crate) fn parse_state_key(bytes: &Bytes) -> Option<StoreKey> {
     let mut rest = bytes.clone();
     let bucket = BucketId(rest.try_get_u32().ok()?);
@@ -146,12 +151,13 @@ pub(crate) fn parse_state_key(bytes: &Bytes) -> Option<StoreKey> {
     Some(StoreKey { bucket, position, key: rest })
 }
 
-/// Where the states of a bucket's keys at `position` and beyond begin.
+/// The lowest raw key of `bucket` at ring position `position`.
 pub(crate) fn position_bound(bucket: BucketId, position: u128) -> Bytes {
     state_key(&StoreKey { bucket, position, key: Bytes::new() })
 }
 
-/// Where the states of a bucket's keys beyond `position` begin; `None` if there can be none in any bucket.
+/// The lowest raw key above all keys of `bucket` at `position`. `None` at the last position of the last
+/// bucket.
 pub(crate) fn after_position(bucket: BucketId, position: u128) -> Option<Bytes> {
     match position.checked_add(1) {
         Some(next) => Some(position_bound(bucket, next)),
@@ -159,29 +165,30 @@ pub(crate) fn after_position(bucket: BucketId, position: u128) -> Option<Bytes> 
     }
 }
 
-/// Where a hint is, in `ColumnFamily::Hints`.
+/// The raw key of a hint in `ColumnFamily::Hints`.
 pub(crate) fn hint_key(target: u64, key: &StoreKey) -> Bytes {
     [&target.to_be_bytes(), &state_key_inline(key)[..]].concat().into()
 }
 
-/// The target and key of the hint at `bytes`; `None` if no hint is.
+/// Parses a raw key of `ColumnFamily::Hints` into the target node and the key. Returns `None` if it is
+/// malformed.
 pub(crate) fn parse_hint_key(bytes: &Bytes) -> Option<(u64, StoreKey)> {
     let mut rest = bytes.clone();
     let target = rest.try_get_u64().ok()?;
     Some((target, parse_state_key(&rest)?))
 }
 
-/// Where the hints for `target` begin.
+/// The prefix of the raw keys of all hints for `target`.
 pub(crate) fn hint_prefix(target: u64) -> Bytes {
     Bytes::copy_from_slice(&target.to_be_bytes())
 }
 
-/// Where what a tree's clock says of an actor is, in `ColumnFamily::Clocks`.
+/// The raw key in `ColumnFamily::Clocks` of one actor's entry in a group's replica clock.
 pub(crate) fn clock_key(group: TreeId, actor: Actor) -> RawKey {
     concat(&[&group.partition.to_be_bytes(), &[group.n], &actor.0.to_be_bytes()])
 }
 
-/// The tree whose clock says something at `bytes`; `None` if none does.
+/// Parses the replica group from a raw key of `ColumnFamily::Clocks`. Returns `None` if the key is malformed.
 pub(crate) fn parse_clock_key(mut bytes: &[u8]) -> Option<TreeId> {
     let has_valid_length = bytes.len() == CLOCK_KEY_BYTES;
     let partition = bytes.try_get_u16().ok()?;
@@ -189,7 +196,8 @@ pub(crate) fn parse_clock_key(mut bytes: &[u8]) -> Option<TreeId> {
     has_valid_length.then_some(TreeId { partition, n })
 }
 
-/// Where the sum of a tree's leaf is that begins at `first`, in `ColumnFamily::LeafDigests`.
+/// The raw key in `ColumnFamily::LeafDigests` of the digest of the Merkle leaf that begins at position
+/// `first`.
 pub(crate) fn leaf_digest_key(group: TreeId, first: u128) -> Bytes {
     let mut bytes = BytesMut::with_capacity(DIGEST_KEY_BYTES);
     bytes.put_u16(group.partition);
@@ -198,7 +206,8 @@ pub(crate) fn leaf_digest_key(group: TreeId, first: u128) -> Bytes {
     bytes.freeze()
 }
 
-/// Whose leaf's sum is at `bytes`, and where the leaf begins; `None` if no sum is.
+/// Parses a raw key of `ColumnFamily::LeafDigests` into the replica group and the leaf's first position.
+/// Returns `None` if it is malformed.
 pub(crate) fn parse_leaf_digest_key(mut bytes: &[u8]) -> Option<(TreeId, u128)> {
     let has_valid_length = bytes.len() == DIGEST_KEY_BYTES;
     let group = TreeId { partition: bytes.try_get_u16().ok()?, n: bytes.try_get_u8().ok()? };
@@ -206,57 +215,61 @@ pub(crate) fn parse_leaf_digest_key(mut bytes: &[u8]) -> Option<(TreeId, u128)> 
     has_valid_length.then_some((group, first))
 }
 
-/// Where it is marked that a tree's leaf was written to, in `ColumnFamily::DirtyLeaves`.
+/// The raw key in `ColumnFamily::DirtyLeaves` that marks a Merkle leaf as dirty.
 pub(crate) fn dirty_leaf_key(group: TreeId, leaf: PrefixInterval) -> Bytes {
     let mut bytes = BytesMut::from(leaf_digest_key(group, leaf.first()));
     bytes.put_u8(leaf.depth());
     bytes.freeze()
 }
 
-/// The leaf that is marked at `bytes`; `None` if none is.
+/// Parses a raw key of `ColumnFamily::DirtyLeaves` into the replica group and the leaf. Returns `None` if it
+/// is malformed.
 pub(crate) fn parse_dirty_leaf_key(bytes: &[u8]) -> Option<(TreeId, PrefixInterval)> {
     let (&depth, raw_key) = bytes.split_last()?;
     let (group, first) = parse_leaf_digest_key(raw_key)?;
     Some((group, PrefixInterval::new(first, depth)?))
 }
 
-/// Where a key is, in `ColumnFamily::Index`.
+/// The raw key of a key's entry in `ColumnFamily::Index`.
 pub(crate) fn index_key(bucket: BucketId, key: &[u8]) -> Bytes {
     [&bucket.0.to_be_bytes(), key].concat().into()
 }
 
-/// Where an entry is, in `ColumnFamily::ChangeLog`. Engines scan forwards only, and so find the newest first.
+/// The raw key of an entry in `ColumnFamily::ChangeLog`. Engines only scan forwards, so the number is
+/// inverted to put the newest entry first.
 pub(crate) fn change_log_key(bucket: BucketId, number: u64) -> Bytes {
     index_key(bucket, &(!number).to_be_bytes())
 }
 
-/// The bucket and number of the entry at `bytes`; `None` if none is there.
+/// Parses a raw key of `ColumnFamily::ChangeLog` into the bucket and the entry's number. Returns `None` if it
+/// is malformed.
 pub(crate) fn parse_change_log_key(mut bytes: &[u8]) -> Option<(BucketId, u64)> {
     Some((BucketId(bytes.try_get_u32().ok()?), !bytes.try_get_u64().ok()?))
 }
 
-/// The least key after all that begin with `prefix`; `None` if there is none.
+/// The lowest key above all keys that begin with `prefix`; `None` if there is no such key.
 pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|&byte| byte < u8::MAX)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat().into())
 }
 
-/// Where a note is, in `ColumnFamily::Meta`.
+/// The raw key of a named metadata record in `ColumnFamily::Meta`.
 pub(crate) fn metadata_key(name: &str) -> Bytes {
     Bytes::from([b"note/", name.as_bytes()].concat())
 }
 
-/// Whether a note is here that holds only for the directory as it was written: not for a backup, nor once writes were lost.
+/// True for a metadata record that is valid only in the data directory that wrote it. Such a record is not
+/// restored from a backup, and is dropped if metadata was lost.
 pub(crate) fn is_local_metadata(family: ColumnFamily, raw_key: &[u8]) -> bool {
     family == ColumnFamily::Meta && raw_key.starts_with(b"note/own/")
 }
 
-/// The name of the note at `raw_key`; `None` if none is there.
+/// Parses the name from the raw key of a named metadata record. Returns `None` for any other key.
 pub(crate) fn parse_metadata_key(raw_key: &[u8]) -> Option<String> {
     std::str::from_utf8(raw_key.strip_prefix(b"note/")?).ok().map(str::to_owned)
 }
 
-/// What is at a place of a table, for a person.
+/// Describes a raw key for an operator.
 pub(crate) fn describe_key(family: ColumnFamily, raw_key: &Bytes) -> String {
     let of_key = |key: StoreKey| format!("key {}", key.key.escape_ascii());
     let of_group = |group: TreeId| format!("partition {}", group.partition);
@@ -276,7 +289,7 @@ pub(crate) fn describe_key(family: ColumnFamily, raw_key: &Bytes) -> String {
     known.unwrap_or_else(|| raw_key.escape_ascii().to_string())
 }
 
-/// The least key after `key`.
+/// The lowest key above `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     Bytes::from([key, &[0]].concat())
 }
@@ -299,7 +312,7 @@ pub(crate) fn next_possible_key(key: &[u8]) -> Bytes {
     after_prefix(key).filter(|_| key.len() >= KEY_BYTES_BOUND).unwrap_or_else(|| successor(key))
 }
 
-/// The record that carries `body` at `key`.
+/// Encodes `body` as a checksummed record for `key`.
 pub(crate) fn encode_record(family: ColumnFamily, key: &[u8], body: &impl Serialize) -> Bytes {
     let mut record = encode_padded(HEADER_BYTES, body, 0);
     let (header, body) = record.split_at_mut(HEADER_BYTES);
@@ -309,7 +322,7 @@ pub(crate) fn encode_record(family: ColumnFamily, key: &[u8], body: &impl Serial
     record.into()
 }
 
-/// `body` with so many zeros before and after it, in one allocation of the right size.
+/// Encodes `body` between `before` and `after` zero bytes, in one allocation of the exact size.
 pub(crate) fn encode_padded(before: usize, body: &impl Serialize, after: usize) -> Vec<u8> {
     const INFALLIBLE: &str = "the store's own types always serialize into memory";
     let size: usize =
@@ -321,7 +334,7 @@ pub(crate) fn encode_padded(before: usize, body: &impl Serialize, after: usize) 
     bytes
 }
 
-/// Has a batch write the record that carries `body` at `key`, or without one remove what is there.
+/// Adds to `batch` a write of `body` at `key`, or a deletion of `key` if `body` is `None`.
 pub(crate) fn set(
     batch: &mut WriteBatch,
     family: ColumnFamily,
@@ -334,7 +347,7 @@ pub(crate) fn set(
     }
 }
 
-/// What the record at `key` carries.
+/// Verifies the record that is stored at `key`, and decodes its body.
 pub(crate) fn decode_record<T: DeserializeOwned>(
     family: ColumnFamily,
     key: &[u8],
@@ -347,12 +360,12 @@ pub(crate) fn decode_record<T: DeserializeOwned>(
     }
 }
 
-/// Whether the record at `key` is one that was written there.
+/// True if the record has a valid header and matches its checksum for `key`.
 pub(crate) fn is_intact(family: ColumnFamily, key: &[u8], record: &[u8]) -> bool {
     checked_body(family, key, record).is_ok()
 }
 
-/// The body of the record at `key`, if it is one that was written there.
+/// Verifies the record that is stored at `key`, and returns its encoded body.
 pub(crate) fn checked_body<'a>(
     family: ColumnFamily,
     key: &[u8],
@@ -371,7 +384,7 @@ pub(crate) fn checked_body<'a>(
     Ok(body)
 }
 
-/// A record's body as bytes: what replicas hash to compare.
+/// The encoded body of a record, without verification. Replicas hash these bytes to compare states.
 pub(crate) fn body(record: &[u8]) -> &[u8] {
     record.get(HEADER_BYTES..).unwrap_or_default()
 }
@@ -384,7 +397,7 @@ fn concat(parts: &[&[u8]]) -> RawKey {
 
 fn checksum(family: ColumnFamily, key: &[u8], version: u8, body: &[u8]) -> u64 {
     let parts = [&[family.number()][..], &(key.len() as u64).to_be_bytes(), key, &[version], body];
-    // To copy a short record costs less than to set a hasher up.
+    // Copying a short record into one buffer is cheaper than setting up a streaming hasher.
     let mut short = [0; 256];
     let mut remaining = &mut short[..];
     if parts.iter().all(|part| remaining.write_all(part).is_ok()) {

@@ -1,5 +1,6 @@
-//! Owns how a key is named in the store and which tree accounts for it. Refuses to compute positions: the
-//! partitioner belongs to the ring.
+//! The keys of the store, and their assignment to replica groups.
+//!
+//! This module does not compute ring positions; the ring's partitioner does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +9,17 @@ use chinwag_merkle::{PrefixInterval, TreeId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Which bucket a key belongs to. Ids are never reused.
+/// The id of a bucket. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub u32);
 
 impl BucketId {
-    /// The bucket that is always there.
+    /// The default bucket, which always exists.
     pub const DEFAULT: Self = Self(0);
 
-    /// The id of the bucket called `name`: 0 for `default`, the low half of the name's XXH3-64 for any other. Two names
-    /// may share an id; whoever makes a table of buckets refuses that.
+    /// The id of the bucket called `name`: 0 for `default`, and otherwise the low 32 bits of the name's
+    /// XXH3-64, but at least 1. Two names may have the same id, so the caller must reject such a collision
+    /// when it creates a bucket.
     #[must_use]
     pub fn of(name: &str) -> Self {
         let [.., a, b, c, d] = xxh3_64(name.as_bytes()).to_be_bytes();
@@ -25,46 +27,46 @@ impl BucketId {
     }
 }
 
-/// A key as the store knows it. Ordered as on disk: by bucket, then position on the ring, then key.
+/// A key with its bucket and ring position. Keys sort as on disk: by bucket, then ring position, then key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreKey {
     /// The key's bucket.
     pub bucket: BucketId,
-    /// Where the partitioner places the key on the ring; the same key always has the same position.
+    /// The key's position on the ring, as computed by the partitioner. A key's position never changes.
     pub position: u128,
-    /// The key as the client spells it.
+    /// The key's bytes, as given by the client.
     pub key: Bytes,
 }
 
 impl StoreKey {
-    /// The key `key` of `bucket`, placed at `position`.
+    /// Creates the key `key` of `bucket` at ring position `position`.
     pub fn new(bucket: BucketId, position: u128, key: impl Into<Bytes>) -> Self {
         Self { bucket, position, key: key.into() }
     }
 }
 
-/// Names a register by its tree, bucket and key, in the bytes that it has on disk and in their order.
+/// The raw key of a register: its replica group, bucket and key, encoded and ordered as on disk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Bytes")]
 pub struct RegisterKey(pub(crate) Bytes);
 
 impl RegisterKey {
-    /// Of partition, N and bucket.
+    /// The length of the encoded partition, replication factor and bucket.
     const PREFIX_BYTES: usize = 7;
 
-    /// The register at `key`, which belongs to `group`.
+    /// Creates the key of the register `key` in the replica group `group`.
     #[must_use]
     pub fn new(group: TreeId, key: &StoreKey) -> Self {
         Self([&Self::prefix(group)[..], &key.bucket.0.to_be_bytes(), &key.key].concat().into())
     }
 
-    /// What all registers of a tree begin with.
+    /// The prefix that all register keys of a replica group share.
     pub(crate) const fn prefix(group: TreeId) -> [u8; 3] {
         let [high, low] = group.partition.to_be_bytes();
         [high, low, group.n]
     }
 
-    /// Its partition and N.
+    /// The register's replica group.
     #[must_use]
     pub fn group(&self) -> TreeId {
         TreeId { partition: u16::from_be_bytes([self.0[0], self.0[1]]), n: self.0[2] }
@@ -95,30 +97,31 @@ impl AsRef<[u8]> for RegisterKey {
     }
 }
 
-/// Which trees there are, and to which one a key belongs: the ring is cut into Q equal partitions, and each has a tree for
-/// every N that some bucket has, as replica sets differ by partition and by N.
+/// The assignment of keys to replica groups. The ring is divided into Q equal partitions. Each partition has
+/// one replica group for every replication factor (N) in use, because the set of replicas depends on both the
+/// partition and N.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupLayout {
-    /// log2 of Q, 0 to 16: how many leading bits the positions of a partition share.
+    /// log2 of Q, from 0 to 16: the number of leading bits that the positions of a partition share.
     bits: u8,
-    /// How many replicas keys have, unless their bucket has a number of its own.
+    /// The default replication factor, for buckets without an override.
     n: u8,
     bucket_n: BTreeMap<BucketId, u8>,
 }
 
 impl GroupLayout {
-    /// `None` unless `partitions` is a power of two up to 65,536.
+    /// Returns `None` unless `partitions` is a power of two up to 65,536.
     pub(crate) fn new(partitions: u32, n: u8, bucket_n: BTreeMap<BucketId, u8>) -> Option<Self> {
         let bits = u8::try_from(partitions.checked_ilog2()?).ok()?;
         (partitions.is_power_of_two() && bits <= 16).then_some(Self { bits, n, bucket_n })
     }
 
-    /// Q.
+    /// The number of partitions, Q.
     pub(crate) const fn partitions(&self) -> u32 {
         1 << self.bits
     }
 
-    /// How many replicas keys have, unless their bucket has a number of its own.
+    /// The default replication factor, for buckets without an override.
     pub(crate) const fn n(&self) -> u8 {
         self.n
     }
@@ -131,7 +134,7 @@ impl GroupLayout {
         self.bucket_n = bucket_n;
     }
 
-    /// The tree that accounts for a key.
+    /// The replica group of a key.
     pub(crate) fn group_of(&self, key: &StoreKey) -> TreeId {
         TreeId { partition: self.partition_of(key.position), n: self.n_of(key.bucket) }
     }
@@ -142,12 +145,12 @@ impl GroupLayout {
         u16::try_from(top).expect("the top 16 bits or fewer fit 16 bits")
     }
 
-    /// How many replicas the keys of a bucket have.
+    /// The replication factor of a bucket.
     pub(crate) fn n_of(&self, bucket: BucketId) -> u8 {
         self.bucket_n.get(&bucket).copied().unwrap_or(self.n)
     }
 
-    /// Every tree there can be, in order.
+    /// All replica groups, in order.
     pub(crate) fn groups(&self) -> impl Iterator<Item = TreeId> + use<> {
         let every_n: BTreeSet<u8> = self.bucket_n.values().copied().chain([self.n]).collect();
         let last =
@@ -156,7 +159,7 @@ impl GroupLayout {
             .flat_map(move |partition| every_n.clone().into_iter().map(move |n| TreeId { partition, n }))
     }
 
-    /// The positions of a tree's partition; `None` if there is no such tree.
+    /// The ring positions of a replica group's partition; `None` if the group does not exist.
     pub(crate) fn interval_of(&self, group: TreeId) -> Option<PrefixInterval> {
         let is_used = group.n == self.n || self.bucket_n.values().any(|&n| n == group.n);
         if !is_used || u32::from(group.partition) >= self.partitions() {

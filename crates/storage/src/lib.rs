@@ -1,11 +1,15 @@
-//! What one member of a chinwag cluster holds, and the rules by which it changes.
+//! The storage layer of a chinwag node: versioned keys, hints, Merkle trees and the storage engine.
 //!
-//! A [`Store`] is a member's replica. It keeps a [`KeyState`] for every key: concurrent versions, each with a [`Dot`] of
-//! its own, and the causal past they replaced. Writes that a replica coordinates are `put`; what other replicas know is
-//! `merge`d, in any order and any number of times. Around the key states it keeps what anti-entropy needs: a hash tree and
-//! a clock for the keys of each partition and N, and hints for absent members. It rests on an [`Engine`], of which there are two:
-//! [`MemoryEngine`] for staleness experiments and [`DiskEngine`] for everything else. [`SimulatedDisk`] runs the latter under
-//! injected disk faults.
+//! A [`Store`] is a node's local replica. It keeps a [`KeyState`] for every key: the concurrent versions
+//! (siblings), each identified by a [`Dot`], and the causal context that they superseded. `put` applies a
+//! write that this node coordinates. `merge` applies a state from another replica, in any order and any
+//! number of times. For anti-entropy the store keeps a Merkle tree and a replica clock for each replica group
+//! (a partition with one replication factor), and for hinted handoff it keeps hints for unreachable
+//! primaries.
+//!
+//! The store writes to an [`Engine`]. [`DiskEngine`] is an LSM tree with a write-ahead log (WAL), and
+//! [`MemoryEngine`] serves staleness experiments. [`SimulatedDisk`] runs the disk engine under injected disk
+//! faults.
 //!
 //! ```
 //! use chinwag_storage::{BucketId, DotSet, Content, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey};
@@ -34,8 +38,8 @@
 //! # Ok::<_, Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Reading order: `version` (what a state is), `store::replica` (the rules), `engine` (the contract below), `format` (the
-//! bytes).
+//! Reading order: `version` (key states and causality), `store::replica` (the write and merge rules),
+//! `engine` (the storage contract), `format` (the on-disk encoding).
 
 mod version;
 

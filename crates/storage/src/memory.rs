@@ -1,21 +1,21 @@
-//! Owns what spares the processor a wait for memory. Refuses to change any outcome.
+//! Helpers that reduce CPU cache misses. They affect only performance.
 
 use smallvec::SmallVec;
 use std::hint::black_box;
 
-/// What the processor fetches at a time.
+/// The size of a CPU cache line.
 const CACHE_LINE_BYTES: usize = 64;
-/// Whoever reads more than this in a row is followed by the processor itself.
+/// Beyond this many bytes, the hardware prefetcher follows a sequential read by itself.
 const PREFETCHED_BYTES_MAX: usize = 8 * CACHE_LINE_BYTES;
 
-/// Whether bytes are to take the place of others that had so much room. Freeing that would hand the next allocation memory which has
-/// long left the processor's cache.
+/// True if `bytes` should reuse an allocation of `capacity` bytes: it fits, and fills at least a third.
+/// Freeing the allocation instead would give the next one memory that has long left the CPU cache.
 pub(crate) fn fits(bytes: &[u8], capacity: usize) -> bool {
     (capacity / 3..=capacity).contains(&bytes.len())
 }
 
-/// Brings the beginnings of these into the processor's cache. In a short loop it waits for many at once, where the work that follows
-/// would wait for one after the other.
+/// Loads the start of each slice into the CPU cache. In this tight loop the cache misses overlap, whereas the
+/// work that follows would take them one after another.
 pub(crate) fn prefetch<'a>(slices: impl Iterator<Item = &'a [u8]>) {
     let found: SmallVec<[&[u8]; 64]> = slices.collect();
     for bytes in found {

@@ -1,4 +1,4 @@
-//! What goes into a backup comes out of it; what is not whole does not.
+//! Tests that a backup restores everything it contains, and that an incomplete file is rejected.
 
 use super::*;
 use crate::engine::MemoryEngine;
@@ -60,7 +60,8 @@ fn reopen_store(engine: &MemoryEngine) -> Store {
     Store::open(Arc::new(engine.reopen()), &options()).unwrap()
 }
 
-/// A clock may know less than the versions beside it; it must not know more, or nobody would give back what is missing.
+/// A replica clock may lack stored versions. It must not contain a missing version, or anti-entropy would
+/// never restore that version.
 #[test]
 fn concurrent_writes_leave_no_clock_ahead_of_the_backup() {
     let engine = Arc::new(MemoryEngine::new());
@@ -107,7 +108,8 @@ fn truncated_or_corrupt_backup_is_rejected() {
     }
 }
 
-/// Its clock would claim the lost versions: this replica would refuse them, and have the others drop theirs.
+/// A restored replica clock would contain the lost versions, so this replica would reject them and make the
+/// other replicas drop them.
 #[test]
 fn record_missing_from_backup_is_accepted_from_other_replicas() {
     let engine = Arc::new(MemoryEngine::new());

@@ -1,4 +1,5 @@
-//! The engine's background work: one worker flushes memtables, and another compacts, scrubs and salvages SSTables.
+//! The engine's background work: one worker runs each memtable flush, and another compacts, scrubs and
+//! salvages SSTables.
 //!
 //! In production each worker has a thread. A simulation calls the workers itself.
 
@@ -20,14 +21,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The shortest time between the starts of two scrubber passes.
 const SCRUB_PASS_INTERVAL: Duration = Duration::from_secs(600);
 
-/// A stretch of the log for the tables.
+/// A pending memtable flush.
 pub(super) struct FlushJob {
     pub(super) memtable: Arc<Memtable>,
-    /// The number of its last batch.
+    /// The number of the memtable's last batch.
     pub(super) last_batch: u64,
-    /// The last file of the log that it reaches into.
+    /// The last WAL segment that holds batches of the memtable.
     pub(super) segment: u64,
-    /// Called once the tables have it.
+    /// Called once the memtable is in the SSTables.
     pub(super) on_flushed: Box<dyn FnOnce() + Send>,
 }
 
@@ -65,7 +66,8 @@ impl BackgroundWorkers {
         Ok(())
     }
 
-    /// Takes over a stretch of the log; false if its thread has ended, as it does when the library panics.
+    /// Queues a memtable flush. Returns false if the flusher's thread has ended, as it does when `lsm-tree`
+    /// panics.
     pub(super) fn submit_flush(&self, job: FlushJob) -> bool {
         self.jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok())
     }
@@ -77,7 +79,7 @@ impl Drop for BackgroundWorkers {
         drop(self.jobs.take());
         for thread in self.threads.drain(..) {
             thread.thread().unpark();
-            // One that panicked has left everything as it was: the log has what the tables lack.
+            // A panic in a worker loses no data: the WAL still has every batch that the SSTables lack.
             drop(thread.join());
         }
     }
@@ -122,7 +124,7 @@ impl Flusher {
 #[derive(Debug, Default)]
 pub(super) struct PendingMaintenance {
     pub(super) compaction: bool,
-    /// The next compaction is to rewrite all files.
+    /// True if the next compaction is a major compaction, which rewrites all files.
     pub(super) rewrite: bool,
     /// A read has met corruption.
     pub(super) salvage: bool,
@@ -223,7 +225,8 @@ fn compact(files: &EngineFiles, is_rewrite: bool) -> lsm_tree::Result<()> {
     };
     match compacted {
         Ok(may_have_more) => files.maintenance.request(|pending| pending.compaction |= may_have_more),
-        // A compaction reads whole files, and does not say which one is damaged. The next flush starts it again.
+        // A compaction reads whole files, and does not say which one is corrupt. The next flush starts it
+        // again.
         Err(error) if is_corruption(&error) => files.sstables.salvage(None)?,
         Err(error) => return Err(error),
     }

@@ -1,4 +1,4 @@
-//! Owns the promise that a batch will be durable, and who waits for it. Refuses to make it so.
+//! `Commit`, the future that resolves when a batch is durable, and the tracker that wakes such futures.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -10,8 +10,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use tokio::sync::Notify;
 
-/// Resolves when a batch and every earlier one are durable as configured. Dropping it changes nothing but that nobody
-/// learns of it.
+/// A future that resolves when a batch and all earlier ones are durable as configured. Dropping the future
+/// does not cancel the write.
 #[derive(Debug)]
 #[must_use = "a write must not be acknowledged before its commit resolves"]
 pub struct Commit(CommitState);
@@ -22,16 +22,17 @@ enum CommitState {
     Submitted { number: u64, progress: Arc<CommitTracker> },
 }
 
-/// Why a batch did not become durable. It may or may not be found after a restart; the engine takes no other.
+/// The reason why a batch did not become durable. The batch may or may not be present after a restart, and
+/// the engine accepts no further batch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommitError {
-    /// Writing this batch, or one it was grouped with, failed. The process must stop.
+    /// Writing this batch, or another in the same group commit, failed. The process must stop.
     #[error("writing to disk failed: {reason}")]
     Failed {
-        /// The engine's words.
+        /// The error message of the failed write.
         reason: Arc<str>,
     },
-    /// An earlier batch failed, so this one was not tried. The process must stop.
+    /// An earlier batch failed, so this one was not attempted. The process must stop.
     #[error("an earlier write to disk failed, this one was not tried")]
     Poisoned,
     /// The engine was closed before the batch was submitted. It was not written.
@@ -40,20 +41,21 @@ pub enum CommitError {
 }
 
 impl Commit {
-    /// A commit that is over.
+    /// Creates a commit that has already resolved with `outcome`.
     pub const fn resolved(outcome: Result<(), CommitError>) -> Self {
         Self(CommitState::Resolved(outcome))
     }
 
-    /// A commit that resolves once the function is called, for engines that are built elsewhere.
+    /// Creates a commit that resolves when the returned function is called, for engines implemented outside
+    /// this crate.
     pub fn pending() -> (impl FnOnce() + Send + 'static, Self) {
         let progress = Arc::<CommitTracker>::default();
         let commit = progress.clone().commit(1);
         (move || progress.finish(1), commit)
     }
 
-    /// How it came out; `None` while that is not known. Whoever has many to wait for waits for the first and then asks the
-    /// others: they resolve in order.
+    /// Returns the commit's result without waiting, or `None` if the commit is pending. Commits resolve in
+    /// order, so a caller with many commits can await the first and then check the others.
     #[must_use]
     pub fn outcome(&self) -> Option<Result<(), CommitError>> {
         match &self.0 {
@@ -62,12 +64,13 @@ impl Commit {
         }
     }
 
-    /// Blocks the thread until the commit resolves: for starting and stopping, where nothing else is to be done.
+    /// Blocks the thread until the commit resolves. Intended for startup and shutdown, when the thread has no
+    /// other work.
     ///
     /// # Errors
     /// See [`CommitError`].
     pub fn wait(mut self) -> Result<(), CommitError> {
-        // This may be the appender's thread.
+        // The caller may be the task that drives the WAL appender, so the writer thread must do the write.
         if let CommitState::Submitted { progress, .. } = &self.0 {
             progress.wake_writer_thread();
             progress.run_stepped_writer();
@@ -104,18 +107,19 @@ impl Drop for Commit {
     }
 }
 
-/// How far an engine has come with the batches that were submitted to it, by their numbers.
+/// Tracks, by batch number, which submitted batches are durable.
 ///
-/// Whoever writes them is roused when a commit is first waited for, or dropped, and not when it is submitted: batches that are
-/// submitted together are so written together.
+/// The writer is woken when a commit is first polled or dropped, not when it is submitted. Batches that are
+/// submitted together therefore share one group commit.
 #[derive(Debug, Default)]
 pub(super) struct CommitTracker {
-    /// This batch and all before it are durable.
+    /// The number up to which all batches are durable.
     finished: AtomicU64,
     writer: OnceLock<Thread>,
     /// The writer while it has no thread of its own.
     pub(super) stepped_writer: OnceLock<Weak<dyn SteppedWriter>>,
-    /// Whether there is an [`WalAppender`](super::WalAppender). It is then told in place of the thread.
+    /// True while an [`WalAppender`](super::WalAppender) exists. The appender is then woken instead of the
+    /// writer thread.
     pub(super) has_appender: AtomicBool,
     pub(super) appender: Notify,
     waiters: Mutex<CommitWaiters>,
@@ -123,14 +127,14 @@ pub(super) struct CommitTracker {
 
 /// A writer that works only when it is called.
 pub(super) trait SteppedWriter: Send + Sync {
-    /// Writes all that was submitted, on the calling thread.
+    /// Writes all submitted batches on the calling thread.
     fn run_until_idle(&self);
 }
 
 #[derive(Debug, Default)]
 struct CommitWaiters {
     wakers: BTreeMap<u64, Waker>,
-    /// The last batch of those that could not be written, and why. None after it is tried.
+    /// The number of the last batch in the failed write, and the error message. No later batch is attempted.
     failed: Option<(u64, Arc<str>)>,
 }
 
@@ -139,13 +143,13 @@ impl CommitTracker {
         Commit(CommitState::Submitted { number, progress: self })
     }
 
-    /// Names the thread that writes.
+    /// Registers the writer thread.
     pub(super) fn set_writer_thread(&self, writer: Thread) {
-        // It is named once, where it is started.
+        // The thread is registered only once, when it is spawned.
         drop(self.writer.set(writer));
     }
 
-    /// Has what was submitted written.
+    /// Wakes the WAL appender if there is one, and otherwise the writer thread.
     fn wake_writer(&self) {
         if self.has_appender.load(Ordering::SeqCst) {
             self.appender.notify_one()
@@ -154,7 +158,7 @@ impl CommitTracker {
         }
     }
 
-    /// Has the writing thread see what is to be done.
+    /// Wakes the writer thread, or the task that steps a writer that has no thread.
     pub(super) fn wake_writer_thread(&self) {
         match self.writer.get() {
             Some(writer) => writer.unpark(),
@@ -171,7 +175,7 @@ impl CommitTracker {
         }
     }
 
-    /// Resolves the commits of a batch and all before it.
+    /// Resolves the commits of batch `number` and all earlier batches.
     pub(super) fn finish(&self, number: u64) {
         self.finished.fetch_max(number, Ordering::Release);
         let mut waiters = self.waiters.lock();
@@ -180,7 +184,8 @@ impl CommitTracker {
         }
     }
 
-    /// Resolves all that is not finished: up to batch `number` with the reason, and beyond because of it.
+    /// Fails all pending commits: up to batch `number` with `reason`, and later ones with
+    /// `CommitError::Poisoned`.
     pub(super) fn fail(&self, number: u64, reason: Arc<str>) {
         let mut waiters = self.waiters.lock();
         waiters.failed.get_or_insert((number, reason));
@@ -202,7 +207,8 @@ impl CommitTracker {
         }
         self.wake_writer();
         let mut waiters = self.waiters.lock();
-        // It may have finished since, and whoever finishes looks at the wakers under the lock, afterwards.
+        // The batch may have finished since the first check. `finish` takes this lock after it updates the
+        // counter, so no wakeup is lost.
         if self.finished.load(Ordering::Acquire) >= number {
             return Poll::Ready(Ok(()));
         }

@@ -1,5 +1,4 @@
-//! Owns a data directory: that it is ours, that we may write to it, and that nobody else has it open. Refuses to look
-//! inside the database.
+//! The data directory: its marker file, its layout version, and the lock that excludes other processes.
 
 use super::sstables::DATABASE;
 use super::wal::WalDirectories;
@@ -7,77 +6,79 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-/// The file that marks a directory as ours and carries the lock.
+/// The marker file, which identifies a chinwag data directory and carries the lock.
 const MARKER_FILE: &str = "chinwag-store";
-/// What the mark says, followed by the layout's number and a line end.
+/// The text of the marker file, which is followed by the layout number and a newline.
 const MARKER_PREFIX: &str = "chinwag store, layout ";
-/// Layout 3 added the index and the journal. Layout 4 added the sync log and the catalog.
+/// Layout 3 added the index and the change logs. Layout 4 added the sync log and the catalog.
 const LAYOUT: u32 = 4;
-/// The oldest layout that is upgraded in place. The mark changes first, so that an older build does not open the result.
+/// The oldest layout that is upgraded in place. The marker changes first, so that an older build does not
+/// open the result.
 const LAYOUT_OLDEST: u32 = 2;
-/// A mark is one short line; whatever is longer is none.
+/// The most bytes that are read from the marker file. A valid marker is one short line.
 const MARKER_BYTES_MAX: u64 = 64;
 
-/// Why a data directory could not be opened. Nothing in it was changed.
+/// The reason why a data directory could not be opened. Its contents were not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineOpenError {
-    /// Another process, or another engine of this one, has it open. Stop that one or choose another directory.
+    /// Another process, or another engine in this process, has the directory open. Stop it, or choose another
+    /// directory.
     #[error("the data directory {} is in use by another process", .path.display())]
     InUse {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
-    /// The directory holds something else. Choose an empty or new directory.
+    /// The directory holds other files. Choose an empty or new directory.
     #[error("{} is not empty and holds no chinwag store", .path.display())]
     NotAStore {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
-    /// The directory has the files of a store, but the file that marks it as one is missing or damaged.
+    /// The directory has the files of a store, but its marker file is missing or corrupt.
     #[error(
         "{} has a database, but its file {MARKER_FILE} is missing or damaged. If it is a node's data directory, write the line \
          \"{MARKER_PREFIX}{LAYOUT}\" into that file",
         .path.display()
     )]
     MissingMarker {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
-    /// There is nothing in the directory: no member was ever started on it. Look for the one you meant.
+    /// The directory is empty: no node was ever started on it. Check the path.
     #[error("{} is empty: no member was started on it", .path.display())]
     Empty {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
-    /// The directory was written by another version of chinwag. Use that version, or start empty and let the cluster
-    /// fill the member again.
+    /// The directory was written by another version of chinwag. Use that version, or start with an empty
+    /// directory and let the other replicas restore the node's data.
     #[error("{} has layout {found}, this chinwag reads layouts {LAYOUT_OLDEST} to {LAYOUT}", .path.display())]
     Layout {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
-        /// The layout the directory claims.
+        /// The layout number in the marker file.
         found: String,
     },
     /// The directory cannot be created, read or written. Check the path, the owner and the disk.
     #[error("cannot use {}: {source}", .path.display())]
     Unusable {
-        /// The directory or the file in it.
+        /// The data directory, or the file in it that caused the error.
         path: PathBuf,
-        /// The system's reason.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The database inside is damaged beyond what it can repair. Move the directory away and start empty: the other
-    /// replicas fill the member again.
+    /// The database is corrupt beyond repair. Move the directory away and start with an empty one: the other
+    /// replicas restore the node's data.
     #[error("the database in {} cannot be opened: {reason}", .path.display())]
     Corrupt {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
-        /// The database's words.
+        /// A description of the corruption.
         reason: String,
     },
 }
 
-/// A directory that is ours, and locked until this is dropped.
+/// A chinwag data directory, locked until this value is dropped.
 #[derive(Debug)]
 pub(super) struct LockedDirectory {
     path: PathBuf,
@@ -85,11 +86,12 @@ pub(super) struct LockedDirectory {
 }
 
 impl LockedDirectory {
-    /// Creates the directory if it is missing, marks it if it is empty, and locks it.
+    /// Creates the directory if it is missing, writes the marker file if the directory is empty, and locks
+    /// it.
     pub(super) fn open(path: &Path) -> Result<Self, EngineOpenError> {
         let unusable = |source| EngineOpenError::Unusable { path: path.to_owned(), source };
         fs::create_dir_all(path).map_err(|error| match error.kind() {
-            // "File exists" would be said of a file in the directory's place.
+            // If `path` is a regular file, the system's message "File exists" would be misleading.
             io::ErrorKind::AlreadyExists => unusable(io::ErrorKind::NotADirectory.into()),
             _ => unusable(error),
         })?;
@@ -107,7 +109,7 @@ impl LockedDirectory {
         Ok(Self { path: path.to_owned(), _lock: file })
     }
 
-    /// Locks the directory of a stopped member without changing anything.
+    /// Locks the data directory of a stopped node without changing anything.
     pub(super) fn open_stopped(path: &Path) -> Result<Self, EngineOpenError> {
         let marker = path.join(MARKER_FILE);
         let unusable = |source| EngineOpenError::Unusable { path: path.to_owned(), source };
@@ -135,7 +137,7 @@ impl LockedDirectory {
         Ok(Self { path: path.to_owned(), _lock: file })
     }
 
-    /// Where the files of a damaged log are put aside.
+    /// The directory in which corrupt WAL segments are kept for inspection.
     pub(super) fn corrupt_wal_directory(&self) -> PathBuf {
         self.path.join("log.damaged")
     }
@@ -161,7 +163,7 @@ fn check_marker(marker: &str, path: &Path) -> Result<(), EngineOpenError> {
     }
 }
 
-/// The error for a directory that has files but no valid mark.
+/// The error for a directory that has files but no valid marker.
 fn missing_marker_error(path: &Path) -> EngineOpenError {
     let path = path.to_owned();
     if path.join(DATABASE).is_dir() && WalDirectories::within(&path).wal.is_dir() {
@@ -177,8 +179,8 @@ fn read_marker(file: &mut File) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&marker).into_owned())
 }
 
-/// What the mark says; it is written first if the file is empty, which is a new directory or one whose first start was
-/// cut short, or names an older layout.
+/// Returns the text of the marker file. Writes the current marker first if the file names an older layout, or
+/// is empty because the directory is new or its first start was interrupted.
 fn read_or_write_marker(file: &mut File) -> io::Result<String> {
     let mut marker = read_marker(file)?;
     if marker.is_empty() || (LAYOUT_OLDEST..LAYOUT).any(|old| marker == format!("{MARKER_PREFIX}{old}\n")) {

@@ -1,12 +1,15 @@
-//! Owns the disk engine: a log, and sorted tables for what it grows too long for. Refuses to leave a hang or a half-readable
-//! directory unreported.
+//! The disk engine: a log-structured merge tree with a write-ahead log (WAL), a memtable and SSTables.
 //!
-//! A batch is written to the log ([`wal`](super::wal)) and stays in memory, where reads see it. From time to time the tables
-//! are given a whole stretch of the log at once ([`sstables`](super::sstables)), in the background. So whenever the process
-//! ends, tables and log together are what the directory held after some batch.
+//! See O'Neil, Cheng, Gawlick and O'Neil, *The Log-Structured Merge-Tree (LSM-Tree)*, 1996.
 //!
-//! Opening replays the WAL, flushes the result, and starts a new segment. So no later start depends on bytes that a failed
-//! sync left only in the page cache. Damage is repaired where a second copy exists, and reported as [`LossReport`] otherwise.
+//! A batch is appended to the WAL ([`wal`](super::wal)) and applied to the memtable, where reads see it. When
+//! the memtable or the WAL segment is full, a background memtable flush writes the whole memtable to the
+//! SSTables ([`sstables`](super::sstables)). So whenever the process ends, the SSTables and the WAL together
+//! hold the state after some batch.
+//!
+//! Opening replays the WAL, flushes the result, and starts a new segment. So no later start depends on bytes
+//! that a failed sync left only in the page cache. Corruption is repaired where a second copy exists, and
+//! reported as [`LossReport`] otherwise.
 
 use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue};
 use super::device::{Device, SystemDevice};
@@ -35,42 +38,44 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of a file of the log beyond which the tables are given what is in it.
+/// The size of a WAL segment, in bytes, that triggers a memtable flush.
 const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
-/// So much of what was written lately stays in memory while nothing is asked.
+/// An idle engine flushes its memtable if the memtable holds at least this many bytes.
 const IDLE_MEMTABLE_BYTES_MAX: usize = 4 << 20;
-/// The tables are written anew for the sake of removed records only if these are one in so many at least.
+/// A major compaction to reclaim space runs only if at least one in this many records was deleted.
 const RECLAIMED_ONE_IN: u64 = 16;
 /// The file in which version 0.1.1 noted that its SSTables have a corrupt block.
 const LEGACY_DAMAGE_FLAG: &str = "damaged";
 
-/// When a write counts as done.
+/// The point at which a write is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Durability {
-    /// When the operating system has it: survives the process, not a loss of power.
+    /// A write is acknowledged once the operating system has it. It survives a process crash, but not a power
+    /// loss.
     #[default]
     Buffered,
-    /// As `Buffered`, and synced this much later at the latest: a loss of power costs at most that long.
+    /// Like `Buffered`, but each write is synced within this interval, which bounds the writes that a power
+    /// loss can drop.
     Interval(Duration),
-    /// When it is synced to disk. Concurrent writes share one sync.
+    /// A write is acknowledged once it is synced to disk. Concurrent writes share one sync (group commit).
     Fsync,
 }
 
-/// How a disk engine is to work.
+/// The options of a [`DiskEngine`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskOptions {
-    /// When a write counts as done. Default: `Buffered`.
+    /// The point at which a write is acknowledged. Default: `Buffered`.
     pub durability: Durability,
-    /// Bytes of memory for blocks read from disk, for what was written lately, and for what waits to be. With more
-    /// of the latter, writes are refused until the disk has kept up. Default: 128 MiB.
+    /// The memory budget in bytes for the block cache, the memtables and the write queue. When the memtables
+    /// and the queue fill their share, writes are rejected until the disk catches up. Default: 128 MiB.
     pub memory_bytes: u64,
     /// The size in bytes at which a memtable is flushed. Default: a quarter of `memory_bytes`.
     pub memtable_bytes: Option<NonZeroUsize>,
-    /// For how long no commit may finish, while some wait, before the engine calls itself unhealthy. Default: 30 s.
+    /// How long pending commits may make no progress before the engine reports a stall. Default: 30 s.
     pub stall_timeout: Duration,
-    /// Bytes of the disk that stay free: with less, writes are refused before the database meets an error it cannot
-    /// take back. Enough for all that it may still write of its own accord: what is queued, memtables, compactions.
-    /// Default: 256 MiB.
+    /// The disk space in bytes that is kept free. With less, writes are rejected before the engine meets an
+    /// unrecoverable write error. The reserve must cover the engine's own remaining writes: the write queue,
+    /// memtable flushes and compactions. Default: 256 MiB.
     pub reserve_bytes: u64,
 }
 
@@ -86,11 +91,12 @@ impl Default for DiskOptions {
     }
 }
 
-/// Key states in a directory on disk, which it locks.
+/// An LSM-tree [`Engine`] in a data directory, which it locks while it is open.
 pub struct DiskEngine {
     writer: WalWriter,
     durability: Durability,
-    /// Gone once closed, so that the directory can be opened again while handles to this engine linger.
+    /// `None` once the engine is closed, so that the directory can be reopened while handles to this engine
+    /// still exist.
     files: Mutex<Option<Arc<EngineFiles>>>,
 }
 
@@ -123,7 +129,7 @@ pub(super) struct SteppedWorkers {
 }
 
 impl DiskEngine {
-    /// Opens the store in `path`, creating it if there is nothing.
+    /// Opens the engine in the data directory `path`, creating it if it is missing or empty.
     ///
     /// # Errors
     /// See [`EngineOpenError`].
@@ -150,12 +156,12 @@ impl DiskEngine {
         Ok((engine, SteppedWorkers { writer, flusher, files }))
     }
 
-    /// Opens the store of a stopped node for reading, and keeps the node from starting meanwhile. Verifies all its files;
-    /// [`Engine::take_losses`] reports the damage. Nothing in the node's directory is changed: all writes go to `scratch`,
-    /// an empty directory that the caller removes afterwards.
+    /// Opens the store of a stopped node for reading, and keeps the node from starting meanwhile. Verifies
+    /// all its files; [`Engine::take_losses`] reports any corruption. The node's data directory is not
+    /// changed: all writes go to `scratch`, an empty directory that the caller removes afterwards.
     ///
     /// # Errors
-    /// See [`EngineOpenError`]; a directory without a store is `NotAStore`.
+    /// See [`EngineOpenError`]. A directory that holds other files is [`EngineOpenError::NotAStore`].
     pub fn open_stopped(path: impl AsRef<Path>, scratch: &Path) -> Result<Self, EngineOpenError> {
         let path = path.as_ref();
         let directory = LockedDirectory::open_stopped(path)?;
@@ -169,20 +175,22 @@ impl DiskEngine {
         Ok(engine)
     }
 
-    /// Lets the caller append to the log, which saves handing each group of batches to another thread and back.
+    /// Returns a handle with which the caller does each WAL append on its own thread. That saves a round trip
+    /// to the writer thread for each group commit.
     pub fn appender(&self) -> WalAppender {
         self.writer.appender()
     }
 
-    /// About how many records there are, the removed and overwritten ones that are still on disk included.
+    /// Returns the approximate number of records, including deleted and overwritten ones that are still on
+    /// disk.
     ///
     /// # Errors
-    /// [`AdmissionError::Closed`] once it is closed.
+    /// [`AdmissionError::Closed`] if the engine is closed.
     pub fn approximate_len(&self) -> Result<usize, AdmissionError> {
         Ok(self.files()?.sstables.approximate_len() + self.writer.memtable_len())
     }
 
-    /// Has the tables given all that was written so far, as it happens when much is written.
+    /// Forces a memtable flush, and waits until it is complete.
     #[cfg(test)]
     pub(crate) fn flush(&self) {
         self.writer.flush();
@@ -282,7 +290,8 @@ impl Engine for DiskEngine {
         let files = self.files()?;
         let mut from = Bytes::copy_from_slice(from);
         loop {
-            // Looked at first: what goes from here to the tables meanwhile is found there.
+            // The memtables are read first, so a record that is flushed meanwhile is still found in the
+            // SSTables.
             let MemtablePage { changes, more } = self.writer.memtable_range(family, &from, to, limit)?;
             let end = changes.last().filter(|_| more).map(|(key, _)| format::successor(key));
             let keys = KeyRange::new(&from, end.as_deref().or(to));
@@ -373,7 +382,7 @@ impl Engine for DiskEngine {
 
 impl Drop for DiskEngine {
     fn drop(&mut self) {
-        // Whoever closed it was told how that ended.
+        // A caller that has already closed the engine has received the error.
         let is_open = self.files().is_ok();
         if let Err(error) = self.close()
             && is_open
@@ -451,12 +460,12 @@ impl EngineFiles {
         Ok(FlushedState { last_batch: self.sstables.last_batch()?, metadata, is_metadata_corrupt })
     }
 
-    /// Bytes that are free on their disk; `None` if it does not say.
+    /// The free space of the data directory's disk, in bytes. `None` if the system does not report it.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         self.device.free_bytes(self.directory.path())
     }
 
-    /// Has the files verified in which a read of `keys` has failed.
+    /// Requests verification and salvage of the files in which a read of `keys` has failed.
     fn schedule_salvage(&self, error: &ReadError, keys: impl FnOnce() -> KeyRange) {
         if let ReadError::Salvaging { family, .. } | ReadError::Io { family, .. } = *error
             && !self.sstables.has_unreported_losses()
@@ -474,13 +483,13 @@ impl EngineFiles {
     }
 }
 
-/// The disk as the writer sees it.
+/// The writer's sink on disk: the WAL and the flusher.
 struct DiskSink {
     wal: Wal,
-    /// None if nothing goes to the tables.
+    /// `None` if memtables are never flushed.
     background: Option<BackgroundWorkers>,
     files: Arc<EngineFiles>,
-    /// With so many bytes written lately in memory, the tables are given them.
+    /// The memtable size, in bytes, that triggers a flush.
     memtable_bytes_max: usize,
 }
 
@@ -526,7 +535,8 @@ impl WalSink for DiskSink {
     }
 }
 
-/// Merges what is stored with what was written lately over it, both in key order, until the page is full.
+/// Fills `page` with the SSTable records `stored`, overlaid with the memtable's `changes`, up to `limit`
+/// records. Both inputs are in key order.
 fn overlay_changes(
     page: &mut RecordPage,
     stored: impl Iterator<Item = Result<(Bytes, Bytes), ReadError>>,

@@ -1,6 +1,7 @@
-//! Owns an engine for tests that dies: its power fails or a call of it does, at the n-th call, and what was not synced
-//! is lost from any point on. Refuses to break the contract: batches stay whole and in order, and what was acknowledged
-//! is there.
+//! A test engine that fails at its n-th call, with a power loss or an I/O error.
+//!
+//! A power loss drops any suffix of the unsynced batches. The engine keeps the `Engine` contract: batches are
+//! atomic and ordered, and acknowledged batches survive.
 
 use super::commit::CommitTracker;
 use super::{
@@ -14,29 +15,29 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 type FaultyFamilies = BTreeMap<ColumnFamily, BTreeMap<Bytes, Bytes>>;
 
-/// What goes wrong.
+/// The kind of injected failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InjectedFault {
-    /// The power fails during the call. Whatever is asked of the engine from then on gets no answer that counts.
+    /// The power fails during the call, and every later call fails too.
     PowerLoss,
-    /// The call fails: a read is refused once; after a commit that failed the engine is poisoned.
+    /// The call returns an error. A read fails once; a failed commit poisons the engine.
     Error,
 }
 
-/// A disk that outlives the engines on it, as `fsync` durability has it: commits wait until [`sync`](Self::sync), or
-/// a batch that asks for it, has made them durable.
+/// A disk that outlives the engines opened on it. As with `fsync` durability, a commit stays pending until
+/// [`sync`](Self::sync), or a batch that requests a sync, makes it durable.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FaultyDisk(Arc<Mutex<FaultyDiskState>>);
 
 #[derive(Debug, Default)]
 struct FaultyDiskState {
-    /// What no loss of power takes.
+    /// The data that survives any power loss.
     synced: FaultyFamilies,
-    /// What a loss of power takes, from any of them on to the last.
+    /// The batches of which a power loss drops a suffix.
     unsynced: Vec<WriteBatch>,
-    /// Both together: what reads see.
+    /// The synced data with the unsynced batches applied, which is the state that reads see.
     visible: FaultyFamilies,
-    /// How many batches the engine in use was given, and which of them are durable.
+    /// The number of the last batch that was submitted to the current engine and left pending.
     submitted: u64,
     progress: Arc<CommitTracker>,
     calls: u64,
@@ -44,12 +45,12 @@ struct FaultyDiskState {
     terminal_error: Option<AdmissionError>,
 }
 
-/// An engine on a [`FaultyDisk`]; one at a time is in use.
+/// An engine on a [`FaultyDisk`]. Only one is in use at a time.
 #[derive(Debug)]
 pub(crate) struct FaultyEngine(FaultyDisk);
 
 impl FaultyDisk {
-    /// An engine on it. Nothing is lost by that: it is as if the process before had been killed.
+    /// Opens an engine on this disk, as after a process kill: no data is lost.
     pub(crate) fn engine(&self) -> Arc<FaultyEngine> {
         let mut state = self.lock();
         state.terminal_error = None;
@@ -57,12 +58,12 @@ impl FaultyDisk {
         Arc::new(FaultyEngine(self.clone()))
     }
 
-    /// Makes the `n`-th call from the first one ever go wrong.
+    /// Injects `fault` into the `n`-th call, counted from the disk's first call.
     pub(crate) fn fail_at(&self, n: u64, fault: InjectedFault) {
         self.lock().fault = Some((n, fault));
     }
 
-    /// What `inspect` sees, without its calls being counted.
+    /// Runs `inspect` without counting its calls.
     pub(crate) fn uncounted<T>(&self, inspect: impl FnOnce() -> T) -> T {
         let calls = self.calls();
         let result = inspect();
@@ -70,17 +71,17 @@ impl FaultyDisk {
         result
     }
 
-    /// How many calls there were: reads, commits and syncs.
+    /// The number of reads, commits and syncs so far.
     pub(crate) fn calls(&self) -> u64 {
         self.lock().calls
     }
 
-    /// How many batches a loss of power could take.
+    /// The number of batches that a power loss could drop.
     pub(crate) fn unsynced_batches(&self) -> usize {
         self.lock().unsynced.len()
     }
 
-    /// This disk after a loss of power that left `kept` of the batches at risk.
+    /// Returns a copy of this disk after a power loss that kept the first `kept` unsynced batches.
     pub(crate) fn after_power_loss(&self, kept: usize) -> Self {
         let state = self.lock();
         let mut synced = state.synced.clone();
@@ -92,7 +93,7 @@ impl FaultyDisk {
         })))
     }
 
-    /// Makes everything durable and acknowledges it; false if it came to nothing.
+    /// Makes all batches durable and resolves their commits. Returns false if the sync failed.
     pub(crate) fn sync(&self) -> bool {
         let mut state = self.lock();
         let called = state.call();
@@ -104,7 +105,7 @@ impl FaultyDisk {
         called.is_ok()
     }
 
-    /// True once something went wrong that ends the process.
+    /// True once the engine has failed or was closed.
     pub(crate) fn is_terminated(&self) -> bool {
         self.lock().terminal_error.is_some()
     }
@@ -115,7 +116,8 @@ impl FaultyDisk {
 }
 
 impl FaultyDiskState {
-    /// Counts a call; an error if it goes wrong, or if the engine is over already.
+    /// Counts a call. Returns `Err(Some(fault))` if a fault is injected into it, and `Err(None)` if the
+    /// engine has already terminated.
     fn call(&mut self) -> Result<(), Option<InjectedFault>> {
         if self.terminal_error.is_some() {
             return Err(None);
@@ -137,7 +139,7 @@ impl FaultyDiskState {
         self.abandon();
     }
 
-    /// Tells nobody that waits that anything is durable.
+    /// Fails all pending commits.
     fn abandon(&mut self) {
         std::mem::take(&mut self.progress).fail(0, "an injected fault".into());
         self.submitted = 0;
@@ -204,7 +206,7 @@ impl Engine for FaultyEngine {
         if called == Err(None) {
             return Commit::resolved(Err(CommitError::Poisoned));
         }
-        // A batch whose write went wrong may have reached the disk all the same.
+        // A batch whose write failed may still have reached the disk.
         apply(&mut state.visible, &batch);
         let sync = batch.sync;
         state.unsynced.push(batch);

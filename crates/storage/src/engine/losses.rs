@@ -1,4 +1,4 @@
-//! The engine's report of data that a damaged disk has lost.
+//! The engine's report of data that was lost to disk corruption.
 //!
 //! The engine knows key ranges, not their meaning. The store decides what a loss means for replica clocks, Merkle trees,
 //! votes and indexes. The engine keeps each report in a file until the store has made those decisions durable.
@@ -8,32 +8,32 @@ use crate::format;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Damage that an engine has found, and the records that are lost with it.
+/// The corruption that an engine has found, and the key ranges that are lost with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossReport {
     /// One sentence for each corruption that was found, including corruption that the engine repaired without loss.
     pub corruptions: Vec<String>,
     /// The key ranges in which a record may be missing, or may have reverted to an older value.
     pub ranges: Vec<LostRange>,
-    /// True if the write-ahead log is damaged after the last sync that is on record. A power loss does that to writes
-    /// that were never acknowledged, but so does corruption to writes that were.
+    /// True if the write-ahead log is incomplete after the last sync that is on record. The cause is either a
+    /// power loss, which drops only unacknowledged writes, or corruption, which may drop acknowledged ones.
     pub is_tail_uncertain: bool,
 }
 
 impl LossReport {
-    /// True if nothing is damaged.
+    /// True if the report has no findings.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// True if records of `family` may be lost.
+    /// True if records of the column family `family` may be lost.
     #[must_use]
     pub fn affects(&self, family: ColumnFamily) -> bool {
         self.ranges_of(family).next().is_some()
     }
 
-    /// The lost ranges of one table.
+    /// The lost ranges of one column family.
     pub(crate) fn ranges_of(&self, family: ColumnFamily) -> impl Iterator<Item = &KeyRange> {
         self.ranges.iter().filter(move |range| range.family == family).map(|range| &range.keys)
     }
@@ -56,12 +56,12 @@ impl LossReport {
     }
 }
 
-/// The keys of one table whose records may be lost.
+/// The keys of one column family whose records may be lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostRange {
-    /// The table.
+    /// The column family.
     pub family: ColumnFamily,
-    /// The keys.
+    /// The affected keys.
     pub keys: KeyRange,
 }
 

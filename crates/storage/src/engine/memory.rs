@@ -1,5 +1,7 @@
-//! Owns the engine that keeps everything in memory: simulations and throw-away experiments. Refuses to outlive the
-//! process; within it, what it holds survives the stores that are opened on it.
+//! The in-memory engine, for simulations and throwaway experiments.
+//!
+//! Its data is lost when the process ends. Within the process, the data outlives the stores that are opened
+//! on it.
 
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, Engine, EngineHealth, ReadError,
@@ -11,7 +13,8 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Tables in ordered maps. Every commit is over at once, so runs are reproducible.
+/// An [`Engine`] that keeps each column family in an ordered map. Every commit resolves immediately, so runs
+/// are reproducible.
 #[derive(Debug, Default)]
 pub struct MemoryEngine {
     families: Arc<Mutex<MemoryFamilies>>,
@@ -21,14 +24,14 @@ pub struct MemoryEngine {
 type MemoryFamilies = BTreeMap<ColumnFamily, BTreeMap<Bytes, Bytes>>;
 
 impl MemoryEngine {
-    /// An engine that holds nothing.
+    /// Creates an empty engine.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// What a restarted process would open: another handle on the same tables. This handle is closed, so that whatever
-    /// still runs from before the restart cannot write any more.
+    /// Simulates a restart: returns a new handle to the same data, and closes this handle so that tasks from
+    /// before the restart can no longer write.
     #[must_use]
     pub fn reopen(&self) -> Self {
         self.closed.store(true, Ordering::Relaxed);

@@ -1,5 +1,6 @@
-//! Owns the last word on every key that was written since the tables were last added to: in memory, in order. Refuses to
-//! forget any of it; whoever has written it elsewhere drops the whole.
+//! The memtable: the latest record of every key written since the last flush, in key order.
+//!
+//! Entries are never evicted. The whole memtable is dropped after it is flushed.
 
 use super::{BatchEntry, ColumnFamily, RawKey, WriteBatch};
 use crate::memory::{fits, prefetch};
@@ -10,16 +11,16 @@ use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::hash::BuildHasher;
 
-/// What an entry takes beside its bytes: its place in the map and in the runs.
+/// The overhead of one entry in the hash map and the sorted runs, in bytes.
 const ENTRY_BYTES: usize = 112;
-/// Short records are kept together in blocks of this size, and a long one has its own.
+/// The size of the arena blocks that short records share. A long record has its own allocation.
 const BLOCK_BYTES: usize = 64 << 10;
 const SHORT_BYTES_MAX: usize = BLOCK_BYTES / 16;
-/// So many bytes of changes are gathered before they are entered.
+/// The most bytes of changes that are buffered before they are inserted.
 const BUFFERED_BYTES_MAX: usize = 16 << 10;
 
-/// What was written lately, while more is. Changes are entered many at a time, or when somebody reads: one by one each would wait for
-/// memory three times, as keys are written all over.
+/// The memtable that accepts writes. Changes are buffered and inserted in bulk, at the latest before a read.
+/// Keys are written in random order, so each separate insertion would take three CPU cache misses.
 #[derive(Debug, Default)]
 pub(super) struct ActiveMemtable {
     memtable: Memtable,
@@ -43,7 +44,7 @@ impl ActiveMemtable {
         }
     }
 
-    /// All that was applied.
+    /// Inserts the buffered changes, and returns the up-to-date memtable.
     pub(super) fn up_to_date(&mut self) -> &mut Memtable {
         self.memtable.prefetch(&self.buffered);
         for BatchEntry { family, key, record } in self.buffered.drain(..) {
@@ -53,13 +54,13 @@ impl ActiveMemtable {
         &mut self.memtable
     }
 
-    /// How much memory it takes, about.
+    /// The approximate memory use in bytes.
     pub(super) const fn bytes(&self) -> usize {
         self.memtable.bytes() + self.buffered_bytes
     }
 }
 
-/// Records, and removals of records that the tables may have.
+/// A sorted in-memory map of records, and of deletions of records that the SSTables may hold.
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
     families: [FamilyEntries; ColumnFamily::ALL.len()],
@@ -67,23 +68,23 @@ pub(super) struct Memtable {
     bytes: usize,
 }
 
-/// The bytes of records.
+/// The arena that holds the bytes of the records.
 #[derive(Debug, Default)]
 struct RecordArena {
-    /// One behind the other. They are freed all at once, and by another thread: one by one they would leave holes all over the heap of the
-    /// thread that writes.
+    /// Short records, packed into blocks. The blocks are freed together, by another thread. Freeing records
+    /// one by one would fragment the heap of the writing thread.
     short: Vec<Vec<u8>>,
-    /// Each by itself, shared with the log and the tables.
+    /// Long records, each in its own allocation, which is shared with the WAL buffer and the flush.
     long: Vec<Bytes>,
 }
 
-/// Where a record is in the blocks.
+/// The location of a record in the arena.
 #[derive(Debug, Clone, Copy)]
 struct RecordSpan {
     block: u32,
     start: u32,
     len: u32,
-    /// How long it may become there.
+    /// The length up to which the record can be overwritten in place.
     capacity: u32,
 }
 
@@ -93,37 +94,37 @@ impl RecordSpan {
     }
 }
 
-/// The keys of one table. They are found by their hash, and put in order many at a time: a search tree would wait for memory at
-/// each of its levels, with every write.
+/// The entries of one column family. Lookups use a hash map, and keys are sorted in bulk: a search tree would
+/// take a CPU cache miss at each level, on every write.
 #[derive(Debug, Default)]
 struct FamilyEntries {
     records: IndexMap<RawKey, Option<RecordSpan>>,
-    /// All of them in sorted runs, one for each bit of their number: of 13 keys there are runs of 8, 4 and 1.
+    /// All keys in sorted runs, one run for each set bit of their count: 13 keys form runs of 8, 4 and 1.
     runs: Vec<SortKey>,
 }
 
-/// Names one of the `records`.
+/// A reference to one entry of `records`.
 #[derive(Debug, Clone, Copy)]
 struct SortKey {
-    /// How its key begins, which decides most comparisons.
+    /// The first eight bytes of the key, which decide most comparisons.
     prefix: u64,
     index: usize,
 }
 
 impl Memtable {
-    /// Has the processor fetch what these changes will overwrite.
+    /// Prefetches the records that `changes` will overwrite into the CPU cache.
     fn prefetch(&self, changes: &[BatchEntry]) {
         let records = |change: &BatchEntry| &self.families[change.family.index()].records;
         let hashes: SmallVec<[u64; 64]> =
             changes.iter().map(|change| records(change).hasher().hash_one(&change.key)).collect();
-        // Keys are not compared: a wrong guess does no harm.
+        // Keys are not compared, because prefetching the wrong record is harmless.
         let overwritten = changes.iter().zip(hashes).filter_map(|(change, hash)| {
             *records(change).raw_entry_v1().from_hash(hash, |key| key.len() == change.key.len())?.1
         });
         prefetch(overwritten.filter(|it| !it.has_own_block()).map(|it| self.arena.short(it)));
     }
 
-    /// Notes a record, or its removal.
+    /// Stores a record, or a deletion if `record` is `None`.
     pub(super) fn set(&mut self, family: ColumnFamily, key: RawKey, record: Option<Bytes>) {
         let FamilyEntries { records, runs } = &mut self.families[family.index()];
         let entry = records.entry(key);
@@ -146,19 +147,20 @@ impl Memtable {
         }
         if let Some(sort_key) = new {
             runs.push(sort_key);
-            // The stable sort finds the runs that there are, and merges them.
+            // The stable sort detects the existing sorted runs and merges them.
             let earlier = before_last_run(runs.len());
             runs[earlier..].sort_by(|a, b| compare(records, a, b));
         }
     }
 
-    /// What is known of a key: `None` if nothing, `Some(None)` if that it was removed.
+    /// Looks up a key. Returns `None` if the memtable has no entry for it, and `Some(None)` if the key was
+    /// deleted.
     pub(super) fn get(&self, family: ColumnFamily, key: &[u8]) -> Option<Option<Bytes>> {
         let entry = self.families[family.index()].records.get(key)?;
         Some(entry.map(|it| self.arena.bytes(it)))
     }
 
-    /// What is known from `from` on and below `to`, which must not be lower.
+    /// The entries from `from` (inclusive) to `to` (exclusive), in key order. `to` must not be below `from`.
     pub(super) fn range<'a>(
         &'a self,
         family: ColumnFamily,
@@ -181,14 +183,15 @@ impl Memtable {
         })
     }
 
-    /// All of it, by table and in the order of keys.
+    /// All entries, ordered by column family and key.
     pub(super) fn all(&self) -> impl Iterator<Item = (ColumnFamily, &RawKey, Option<Bytes>)> {
         let entries_of =
             |family| self.range(family, b"", None).map(move |(key, record)| (family, key, record));
         ColumnFamily::ALL.into_iter().flat_map(entries_of)
     }
 
-    /// How much memory it takes, about. A short record that had to move has left its room behind.
+    /// The approximate memory use in bytes, including the space that short records left behind when they
+    /// moved.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -237,7 +240,7 @@ fn to_u32(number: usize) -> u32 {
     u32::try_from(number).expect("the log takes no longer record, and the memory has no more blocks")
 }
 
-/// How many of so many slots, which are some, stand before the last run.
+/// The number of keys that precede the last sorted run, out of `key_count` keys. `key_count` must not be 0.
 const fn before_last_run(key_count: usize) -> usize {
     key_count & (key_count - 1)
 }
@@ -257,12 +260,12 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// Many are alike as far as the prefix goes, and some end before it does.
+    /// Keys of which many share their eight-byte prefix, and some are shorter than the prefix.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         (0..9_usize, vec(0..3_u8, 0..4)).prop_map(|(zeros, end)| [vec![0; zeros], end].concat())
     }
 
-    /// Some have a block of their own, and the others fill several.
+    /// Records of which some are long enough for their own allocation, while the others fill several blocks.
     fn record() -> impl Strategy<Value = Option<Vec<u8>>> {
         let lengths = prop_oneof![0..9_usize, 0..BLOCK_BYTES / 12];
         prop::option::of((any::<u8>(), lengths).prop_map(|(byte, length)| vec![byte; length]))

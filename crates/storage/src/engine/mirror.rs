@@ -1,7 +1,7 @@
-//! Owns reading the tables of a stopped member without changing its directory. Refuses to copy what never changes.
+//! A mirror of a stopped node's SSTables, through which they are read without changing the data directory.
 //!
-//! The library tidies up whenever it opens a tree. So what is opened is a copy: the lists of files, which are small, are
-//! copied, and the files themselves, none of which ever changes once it is written, are linked to.
+//! `lsm-tree` cleans up files whenever it opens a tree, so the engine opens a copy. The manifests, which are
+//! small, are copied. The SSTable files, which are immutable, are symlinked.
 
 use super::files::if_present;
 use super::sstables::{CATALOG, DATABASE, LOSSES};

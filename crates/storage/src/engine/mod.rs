@@ -1,5 +1,7 @@
-//! Owns the contract between the store and what it rests on: ordered tables, atomic batches, commits in order. Refuses
-//! to know what the bytes mean.
+//! The storage engine interface: ordered column families, atomic write batches, and commits that become
+//! durable in order.
+//!
+//! An engine does not interpret keys or records.
 
 mod background;
 mod commit;
@@ -39,33 +41,36 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The tables an engine keeps. Each maps byte keys to byte records in key order.
+/// The column families of an engine. Each is an ordered map from byte keys to byte records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ColumnFamily {
-    /// Key states, by bucket, position and key.
+    /// Key states, ordered by bucket, ring position and key.
     Keys,
-    /// Key states parked for absent primaries, by target and then as in `Keys`.
+    /// Hints for unreachable primaries, ordered by target node and then as in `Keys`.
     Hints,
-    /// Replica clocks, by partition.
+    /// Replica clocks, ordered by replica group and actor.
     Clocks,
-    /// What the directory knows of itself: identity, notes.
+    /// The data directory's identity and named metadata.
     Meta,
-    /// Sums of the trees' leaves, by tree and position. They can be made anew from `Keys`.
+    /// The digests of Merkle leaves, ordered by replica group and ring position. They can be rebuilt from
+    /// `Keys`.
     LeafDigests,
-    /// The leaves that were written to since their sums were saved.
+    /// Dirty marks: the Merkle leaves that changed since their digests were checkpointed.
     DirtyLeaves,
-    /// Votes on registers, and what stands in for the forgotten ones, by tree, bucket and key.
+    /// The acceptor state of registers, ordered by replica group, bucket and key, and each group's garbage
+    /// collection watermark.
     Registers,
-    /// Those of the registers that hold no value, and since when.
+    /// The registers that hold no value, each with the time since which it has held none.
     RegisterTombstones,
-    /// The keys and registers that have a value, by bucket and key. It can be made anew from the tables above.
+    /// The keys and registers that have a value, ordered by bucket and key. The index can be rebuilt from
+    /// `Keys` and `Registers`.
     Index,
-    /// Which keys have changed lately, by bucket and with the newest first.
+    /// The change logs: recently changed keys, ordered by bucket and then newest first.
     ChangeLog,
 }
 
 impl ColumnFamily {
-    /// Every table, in order.
+    /// All column families, in order of their numbers.
     pub const ALL: [Self; 10] = [
         Self::Keys,
         Self::Hints,
@@ -79,7 +84,7 @@ impl ColumnFamily {
         Self::ChangeLog,
     ];
 
-    /// The table's name on disk.
+    /// The column family's name in messages and reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -96,7 +101,8 @@ impl ColumnFamily {
         }
     }
 
-    /// The table's number in checksums and keys on disk, which is also its index in [`ColumnFamily::ALL`].
+    /// The column family's number in checksums and keys on disk, which is also its index in
+    /// [`ColumnFamily::ALL`].
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Keys => 0,
@@ -116,7 +122,7 @@ impl ColumnFamily {
         usize::from(self.number())
     }
 
-    /// How a change to this table is restored if the WAL loses it.
+    /// How a change to this column family is restored if the WAL loses it.
     pub(crate) const fn recovery_source(self) -> RecoverySource {
         match self {
             Self::Meta => RecoverySource::SyncLog,
@@ -140,27 +146,27 @@ pub(crate) enum RecoverySource {
     SyncLog,
     /// The sync log holds the key, and the other acceptors hold the value.
     Acceptors,
-    /// The key is unknown. The whole table is rebuilt locally or repaired from other replicas.
+    /// The key is unknown. The whole column family is rebuilt locally or repaired from other replicas.
     Repair,
 }
 
-/// Where key states rest.
+/// An ordered key-value storage engine, on which a [`Store`](crate::Store) keeps its records.
 ///
-/// The contract every engine keeps, and `engine::tests` holds each against:
-/// - A batch takes effect whole or not at all, over all tables, also when the process dies.
-/// - A read that follows `commit` sees the batch, whether or not its `Commit` has resolved. Callers may therefore read,
-///   modify and commit without waiting for the disk.
-/// - Batches become durable in the order they were submitted. After one fails the engine is poisoned: it refuses every
-///   later read and write, so that no batch can outlive an earlier one that was lost.
+/// Every engine keeps this contract, which `engine::tests` checks:
+/// - A batch is atomic across all column families, even if the process crashes.
+/// - A read that follows `commit` sees the batch, whether or not its `Commit` has resolved. Callers may
+///   therefore read, modify and commit without waiting for the disk.
+/// - Batches become durable in the order in which they were submitted. After one fails, the engine is
+///   poisoned: it rejects every later read and write, so that no batch survives an earlier one that was lost.
 pub trait Engine: Send + Sync + Debug {
-    /// The record at `key`.
+    /// Returns the record at `key`, or `None` if there is none.
     ///
     /// # Errors
     /// See [`ReadError`].
     fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
-    /// Up to `limit` records in key order, from `from` on and below `to` (`None`: to the table's end). Fewer than
-    /// `limit` means there are no more.
+    /// Returns up to `limit` records in key order, from `from` (inclusive) to `to` (exclusive; `None` means
+    /// the end of the column family). A result shorter than `limit` means that there are no more records.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -172,24 +178,27 @@ pub trait Engine: Send + Sync + Debug {
         limit: usize,
     ) -> Result<RecordPage, ReadError>;
 
-    /// Whether the engine would take another batch now. Callers ask before they change anything on the strength of a
-    /// batch to come: `commit` itself takes what it is given, so that a change once made is not refused half-way. The
-    /// queue is bounded as long as every caller asks.
+    /// Admission control: checks whether the engine accepts another batch now.
+    ///
+    /// Callers must check before they change any state that depends on the batch. `commit` itself applies no
+    /// backpressure, so that a change is never rejected halfway. The write queue is bounded only if every
+    /// caller checks.
     ///
     /// # Errors
     /// See [`AdmissionError`].
     fn admit(&self) -> Result<(), AdmissionError>;
 
-    /// Submits a batch. The returned future resolves when the batch, and with it every earlier one, is durable as
-    /// configured; it may be dropped. An empty batch is a barrier: it resolves when all earlier ones have.
+    /// Submits a batch. The returned future resolves when this batch and all earlier ones are durable as
+    /// configured; it may be dropped. An empty batch is a barrier: it resolves when all earlier batches have.
     fn commit(&self, batch: WriteBatch) -> Commit;
 
-    /// True if the engine has found damage since the last call of [`take_losses`](Self::take_losses).
+    /// True if the engine has found corruption since the last call of [`take_losses`](Self::take_losses).
     fn has_new_losses(&self) -> bool {
         false
     }
 
-    /// All damage that the engine has found, in this process or an earlier one, and was not told to forget.
+    /// Returns all corruption that the engine has found, in this process or an earlier one, and was not told
+    /// to forget.
     ///
     /// Reads in a newly lost range fail with [`ReadError::Salvaging`] until this call, and succeed after it. The caller
     /// must therefore stop relying on the lost ranges before it reads again.
@@ -209,51 +218,55 @@ pub trait Engine: Send + Sync + Debug {
         Ok(())
     }
 
-    /// Lets the engine verify about `bytes` more of its files in the background, and salvage the damaged ones.
+    /// Lets the engine verify about `bytes` more of its files in the background, and salvage the corrupt
+    /// ones.
     fn scrub(&self, _bytes: u64) {}
 
-    /// Begins to give back the space of so many records that were removed, rather than leave that to later writes. False if it
-    /// is not worth the work, or cannot be done now.
+    /// Starts a major compaction to reclaim the space of `removed` deleted records, rather than wait for
+    /// later writes to trigger one. Returns false if too few records were deleted to justify the work, or if
+    /// the compaction cannot start now.
     fn reclaim(&self, _removed: u64) -> bool {
         true
     }
 
-    /// Begins to give back memory that it keeps for the sake of speed.
+    /// Starts to release memory that the engine holds only for performance.
     fn release_memory(&self) {}
 
-    /// When a commit counts as done. `None` for an engine without a disk.
+    /// The durability level at which commits resolve. `None` for an engine without a disk.
     fn durability(&self) -> Option<Durability> {
         None
     }
 
-    /// Whether commits get through. To be asked every few seconds.
+    /// Reports whether commits make progress. Call this every few seconds: a stall is detected by comparing
+    /// calls.
     fn health(&self) -> EngineHealth;
 
-    /// Writes out all that was submitted, makes it durable whatever the configured durability, and stops. Blocks;
-    /// calling it again does nothing.
+    /// Writes and syncs all submitted batches, regardless of the configured durability, and stops the engine.
+    /// Blocks. A second call does nothing.
     ///
     /// # Errors
     /// See [`CloseError`].
     fn close(&self) -> Result<(), CloseError>;
 }
 
-/// Records in key order.
+/// The result of a scan: pairs of key and record, in key order.
 pub type RecordPage = Vec<(Bytes, Bytes)>;
 
 /// All records of [`ColumnFamily::Meta`], by key.
 type Metadata = BTreeMap<Bytes, Bytes>;
 
-/// A key of a table. A short one needs no memory of its own, and is compared without following a pointer.
+/// An encoded key within a column family. A short key is stored inline, so it needs no allocation and is
+/// compared without following a pointer.
 pub(crate) type RawKey = SmallVec<[u8; 40]>;
 
-/// Changes that take effect together.
+/// A set of changes that is applied atomically.
 #[derive(Debug, Clone, Default)]
 pub struct WriteBatch {
     changes: SmallVec<[BatchEntry; 2]>,
     sync: bool,
 }
 
-/// One change of a batch: a record to write, or `None` to remove what is there.
+/// One change of a batch: a record to write, or `None` to delete the key.
 #[derive(Debug, Clone)]
 struct BatchEntry {
     family: ColumnFamily,
@@ -262,7 +275,7 @@ struct BatchEntry {
 }
 
 impl WriteBatch {
-    /// Writes `record` at `key`, over what is there.
+    /// Writes `record` at `key`, replacing any existing record.
     pub fn put(&mut self, family: ColumnFamily, key: impl AsRef<[u8]>, record: impl Into<Bytes>) {
         self.changes.push(BatchEntry {
             family,
@@ -271,26 +284,26 @@ impl WriteBatch {
         });
     }
 
-    /// Removes what is at `key`, if anything.
+    /// Deletes the record at `key`, if there is one.
     pub fn remove(&mut self, family: ColumnFamily, key: impl AsRef<[u8]>) {
         self.changes.push(BatchEntry { family, key: RawKey::from_slice(key.as_ref()), record: None });
     }
 
-    /// Asks that this batch survive a loss of power, whatever the engine's configured durability. The disk engine does
-    /// that for every batch that changes [`ColumnFamily::Meta`].
+    /// Requests a sync, so that this batch survives a power loss regardless of the configured durability. The
+    /// disk engine syncs every batch that changes [`ColumnFamily::Meta`].
     #[must_use]
     pub const fn synced(mut self) -> Self {
         self.sync = true;
         self
     }
 
-    /// Whether that was asked.
+    /// True if the batch requests a sync.
     #[must_use]
     pub const fn is_synced(&self) -> bool {
         self.sync
     }
 
-    /// What it changes, in order: where, and the record to write there or `None` to remove what is there.
+    /// The changes in order: the column family, the key, and the record to write or `None` for a deletion.
     pub fn changes(&self) -> impl Iterator<Item = (ColumnFamily, &[u8], Option<&Bytes>)> {
         self.changes.iter().map(|change| (change.family, &change.key[..], change.record.as_ref()))
     }
@@ -302,31 +315,32 @@ impl WriteBatch {
     }
 }
 
-/// Why a read failed. Nothing was changed.
+/// The reason why a read failed. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The record does not match its checksum. It is lost here; other replicas have it.
+    /// The record does not match its checksum. It is lost on this node, but other replicas have it.
     #[error("damaged data in table {}: {reason}", .family.name())]
     Corrupt {
-        /// The table that was read.
+        /// The column family that was read.
         family: ColumnFamily,
-        /// The engine's words.
+        /// A description of the corruption.
         reason: String,
     },
     /// The read met a corrupt file, which the engine is salvaging. Try again in a few seconds, or at another replica.
     #[error("corrupt data in table {} is being salvaged ({reason}); try again in a few seconds", .family.name())]
     Salvaging {
-        /// The table that was read.
+        /// The column family that was read.
         family: ColumnFamily,
         /// The kind of corruption.
         reason: String,
     },
-    /// The operating system refused to read. Trying again may help; if not, the disk needs a person.
+    /// The operating system returned a read error. A retry may succeed; if not, an operator must check the
+    /// disk.
     #[error("cannot read table {}: {reason}", .family.name())]
     Io {
-        /// The table that was read.
+        /// The column family that was read.
         family: ColumnFamily,
-        /// The system's words.
+        /// The operating system's error message.
         reason: String,
     },
     /// The engine was closed or poisoned; see [`AdmissionError`].
@@ -334,14 +348,15 @@ pub enum ReadError {
     Rejected(#[from] AdmissionError),
 }
 
-/// Why the engine takes no batch now. Nothing was changed.
+/// The reason why the engine accepts no batch now. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
-    /// More is queued than the disk has kept up with. Try again a little later, or elsewhere.
+    /// Backpressure: the write queue and the memtables are at their memory limit. Retry later, or at another
+    /// replica.
     #[error("the disk does not keep up: too many writes are queued")]
     Busy,
-    /// Less is free on the disk than is kept in reserve for what the engine itself must go on writing. Reads go on;
-    /// writes do by themselves as soon as there is space. What only removes records may be committed all the same.
+    /// The disk's free space is below the reserve that the engine keeps for its own writes. Reads continue,
+    /// and writes resume as soon as there is space. A batch that only deletes records may still be committed.
     #[error(
         "the disk of {} is full: {} MiB free, {} MiB needed; reads go on, and writes will once there is space",
         .directory.display(), .free >> 20, .needed.div_ceil(1 << 20)
@@ -349,65 +364,66 @@ pub enum AdmissionError {
     NoSpace {
         /// The data directory.
         directory: Arc<Path>,
-        /// Bytes free when the disk was last looked at.
+        /// The free space at the last check, in bytes.
         free: u64,
-        /// Bytes that must be free before anything is written.
+        /// The free space that is needed before writes resume, in bytes.
         needed: u64,
     },
-    /// The disk has not finished a write for more than a second, although some wait. Reads go on; writes do by themselves as
-    /// soon as it answers.
+    /// Writes are pending, and the disk has completed none for a second or more. Reads continue, and writes
+    /// resume as soon as the disk responds.
     #[error("the disk of {} does not answer; reads go on, and writes will once it does", .directory.display())]
     Stalled {
         /// The data directory.
         directory: Arc<Path>,
     },
-    /// An earlier commit failed. The process must stop; a new start reads what the disk really holds.
+    /// An earlier commit failed. The process must stop; a restart recovers the state that is really on disk.
     #[error("an earlier write to disk failed, nothing more is read or written until a restart")]
     Poisoned,
-    /// The engine was closed. Nothing to do but stop.
+    /// The engine was closed.
     #[error("the store is closed")]
     Closed,
 }
 
-/// What an engine says of itself.
+/// The health of an engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EngineHealth {
-    /// Commits get through.
+    /// Commits make progress.
     Healthy,
-    /// The disk is full: nothing is admitted until there is space. Nothing is broken; see [`AdmissionError::NoSpace`].
+    /// The disk is full, and no write is admitted until there is space. No data is lost; see
+    /// [`AdmissionError::NoSpace`].
     NoSpace {
-        /// For a person: which disk, how much is free and how much is needed.
+        /// A message for the operator: the data directory, the free space and the space needed.
         reason: String,
     },
-    /// No commit finished for longer than the configured bound although some are waiting. The engine may hang for good;
-    /// the process should report it and exit, because a silent hang is worse than a crash.
+    /// Commits are pending, and none has finished within the configured stall timeout. The engine may never
+    /// recover. The process should report the stall and exit, because a silent hang is worse than a crash.
     Stalled {
-        /// How many submitted batches wait.
+        /// The number of submitted batches that have not finished.
         waiting: usize,
-        /// For how long nothing finished, as seen by whoever asks for the health.
+        /// The time without progress, measured on the caller's clock.
         stalled_for: Duration,
     },
     /// A commit failed; see [`AdmissionError::Poisoned`].
     Poisoned {
-        /// The engine's words.
+        /// The error message of the failed commit.
         reason: String,
     },
 }
 
-/// Why closing did not end well. The process should exit either way.
+/// The reason why closing an engine failed. The process should exit in either case.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
-    /// A commit failed, now or earlier. What was not acknowledged may be lost.
+    /// A commit failed, now or earlier. Unacknowledged writes may be lost.
     #[error("not everything could be written: {reason}")]
     Poisoned {
-        /// The engine's words.
+        /// The error message of the failed commit.
         reason: String,
     },
-    /// The writer did not finish within the configured bound and was left behind. What was not acknowledged may be
-    /// lost; the directory stays locked until the process ends.
+    /// The writer thread made no progress within the stall timeout, and was abandoned. Unacknowledged writes
+    /// may be lost, and the data directory stays locked until the process exits.
     #[error("the disk engine did not finish within {timeout:?}")]
     Stalled {
-        /// The configured bound.
+        /// The configured stall timeout.
         timeout: Duration,
     },
 }

@@ -1,8 +1,11 @@
 //! The SSTables: one tree of the library `lsm-tree`, which leaves the write-ahead log to its user.
 //!
-//! Each key in the tree begins with the number of its table. One further key holds the number of the last batch that was
-//! flushed. A flush adds a whole memtable atomically, so the SSTables always hold the state after some batch, apart from
-//! the ranges that [`salvage`] reports as lost.
+//! This module implements the memtable flush and leveled compaction of a log-structured merge tree (O'Neil,
+//! Cheng, Gawlick and O'Neil, *The Log-Structured Merge-Tree (LSM-Tree)*, 1996).
+//!
+//! Each key in the tree begins with the number of its column family. One further key holds the number of the
+//! last batch that was flushed. A flush adds a whole memtable atomically, so the SSTables always hold the
+//! state after some batch, apart from the ranges that [`salvage`] reports as lost.
 
 mod catalog;
 mod file;
@@ -25,19 +28,23 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes of each file that a compaction writes. Small files keep what it writes before it may delete, and so the reserve,
-/// small.
+/// The target size of the files that a compaction writes. Small files limit how much a compaction writes
+/// before it can delete its input, and so keep the disk reserve small.
 const FILE_BYTES: u64 = 16 << 20;
-/// So many additions are merged at once into what is there. A merge writes all that it touches, which with keys that are hashed is a whole
-/// level: the rarer, the less a write costs, and the more files a read has to ask.
+/// The number of flushes that accumulate in level 0 before they are compacted. A compaction rewrites every
+/// file that it overlaps, which with hashed keys is a whole level. A higher threshold lowers write
+/// amplification and raises read amplification.
 const L0_COMPACTION_THRESHOLD: u8 = 16;
-/// The same on a disk that has less than [`LOW_SPACE_BYTES`] free: such a merge fits into the reserve.
+/// The level 0 compaction threshold on a disk with less than [`LOW_SPACE_BYTES`] free. Such a compaction fits
+/// into the disk reserve.
 const L0_COMPACTION_THRESHOLD_LOW_SPACE: u8 = 4;
-/// Several times what the larger merge writes before it may delete.
+/// The free space below which the lower threshold applies: several times the bytes that the larger compaction
+/// writes before it can delete its input.
 const LOW_SPACE_BYTES: u64 = 4 << 30;
-/// Nobody reads an earlier state. With the next number in its place, the files that a merge replaces stay until the next merge.
+/// The snapshot watermark for compaction: the engine never reads from snapshots. With the next sequence
+/// number as the watermark, the input files of a compaction would stay on disk until the next one.
 const NO_SNAPSHOT: SeqNo = SeqNo::MAX;
-/// Where the number of the last batch stands, beyond all tables.
+/// The key of the last flushed batch's number. It sorts after the keys of all column families.
 const LAST_BATCH: &[u8] = &[u8::MAX];
 
 /// The SSTables of a data directory.
@@ -53,7 +60,7 @@ pub(super) struct SsTables {
 /// The state that reads depend on.
 struct CurrentTree {
     tree: AnyTree,
-    /// The damage that the store has not been told of. Reads in its ranges fail.
+    /// The losses that the store has not been told of. Reads in their ranges fail.
     unreported: LossReport,
     /// True if salvage has replaced a file since the tree was opened.
     needs_reopening: bool,
@@ -113,12 +120,13 @@ impl SsTables {
         }))
     }
 
-    /// Flushes a memtable whose last batch has the number `last_batch`, atomically and durably.
+    /// The memtable flush: writes a memtable whose last batch has the number `last_batch` to a new SSTable,
+    /// atomically and durably.
     pub(super) fn flush(&self, memtable: &Memtable, last_batch: u64) -> lsm_tree::Result<()> {
         self.ingest(memtable.all(), last_batch)
     }
 
-    /// Adds records and tombstones, which must be in order of table and key.
+    /// Ingests records and deletions, which must be ordered by column family and key.
     fn ingest(
         &self,
         records: impl IntoIterator<Item = (ColumnFamily, impl AsRef<[u8]>, Option<Bytes>)>,
@@ -154,7 +162,8 @@ impl SsTables {
         })
     }
 
-    /// Merges all files into new ones without what was removed or overwritten. Meanwhile both are on disk.
+    /// Runs a major compaction: rewrites all files without deleted and overwritten records. The old and the
+    /// new files are both on disk until it ends.
     pub(super) fn major_compact(&self) -> lsm_tree::Result<()> {
         self.change(|tree| tree.major_compact(FILE_BYTES, NO_SNAPSHOT))
     }
@@ -171,7 +180,8 @@ impl SsTables {
         Ok(result)
     }
 
-    /// Verifies the files that may contain keys of `suspect`, and salvages the damaged ones. `None` means all files.
+    /// Verifies the files that may contain keys of `suspect`, and salvages the corrupt ones. `None` means all
+    /// files.
     pub(super) fn salvage(&self, suspect: Option<&LostRange>) -> lsm_tree::Result<()> {
         let keys = suspect.map_or(KeyRange::ALL, |suspect| within_tree(suspect.family, &suspect.keys));
         let files = self.inventory.lock().files_within(&keys);
@@ -179,8 +189,8 @@ impl SsTables {
         self.reopen_if_needed(&self.maintenance.write())
     }
 
-    /// Verifies the first file whose id is `from` or higher, and salvages it if it is damaged. Returns the file's id and
-    /// its length in bytes, or `None` if there is no such file.
+    /// Verifies the first file whose id is `from` or higher, and salvages it if it is corrupt. Returns the
+    /// file's id and its length in bytes, or `None` if there is no such file.
     pub(super) fn verify_file(&self, from: u64) -> lsm_tree::Result<Option<(u64, u64)>> {
         let next_file = || self.inventory.lock().file_from(from);
         let Some(file) = next_file() else { return Ok(None) };
@@ -223,12 +233,12 @@ impl SsTables {
         Ok(())
     }
 
-    /// Adds damage that was found outside the SSTables to the report, durably.
+    /// Adds losses that were found outside the SSTables to the report, durably.
     pub(super) fn add_losses(&self, losses: LossReport) -> io::Result<()> {
         self.inventory.lock().add_losses(losses)
     }
 
-    /// True if salvage has found damage since the last call of [`take_losses`](Self::take_losses).
+    /// True if salvage has found corruption since the last call of [`take_losses`](Self::take_losses).
     pub(super) fn has_unreported_losses(&self) -> bool {
         !self.current.read().unreported.is_empty()
     }
@@ -245,12 +255,12 @@ impl SsTables {
         self.inventory.lock().forget_losses(handled)
     }
 
-    /// How long the files are together.
+    /// The total size of the SSTable files in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.tree().disk_space()
     }
 
-    /// About how many records there are, overwritten and removed ones included.
+    /// The approximate number of records, including overwritten and deleted ones.
     pub(super) fn approximate_len(&self) -> usize {
         self.tree().approximate_len()
     }
@@ -301,18 +311,18 @@ fn open_tree(root: &Path, cache_bytes: u64) -> lsm_tree::Result<AnyTree> {
     Ok(tree)
 }
 
-/// Where a key of a table is in the tree.
+/// The key in the LSM tree for a key of a column family.
 fn prefixed_key(family: ColumnFamily, key: &[u8]) -> Vec<u8> {
     [&[family.number()], key].concat()
 }
 
-/// The tree's keys for a range of one table's keys.
+/// The LSM tree's key range for a key range of one column family.
 fn within_tree(family: ColumnFamily, keys: &KeyRange) -> KeyRange {
     let to = keys.to.as_ref().map_or_else(|| vec![family.number() + 1], |to| prefixed_key(family, to));
     KeyRange { from: prefixed_key(family, &keys.from).into(), to: Some(to.into()) }
 }
 
-/// Splits a range of the tree's keys into one range for each table that it overlaps.
+/// Splits a range of the LSM tree's keys into one range for each column family that it overlaps.
 pub(super) fn split_by_family(range: &KeyRange) -> impl Iterator<Item = LostRange> {
     ColumnFamily::ALL.into_iter().filter_map(|family| {
         let KeyRange { from, to } = range.intersection(&KeyRange::prefixed(&[family.number()]))?;
@@ -335,7 +345,7 @@ pub(super) fn is_corruption(error: &lsm_tree::Error) -> bool {
     !matches!(error, lsm_tree::Error::Io(error) if !is_io_corruption(error))
 }
 
-/// What the library means, for a person: its own texts are what a debugger would print.
+/// Describes an `lsm-tree` error for an operator. The library's own messages are `Debug` output.
 pub(super) fn describe_error(error: &lsm_tree::Error) -> String {
     use lsm_tree::Error;
     match error {
@@ -352,7 +362,8 @@ pub(super) fn describe_error(error: &lsm_tree::Error) -> String {
     .to_owned()
 }
 
-/// Whether an I/O error says that a file is missing or cut short, rather than out of reach.
+/// True if an I/O error means that a file is missing, truncated or invalid, rather than temporarily
+/// inaccessible.
 fn is_io_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
 }

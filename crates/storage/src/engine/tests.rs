@@ -1,4 +1,4 @@
-//! The contract of `Engine`, held against every engine, and what only a directory on disk can get wrong.
+//! Tests of the `Engine` contract on every engine, and of failures that are specific to a data directory.
 
 use super::*;
 use std::cell::RefCell;
@@ -7,7 +7,7 @@ use std::future::Future;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// Something that holds an engine's data while it is closed and opened again.
+/// Storage that keeps an engine's data across closing and reopening.
 trait Medium {
     fn open(&self) -> Arc<dyn Engine>;
 }
@@ -30,7 +30,7 @@ impl Medium for DiskMedium {
     }
 }
 
-/// Every kind of engine, empty.
+/// An empty medium for each kind of engine and durability.
 fn media() -> Vec<Box<dyn Medium>> {
     let disk = |durability| {
         DiskMedium(TempDir::new().unwrap(), DiskOptions { durability, ..DiskOptions::default() })
@@ -126,7 +126,8 @@ fn scan_respects_its_bounds_and_limit() {
         let earlier = [("b", "1"), ("d", "1"), ("f", "1"), ("h", "1")];
         let changes = earlier.map(|(key, record)| (ColumnFamily::Keys, key, Some(record)));
         engine.commit(batch(&changes)).wait().unwrap();
-        // Over what is stored: one more, one less, one changed, and a neighbour table that must not show.
+        // On top of the stored records: insertions, a deletion, an update, and a key in a neighbouring column
+        // family that the scan must not return.
         let commit = engine.commit(batch(&[
             (ColumnFamily::Keys, "c", Some("2")),
             (ColumnFamily::Keys, "d", None),
@@ -165,7 +166,7 @@ fn closed_engine_rejects_reads_and_writes() {
         );
         assert_eq!(engine.get(ColumnFamily::Keys, b"k"), Err(AdmissionError::Closed.into()));
         assert_eq!(engine.scan(ColumnFamily::Keys, b"", None, 1), Err(AdmissionError::Closed.into()));
-        // The directory is free although a handle lingers.
+        // The data directory is unlocked although a handle to the closed engine still exists.
         assert_eq!(scan(&*medium.open(), "", None, 9), "k1");
         assert_eq!(engine.health(), EngineHealth::Healthy);
     }
@@ -249,7 +250,7 @@ fn open_creates_missing_directory_and_resumes_interrupted_first_start() {
     drop(DiskEngine::open(&path, DiskOptions::default()).unwrap());
 }
 
-/// Bytes that nothing makes shorter, so that a record fills blocks of its own.
+/// Incompressible bytes, so that a record fills its own blocks.
 fn noise(seed: u32) -> Vec<u8> {
     let next = |state: &u32| Some(state.wrapping_mul(747_796_405).wrapping_add(2_891_336_453));
     std::iter::successors(Some(seed), next).map(|it| it.to_be_bytes()[0]).take(10_000).collect()
@@ -299,7 +300,7 @@ fn a_corrupt_block_is_an_error_until_its_loss_is_reported() {
     );
 }
 
-/// A compaction reads all of its files, and may be the first to.
+/// A compaction reads its input files completely, and may be the first reader to meet a corrupt block.
 #[test]
 fn a_corrupt_block_that_stops_a_compaction_is_salvaged() {
     let directory = TempDir::new().unwrap();
@@ -340,7 +341,8 @@ fn write_fails_after_the_data_directory_is_deleted() {
     assert!(matches!(engine.health(), EngineHealth::Poisoned { .. }));
 }
 
-/// Flips a bit in the block that begins with a record, in the one file of the tables that has it.
+/// Flips a bit in the record that begins with the bytes `pattern`, in the one SSTable file that contains
+/// them.
 fn flip_bit_in_sstable(directory: &TempDir, pattern: &[u8]) {
     let files = std::fs::read_dir(directory.path().join("db/tables")).unwrap();
     let mut flipped = 0;

@@ -33,11 +33,11 @@ use sync_log::{SyncLogEntry, TrackedChange};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 const EXTENSION: &str = "log";
-/// Bytes before the number.
+/// The length of a frame's header, which precedes the batch number.
 const HEADER_BYTES: usize = size_of::<u32>() + size_of::<u64>();
-/// Set in the byte that names the table of a change that removes a record.
+/// The flag in a change's column family byte that marks a deletion.
 const DELETION_FLAG: u8 = 1 << 7;
-/// A longer record is not copied, and written by itself.
+/// A record longer than this is not copied into the write buffer, but written from its own allocation.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
 /// The directories of the WAL and of its sync log.
@@ -155,7 +155,8 @@ impl Wal {
         self.record(&SyncLogEntry::Start(metadata))
     }
 
-    /// Appends batches. They survive the process, but not yet a power loss.
+    /// The WAL append: writes batches to the current segment. They then survive a process crash, but not yet
+    /// a power loss.
     pub(super) fn append(&mut self, batches: &WalBuffer) -> io::Result<()> {
         let AppendFile { file, path } = &self.segment.wal;
         if is_deleted(file)? {
@@ -215,7 +216,8 @@ impl Wal {
 }
 
 fn is_deleted(file: &File) -> io::Result<bool> {
-    // Once Linux has been asked for a file's times, it takes the trouble to update them at the next write.
+    // `statx` asks only for the link count. Once a file's timestamps have been queried, Linux does extra work
+    // to update them at the next write.
     #[cfg(target_os = "linux")]
     if let Ok(status) =
         rustix::fs::statx(file, c"", rustix::fs::AtFlags::EMPTY_PATH, rustix::fs::StatxFlags::NLINK)
@@ -242,12 +244,12 @@ fn files_of(directory: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
     Ok(files)
 }
 
-/// Batches that are to be written, as the log has them.
+/// A buffer of batches that are encoded as WAL frames and wait to be appended.
 #[derive(Debug, Default)]
 pub(super) struct WalBuffer {
-    /// All but the long records.
+    /// The frames, without their long records.
     bytes: Vec<u8>,
-    /// Those, each with the place in `bytes` where it belongs.
+    /// The long records, each with the offset in `bytes` at which it belongs.
     long_records: Vec<(usize, Bytes)>,
     long_bytes: usize,
     /// The number of the last batch.
@@ -290,7 +292,7 @@ impl WalBuffer {
         write_header(&mut self.bytes[start..body], body_bytes, checksum);
     }
 
-    /// What is to be written, one after the other. Without long records that is one piece at most.
+    /// The byte slices to write, in order. Without long records there is at most one slice.
     pub(super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         self.pieces_from(0, 0)
     }
@@ -304,12 +306,12 @@ impl WalBuffer {
             .filter(|piece| !piece.is_empty())
     }
 
-    /// How many bytes they are.
+    /// The total length in bytes.
     pub(super) const fn len(&self) -> usize {
         self.bytes.len() + self.long_bytes
     }
 
-    /// Drops them. Their memory is kept for the next, unless it is more than so many bytes.
+    /// Clears the buffer. Its allocation is kept for reuse unless it is larger than `kept_bytes_max`.
     pub(super) fn cleared(mut self, kept_bytes_max: usize) -> Self {
         if self.bytes.capacity() > kept_bytes_max {
             return Self::default();
@@ -361,18 +363,19 @@ fn frame_at(bytes: &[u8], offset: usize) -> Option<WalFrame<'_>> {
 /// The first intact frame at or after offset `from` whose offset and number `is_plausible` accepts.
 fn next_frame(bytes: &[u8], from: usize, is_plausible: impl Fn(usize, u64) -> bool) -> Option<WalFrame<'_>> {
     (from..bytes.len()).find_map(|offset| {
-        // The number is tested first: a checksum at every offset of a damaged record would take quadratic time.
+        // The number is tested first: a checksum at every offset of a corrupt record would take quadratic
+        // time.
         let number = u64::from_le_bytes(read_array(&mut bytes.get(offset + HEADER_BYTES..)?)?);
         is_plausible(offset, number).then(|| frame_at(bytes, offset))?
     })
 }
 
-/// The frames of a file, up to the first damaged one.
+/// The frames of a file, up to the first corrupt one.
 pub(super) fn frames(file: &[u8]) -> impl Iterator<Item = WalFrame<'_>> {
     std::iter::successors(frame_at(file, 0), |frame| frame_at(file, frame.end))
 }
 
-/// Where a change goes, and the record it puts there; `None` if it removes one.
+/// A decoded change: the column family, the key, and the record or `None` for a deletion.
 pub(super) type WalChange<'a> = (ColumnFamily, &'a [u8], Option<&'a [u8]>);
 
 fn read_change<'a>(changes: &mut &'a [u8]) -> Option<WalChange<'a>> {
@@ -401,7 +404,7 @@ fn read_slice<'a>(rest: &mut &'a [u8], length: u32) -> Option<&'a [u8]> {
     Some(head)
 }
 
-/// Where the batches of a file end.
+/// The offset at which each batch of a WAL segment ends.
 #[cfg(test)]
 pub(crate) fn batch_end_offsets(file: &[u8]) -> Vec<usize> {
     frames(file).map(|frame| frame.end).collect()

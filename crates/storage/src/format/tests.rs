@@ -1,4 +1,4 @@
-//! The bytes on disk, pinned, and that no damage to them passes.
+//! Tests that pin the on-disk encoding, and check that corruption is detected.
 
 use super::*;
 use crate::version::{Actor, Content, Dot, DotSet, HlcTimestamp, KeyState};
@@ -62,7 +62,7 @@ fn timestamp_and_expiry_encoding_is_stable() {
     let mut state = KeyState::default();
     let content = Content::Expiring { value: Bytes::from_static(b"v"), expires_at_ms: 300 };
     state.put_lww(Dot::new(Actor(5), 3), HlcTimestamp::at(1), content);
-    // 1 sibling: 5:3, stamped 65536, expiring value "v" at 300 | 1 run: 5 1 +2
+    // 1 sibling: 5:3, HLC timestamp 65536, expiring value "v" at 300 | 1 run: 5 1 +2
     assert_eq!(hex(&postcard::to_stdvec(&state).unwrap()), "01050301808004020176ac0201050102");
 }
 
@@ -100,7 +100,7 @@ fn intact_record_under_the_wrong_key_is_rejected() {
         decode_record::<KeyState>(ColumnFamily::Keys, &successor(&raw_key), &record),
         Err(RecordError::Checksum)
     );
-    // Sealed as something else: the checksum is right and the body makes no sense.
+    // A record of another type has a valid checksum, but its body cannot be decoded.
     let other = encode_record(ColumnFamily::Keys, &raw_key, &u8::MAX);
     assert!(matches!(
         decode_record::<KeyState>(ColumnFamily::Keys, &raw_key, &other),

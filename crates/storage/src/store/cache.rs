@@ -1,4 +1,5 @@
-//! Owns the hot key states in memory. Refuses to be the truth: what it says is what the engine would say, sooner.
+//! The key cache: recently used key states in memory. The cache is write-through, so it always agrees with
+//! the engine.
 
 use crate::key::StoreKey;
 use crate::memory::{fits, prefetch};
@@ -11,28 +12,30 @@ use smallvec::SmallVec;
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// What a state takes beside its bytes: its place in the cache.
+/// The overhead of one cache entry in bytes.
 const ENTRY_BYTES: u64 = 72;
-/// The allocator rounds up to about this anyway, and so a context can grow a little where it is.
+/// Buffers are rounded up to a multiple of this size. The allocator rounds about as much anyway, and the
+/// slack lets a causal context grow in place.
 const CAPACITY_STEP: usize = 32;
-/// The cache remembers keys that have left it, one for eight that it holds: one that comes back is kept for longer. They are not counted
-/// in its bytes.
+/// The cache keeps one ghost entry, the key of an evicted state, for every eight states. A key that returns
+/// while it has a ghost entry is kept longer. Ghost entries do not count towards the cache's size.
 const GHOSTS_PER_STATE: f64 = 0.125;
-/// One part in so many is for states that were used only once. The library rounds the other parts down at each resize, and for good:
-/// so sizes are multiples of this.
+/// One of this many parts of the cache is for states that were used only once. `quick_cache` permanently
+/// rounds the other parts down at each resize, so all capacities are multiples of this number.
 const PARTS: u8 = 32;
-/// With values of this size on average a state takes hardly more memory when it is decoded.
+/// A state whose values average at least this many bytes is cached decoded, which takes hardly more memory.
 const SHARED_BYTES_MIN: usize = 4 << 10;
-/// However short memory is, one in so many of the bytes that the cache was given stay its own.
+/// Under memory pressure, the cache keeps at least its configured size divided by this number.
 const MIN_CAPACITY_DIVISOR: u64 = 8;
-/// Smaller states share the allocator's pages with so many others that the system gets nothing back until nearly all are gone.
+/// States below this average size share allocator pages with so many others that evicting them returns no
+/// memory to the operating system until nearly all are gone.
 const RETURNED_BYTES_MIN: u64 = 4 << 10;
 
-/// The states read or written lately, up to a number of bytes. They are kept under a keyed hash of their key, so that clients cannot
-/// choose keys that collide.
+/// A cache of recently read or written key states, bounded in bytes. Entries are indexed by a keyed hash of
+/// their key, so that clients cannot choose keys that collide.
 pub(super) struct KeyCache {
     states: StateCache,
-    /// What it may take if memory is not short.
+    /// The configured capacity, which applies without memory pressure.
     bytes_max: u64,
     hasher: SipHasher13,
 }
@@ -59,16 +62,17 @@ fn round_to_parts(bytes: u64) -> u64 {
     bytes - bytes % u64::from(PARTS)
 }
 
-/// A state and the element of its record, which costs a hash of all of it to compute.
+/// A cached state and the Merkle entry hash of its record, which is expensive to recompute.
 pub(super) struct CacheEntry {
     stored: CachedState,
     pub(super) entry_hash: EntryHash,
 }
 
 enum CachedState {
-    /// The body of its record, which is several times smaller. Room for a longer one may follow it.
+    /// The body of the state's record, which is several times smaller than the decoded state. Padding for a
+    /// longer body may follow.
     Encoded(Box<[u8]>),
-    /// Its large values are shared with whoever reads or writes them.
+    /// A decoded state, whose large values are shared with readers and writers instead of copied.
     Decoded(Box<KeyState>),
 }
 
@@ -88,7 +92,8 @@ impl KeyCache {
         Self { states: new_state_cache(bytes), bytes_max: bytes, hasher: SipHasher13::new_with_keys(seed, 0) }
     }
 
-    /// Takes so many bytes less than it does from now on, if its states are large; false if it gives up none.
+    /// Lowers the capacity to `bytes` below the current size, if the cached states are large. Returns false
+    /// if the cache did not shrink.
     pub(super) fn shrink_by(&mut self, bytes: u64) -> bool {
         let (weight, least) = (self.states.weight(), self.bytes_max / MIN_CAPACITY_DIVISOR);
         let is_worthwhile = weight > least && weight >= RETURNED_BYTES_MIN * self.states.len() as u64;
@@ -98,12 +103,12 @@ impl KeyCache {
         is_worthwhile
     }
 
-    /// May take so many bytes more, up to what it was given.
+    /// Raises the capacity by `bytes`, up to the configured size.
     pub(super) fn grow_by(&mut self, bytes: u64) {
         self.resize(self.states.capacity().saturating_add(bytes).min(self.bytes_max));
     }
 
-    /// Forgets so many bytes of the coldest states; with the last ones their table goes too.
+    /// Evicts `bytes` of the coldest states. If that empties the cache, its hash table is freed too.
     pub(super) fn evict(&mut self, bytes: u64) {
         let capacity = self.states.capacity();
         if self.states.weight() > bytes {
@@ -118,12 +123,12 @@ impl KeyCache {
         self.states.set_capacity(round_to_parts(bytes));
     }
 
-    /// How much memory the states take, about.
+    /// The approximate memory use of the cached states, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.states.weight()
     }
 
-    /// Keeps a state, of which `body` is the encoding.
+    /// Caches `state`, whose encoding is `body`.
     pub(super) fn insert(&mut self, key: &StoreKey, state: &KeyState, body: &[u8], entry_hash: EntryHash) {
         let hash = self.hash(key);
         if body.len() >= SHARED_BYTES_MIN * state.siblings().len().max(1) {
@@ -193,7 +198,7 @@ impl Weighter<u128, CacheEntry> for EntryWeighter {
     }
 }
 
-/// For what is a hash already.
+/// A pass-through hasher for keys that are already hashes.
 #[derive(Default)]
 struct PassThroughHasher([u8; 8]);
 
@@ -216,7 +221,7 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
-    /// Keeps a state with a value of this size, which is returned.
+    /// Caches a state with a value of `bytes` bytes, and returns the state.
     fn insert_state(cache: &mut KeyCache, key: &StoreKey, bytes: usize) -> KeyState {
         let mut state = KeyState::default();
         state.put(&DotSet::EMPTY, Dot::new(Actor(1), 1), Content::Value(vec![7; bytes].into()), 0);
@@ -228,7 +233,7 @@ mod tests {
         StoreKey::new(BucketId::DEFAULT, position, "key")
     }
 
-    /// Offers more states of this size than fit into a MiB, and returns the KiB that are taken then.
+    /// Inserts 2 MiB of states with values of `bytes` bytes, and returns the cache's size in KiB.
     fn fill(cache: &mut KeyCache, bytes: usize) -> u64 {
         for position in 0..(2 << 20) / bytes {
             insert_state(cache, &key(position as u128), bytes);
@@ -279,7 +284,7 @@ mod tests {
                 cache.resize((1 << 20) - bytes);
                 cache.grow_by(u64::MAX);
             }
-            // The lower a position, the more often it is asked for.
+            // Lower positions are requested more often.
             let keys = (0..20_000).map(|_| key((rng.random::<u16>() >> rng.random_range(2..16)).into()));
             keys.filter(|key| {
                 let is_hit = cache.get(key).is_some();

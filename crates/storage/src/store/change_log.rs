@@ -1,5 +1,8 @@
-//! Owns the journals: for each bucket that was ever watched, which keys have changed here lately, in order. An entry is committed
-//! with the change that it tells of. Refuses to go on from an offset unless it is sure of all that followed.
+//! The change logs that serve watches: for each bucket that was ever watched, the keys that recently changed
+//! on this node, in order.
+//!
+//! An entry is committed in the same batch as its change. A reader can resume at an offset only if the log
+//! has every entry since.
 
 use super::Store;
 use crate::engine::{AdmissionError, ColumnFamily, Commit, Engine, ReadError, WriteBatch};
@@ -11,25 +14,26 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
-/// Entries that a journal keeps.
+/// The number of entries that each change log keeps.
 pub(super) const RETAINED_ENTRIES: u64 = if cfg!(test) { 16 } else { 100_000 };
 
-/// Names an entry by its number and its **term**, which is drawn at each start. A directory that has lost its last writes, or is an
-/// older copy, gives a number again, but in another term: as with the log of Raft, equal offsets have an equal past.
+/// The position of a change log entry: its number and its **term**, which is generated at each start. A data
+/// directory that lost its last writes, or is an older copy, reuses numbers, but in another term. As in
+/// Raft's log, equal offsets therefore imply equal histories.
 pub type ChangeLogOffset = (u64, u64);
 
-/// The journals of one store.
+/// The change logs of one store.
 #[derive(Debug)]
 pub struct ChangeLogs {
     engine: Arc<dyn Engine>,
     term: u64,
-    /// The number of each one's newest entry.
+    /// The number of the newest entry of each bucket's change log.
     heads: Mutex<BTreeMap<BucketId, u64>>,
     waker: OnceLock<Waker>,
 }
 
 impl Store {
-    /// Its journals.
+    /// Returns the store's change logs.
     #[must_use]
     pub fn change_logs(&self) -> Arc<ChangeLogs> {
         self.lock().change_logs.clone()
@@ -37,7 +41,7 @@ impl Store {
 }
 
 impl ChangeLogs {
-    /// Finds the journals by leaping from one to the next.
+    /// Finds the stored change logs by seeking from each bucket to the next.
     pub(super) fn open(engine: Arc<dyn Engine>, term: u64) -> Result<Self, ReadError> {
         let (mut heads, mut from) = (BTreeMap::new(), Bytes::new());
         while let Some((raw_key, _)) = engine.scan(ColumnFamily::ChangeLog, &from, None, 1)?.pop() {
@@ -50,17 +54,18 @@ impl ChangeLogs {
         Ok(Self { engine, term, heads: Mutex::new(heads), waker: OnceLock::new() })
     }
 
-    /// Names who is woken whenever a journal grows. The first call counts.
+    /// Registers the waker that is woken whenever a change log grows. Only the first call has an effect.
     pub fn on_change(&self, waker: Waker) {
         self.waker.get_or_init(|| waker);
     }
 
-    /// The number of a journal's newest entry; `None` if the bucket has no journal.
+    /// The number of the newest entry of a bucket's change log; `None` if the bucket has no change log.
     pub fn head(&self, bucket: BucketId) -> Option<u64> {
         self.heads.lock().get(&bucket).copied()
     }
 
-    /// An offset that all changes to come will follow. The first call for a bucket begins its journal.
+    /// Returns an offset that precedes all future changes. The first call for a bucket creates its change
+    /// log.
     ///
     /// # Errors
     /// See [`AdmissionError`].
@@ -78,8 +83,8 @@ impl ChangeLogs {
         Ok(offset)
     }
 
-    /// Up to `limit` entries that follow `offset`, each with its key. `None` if there is a gap: the offset is no longer kept, or is of
-    /// another journal.
+    /// Returns up to `limit` entries after `offset`, each with its key. Returns `None` if there is a gap: the
+    /// offset is no longer retained, or belongs to another change log.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -94,7 +99,8 @@ impl ChangeLogs {
         Ok(entries.filter(|it| it[0].0 == offset).map(|mut it| it.split_off(1)))
     }
 
-    /// Skips one number in each journal, so that no reader continues across changes that may have been lost.
+    /// Skips one number in each change log, so that no reader continues across changes that may have been
+    /// lost.
     pub(super) fn record_gap(&self) {
         let mut heads = self.heads.lock();
         let mut batch = WriteBatch::default();
@@ -106,13 +112,13 @@ impl ChangeLogs {
         self.waker.get().inspect(|waker| waker.wake_by_ref());
     }
 
-    /// Commits a batch that changes these keys.
+    /// Commits a batch that changes `keys`, with an entry for each key whose bucket has a change log.
     pub(super) fn commit<'a>(
         &self,
         mut batch: WriteBatch,
         keys: impl IntoIterator<Item = (BucketId, &'a [u8])>,
     ) -> Commit {
-        // Held until the batch can be read.
+        // The lock is held until the batch is readable, so that no reader sees a head without its entry.
         let mut heads = self.heads.lock();
         for (bucket, key) in keys {
             if let Some(head) = heads.get_mut(&bucket) {
@@ -140,7 +146,7 @@ impl ChangeLogs {
         (*head, term)
     }
 
-    /// The entries from `first` to `last`; `None` unless all of them are there and sound.
+    /// The entries from `first` to `last`; `None` unless all of them are present and intact.
     fn entries(
         &self,
         bucket: BucketId,

@@ -1,13 +1,14 @@
-//! Owns what of the trees outlives the process: sums and marks in the store, and what a start makes of them; and the
-//! walk that compares trees with records for ever. Refuses to set the pace; the caller does.
+//! Merkle tree checkpoints, their recovery at startup, and the scrubber that continually compares the trees
+//! with the records.
 //!
-//! A write that is the first to its leaf since the last checkpoint carries a mark. A checkpoint saves the sums of the
-//! leaves that changed and removes the marks, in one batch. So a saved sum without a mark is right, whenever the process
-//! ended: batches become durable in order. At the start the leaves that a mark touches, and all of which nothing was
-//! saved, are doubted: their tree is compared with nobody's until they were scanned ([`Store::rebuild_dirty_leaves`]).
+//! The first write to a leaf after a checkpoint stores a dirty mark in its batch. A checkpoint stores the
+//! digests of the changed leaves and deletes the marks, in one batch. Batches become durable in order, so a
+//! stored digest without a mark is correct after any crash. At startup, the leaves that a mark overlaps and
+//! those without a stored digest are dirty. Their tree is not compared with any peer's until they are rebuilt
+//! ([`Store::rebuild_dirty_leaves`]).
 //!
-//! A scan teaches what only records know: which keys are deleted or will expire, and versions that a lost clock no
-//! longer covers.
+//! Scanning a leaf also recovers facts that only the records hold: which keys are deleted or will expire, and
+//! the versions that a lost replica clock no longer contains. The caller sets the pace of all scans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,23 +23,23 @@ use chinwag_merkle::{
     Digest, MerkleLeaf, MerkleTree, PrefixInterval, RefineOutcome, SCHEME, TreeCheckpoint, TreeEntry, TreeId,
 };
 
-/// What the walk over all records has seen since the store was opened.
+/// The scrubber's statistics since the store was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ScrubStats {
-    /// Leaves read.
+    /// The number of Merkle leaves that were scanned.
     pub leaves: u64,
-    /// Keys read.
+    /// The number of keys that were read.
     pub keys: u64,
-    /// Leaves whose sum was not that of their records. Each was set right.
+    /// The number of leaves whose digest did not match their records. Each was rebuilt.
     pub mismatched: u64,
-    /// Times that every record was read.
+    /// The number of completed passes over all records.
     pub passes: u64,
 }
 
-/// How far the walk has come.
+/// The scrubber's position and statistics.
 #[derive(Debug)]
 pub(super) struct ScrubCursor {
-    /// The position in a tree at which it goes on.
+    /// The replica group and ring position at which the scrubber continues.
     next: (TreeId, u128),
     stats: ScrubStats,
 }
@@ -52,8 +53,9 @@ impl ScrubCursor {
 }
 
 impl Store {
-    /// Scans up to `leaves` of the leaves that are in doubt since the start; true if there are more. Until there are none
-    /// of a tree, [`root`](Self::root) and [`outset`](Self::exchange_snapshot) do not know it.
+    /// Rebuilds up to `leaves` dirty Merkle leaves from their records, and returns true if more remain. While
+    /// a group has dirty leaves, [`root`](Self::root) and [`outset`](Self::exchange_snapshot) return `None`
+    /// for it.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -62,15 +64,16 @@ impl Store {
             let mut inner = self.lock();
             let Some((group, leaf)) = inner.forest.next_dirty_leaf() else { return Ok(false) };
             if inner.rebuild_leaf(group, leaf)?.refined.is_none() {
-                // It would be the same leaf again; the log has said why.
+                // Another call would fail on the same leaf. The reason has been logged.
                 return Ok(false);
             }
         }
         Ok(self.lock().forest.next_dirty_leaf().is_some())
     }
 
-    /// Reads the records of the next `leaves` leaves, of all trees in turn, and compares them with the sums: what drifted is
-    /// set right, and damaged records are found before anyone asks for them.
+    /// Scrubs the next `leaves` Merkle leaves, cycling through all replica groups: reads their records and
+    /// compares them with the digests. Rebuilds the leaves that do not match, and finds corrupt records
+    /// before a client reads them.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -81,16 +84,17 @@ impl Store {
         Ok(self.scrub_stats())
     }
 
-    /// What [`scrub`](Self::scrub) has seen.
+    /// The statistics of [`scrub`](Self::scrub).
     #[must_use]
     pub fn scrub_stats(&self) -> ScrubStats {
         self.lock().scrub_cursor.stats
     }
 
-    /// Saves what changed of the trees, so that the next start need not scan it. A batch for each tree.
+    /// Stores the digests of the Merkle leaves that have changed, so that the next start need not scan them.
+    /// Writes one batch for each replica group.
     ///
     /// # Errors
-    /// See [`AdmissionError`]; what was saved before stays.
+    /// See [`AdmissionError`]. The previous checkpoint stays valid.
     pub fn checkpoint(&self) -> Result<(), AdmissionError> {
         self.engine.admit()?;
         let mut inner = self.lock();
@@ -104,7 +108,7 @@ impl Store {
 impl StoreState {
     fn save_checkpoint(&mut self, group: TreeId, checkpoint: &TreeCheckpoint) -> Commit {
         let mut batch = WriteBatch::default();
-        // Without the marks nobody would read the records for what the stored clock lacks.
+        // Once the dirty marks are gone, no startup scan would recover the dots that the stored clock lacks.
         let unsaved = self.unsaved.remove(group).unwrap_or_default();
         self.put_clock(&mut batch, group, unsaved.actors());
         for first in &checkpoint.removed {
@@ -128,8 +132,9 @@ impl StoreState {
         self.engine.commit(batch)
     }
 
-    /// Puts the trees together from what was saved. No record of a key is read but the first of trees of which nothing was.
-    /// What a scan would teach the clocks of `with_lost_clocks` trees is to be learned.
+    /// Restores the Merkle trees from the checkpoint. Reads no key records, except the first one of each
+    /// group that has no checkpoint. The groups in `with_lost_clocks` are marked entirely dirty, so that a
+    /// scan rebuilds their replica clocks.
     pub(super) fn recover_trees(&mut self, with_lost_clocks: &BTreeSet<TreeId>) -> Result<(), ReadError> {
         let mut marks = self.load_dirty_marks()?;
         let mut digests = self.load_leaf_digests()?;
@@ -152,7 +157,7 @@ impl StoreState {
         let mut marks: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut records = RecordCursor::new(ColumnFamily::DirtyLeaves, Bytes::new(), None);
         while let Some((raw_key, _)) = records.next(&*self.engine)? {
-            // That it is there is all that a mark says.
+            // A dirty mark has no body; its key is all that matters.
             if let Some((group, mark)) = format::parse_dirty_leaf_key(&raw_key) {
                 marks.entry(group).or_default().push(mark);
             }
@@ -160,7 +165,8 @@ impl StoreState {
         Ok(marks)
     }
 
-    /// The leaves that were saved, but for those that cannot be read or were hashed otherwise.
+    /// Loads the checkpointed leaves, except those that are corrupt or were hashed with another scheme or
+    /// key.
     fn load_leaf_digests(&mut self) -> Result<BTreeMap<TreeId, Vec<MerkleLeaf>>, ReadError> {
         let mut digests: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut records = RecordCursor::new(ColumnFamily::LeafDigests, Bytes::new(), None);
@@ -195,14 +201,16 @@ impl StoreState {
         Ok(false)
     }
 
-    /// Makes a leaf of a tree say what the records say, and takes in what else they say.
+    /// Rebuilds a Merkle leaf from its records, and adds their versions to the replica clock and the
+    /// tombstone index.
     pub(super) fn rebuild_leaf(
         &mut self,
         group: TreeId,
         leaf: PrefixInterval,
     ) -> Result<LeafRebuild, ReadError> {
         let mut scan = self.read_leaf(group, leaf)?;
-        // Reporting one may write it again, or read the leaf itself: as long as the tree still counts it.
+        // Reporting a corrupt record may rewrite it or rebuild this leaf, so it must happen while the tree
+        // still includes the record.
         while let Some((raw_key, error)) =
             scan.corrupt.iter().find(|(raw_key, _)| !self.is_known_corrupt(raw_key))
         {
@@ -266,16 +274,16 @@ impl StoreState {
     }
 }
 
-/// The records of a leaf.
+/// The result of reading the records of one Merkle leaf.
 #[derive(Default)]
 struct LeafScan {
     entries: Vec<TreeEntry>,
-    /// The dots of their versions.
+    /// The dots of the stored versions.
     stored_dots: DotSet,
     corrupt: Vec<(Bytes, RecordError)>,
 }
 
-/// What a scan of a leaf found.
+/// The result of rebuilding one Merkle leaf.
 pub(super) struct LeafRebuild {
     refined: Option<RefineOutcome>,
     keys: u64,

@@ -1,5 +1,7 @@
-//! Owns what follows when a record cannot be read: it is written again from memory, or nothing here claims any more what it said.
-//! Refuses to look for such records, and to fetch them from others.
+//! The store's response to a corrupt record: the record is rewritten from the key cache, or else the replica
+//! clock, the Merkle tree and the hint backlog stop claiming it.
+//!
+//! The scrubber looks for corrupt records, and anti-entropy restores them.
 
 use super::replica::{LoadedState, StoreState};
 use super::rule::SafetyRule;
@@ -12,8 +14,9 @@ use bytes::Bytes;
 use chinwag_merkle::TreeId;
 
 impl StoreState {
-    /// Counts a bad record the first time it is met, and takes what it said out of the clock, tree or backlog it was
-    /// counted in. A key that is missing from the tree is what other replicas see and fill in.
+    /// Handles a corrupt record the first time it is found: counts it, and removes it from the replica clock,
+    /// Merkle tree or hint backlog. Other replicas then see that the key is missing from the tree, and repair
+    /// it.
     pub(super) fn report_corrupt(&mut self, family: ColumnFamily, raw_key: &Bytes, cause: &RecordError) {
         if !self.count_corrupt(family, raw_key, cause) {
             return;
@@ -21,7 +24,8 @@ impl StoreState {
         match family {
             ColumnFamily::Keys => {
                 let Some(key) = format::parse_state_key(raw_key) else { return };
-                // Whoever reads now reads without it, even if it can be written again.
+                // The current reader misses the record even if it can be rewritten, so exchanges in progress
+                // must abort.
                 *self.loss_counts.entry(self.group_of(&key)).or_default() += 1;
                 if self.rewrite_from_cache(&key) {
                     return;
@@ -47,8 +51,9 @@ impl StoreState {
         }
     }
 
-    /// Writes a key's record again from memory, if its state is still there: then nothing is lost. A state that cannot be
-    /// written is dropped with its record, so that what is served is what others are compared with.
+    /// Rewrites a key's record from the key cache, in which case nothing is lost. Returns false if the key is
+    /// not cached or the engine rejects writes. In the latter case the cached state is dropped too, so that
+    /// reads agree with the Merkle tree.
     fn rewrite_from_cache(&mut self, key: &StoreKey) -> bool {
         let Some((state, entry_hash)) = self.cache.get(key).map(|cached| (cached.state(), cached.entry_hash))
         else {
@@ -63,12 +68,12 @@ impl StoreState {
         true
     }
 
-    /// Whether the record of a key was reported as bad.
+    /// True if the record at this raw key of `ColumnFamily::Keys` was already reported as corrupt.
     pub(super) fn is_known_corrupt(&self, raw_key: &Bytes) -> bool {
         self.known_corrupt.contains(&(ColumnFamily::Keys, raw_key.clone()))
     }
 
-    /// Counts a bad record; false if it was known.
+    /// Counts and logs a corrupt record. Returns false if it was already known.
     pub(super) fn count_corrupt(
         &mut self,
         family: ColumnFamily,
@@ -85,12 +90,12 @@ impl StoreState {
         is_new
     }
 
-    /// A record of the tree is lost, so its clock may cover what is no longer here, and this replica would refuse
-    /// the versions it lost. The clock is made anew from what is held: it then claims less than it did, which is the
-    /// safe side, and exchanges teach it the rest again.
+    /// Rebuilds a group's replica clock from the stored versions, after a record was lost. The old clock may
+    /// contain the lost versions, so this replica would reject them. The new clock claims less, which is
+    /// safe, and exchanges restore the rest.
     ///
-    /// The clock is not written: as long as the record is bad the next open finds it too, and what replaces it is committed
-    /// together with this clock.
+    /// The clock is not written here. While the record stays corrupt, the next start finds it again; and the
+    /// write that replaces the record is committed together with this clock.
     fn rebuild_clock(&mut self, group: TreeId) {
         if !self.obeys(SafetyRule::RebuildClockAfterLoss) {
             return;
@@ -104,7 +109,7 @@ impl StoreState {
         }
     }
 
-    /// The dots of every version that can be read of a tree.
+    /// The dots of all readable versions in a replica group.
     fn stored_dots(&self, group: TreeId) -> Result<DotSet, ReadError> {
         let mut stored_dots = DotSet::default();
         let Some(interval) = self.forest.layout().interval_of(group) else { return Ok(stored_dots) };
@@ -113,7 +118,7 @@ impl StoreState {
             let to = format::after_position(bucket, interval.last());
             let mut records = RecordCursor::new(ColumnFamily::Keys, from, to);
             while let Some((raw_key, record)) = records.next(&*self.engine)? {
-                // A bad one is reported when it is read for itself.
+                // A corrupt record is skipped here, and reported when its own key is read.
                 if let Ok((_, state)) = read_state(&raw_key, &record) {
                     for sibling in state.siblings() {
                         stored_dots.insert(sibling.dot);

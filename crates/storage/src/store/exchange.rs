@@ -1,32 +1,39 @@
-//! Owns one side of the swap of an exchange: what it hands over at the positions that differ, what it makes of what it is
-//! handed, and what it may vouch for in the end. Refuses to find the positions (that is `chinwag_merkle`'s) and to carry
-//! anything (that is its host's).
+//! One side of an anti-entropy exchange: sends the key states at the ring positions that differ, merges the
+//! peer's states, and finally merges the peer's replica clock if that is safe.
+//!
+//! `chinwag_merkle` finds the differing positions, and the node carries the messages. The use of replica
+//! clocks follows Gonçalves, Almeida, Baquero and Fonte, *Concise Server-Wide Causality Management for
+//! Eventually Consistent Data Stores*, 2015.
 //!
 //! ```text
-//! initiator                                    responder
-//!   ExchangeSnapshot, its clock                      ─►    ExchangeSnapshot, its clock
-//!   (the trees are compared: each learns where it holds what the other does not hold alike)
-//!   offer(its positions): every key there  ─►    accept(key, state), for each
-//!   accept(key, state), gone(key)          ◄─    answer(): what became of those that are not held alike now
-//!   accept(key, state), for each           ◄─    offer(its positions), but for keys that it was offered
-//!   answer()                               ─►    accept(key, state), gone(key)
-//!   conclude(whole)                       ◄─►    conclude(whole)
+//! initiator                                      responder
+//!   snapshot, with its replica clock         ─►    snapshot, with its replica clock
+//!   (the Merkle trees are compared: each side learns the positions at which its own keys differ)
+//!   offer(its positions): every key there    ─►    merge_state(key, state), for each
+//!   merge_state(key, state), merge_absent    ◄─    next_response(): the keys whose states still differ
+//!   merge_state(key, state), for each        ◄─    offer(its positions), except keys that it received
+//!   next_response()                          ─►    merge_state(key, state), merge_absent(key)
+//!   finish(is_complete)                     ◄─►    finish(is_complete)
 //! ```
 //!
-//! Both know what the other had seen when it began. A version that the other's clock covers and that is not in the
-//! other's state of the key, read at any time since, was overwritten there. It is dropped here, so a delete reaches who
-//! still holds the value, or the tombstone, although the other side no longer has anything to show for it. That a key is
-//! *not* there is never concluded: the other side, which was offered the key, says so.
+//! Each side has the replica clock that its peer had at the start. A version that the peer's clock contains,
+//! and that is missing from the peer's state of the key as read at any later time, was superseded on the
+//! peer. This side drops it too. A delete therefore reaches a replica that still holds the value or the
+//! tombstone, even if the peer has already purged its record. A side never infers that the peer lacks a key:
+//! it offers the key, and the peer reports it as absent.
 //!
-//! If the trees were equal from the start, both replicas held the same, so each holds or has seen the end of everything
-//! that the other's clock covered then. The same holds once all differences were swapped, if the comparison had no
-//! cut and could miss none. Such an exchange is **whole**: then, and only then, the clocks are merged.
+//! If the Merkle trees were equal from the start, both replicas held the same states, so each one stores, or
+//! has seen superseded, every version in the other's clock. That is also true once all differences were
+//! exchanged, if the comparison had no cutoff and could miss no difference. Such an exchange is **complete**,
+//! and only a complete exchange merges the replica clocks.
 //!
-//! Trees are compared as of a cut: what was written since may still be on its way. The clocks that are merged are those of
-//! the cut too: without the dots of versions that were written since, and of versions that arrived when a younger one
-//! had overwritten them, if that one was written since. Both are in the clock and not in the trees that were equal.
+//! Trees are compared as of a cutoff, because newer writes may still be in flight. The clocks are merged as
+//! of the same cutoff. They exclude the dots of versions that were written after the cutoff, and of versions
+//! that arrived already superseded by one written after the cutoff. Both kinds are in the replica clock, but
+//! not in the trees that were compared.
 //!
-//! A record found damaged meanwhile is not one that was overwritten: it ends the exchange.
+//! A record that is found corrupt during the exchange must not be mistaken for a superseded one, so it aborts
+//! the exchange.
 
 use super::rule::SafetyRule;
 use super::scan::PAGE_BYTES_MAX;
@@ -38,50 +45,51 @@ use chinwag_merkle::{Cutoff, Digest, TreeId, TreeSnapshot};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A replica as it stands when an exchange begins.
+/// A replica group's Merkle tree and replica clock at the start of an anti-entropy exchange.
 #[derive(Debug)]
 pub struct ExchangeSnapshot {
     group: TreeId,
-    /// What it has seen: what the other side is told.
+    /// The replica clock, which is sent to the peer.
     pub clock: DotSet,
-    /// What of that does not count at the cut: the other side is told that too.
+    /// The dots of `clock` that are too recent to count at the cutoff. They are sent to the peer too.
     pub recent_dots: DotSet,
-    /// What it holds, as of the cut.
+    /// The Merkle tree as of the cutoff.
     pub tree: TreeSnapshot,
     loss_count: u64,
 }
 
-/// One side of a swap.
+/// One side of the phase of an anti-entropy exchange in which key states are transferred.
 #[derive(Debug)]
 pub struct StateExchange {
     group: TreeId,
     loss_count: u64,
-    /// What the other side had seen when the exchange began.
+    /// The peer's replica clock at the start of the exchange.
     peer_clock: DotSet,
-    /// What of that did not count in the comparison.
+    /// The dots of the peer's clock that did not count at the cutoff.
     recent_dots: DotSet,
-    /// Keys that it sent: what is to be said of them is in the answer.
+    /// The keys that the peer sent. They are not offered back, because the response covers them.
     received: BTreeSet<StoreKey>,
-    /// Those of them that are not held here as it sent them, and it has not been told.
+    /// The received keys whose merged state differs from the peer's, and that no response has covered yet.
     differing: BTreeSet<StoreKey>,
 }
 
-/// What a side answers to an offer.
+/// The response to an offer of key states in an anti-entropy exchange.
 #[derive(Debug, Default)]
 pub struct OfferResponse {
-    /// What is held here of keys that were offered, and not alike.
+    /// The local states of the offered keys that still differ after the merge.
     pub states: Vec<(StoreKey, Arc<KeyState>)>,
-    /// Keys that were offered and of which nothing is left here.
+    /// The offered keys of which this replica has no record.
     pub absent: Vec<StoreKey>,
 }
 
-/// Keys of offers that are remembered so as not to be offered in turn.
+/// The most received keys that are remembered in order not to offer them back.
 const RECEIVED_KEYS_MAX: usize = 1 << 15;
 
-/// Why an exchange must end. Nothing was taken in wrongly; what was swapped before stays.
+/// The reason why an exchange must abort. The states that were merged before the error remain valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StateExchangeError {
-    /// A record of the tree was found damaged since the exchange began. The next exchange begins with what is left.
+    /// A record of the replica group was found corrupt, or was dropped, since the exchange began. The next
+    /// exchange starts from the remaining records.
     #[error("a record was found damaged meanwhile")]
     RecordLost,
     /// See [`ReadError`].
@@ -93,8 +101,9 @@ pub enum StateExchangeError {
 }
 
 impl Store {
-    /// This replica's side of a tree as it stood at a cut; `None` if there is no such tree, if it is not
-    /// [mended](Self::mend) yet, or if the cut is too long ago.
+    /// Takes the snapshot of a replica group at a cutoff, with which an exchange starts. Returns `None` if
+    /// the group does not exist, if its dirty leaves are not yet [rebuilt](Self::mend), or if the cutoff is
+    /// too old.
     #[must_use]
     pub fn exchange_snapshot(&self, group: TreeId, cutoff: Cutoff) -> Option<ExchangeSnapshot> {
         let inner = self.lock();
@@ -106,8 +115,8 @@ impl Store {
         Some(ExchangeSnapshot { group, clock, recent_dots, tree, loss_count: inner.loss_count(group) })
     }
 
-    /// The sum of all that a tree held at a cut, and what this replica had seen of it; `None` as for
-    /// [`snapshot`](Self::exchange_snapshot).
+    /// Returns the root digest and the replica clock of a group, both as of a cutoff. Returns `None` in the
+    /// same cases as [`snapshot`](Self::exchange_snapshot).
     #[must_use]
     pub fn root(&self, group: TreeId, cutoff: Cutoff) -> Option<(Digest, DotSet)> {
         let inner = self.lock();
@@ -120,15 +129,16 @@ impl Store {
         Some((digest, clock))
     }
 
-    /// Tells the time, in milliseconds of wall time since 1970: to be called at the start and every few seconds. From the
-    /// first call on it is remembered for 20 s what keys were before they were written.
+    /// Sets the store's wall time, in milliseconds since 1970. Call this at startup and then every few
+    /// seconds. From the first call on, the Merkle trees remember each key's previous entry hash for 20 s.
     pub fn advance_time(&self, now_ms: u64) {
         self.lock().advance_time(now_ms);
     }
 }
 
 impl StateExchange {
-    /// The side that began at `snapshot`, with one that had seen `peer_clock`, of which `recent_dots` did not count at the cut.
+    /// Starts an exchange from the local snapshot `snapshot`. `peer_clock` is the peer's replica clock, and
+    /// `recent_dots` the part of it that did not count at the cutoff.
     #[must_use]
     pub const fn new(snapshot: &ExchangeSnapshot, peer_clock: DotSet, recent_dots: DotSet) -> Self {
         let ExchangeSnapshot { group, loss_count, .. } = *snapshot;
@@ -142,17 +152,18 @@ impl StateExchange {
         }
     }
 
-    /// Whether all that this side said so far was true. To be asked before anything is said that the store was read for.
+    /// Checks that the replica group has lost no record since the snapshot. Call this before sending the peer
+    /// anything that was read from the store.
     ///
     /// # Errors
-    /// [`StateExchangeError::RecordLost`] if it was not.
+    /// [`StateExchangeError::RecordLost`] if a record was lost.
     pub fn check(&self, store: &Store) -> Result<(), StateExchangeError> {
         let loss_count = store.lock().loss_count(self.group);
         if loss_count == self.loss_count { Ok(()) } else { Err(StateExchangeError::RecordLost) }
     }
 
-    /// What this side holds at `positions`, which ascend, but for what the other side sent; the page after that which ended
-    /// with `after`.
+    /// Returns a page of the local states at `positions`, which must be in ascending order, without the keys
+    /// that the peer sent. The page starts after the key `after`.
     ///
     /// # Errors
     /// See [`StateExchangeError`].
@@ -169,7 +180,7 @@ impl StateExchange {
         Ok(page)
     }
 
-    /// What this side holds of the next of `keys`, but for what the other side sent.
+    /// Returns a page with the local states of the next of `keys`, without the keys that the peer sent.
     ///
     /// # Errors
     /// See [`StateExchangeError`].
@@ -184,8 +195,8 @@ impl StateExchange {
         Ok(page)
     }
 
-    /// Everything this side holds in the tree, for one that holds little of it; the page after that which ended with
-    /// `after`.
+    /// Returns a page of all local states in the replica group, for a peer that has few of them. The page
+    /// starts after the key `after`.
     ///
     /// # Errors
     /// See [`StateExchangeError`].
@@ -200,7 +211,7 @@ impl StateExchange {
         Ok(page)
     }
 
-    /// Takes in what the other side holds of a key.
+    /// Merges the peer's state of a key.
     ///
     /// # Errors
     /// See [`StateExchangeError`].
@@ -220,7 +231,8 @@ impl StateExchange {
         Ok(merged)
     }
 
-    /// Takes in that the other side holds nothing of a key that it was offered.
+    /// Handles the peer's report that it has no record of an offered key: drops the local versions that the
+    /// peer's replica clock contains.
     ///
     /// # Errors
     /// See [`StateExchangeError`].
@@ -232,7 +244,8 @@ impl StateExchange {
         self.merge(store, key, &KeyState::default())
     }
 
-    /// What the other side is to know of keys that it sent, up to `limit` of them or 4 MiB; `None` once it knows all.
+    /// Returns the next response about keys that the peer sent, with at most `limit` keys or about 4 MiB.
+    /// Returns `None` if no key is left.
     ///
     /// # Errors
     /// See [`StateExchangeError`].
@@ -258,8 +271,8 @@ impl StateExchange {
         Ok(Some(response).filter(|response| !response.states.is_empty() || !response.absent.is_empty()))
     }
 
-    /// Ends the exchange; if it was whole, this replica from now on vouches for what the other had
-    /// seen by the cut. The commit resolves when all it took in is durable.
+    /// Ends the exchange. If it was complete, merges the peer's replica clock as of the cutoff into the local
+    /// one. The commit resolves when all merged states are durable.
     ///
     /// # Errors
     /// See [`StateExchangeError`].

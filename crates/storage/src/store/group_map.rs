@@ -1,9 +1,10 @@
-//! A map from trees to anything, in which the partition is an index: a write looks its tree up a dozen times.
+//! A map keyed by replica group. The partition is a vector index, because one write looks up its group about
+//! a dozen times.
 
 use chinwag_merkle::TreeId;
 use smallvec::SmallVec;
 
-/// For each partition its trees, by rising N. Mostly there is one.
+/// For each partition, its replica groups in order of replication factor. Most partitions have one group.
 #[derive(Debug)]
 pub(super) struct GroupMap<V>(Vec<SmallVec<[(TreeId, V); 1]>>);
 
@@ -40,7 +41,7 @@ impl<V> GroupMap<V> {
         self.or_insert_with(group, V::default)
     }
 
-    /// Returns what was there.
+    /// Inserts a value, and returns the previous one.
     pub(super) fn insert(&mut self, group: TreeId, value: V) -> Option<V> {
         let before = self.remove(group);
         self.or_insert_with(group, || value);
@@ -52,7 +53,7 @@ impl<V> GroupMap<V> {
         Some(groups.remove(groups.iter().position(|it| it.0 == group)?).1)
     }
 
-    /// In the order of trees.
+    /// Iterates in order of replica group.
     pub(super) fn iter(&self) -> impl Iterator<Item = (TreeId, &V)> {
         self.iter_from(TreeId { partition: 0, n: 0 })
     }

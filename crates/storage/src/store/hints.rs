@@ -1,5 +1,7 @@
-//! Owns hints: key states parked for absent primaries, until they are delivered. Refuses to know who the primaries are;
-//! a target is a number the caller chose.
+//! The storage side of hinted handoff: key states that a fallback keeps for unreachable primaries until they
+//! are delivered.
+//!
+//! A hint's target is an opaque node number that the caller chooses.
 
 use super::replica::{RecordLookup, StoreState};
 use super::scan::{RecordCursor, StatePageBuilder};
@@ -12,49 +14,50 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What waits for one absent primary.
+/// The hints that wait for one unreachable primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HintBacklog {
-    /// For whom.
+    /// The node that the hints are for.
     pub target: u64,
-    /// How many keys wait.
+    /// The number of hints, one for each key.
     pub hints: u64,
-    /// Their bytes on disk, which the quota counts.
+    /// The size of the hints' raw keys and records in bytes, which counts against the quota.
     pub bytes: u64,
-    /// When the oldest was parked, in milliseconds of wall time as it was handed in.
+    /// The wall time at which the oldest hint was stored, in milliseconds since 1970, as given by the caller.
     pub oldest_ms: u64,
 }
 
-/// A parked hint.
+/// The result of storing a hint.
 #[derive(Debug)]
 pub struct StoredHint {
-    /// Everything parked for the target under this key now.
+    /// The full state that is now stored for this target and key.
     pub state: Arc<KeyState>,
-    /// Resolves when it is durable. Only then may the hint count towards a write's quorum.
+    /// Resolves when the hint is durable. Only then may it count towards a write's sloppy quorum.
     pub commit: Commit,
 }
 
-/// Why a hint was not parked. Nothing was changed.
+/// The reason why a hint was not stored. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreHintError {
-    /// The target's hints are at their quota. Another fallback may have room; anti-entropy delivers what none takes.
+    /// The target's hints have reached their quota. Another fallback may accept the hint; if none does,
+    /// anti-entropy delivers the write.
     #[error("hints for {target:016x} hold {bytes} bytes and may hold {quota}")]
     Quota {
-        /// Who the hints are for.
+        /// The node that the hints are for.
         target: u64,
-        /// What they hold.
+        /// The current size of the target's hints, in bytes.
         bytes: u64,
-        /// What they may hold.
+        /// The quota in bytes.
         quota: u64,
     },
-    /// As for any other write.
+    /// The write failed; see [`WriteError`].
     #[error(transparent)]
     Write(#[from] WriteError),
 }
 
 impl Store {
-    /// Parks a key's state for an absent primary, merged with what is already parked for it under the key. `now_ms` is
-    /// wall time in milliseconds.
+    /// Stores a hint for hinted handoff: merges `state` into the hint that is kept for the unreachable
+    /// primary `target` under `key`. `now_ms` is the wall time in milliseconds since 1970.
     ///
     /// # Errors
     /// See [`StoreHintError`].
@@ -69,7 +72,8 @@ impl Store {
         self.lock().store_hint(target, key, state, now_ms)
     }
 
-    /// What is parked for a target under a key: what a fallback answers in the absent primary's stead.
+    /// Returns the hint for `target` under `key`, if any. A fallback answers reads with it in place of the
+    /// unreachable primary.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -80,7 +84,8 @@ impl Store {
         }
     }
 
-    /// A target's hints in order of key, beyond `after` or from the start, up to `limit`.
+    /// Returns up to `limit` hints for `target` in key order, starting after the key `after`, or at the first
+    /// hint.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -98,8 +103,8 @@ impl Store {
         Ok(page.finish())
     }
 
-    /// Forgets a delivered hint, unless more was parked under the key since: then there is nothing to forget yet, and
-    /// `None` is returned.
+    /// Deletes a hint after the state `delivered` was handed off. Returns `None` and deletes nothing if the
+    /// hint is missing, or has changed since it was read.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -113,13 +118,14 @@ impl Store {
         self.lock().delete_hint(target, key, delivered)
     }
 
-    /// What waits for whom, in order of target.
+    /// The hint backlog of each target, in order of target.
     #[must_use]
     pub fn backlogs(&self) -> Vec<HintBacklog> {
         self.lock().backlogs.all()
     }
 
-    /// The most bytes that ever waited for one target since the store was opened, and the most that may.
+    /// Returns the largest backlog that any target has had since the store was opened, and the quota per
+    /// target, both in bytes.
     #[must_use]
     pub fn hint_bytes(&self) -> (u64, u64) {
         let inner = self.lock();
@@ -166,13 +172,13 @@ impl StoreState {
         Ok(StoredHint { state: Arc::new(hint.state), commit: self.engine.commit(batch) })
     }
 
-    /// Counts anew what waits for a target, after one of its hints was found damaged.
+    /// Recomputes a target's backlog after one of its hints was found corrupt.
     pub(super) fn recount_hints(&mut self, target: u64) {
         self.backlogs.clear_target(target);
         let to = target.checked_add(1).map(format::hint_prefix);
         let mut records = RecordCursor::new(ColumnFamily::Hints, format::hint_prefix(target), to);
         while let Ok(Some((raw_key, record))) = records.next(&*self.engine) {
-            // Another bad one is reported when it is read for itself.
+            // Any other corrupt hint is reported when its own key is read.
             if let Err(error) = self.backlogs.recover(&raw_key, &record) {
                 tracing::debug!(bad = %error, "a damaged hint is not counted");
             }
@@ -201,11 +207,11 @@ impl StoreState {
     }
 }
 
-/// The totals of what is parked, by target.
+/// The hint totals of all targets.
 #[derive(Debug)]
 pub(super) struct HintBacklogs {
     quota: u64,
-    /// The most that ever waited for one target.
+    /// The largest backlog that any target has had, in bytes.
     peak_bytes: u64,
     targets: BTreeMap<u64, BacklogTotals>,
 }
@@ -213,7 +219,7 @@ pub(super) struct HintBacklogs {
 #[derive(Debug, Default)]
 struct BacklogTotals {
     bytes: u64,
-    /// How many hints were parked at each time.
+    /// The number of hints by the time at which they were stored.
     hints_by_time: BTreeMap<u64, u64>,
 }
 
@@ -222,24 +228,24 @@ impl HintBacklogs {
         Self { quota, peak_bytes: 0, targets: BTreeMap::new() }
     }
 
-    /// Accounts for a hint found on disk.
+    /// Adds a hint that was read from disk to the totals.
     pub(super) fn recover(&mut self, raw_key: &Bytes, record: &Bytes) -> Result<(), RecordError> {
         let (target, _, hint) = read_hint(raw_key, record)?;
         self.add(target, size(raw_key, record), hint.stored_at_ms);
         Ok(())
     }
 
-    /// Forgets all totals, to be recovered anew.
+    /// Clears all totals before they are recomputed.
     pub(super) fn clear(&mut self) {
         self.targets.clear();
     }
 
-    /// Forgets a target's totals, to be recovered anew.
+    /// Clears one target's totals before they are recomputed.
     fn clear_target(&mut self, target: u64) {
         self.targets.remove(&target);
     }
 
-    /// Whether a hint may grow from one size to another. One that shrinks always may.
+    /// Checks that the quota lets a hint grow from `old_size` to `new_size`. A hint may always shrink.
     fn check_quota(&self, target: u64, old_size: u64, new_size: u64) -> Result<(), StoreHintError> {
         let bytes = self.targets.get(&target).map_or(0, |totals| totals.bytes);
         if new_size > old_size && bytes.saturating_sub(old_size).saturating_add(new_size) > self.quota {

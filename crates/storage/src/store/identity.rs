@@ -1,11 +1,12 @@
-//! Owns who a data directory is: its id, its generation, its actor. Refuses to decide when an actor is used up; the
-//! replica does.
+//! The identity of a data directory: its id, its generation and its actor.
 //!
-//! An actor is drawn at every open and never written down, so no two lives of a directory give the same dot. A mark of a
-//! clean stop, by which the next life might go on with the actor of the last, would be copied with the directory: whoever
-//! restores such a copy would find the mark and give dots again that were given since. Nothing in a directory tells a
-//! copy from its original. An actor that gives no dot leaves no trace; one that does costs a run in the clocks,
-//! and on disk a record of its own that no other's writes touch.
+//! A new actor is generated at every open and is never stored in the identity, so no two generations of a
+//! directory issue the same dot. A clean-shutdown flag that let the next generation reuse the actor would be
+//! copied with the directory, and a restored copy would then reissue dots that the original has issued since.
+//! Nothing in a directory distinguishes a copy from its original.
+//!
+//! An actor that issues no dot leaves no trace. One that does costs a run in the replica clocks, and its own
+//! record on disk, which the writes of other actors do not touch.
 
 use crate::engine::{ColumnFamily, WriteBatch};
 use crate::format::{self, IDENTITY, IdentityBody, metadata_key};
@@ -13,19 +14,20 @@ use crate::key::GroupLayout;
 use crate::version::Actor;
 use bytes::Bytes;
 
-/// Who a data directory is.
+/// The identity of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreIdentity {
-    /// Drawn at random when the directory was created. A wiped directory is another one.
+    /// A random id, generated when the directory was created. A wiped directory gets a new id.
     pub directory: u64,
-    /// Higher at every open than at any before, also after the directory was wiped, as long as
-    /// [`StoreOptions::first_generation`](super::StoreOptions::first_generation) follows wall time.
+    /// Increases at every open. It also increases after a wipe, as long as
+    /// [`StoreOptions::first_generation`](super::StoreOptions::first_generation) follows the wall clock.
     pub generation: u64,
-    /// Who gives this store's dots now: another at every open, and after anything was found lost.
+    /// The actor that issues this store's dots. It changes at every open, and whenever the store finds that
+    /// it has lost writes.
     pub actor: Actor,
 }
 
-/// Notes who the directory is now, and how its keys belong to trees.
+/// Adds the directory's identity and its assignment of keys to replica groups to `batch`.
 pub(super) fn put_identity(batch: &mut WriteBatch, identity: &StoreIdentity, layout: &GroupLayout) {
     let StoreIdentity { directory, generation, actor: _ } = *identity;
     let (partitions, n, bucket_n) = (layout.partitions(), layout.n(), layout.bucket_n().clone());

@@ -1,5 +1,7 @@
-//! Owns the index: the keys that have a value, in their own order and not that of the ring. It changes in the batch that changes
-//! the key, and holds no versions, so that a value which takes the place of another costs it nothing.
+//! The key index for listings: the keys that have a value, in key order rather than ring order.
+//!
+//! An index entry is written in the same batch as its key. It holds no versions, so overwriting a value does
+//! not change it.
 
 use super::identity::put_metadata;
 use super::replica::StoreState;
@@ -39,21 +41,21 @@ enum RebuildPhase {
     Registers,
 }
 
-/// Some keys of a bucket that have a value here, in order.
+/// One page of the keys of a bucket that have a value on this node, in key order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexPage {
-    /// Each with its partition.
+    /// The keys, each with its partition.
     pub keys: Vec<(Bytes, u16)>,
-    /// The last key that was looked at, if there are more.
+    /// The last key that was examined, if more keys follow.
     pub next: Option<Bytes>,
 }
 
 impl Store {
-    /// Looks at up to `limit` keys that begin with `prefix` and come after `after`, and leaves out those that have expired by `now_ms`,
-    /// in milliseconds since 1970.
+    /// Lists the keys of `bucket` that begin with `prefix` and sort after `after`. Examines up to `limit`
+    /// keys, and omits those that have expired by `now_ms`, in milliseconds since 1970.
     ///
     /// # Errors
-    /// See [`ReadError`]. Listing fails while a damaged index is being rebuilt.
+    /// See [`ReadError`]. Listing fails while a corrupt index is being rebuilt.
     pub fn list(
         &self,
         bucket: BucketId,
@@ -86,7 +88,7 @@ impl Store {
         Ok(page)
     }
 
-    /// Takes one step of rebuilding a damaged index. Returns false if the index is complete.
+    /// Takes one step of rebuilding a corrupt index. Returns false if the index is complete.
     ///
     /// # Errors
     /// See [`WriteError`]. The next call repeats the step.
@@ -146,7 +148,7 @@ impl StoreState {
                 break;
             }
             count += 1;
-            // A corrupt record is left out. It is reported when it is read for itself.
+            // A corrupt record is skipped here, and reported when its own key is read.
             match phase {
                 RebuildPhase::Clear => batch.remove(family, raw_key),
                 RebuildPhase::Keys => {
@@ -165,10 +167,10 @@ impl StoreState {
         Ok(())
     }
 
-    /// Adds a register's entry in the index, or in the table of registers without a value, to `batch`.
+    /// Adds a register's entry in the index, or among the register tombstones, to `batch`.
     fn index_register(&self, batch: &mut WriteBatch, raw_key: Bytes, record: &[u8]) -> Result<(), ReadError> {
         let Ok(body) = format::checked_body(ColumnFamily::Registers, &raw_key, record) else { return Ok(()) };
-        // A replica group's floor has a shorter key.
+        // The record of a replica group's garbage collection watermark has a shorter key.
         let Ok(key) = RegisterKey::try_from(raw_key) else { return Ok(()) };
         let has_value = (self.register_has_value)(body);
         set_register(batch, &key, has_value);
@@ -184,7 +186,7 @@ impl StoreState {
         Ok(())
     }
 
-    /// Commits a batch that changes a key, with what the index and the journal are to say of it.
+    /// Commits a batch that changes a key, together with the updates to the index and the change log.
     pub(super) fn commit_indexed(
         &self,
         mut batch: WriteBatch,
@@ -193,20 +195,20 @@ impl StoreState {
         after: Option<&KeyState>,
     ) -> Commit {
         let [was, is] = [before, after].map(|state| entry(self.forest.layout(), key, state?));
-        // What seems to be new may take the place of a damaged record.
+        // A key that seems new may be replacing a corrupt record, whose index entry still exists.
         if before.is_none() || was != is {
             set(&mut batch, key.bucket, &key.key, is);
         }
         let is_change = match after {
             Some(after) => before.is_none_or(|before| before.siblings() != after.siblings()),
-            // That a tombstone goes is none.
+            // Purging a tombstone is not a change that watchers see.
             None => was.is_some(),
         };
         self.change_logs.commit(batch, is_change.then_some((key.bucket, &key.key[..])))
     }
 }
 
-/// `None` if all its versions are tombstones.
+/// The index entry of a key; `None` if all its versions are tombstones.
 fn entry(layout: &GroupLayout, key: &StoreKey, state: &KeyState) -> Option<IndexBody> {
     Some(IndexBody { partition: layout.group_of(key).partition, expires_at_ms: state.dead_since_ms() })
         .filter(|it| it.expires_at_ms != Some(0))

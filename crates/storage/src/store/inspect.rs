@@ -1,5 +1,6 @@
-//! Owns looking through everything an engine holds, for a stopped member: what there is, and what is wrong with it.
-//! Refuses to change anything, and to stop at what is damaged.
+//! Offline inspection of a stopped node's store: statistics about its records, and a list of faults.
+//!
+//! Inspection changes nothing, and continues past corrupt records.
 
 use std::collections::BTreeMap;
 
@@ -12,86 +13,86 @@ use crate::version::{Content, DotSet, KeyState};
 use bytes::Bytes;
 use chinwag_merkle::TreeId;
 
-/// Of the records with a fault this many are described; all are counted.
+/// The most faults that are described. All faults are counted.
 const FAULTS_MAX: usize = 100;
 
-/// What an engine holds.
+/// The result of inspecting all records of an engine.
 #[derive(Debug, Clone, Default)]
 pub struct Inspection {
-    /// Which directory it is and its last generation, see [`StoreIdentity`](super::StoreIdentity); `None` if it never was a member's,
-    /// or no longer knows.
+    /// The data directory's id and last generation; see [`StoreIdentity`](super::StoreIdentity). `None` if
+    /// the identity record is missing or corrupt.
     pub identity: Option<(u64, u64)>,
-    /// How many partitions its clocks are kept for.
+    /// The number of partitions for which replica clocks are kept.
     pub partitions: Option<u32>,
-    /// Records and their bytes by table, as they were written and before compression, in the order of [`ColumnFamily::ALL`].
+    /// The uncompressed size of each column family, in the order of [`ColumnFamily::ALL`].
     pub families: [ColumnFamilySize; ColumnFamily::ALL.len()],
-    /// Keys by the number of their siblings, tombstones included.
+    /// A histogram: the number of keys for each number of siblings, counting tombstones as siblings.
     pub siblings: BTreeMap<usize, u64>,
-    /// Versions that are tombstones.
+    /// The number of versions that are tombstones.
     pub tombstones: u64,
-    /// Hints by target.
+    /// The hint backlog of each target.
     pub hints: Vec<HintBacklog>,
-    /// The trees that have a clock, and how many actors each knows.
+    /// The replica groups that have a replica clock, each with the number of actors in that clock.
     pub clocks: BTreeMap<TreeId, usize>,
-    /// What the member noted, by name.
+    /// The named metadata records.
     pub metadata: BTreeMap<String, Bytes>,
-    /// How keys belong to trees, if the directory knows.
+    /// The assignment of keys to replica groups, if the identity record is readable.
     layout: Option<GroupLayout>,
-    /// What is wrong, the first of it.
+    /// The first 100 faults.
     pub faults: Vec<InspectionFault>,
-    /// How much is wrong.
+    /// The total number of faults.
     pub fault_count: u64,
 }
 
-/// How much a table holds.
+/// The size of a column family.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ColumnFamilySize {
-    /// Records.
+    /// The number of records.
     pub records: u64,
-    /// Bytes of their keys and bodies.
+    /// The total length of the raw keys and records, in bytes.
     pub bytes: u64,
 }
 
-/// Something that is wrong.
+/// A fault that an inspection found.
 #[derive(Debug, Clone)]
 pub struct InspectionFault {
-    /// The table of the faulty record. `None` if the fault is in a file and not in one record.
+    /// The column family of the faulty record. `None` if the fault is in a file and not in one record.
     pub family: Option<ColumnFamily>,
-    /// Where in it, for a person; `None` if that is not known.
+    /// The record's key, described for an operator; `None` if it is unknown.
     pub location: Option<String>,
-    /// What.
+    /// A description of the fault.
     pub reason: String,
 }
 
-/// One thing an engine holds, as it is come by.
+/// A record that [`inspect`] passes to its visitor.
 #[derive(Debug)]
 pub enum InspectedRecord<'a> {
-    /// A key of this tree.
+    /// A key state.
     State {
-        /// The key's tree, if the directory knows how keys belong to trees.
+        /// The key's replica group, if the identity record is readable.
         group: Option<TreeId>,
         /// The key.
         key: &'a StoreKey,
-        /// What is stored of it.
+        /// The key's stored state.
         state: &'a KeyState,
     },
     /// A hint.
     Hint {
-        /// For whom.
+        /// The node that the hint is for.
         target: u64,
         /// The key.
         key: &'a StoreKey,
-        /// What is parked of it.
+        /// The hinted state.
         state: &'a KeyState,
     },
-    /// A record of another kind, or one with a fault.
+    /// A record of another kind, or a corrupt record.
     Other,
 }
 
-/// Looks through all that `engine` holds; `visit` sees each record as it is read.
+/// Reads and verifies all records of `engine`, and passes each to `visit`.
 ///
 /// # Errors
-/// [`ReadError::Io`] and [`ReadError::Rejected`]; damage is not an error but a finding.
+/// [`ReadError::Io`] and [`ReadError::Rejected`]. Corruption is reported in the result, not as an error.
 pub fn inspect(
     engine: &dyn Engine,
     mut visit: impl FnMut(InspectedRecord<'_>),
@@ -133,7 +134,7 @@ pub fn inspect(
 }
 
 impl Inspection {
-    /// How much a table holds.
+    /// The size of a column family.
     #[must_use]
     pub fn size(&self, family: ColumnFamily) -> ColumnFamilySize {
         self.families[family.index()]
@@ -264,7 +265,7 @@ impl Inspection {
         Ok(())
     }
 
-    /// Hints come in order of their targets.
+    /// Adds a hint to its target's backlog. Hints must arrive in order of target.
     fn add_hint(&mut self, target: u64, bytes: u64, stored_at_ms: u64) {
         match self.hints.last_mut() {
             Some(backlog) if backlog.target == target => {

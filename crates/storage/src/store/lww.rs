@@ -1,16 +1,22 @@
-//! Owns what becomes of versions from a clock that was too far ahead, in buckets that keep the latest. Runs under the store's
-//! lock; every way into the store goes through `StoreState::merge`, and so through here.
+//! Last-writer-wins (LWW) buckets: assigning HLC timestamps, and handling versions from a clock that was too
+//! far ahead.
 //!
-//! Versions are merged by their stamps alone, so that replicas that have met the same versions hold the same. A stamp
-//! from too far ahead would win that for as long as the clock was wrong. So a replica that knows the time has two duties:
+//! This code runs under the store's lock. Every version from another node enters through `StoreState::merge`,
+//! and so passes through here.
 //!
-//! - What is written over such a version begins the key's next epoch ([`HlcTimestamp`]), and is later than it. No key is ever
-//!   frozen.
-//! - If such a version would take the place of one that has a true stamp, that one is **written again** in the next
-//!   epoch, under a dot of this replica. So is one that is older than what is held by its epoch alone, in that epoch.
+//! Versions are merged by their timestamps alone, so replicas that have seen the same versions hold the same
+//! state. A timestamp from the future would win every merge until real time caught up with it. A replica that
+//! knows cluster time therefore does two things:
 //!
-//! Nothing is turned away and no merge depends on who does it and when, so trees, clocks and exchanges need not know: the
-//! version that lost was seen and overwritten, like any other.
+//! - A write over such a version begins the key's next epoch ([`HlcTimestamp`]), and so has a higher
+//!   timestamp. No key ever becomes unwritable.
+//! - If such a version would supersede one with a plausible timestamp, the latter is **rewritten** in the
+//!   next epoch, under a dot of this replica. A version that is below the stored one only because of its
+//!   epoch is rewritten in the stored version's epoch.
+//!
+//! No version is discarded unmerged, and no merge depends on where or when it runs. Merkle trees, replica
+//! clocks and exchanges therefore need no special case: the losing version was seen and superseded like any
+//! other.
 
 use super::replica::StoreState;
 use crate::engine::WriteBatch;
@@ -18,7 +24,7 @@ use crate::key::StoreKey;
 use crate::version::{DisplacedWrite, Dot, HlcTimestamp, KeyState, NewVersion};
 
 impl StoreState {
-    /// The stamp of a version that is written now over the one held.
+    /// The HLC timestamp for a new version that replaces one with the timestamp `current`.
     pub(super) fn next_timestamp(&self, current: Option<HlcTimestamp>) -> HlcTimestamp {
         let earliest = self.hlc.as_ref().map_or(HlcTimestamp::at(0), |hlc| hlc.min_next());
         let Some(current) = current else { return earliest };
@@ -30,12 +36,13 @@ impl StoreState {
         }
     }
 
-    /// The last stamp that a clock which is right can have given; `None` while nobody can tell.
+    /// The highest timestamp that a correct clock can have issued; `None` while cluster time is unknown.
     pub(super) fn max_plausible_timestamp(&self) -> Option<HlcTimestamp> {
         self.hlc.as_ref()?.max_plausible()
     }
 
-    /// Puts a version in its place in `state`, with the clock that names the next one; returns the dot it has now.
+    /// Rewrites a displaced version into `state` under a new dot, and adds the updated replica clock to
+    /// `batch`. Returns the new dot.
     pub(super) fn rewrite_displaced(
         &mut self,
         key: &StoreKey,

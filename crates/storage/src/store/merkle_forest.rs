@@ -1,5 +1,7 @@
-//! Owns what is known in memory of the records as a whole: the trees, and which buckets there are. Refuses to
-//! read records; where it needs some it names the interval.
+//! The Merkle trees of all replica groups, and the set of buckets that have keys.
+//!
+//! This module reads no records. When a leaf must be rebuilt, it returns the leaf's interval for the caller
+//! to scan.
 
 use std::collections::BTreeSet;
 
@@ -10,23 +12,24 @@ use chinwag_merkle::{
     TreeKey,
 };
 
-/// For how long it is remembered what a key was before it was written, in milliseconds: comparisons at any cut since
-/// then can be answered.
+/// How long a tree remembers a key's previous entry hash, in milliseconds. A tree can be compared at any
+/// cutoff within this window.
 const HISTORY_WINDOW_MS: u64 = 20_000;
-/// A version from further ahead than this counts at once: its coordinator's clock is wrong, and nobody should wait for it.
+/// A version whose write time is further in the future than this counts at all cutoffs: its coordinator's
+/// clock is wrong, and anti-entropy must not wait for that time.
 const FUTURE_SKEW_MAX_MS: u64 = 60_000;
 
 #[derive(Debug)]
 pub(super) struct MerkleForest {
     layout: GroupLayout,
     tree_key: TreeKey,
-    /// Those that are missing hold nothing.
+    /// The Merkle tree of each replica group. A group without an entry has no keys.
     trees: GroupMap<MerkleTree>,
-    /// Those with leaves that must be scanned before they are compared with anyone's.
+    /// The groups with dirty leaves, which must be rebuilt before the tree is compared with a peer's.
     dirty_groups: BTreeSet<TreeId>,
     /// The buckets that hold, or once held, a key.
     buckets: BTreeSet<BucketId>,
-    /// The time that was told last, in milliseconds of wall time since 1970.
+    /// The wall time of the last call of `advance_time`, in milliseconds since 1970.
     now_ms: Option<u64>,
 }
 
@@ -46,7 +49,7 @@ impl MerkleForest {
         self.buckets.insert(bucket);
     }
 
-    /// Takes a tree as it was put together at the start.
+    /// Adds a tree that was restored from a checkpoint, or reset after a loss.
     pub(super) fn add_tree(&mut self, group: TreeId, tree: MerkleTree) {
         if tree.next_dirty_leaf().is_some() {
             self.dirty_groups.insert(group);
@@ -54,14 +57,15 @@ impl MerkleForest {
         self.trees.insert(group, tree);
     }
 
-    /// Says that a key is about to be written; a mark that is returned goes into the same batch.
+    /// Marks the leaf of a key that is about to be written as dirty. If the leaf was clean, returns its
+    /// interval, and the caller must store the dirty mark in the same batch as the write.
     pub(super) fn mark_dirty(&mut self, key: &StoreKey) -> Option<PrefixInterval> {
         self.tree_mut(self.layout.group_of(key)).mark(key.position)
     }
 
-    /// Accounts for a key that was written, or removed if there is no `new`; `written_at_ms` is when its youngest version was
-    /// written. An interval that is returned has grown too large for one leaf: its entries are wanted by
-    /// [`refine`](Self::refine).
+    /// Updates the Merkle tree for a key that was written, or removed if `new` is `None`. `written_at_ms` is
+    /// the write time of the key's newest version. Returns the interval of a leaf that has grown too large;
+    /// the caller must scan it and pass its entries to [`refine`](Self::refine).
     pub(super) fn apply(
         &mut self,
         key: &StoreKey,
@@ -74,13 +78,15 @@ impl MerkleForest {
         self.tree_mut(self.layout.group_of(key)).apply(key.position, old, new, time_ms)
     }
 
-    /// From when on comparisons count what a key holds: see [`MerkleTree::included_after_ms`].
+    /// The time from which comparisons include the key's current state; see
+    /// [`MerkleTree::included_after_ms`].
     pub(super) fn counts_from(&self, key: &StoreKey, current: Option<EntryHash>) -> u64 {
         let tree = self.trees.get(self.layout.group_of(key));
         tree.map_or(0, |tree| tree.included_after_ms(key.position, current))
     }
 
-    /// Accounts for a version that arrived late, and what it would be alone: see [`MerkleTree::record_superseded`].
+    /// Records a version that arrived after a newer one. `arrived` is the entry hash that the late state has
+    /// on its own; see [`MerkleTree::record_superseded`].
     pub(super) fn record_late_version(
         &mut self,
         key: &StoreKey,
@@ -92,7 +98,8 @@ impl MerkleForest {
         self.tree_mut(self.layout.group_of(key)).record_superseded(key.position, current, arrived, time_ms);
     }
 
-    /// Makes the leaf that covers `interval` say what the store says; `None` if the leaf is another by now.
+    /// Rebuilds the leaf `interval` from `entries`, a scan of its records. Returns `None` if the tree rejects
+    /// the scan, for example because `interval` is no longer a leaf.
     pub(super) fn refine(
         &mut self,
         group: TreeId,
@@ -105,11 +112,13 @@ impl MerkleForest {
         if !is_dirty {
             self.dirty_groups.remove(&group);
         }
-        // If not, sums stay right; the next write to the leaf asks again.
+        // After a failure the digests are still correct, and the next write to the leaf requests another
+        // scan.
         refined.inspect_err(|error| tracing::warn!(%error, "a leaf was not refined")).ok()
     }
 
-    /// Tells the time, in milliseconds of wall time since 1970. From the first call on young versions are remembered.
+    /// Sets the wall time, in milliseconds since 1970, and drops history that is older than the window. The
+    /// trees keep history only after the first call.
     pub(super) fn advance_time(&mut self, now_ms: u64) {
         self.now_ms = Some(now_ms);
         let oldest_cutoff = Cutoff::at(now_ms, HISTORY_WINDOW_MS);
@@ -123,23 +132,24 @@ impl MerkleForest {
         }
     }
 
-    /// The time that was told last; `None` if none was.
+    /// The wall time of the last call of `set_horizon`; `None` before the first call.
     pub(super) const fn now_ms(&self) -> Option<u64> {
         self.now_ms
     }
 
-    /// Whether a version written then no longer counts as young for any comparison.
+    /// True if a version written at `written_at_ms` counts at every cutoff at which the trees can still be
+    /// compared.
     pub(super) fn is_before_window(&self, written_at_ms: u64) -> bool {
         self.now_ms.is_none_or(|now_ms| Cutoff::at(now_ms, HISTORY_WINDOW_MS).includes(written_at_ms))
     }
 
-    /// A leaf that must be scanned before its tree is compared with anyone's.
+    /// The next dirty leaf, which must be rebuilt before its tree is compared with a peer's.
     pub(super) fn next_dirty_leaf(&self) -> Option<(TreeId, PrefixInterval)> {
         let group = *self.dirty_groups.first()?;
         self.trees.get(group)?.next_dirty_leaf().map(|leaf| (group, leaf))
     }
 
-    /// What to save of the trees: see [`MerkleTree::checkpoint`].
+    /// Takes the checkpoints of the trees that have changed; see [`MerkleTree::checkpoint`].
     pub(super) fn checkpoints(&mut self) -> Vec<(TreeId, TreeCheckpoint)> {
         let checkpoints = self.trees.iter_mut().map(|(group, tree)| (group, tree.checkpoint()));
         checkpoints.filter(|(_, checkpoint)| !checkpoint.is_empty()).collect()
@@ -157,18 +167,19 @@ impl MerkleForest {
         &self.tree_key
     }
 
-    /// The buckets whose keys a tree may hold, in order.
+    /// The buckets whose keys may belong to a replica group, in order.
     pub(super) fn buckets_of(&self, group: TreeId) -> impl Iterator<Item = BucketId> {
         self.buckets.iter().copied().filter(move |&bucket| self.layout.n_of(bucket) == group.n)
     }
 
-    /// The leaf that accounts for a key.
+    /// The interval of the Merkle leaf that contains a key.
     pub(super) fn leaf_at(&self, key: &StoreKey) -> Option<PrefixInterval> {
         let tree = self.trees.get(self.layout.group_of(key))?;
         tree.leaf_index().leaf_at(key.position).map(|leaf| leaf.interval)
     }
 
-    /// Shows a tree; `None` if there is no such tree. One that holds nothing is shown empty.
+    /// Calls `read` with a group's Merkle tree, which is empty if the group has no keys. Returns `None` if
+    /// the group does not exist.
     pub(super) fn with_tree<T>(&self, group: TreeId, read: impl FnOnce(&MerkleTree) -> T) -> Option<T> {
         let interval = self.layout.interval_of(group)?;
         Some(match self.trees.get(group) {
@@ -177,12 +188,12 @@ impl MerkleForest {
         })
     }
 
-    /// Whether all of a tree's sums can be relied upon.
+    /// True if the group's tree has no dirty leaves, so that all its digests are correct.
     pub(super) fn is_clean(&self, group: TreeId) -> bool {
         !self.dirty_groups.contains(&group)
     }
 
-    /// The leaf at a position of a tree, or the first after it in any tree that was ever written to.
+    /// The leaf at a position of a group's tree, or else the first leaf of a later group that has a tree.
     pub(super) fn leaf_from(&self, (group, position): (TreeId, u128)) -> Option<(TreeId, PrefixInterval)> {
         self.trees.iter_from(group).find_map(|(candidate, tree)| {
             let whole = tree.leaf_index().interval();
@@ -191,7 +202,7 @@ impl MerkleForest {
         })
     }
 
-    /// The trees that hold a key, or may, in order.
+    /// The replica groups that have a key, or may have one, in order.
     pub(super) fn groups(&self) -> Vec<TreeId> {
         let may_have_keys =
             |group, tree: &MerkleTree| !tree.leaf_index().total().is_empty() || !self.is_clean(group);
@@ -202,12 +213,12 @@ impl MerkleForest {
             .collect()
     }
 
-    /// Of all trees together.
+    /// The combined digest of all trees.
     pub(super) fn total(&self) -> Digest {
         self.trees.iter().map(|(_, tree)| tree.leaf_index().total()).sum()
     }
 
-    /// When a version is taken to have been written that says so.
+    /// The write time to use for cutoffs: `written_at_ms`, or 0 if that is implausibly far in the future.
     pub(super) fn effective_time_ms(&self, written_at_ms: u64) -> u64 {
         let is_implausible =
             self.now_ms.is_some_and(|now_ms| written_at_ms > now_ms.saturating_add(FUTURE_SKEW_MAX_MS));

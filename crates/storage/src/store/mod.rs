@@ -1,5 +1,7 @@
-//! Owns a member's replica: key states, the clocks and trees that follow them, who the directory is. Refuses to know
-//! other members; what they sent is handed in, what they need is handed out.
+//! The store: a node's local replica, with its key states, replica clocks, Merkle trees and identity.
+//!
+//! The store does no networking. The caller passes in the data that peers sent, and sends them the data that
+//! the store returns.
 
 mod cache;
 mod change_log;
@@ -52,90 +54,96 @@ use replica::{LoadedState, StoreState};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// So many bytes of hot states are not worth giving back.
+/// An idle store does not shrink a key cache of at most this many bytes.
 const IDLE_CACHE_BYTES_MAX: u64 = 1 << 20;
-/// So many are given back at a time.
+/// The most bytes of the key cache that one call releases.
 const RELEASE_STEP_BYTES: u64 = 16 << 20;
 
-/// A member's replica on an engine.
+/// A node's local replica, stored in an [`Engine`].
 ///
-/// All methods are synchronous and short. What changes something returns a [`Commit`]: the change is visible to every
-/// later call at once, and durable when the commit resolves; only then may it be acknowledged to anyone. Commits need
-/// not be awaited before the next call.
+/// All methods are synchronous and short. A method that writes returns a [`Commit`]. The change is visible to
+/// every later call immediately, and durable when the commit resolves; only then may it be acknowledged. A
+/// commit need not be awaited before the next call.
 ///
-/// A store may be dropped without [`close`](Self::close), as a crash would: what is durable is whole.
+/// Dropping a store without [`close`](Self::close) is equivalent to a crash: the durable state is consistent.
 #[derive(Debug)]
 pub struct Store {
     engine: Arc<dyn Engine>,
     inner: Mutex<StoreState>,
 }
 
-/// What a put did.
+/// The result of a put that this store coordinated.
 #[derive(Debug)]
 pub struct StorePutResult {
-    /// The new version's name.
+    /// The dot of the new version.
     pub dot: Dot,
-    /// What the client has seen now: what it supplied and exactly its own dot. Not the state's context, which covers
-    /// siblings that the client never saw.
+    /// The client's new causal context: the context that it supplied, plus the new dot. This is not the
+    /// state's context, which also contains siblings that the client has not seen.
     pub context: DotSet,
-    /// The whole state after the put: what goes to the other owners.
+    /// The key's full state after the put, to be sent to the other replicas.
     pub state: Arc<KeyState>,
-    /// Resolves when the put is durable here.
+    /// Resolves when the put is durable on this node.
     pub commit: Commit,
 }
 
-/// What a merge did.
+/// The result of merging another replica's state of a key into this store.
 #[derive(Debug)]
 pub struct StoreMergeResult {
-    /// What became of the key's state.
+    /// How the key's state changed.
     pub change: KeyStateChange,
-    /// The whole state after the merge; without siblings if nothing is left of the key here.
+    /// The key's full state after the merge. It has no siblings if this store no longer has a record of the
+    /// key.
     pub state: KeyState,
-    /// Dots under which two different contents were met; see [`MergeReport`](crate::MergeReport).
+    /// The dots that were found with two different contents; see [`MergeReport`](crate::MergeReport).
     pub reused_dots: Vec<Dot>,
-    /// The stamp of a version that was news here and comes from a clock that was too far ahead. It is held until anything
-    /// else is written, if it did not lose its place to another at once.
+    /// The HLC timestamp of the incoming version, if the version was new to this store and its timestamp is
+    /// too far in the future. Unless another version superseded it immediately, the version is stored until
+    /// the key's next write.
     pub future_timestamp: Option<HlcTimestamp>,
-    /// Resolves when everything in `state` is durable here, also what was here before.
+    /// Resolves when all of `state` is durable on this node, including the parts that were stored before.
     pub commit: Commit,
 }
 
-/// What a merge made of a key's state.
+/// How a merge changed a key's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyStateChange {
-    /// Nothing: it is what it was.
+    /// The state is unchanged.
     None,
-    /// The versions are the same; more is known of those that they overwrote.
+    /// The siblings are unchanged, but the causal context grew.
     ContextOnly,
-    /// Versions went that no reader is shown: tombstones, and values that have expired.
+    /// Only versions that readers do not see were removed: tombstones and expired values.
     TombstonesRemoved,
-    /// Other versions.
+    /// A version was added, or a visible value was removed.
     Versions,
 }
 
-/// What happened to this store since it was opened, counted.
+/// Counts of unusual events since the store was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreCounters {
-    /// Corrupt records and files that were found. The other replicas refill the records that were lost with them.
+    /// Corrupt records and files that were found. The other replicas repair the records that were lost with
+    /// them.
     pub corrupt_records: u64,
-    /// Dots met with two contents: evidence of a directory used twice. Nothing was lost; a person should look.
+    /// Dots that were found with two different contents, which is evidence that a data directory was used
+    /// twice. No data was lost, but an operator should investigate.
     pub reused_dots: u64,
-    /// Actors drawn because this store had forgotten something it once wrote.
+    /// New actors that were generated because this store had lost some of its own writes.
     pub actor_renewals: u64,
-    /// Versions written again because one from a clock that was too far ahead would have taken their place.
+    /// LWW versions that were rewritten because a version from a clock that was too far ahead would have
+    /// superseded them.
     pub lww_rewrites: u64,
 }
 
-/// Why a change was refused. Nothing was changed.
+/// The reason why a write was rejected. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// What is there could not be read. See [`ReadError`].
+    /// The stored state could not be read. See [`ReadError`].
     #[error(transparent)]
     Read(ReadError),
-    /// The engine takes no writes now. See [`AdmissionError`].
+    /// The engine accepts no writes now. See [`AdmissionError`].
     #[error(transparent)]
     Rejected(#[from] AdmissionError),
-    /// A version's stamp seems to be from too far ahead, and the time is compared once more before that is believed.
+    /// The version's HLC timestamp seems to be too far in the future. The node compares cluster time with its
+    /// peers again before it concludes that; retry the write.
     #[error(
         "the version's stamp is ahead of the time, which is being compared with the other members': try again"
     )]
@@ -154,8 +162,8 @@ impl From<ReadError> for WriteError {
 }
 
 impl Store {
-    /// Opens the replica that `engine` holds, or founds one if it holds none, and reads it whole: clocks, trees and
-    /// hint backlogs are rebuilt from the records. Blocks until the opening is durable.
+    /// Opens the store in `engine`, or creates one if the engine is empty. Loads the replica clocks, the
+    /// checkpointed Merkle trees and the hint backlogs. Blocks until the store's new generation is durable.
     ///
     /// # Errors
     /// See [`StoreOpenError`].
@@ -164,37 +172,38 @@ impl Store {
         Ok(Self { engine, inner: Mutex::new(inner) })
     }
 
-    /// Who this directory is. The actor changes when the store learns that it has forgotten something.
+    /// The identity of the data directory. The actor changes when the store finds that it has lost writes.
     #[must_use]
     pub fn identity(&self) -> StoreIdentity {
         self.lock().identity
     }
 
-    /// What happened since the store was opened.
+    /// The event counts since the store was opened.
     #[must_use]
     pub fn counters(&self) -> StoreCounters {
         self.lock().counters
     }
 
-    /// How many keys have a state, tombstones included.
+    /// The number of keys that have a record, including deleted keys whose tombstones are not yet purged.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.lock().forest.total().count
     }
 
-    /// A hash of the records of all keys: the sum of its trees.
+    /// A hash of the records of all keys: the sum of the root digests of all Merkle trees.
     #[must_use]
     pub fn fingerprint(&self) -> u128 {
         self.lock().forest.total().sum
     }
 
-    /// True if no key has a state.
+    /// True if no key has a record.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What this replica knows of a key; `None` if nothing. A damaged record counts as nothing.
+    /// Returns the stored state of `key`, or `None` if the key has no record. A corrupt record counts as
+    /// absent.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -202,11 +211,13 @@ impl Store {
         Ok(self.lock().load(key)?.state.map(Arc::new))
     }
 
-    /// What a reader of a key is to know. As [`get`](Self::get), but where there is no record the state says what this
-    /// replica has seen the end of: it has no siblings, and its context is the partition's clock. So a read of a key whose
-    /// tombstone was removed has seen the delete, and outdoes a replica that still holds what was deleted.
+    /// Returns the state of `key` for a client's read. Like [`get`](Self::get), but for a key without a
+    /// record it returns a state with no siblings whose context is the group's replica clock. A read of a key
+    /// whose tombstone was purged therefore still proves the delete, and supersedes the value on a stale
+    /// replica.
     ///
-    /// For readers alone: merged into a record, the clock would be kept with every key.
+    /// Use the result only for responses. Merging it into a record would store the whole replica clock with
+    /// the key.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -214,7 +225,8 @@ impl Store {
         Ok(self.read_with_hash(key)?.0)
     }
 
-    /// The same with what the key's tree makes of the record, if there is one: replicas for which that is equal hold the same.
+    /// Like [`read`](Self::read), and also returns the record's Merkle entry hash if the key has a record.
+    /// Replicas with equal hashes hold the same state.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -222,7 +234,8 @@ impl Store {
         self.lock().state_for_read(key)
     }
 
-    /// The same with the clock of the key's tree at that very moment: what a session holds against its floor.
+    /// Like [`read_with_hash`](Self::read_with_hash), and also returns the group's replica clock at the same
+    /// instant. A session checks its dependencies against that clock.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -235,20 +248,24 @@ impl Store {
         Ok((state, entry_hash, inner.clock(inner.group_of(key)).clone()))
     }
 
-    /// Whether a record with this element is all that is held of a key, as far as can be told without reading or decoding anything.
+    /// True if the key's cached record has the hash `entry_hash` and this store holds no hints, so that the
+    /// record is all that the node has of the key. Reads and decodes nothing, and so returns false for a key
+    /// that is not cached.
     #[must_use]
     pub fn has_only_cached_record(&self, key: &StoreKey, entry_hash: EntryHash) -> bool {
         let inner = self.lock();
         inner.cache.get(key).is_some_and(|it| it.entry_hash == entry_hash) && inner.backlogs.all().is_empty()
     }
 
-    /// Says that these keys are about to be read or written. It changes nothing but that they cost less together than one by one.
+    /// Prefetches the cached states of keys that are about to be read or written into the CPU cache. Affects
+    /// only performance.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a StoreKey>) {
         self.lock().cache.prefetch(keys);
     }
 
-    /// Coordinates a write: gives it a dot of this store's own and adds it to the key's state, dropping the siblings
-    /// that `seen`, the past its client supplied, covers. `now_ms` is wall time in milliseconds since 1970.
+    /// Coordinates a write: assigns it the next dot of this store's actor, adds it to the key's state, and
+    /// drops the siblings that `seen`, the client's causal context, contains. `now_ms` is the wall time in
+    /// milliseconds since 1970.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -264,10 +281,11 @@ impl Store {
         Ok(written)
     }
 
-    /// The same if `check` has nothing against it, which is shown what is held of the key.
+    /// Like [`put`](Self::put), but first passes the key's current state, if any, to `check`. If `check`
+    /// fails, nothing is written.
     ///
     /// # Errors
-    /// See [`WriteError`]; inside it, what `check` says.
+    /// See [`WriteError`]. The inner result carries the error of `check`.
     pub fn put_if<E>(
         &self,
         key: &StoreKey,
@@ -280,8 +298,8 @@ impl Store {
         self.lock().put(key, seen, version.into(), now_ms, check)
     }
 
-    /// Coordinates a write in a bucket that keeps the latest version: gives it a dot of this store's own and a stamp above
-    /// that of the version held, and puts it in the place of all that is known here.
+    /// Coordinates a write in a last-writer-wins (LWW) bucket: assigns it the next dot of this store's actor
+    /// and an HLC timestamp above that of the stored version, and replaces the stored version with it.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -294,7 +312,8 @@ impl Store {
         self.lock().put_lww(key, version.into())
     }
 
-    /// Takes in what another replica knows of a key, but for what this one has seen the end of.
+    /// Merges another replica's state of a key. Versions that this replica has already seen superseded are
+    /// ignored.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -309,7 +328,7 @@ impl Store {
         self.engine.durability()
     }
 
-    /// Whether changes would be taken now, without making one.
+    /// Admission control: checks whether the store accepts writes now, without writing anything.
     ///
     /// # Errors
     /// See [`AdmissionError`].
@@ -334,7 +353,7 @@ impl Store {
         }
     }
 
-    /// A page of everything that is stored, for a backup.
+    /// Reads one page of all stored records, for a backup.
     ///
     /// # Errors
     /// See [`ReadError`]. If records were lost since the first page, the backup must be started again: its replica clocks
@@ -355,20 +374,22 @@ impl Store {
         if recoveries() == Some(current) { Ok(page) } else { Err(interrupted()) }
     }
 
-    /// The tree that accounts for a key.
+    /// The replica group of a key.
     #[must_use]
     pub fn group_of(&self, key: &StoreKey) -> TreeId {
         self.lock().group_of(key)
     }
 
-    /// What this replica has seen of a tree; empty for one that holds nothing, or that is none.
+    /// The replica clock of a group: the dots that this replica has seen. Empty if the group is unknown or
+    /// nothing was seen in it.
     #[must_use]
     pub fn clock(&self, group: TreeId) -> DotSet {
         self.lock().clocks.get(group).cloned().unwrap_or_default()
     }
 
-    /// What this replica has seen of some actors in some trees, and whether it is sure to hold no more of them: after a
-    /// crash it is not until its trees are [mended](Self::mend).
+    /// Returns the replica clock entries of the given groups and actors, and whether those entries contain
+    /// every stored version. After a crash they may not, until the dirty Merkle leaves are
+    /// [rebuilt](Self::mend).
     #[must_use]
     pub fn clocks_of(&self, actors: &[(TreeId, Actor)]) -> (ReplicaClocks, bool) {
         let (inner, mut clocks) = (self.lock(), ReplicaClocks::new());
@@ -379,22 +400,22 @@ impl Store {
         (clocks, is_complete)
     }
 
-    /// Resolves when everything this store has said so far is durable.
+    /// Returns a commit that resolves when all earlier writes to this store are durable.
     pub fn barrier(&self) -> Commit {
         self.engine.commit(WriteBatch::default())
     }
 
-    /// The trees in which any key has a state, in order.
+    /// The replica groups in which a key has a record, or may have one, in order.
     #[must_use]
     pub fn groups_with_data(&self) -> Vec<TreeId> {
         self.lock().forest.groups()
     }
 
-    /// Keeps a few bytes under a name, in place of what was there: what a member must remember besides its data. The
-    /// commit resolves when they survive a loss of power.
+    /// Stores a small metadata record under `name`, replacing any earlier one. The commit resolves when the
+    /// record survives a power loss.
     ///
-    /// A note whose name begins with `own/` holds for this directory alone: it is not restored from a backup, and
-    /// is dropped if both copies of the metadata are damaged.
+    /// A record whose name begins with `own/` is valid only in this data directory: it is not restored from a
+    /// backup, and is dropped if both copies of the metadata are corrupt.
     ///
     /// # Errors
     /// Only if the engine is closed or has failed. A full, busy or stalled disk delays the commit.
@@ -405,7 +426,7 @@ impl Store {
         Ok(self.engine.commit(batch.synced()))
     }
 
-    /// The bytes kept under a name; `None` if there are none, or if they rotted.
+    /// Returns the metadata record stored under `name`, or `None` if it is missing or corrupt.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -413,8 +434,8 @@ impl Store {
         self.lock().metadata(name)
     }
 
-    /// Gives back some of the memory that is kept for the sake of speed: for who is idle, again and again. A call takes
-    /// milliseconds.
+    /// Releases some of the memory that the key cache and the memtable hold for performance. An idle node
+    /// calls this repeatedly. One call takes milliseconds.
     pub fn release_memory(&self) {
         let cache = &mut self.lock().cache;
         if cache.bytes() > IDLE_CACHE_BYTES_MAX {
@@ -423,18 +444,21 @@ impl Store {
         self.engine.release_memory();
     }
 
-    /// Gives up so many bytes of the cache of key states, until it may [grow](Self::grow_cache) again: 16 MiB at most, none of its last
-    /// eighth, and none if its states are so small on average that the system would get nothing back. False if it gave up none.
+    /// Shrinks the key cache by `bytes`, at most 16 MiB, until [`grow_cache`](Self::grow_cache) lets it grow
+    /// again. The cache keeps at least an eighth of its configured size. It does not shrink if its states are
+    /// so small on average that no memory would return to the operating system. Returns false if the cache
+    /// did not shrink.
     pub fn shrink_cache(&self, bytes: u64) -> bool {
         self.lock().cache.shrink_by(bytes.min(RELEASE_STEP_BYTES))
     }
 
-    /// Lets the cache of key states take so many bytes more, up to [`cache_bytes`](StoreOptions::cache_bytes).
+    /// Raises the key cache's capacity by `bytes`, up to [`cache_bytes`](StoreOptions::cache_bytes).
     pub fn grow_cache(&self, bytes: u64) {
         self.lock().cache.grow_by(bytes);
     }
 
-    /// Stops: everything submitted is written and durable, and the next start has nothing to scan. Closes the engine, whatever the outcome. Blocks.
+    /// Checkpoints the Merkle trees, so that the next start has nothing to scan, and makes all submitted
+    /// writes durable. Closes the engine even if that fails. Blocks.
     ///
     /// # Errors
     /// See [`CloseError`].
@@ -459,7 +483,7 @@ fn admit_from_reserve(engine: &dyn Engine) -> Result<(), AdmissionError> {
 
 impl StoreState {
     fn state_for_read(&mut self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<EntryHash>), ReadError> {
-        // Loaded first: a record that is found bad takes its versions out of the clock.
+        // The record is loaded first, because finding it corrupt removes its versions from the replica clock.
         let LoadedState { state, entry_hash } = self.load(key)?;
         let without_record = || KeyState::context_only(self.clock(self.group_of(key)).clone());
         Ok((Arc::new(state.unwrap_or_else(without_record)), entry_hash))

@@ -1,4 +1,5 @@
-//! Owns how a store comes to life: who it is now, and what the records say. Refuses to open what it cannot read.
+//! Opening a store: its options, its identity for this generation, and loading the in-memory state from the
+//! records.
 
 use super::StoreCounters;
 use super::cache::KeyCache;
@@ -26,28 +27,29 @@ use siphasher::sip::SipHasher24;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How a store is to work.
+/// The options of a [`Store`](super::Store).
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
-    /// Into how many partitions the ring is cut: a power of two up to 65,536, fixed when the cluster is founded.
+    /// The number of partitions of the ring: a power of two up to 65,536, fixed when the cluster is
+    /// bootstrapped.
     pub partitions: u32,
-    /// How many replicas the keys of a bucket have, unless [`Store::set_bucket_n`](super::Store::set_bucket_n) says
-    /// otherwise. Fixed like `partitions`.
+    /// The default replication factor, which [`Store::set_bucket_n`](super::Store::set_bucket_n) overrides
+    /// for individual buckets. It is fixed like `partitions`.
     pub n: u8,
-    /// The cluster's key for the hashes that replicas compare.
+    /// The cluster's key for the hashes in Merkle trees.
     pub tree_key: TreeKey,
-    /// Seed of the ids this store draws, another one at every open: a directory and its copy that are opened with the same
-    /// seed and come to the same generation would draw the same actor.
+    /// The seed of the ids that this store generates. It must differ at every open: a data directory and its
+    /// copy that have the same seed and generation would generate the same actor.
     pub seed: u64,
-    /// The least generation to open with: seconds of wall time, so that a directory that was wiped, or restored from a
-    /// copy, still comes back with a higher generation than it ever had.
+    /// The lowest generation to open with. Pass the wall time in seconds since 1970, so that a data directory
+    /// that was wiped or restored from a copy still gets a higher generation than it ever had.
     pub first_generation: u64,
-    /// Bytes of key states to keep in memory. 0 keeps none.
+    /// The capacity of the key cache in bytes. 0 disables the cache.
     pub cache_bytes: u64,
-    /// Bytes of hints to keep on disk for any one absent primary.
+    /// The quota for the hints of each unreachable primary, in bytes.
     pub hint_bytes_max: u64,
-    /// Tells the time in buckets that keep the latest version. Without one the last of several writes is the one that knew
-    /// the others, and no version is from too far ahead.
+    /// The hybrid logical clock for last-writer-wins buckets. Without one, timestamps only count up from that
+    /// of the stored version, and no timestamp is treated as too far in the future.
     pub hlc: Option<Arc<dyn HlcSource>>,
     /// Tells from the encoded record of a register whether the register holds a value. The store needs that to rebuild
     /// its index. Default: every register does.
@@ -55,7 +57,8 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
-    /// Options with 256 partitions, 3 replicas, 16 MiB of cache and 256 MiB of hints per absent primary.
+    /// Creates options with 256 partitions, a replication factor of 3, a key cache of 16 MiB, and 256 MiB of
+    /// hints per unreachable primary.
     #[must_use]
     pub const fn new(tree_key: TreeKey, seed: u64, first_generation: u64) -> Self {
         Self {
@@ -73,39 +76,40 @@ impl StoreOptions {
     }
 }
 
-/// Why a store could not be opened. Key states, clocks and hints were not changed.
+/// The reason why a store could not be opened. Key states, replica clocks and hints were not changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreOpenError {
-    /// The configured number of partitions is impossible. Configure a power of two up to 65,536.
+    /// The configured number of partitions is invalid. Configure a power of two up to 65,536.
     #[error("the ring cannot be cut into {configured} partitions: choose a power of two up to 65536")]
     InvalidPartitionCount {
-        /// The number configured.
+        /// The configured number.
         configured: u32,
     },
-    /// What the directory holds belongs to a cluster with another number of partitions. Use the right directory or the right
-    /// configuration.
+    /// The data directory belongs to a cluster with another number of partitions. Use the right directory or
+    /// the right configuration.
     #[error(
         "the data directory was written with partitions = {stored}, and the member is started with {configured}: use the one or \
          another directory"
     )]
     PartitionCountMismatch {
-        /// The number it was founded with.
+        /// The number with which the directory's records were written.
         stored: u32,
-        /// The number configured.
+        /// The configured number.
         configured: u32,
     },
-    /// The directory no longer knows who it is. Move it away and start empty; the other replicas fill the member again.
+    /// The data directory's identity record is corrupt. Move the directory away and start with an empty one;
+    /// the other replicas restore the node's data.
     #[error("the directory's identity is damaged: {0}")]
     Identity(RecordError),
-    /// What is there cannot be read. See [`ReadError`].
+    /// The stored records cannot be read. See [`ReadError`].
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The opening could not be recorded. See [`CommitError`].
+    /// The new generation could not be made durable. See [`CommitError`].
     #[error(transparent)]
     Commit(#[from] CommitError),
 }
 
-/// Opens or founds the replica on `engine`. Starts again after each corrupt file that the engine salvages.
+/// Opens or creates the store in `engine`. Starts again after each corrupt file that the engine salvages.
 pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<StoreState, StoreOpenError> {
     let mut losses = engine.take_losses();
     loop {
@@ -129,8 +133,8 @@ fn open_with(
 ) -> Result<StoreState, StoreOpenError> {
     let stored = read_identity(&**engine)?;
     let stored_layout = StoredLayout::of(&**engine)?;
-    // Records stay in the trees that they were written for. A directory that has just lost all its records needs those
-    // trees too, to mark them as damaged.
+    // Records stay in the replica groups for which they were written. A directory that has just lost all its
+    // records needs those groups too, to mark them as damaged.
     let (n, bucket_n) = match stored.as_ref().filter(|_| stored_layout.has_records || !losses.is_empty()) {
         Some(stored) => (stored.n, stored.bucket_n.clone()),
         None => (options.n, BTreeMap::new()),
@@ -143,7 +147,7 @@ fn open_with(
         let (stored, configured) = (stored.partitions, options.partitions);
         return Err(StoreOpenError::PartitionCountMismatch { stored, configured });
     }
-    // The generation goes into the seed: should the same one be given again, it draws another actor.
+    // The generation is mixed into the seed, so that a reused seed still yields another actor.
     let previous_generation = stored.as_ref().map_or(0, |stored| stored.generation);
     let generation = previous_generation.saturating_add(1).max(options.first_generation);
     let mut rng = StdRng::seed_from_u64(SipHasher24::new_with_keys(options.seed, generation).hash(b"ids"));
@@ -212,8 +216,8 @@ impl StoreState {
         self.complete_index()
     }
 
-    /// Reads all clocks. What is lost of one is learned again when its keys are scanned.
-    /// Returns the trees of such clocks.
+    /// Loads all replica clocks, and returns the groups whose clocks have a corrupt record. Those clocks
+    /// regain the dots of stored versions when their keys are scanned.
     fn recover_clocks(&mut self) -> Result<BTreeSet<TreeId>, ReadError> {
         let mut lost = BTreeSet::new();
         let mut records = RecordCursor::new(ColumnFamily::Clocks, Bytes::new(), None);
@@ -238,7 +242,8 @@ impl StoreState {
         while let Some((raw_key, record)) = records.next(&*self.engine)? {
             corrupt.extend(self.backlogs.recover(&raw_key, &record).err().map(|error| (raw_key, error)));
         }
-        // Reporting one counts its target's hints anew, so all must have been counted before.
+        // Reporting a corrupt hint recomputes its target's backlog, so all hints must have been counted
+        // first.
         for (raw_key, error) in corrupt {
             self.report_corrupt(ColumnFamily::Hints, &raw_key, &error);
         }

@@ -1,5 +1,7 @@
-//! Owns what a store does when trees come and go: which of its copies are complete, and how one is dropped. Refuses to know
-//! who owns what; the caller says when.
+//! The store's part in ownership handoff: recording which replica groups are fully synced, and dropping a
+//! group that has moved away.
+//!
+//! The store does not know the ring; the caller decides when to do either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,24 +14,26 @@ use crate::key::{BucketId, StoreKey};
 
 use chinwag_merkle::TreeId;
 
-/// The note of the copies that are complete.
+/// The name of the metadata record that lists the synced replica groups.
 const SYNCED_EPOCHS: &str = "own/filled";
 
 impl Store {
-    /// The epoch for which the copy of a tree was last made complete; `None` if it never was, or has lost something since.
+    /// The epoch for which the local replica of a group was last fully synced. `None` if it never was, or has
+    /// lost data since.
     #[must_use]
     pub fn synced_epoch(&self, group: TreeId) -> Option<u64> {
         self.lock().synced_epochs.get(group).copied()
     }
 
-    /// How often a tree has lost records since the store was opened. What was compared before a loss proves nothing.
+    /// The number of times that a replica group has lost records since the store was opened. A loss
+    /// invalidates earlier comparisons.
     #[must_use]
     pub fn loss_count(&self, group: TreeId) -> u64 {
         self.lock().loss_count(group)
     }
 
-    /// Notes for which epoch the copies of these trees are complete, or that they are not. The former survives a loss of power,
-    /// with all that was written before, once a later commit has resolved.
+    /// Records the epoch for which each group is fully synced, or with `None` that it is not. Once a later
+    /// commit has resolved, a recorded epoch survives a power loss, together with all earlier writes.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -39,7 +43,7 @@ impl Store {
         Ok(())
     }
 
-    /// The trees of which anything is kept: records, a clock, or that the copy is complete.
+    /// The replica groups of which this store has any state: records, a replica clock, or a synced epoch.
     #[must_use]
     pub fn stored_groups(&self) -> BTreeSet<TreeId> {
         let inner = self.lock();
@@ -53,19 +57,21 @@ impl Store {
             .collect()
     }
 
-    /// How many keys of a tree have a record.
+    /// The number of keys in a replica group that have a record.
     #[must_use]
     pub fn keys_in(&self, group: TreeId) -> u64 {
         self.lock().forest.with_tree(group, |merkle_tree| merkle_tree.leaf_index().total().count).unwrap_or(0)
     }
 
-    /// Drops up to `limit` records of a tree that others own and have, beyond `after` or from its start.
+    /// Deletes up to `limit` records of a replica group that was handed off to other nodes, starting after
+    /// the key `after`, or at the first key.
     ///
-    /// A dot that the clock covers and the store lacks counts as overwritten, here and for whoever is told. So the clock goes
-    /// first, each time, and exchanges that began with it end.
+    /// A dot that the replica clock contains and the store lacks counts as superseded, here and on every peer
+    /// that receives the clock. Each call therefore clears the clock first, and aborts the exchanges that
+    /// began with it.
     ///
     /// # Errors
-    /// See [`WriteError`]; the rest can be dropped later.
+    /// See [`WriteError`]. A later call can delete the remaining records.
     pub fn drop_page(
         &self,
         group: TreeId,
@@ -81,14 +87,15 @@ impl Store {
         }
         let mut commit = self.engine.commit(inner.withdraw_group(group));
         for (key, old) in loaded {
-            // A write may scan its leaf, which teaches the clock again.
+            // A write may rescan its Merkle leaf, which adds dots to the replica clock again.
             let batch = inner.withdraw_group(group);
             (commit, _) = inner.write(key, &old, None, batch);
         }
         Ok(DroppedPage { keys: page.states.len() as u64, bytes: page.bytes(), next: page.next, commit })
     }
 
-    /// Says how many replicas the keys of buckets have whose N is not the cluster's. A bucket that has a record keeps its N.
+    /// Sets the replication factors of the buckets that override the cluster's default. A bucket that has a
+    /// record keeps its current factor.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -111,21 +118,21 @@ impl Store {
     }
 }
 
-/// What a call of [`Store::drop_page`] dropped.
+/// The result of [`Store::drop_page`].
 #[derive(Debug)]
 pub struct DroppedPage {
-    /// How many records.
+    /// The number of deleted records.
     pub keys: u64,
-    /// Their keys and values.
+    /// The size of the deleted keys and values, in bytes.
     pub bytes: u64,
-    /// Where to go on; `None` once nothing is left.
+    /// The key after which the next call continues; `None` if no record is left.
     pub next: Option<StoreKey>,
-    /// Resolves when they are gone for good.
+    /// Resolves when the deletions are durable.
     pub commit: Commit,
 }
 
 impl StoreState {
-    /// Reads which copies are complete.
+    /// Loads the synced epochs from the metadata.
     pub(super) fn load_synced_epochs(&mut self) -> Result<(), ReadError> {
         let stored: Option<Vec<_>> =
             self.metadata(SYNCED_EPOCHS)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
@@ -152,19 +159,21 @@ impl StoreState {
                 &postcard::to_stdvec(&Vec::from_iter(self.synced_epochs.iter()))
                     .expect("numbers always serialize"),
             );
-            // Others act on a claim. One that is taken back need only reach the disk before what follows it.
+            // Peers act on a synced epoch, so it needs a sync. A withdrawal only has to reach the disk before
+            // the writes that follow it.
             let claims = epochs.iter().any(|(_, epoch)| epoch.is_some());
             drop(self.engine.commit(if claims { batch.synced() } else { batch }));
         }
     }
 
-    /// Takes back all that this replica has claimed of a tree; the batch says so on disk.
+    /// Withdraws this replica's synced epoch and replica clock for a group. Returns a batch that stores the
+    /// cleared clock.
     fn withdraw_group(&mut self, group: TreeId) -> WriteBatch {
         self.set_synced_epoch(&[(group, None)]);
         if self.obeys(SafetyRule::DropAbortsExchanges) {
             *self.loss_counts.entry(group).or_default() += 1;
         }
-        // The count of its own dots goes with the clock.
+        // The actor's sequence counter is lost with the clock, so the actor must not issue further dots.
         if self.clock(group).highest(self.identity.actor) > 0 && self.obeys(SafetyRule::DropRenewsActor) {
             self.identity.actor = self.generate_actor();
         }

@@ -1,12 +1,14 @@
-//! Owns which dots a tree's clock has learned lately, and from which cut on each counts. Refuses to know the time.
+//! The dots that a replica clock gained recently, each with the cutoff from which it counts in Merkle tree
+//! comparisons.
 
 use crate::version::{Dot, DotSet};
 use chinwag_merkle::{Cutoff, round_down_to_cutoff};
 
-/// The dots of each stretch between two cuts, with the time at which it begins. They are a few runs, however much is written.
+/// Recent dots, grouped by the period between two consecutive cutoffs. Each period is stored with its start
+/// time, and takes only a few runs regardless of the write rate.
 #[derive(Debug, Default)]
 pub(super) struct RecentDots {
-    /// That which nearly all writes are of.
+    /// The newest period, which receives nearly all writes.
     newest: (u64, DotSet),
     earlier: Vec<(u64, DotSet)>,
 }
@@ -16,7 +18,7 @@ impl RecentDots {
         self.period_mut(round_down_to_cutoff(written_at_ms)).insert_run(first.actor, first.seq, last);
     }
 
-    /// The dots that do not count at a cut.
+    /// The dots that do not count at a cutoff.
     pub(super) fn at(&self, cutoff: Cutoff) -> DotSet {
         let mut excluded = DotSet::EMPTY;
         for (_, dots) in self.earlier.iter().chain([&self.newest]).filter(|period| !cutoff.includes(period.0))
@@ -26,7 +28,7 @@ impl RecentDots {
         excluded
     }
 
-    /// A time that counts at the same cuts as the youngest dot; 0 if there is none.
+    /// A time that counts at the same cutoffs as the newest dot; 0 if there is no dot.
     pub(super) const fn newest_ms(&self) -> u64 {
         self.newest.0
     }

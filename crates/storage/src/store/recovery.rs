@@ -1,9 +1,9 @@
 //! The store's response to data that the engine has lost: it withdraws every claim that the lost records supported.
 //!
-//! | Lost table | Response |
+//! | Lost column family | Response |
 //! |---|---|
-//! | keys, replica clocks | The replica groups forget their clocks and count as incomplete, so anti-entropy refills them. |
-//! | Merkle leaves and marks | The trees are rebuilt from the keys. |
+//! | keys, replica clocks | The replica groups clear their clocks and count as incomplete, so anti-entropy repairs them. |
+//! | Merkle leaf digests and dirty marks | The trees are rebuilt from the keys. |
 //! | hints | The backlogs are counted again. Anti-entropy delivers the lost writes. |
 //! | registers | The key ranges are marked, and the node does not vote there until it has copied them. |
 //! | index, register tombstones | Both are rebuilt from the keys and the registers. |
@@ -26,7 +26,7 @@ use chinwag_merkle::{MerkleTree, TreeId};
 /// Losses that the store has responded to. Pass them to [`Store::finish_recovery`] once `commit` has resolved.
 #[derive(Debug)]
 pub struct LossRecovery {
-    /// The damage.
+    /// The losses that the engine reported.
     pub losses: LossReport,
     /// Resolves when the response is durable.
     pub commit: Commit,
@@ -179,7 +179,8 @@ impl StoreState {
         self.forest.now_ms().inspect(|&now_ms| self.forest.advance_time(now_ms));
     }
 
-    /// Adds the removal of all rows of `groups` in `family`, whose keys begin with their replica group, to `batch`.
+    /// Adds to `batch` the deletion of all records of `groups` in `family`, whose keys begin with their
+    /// replica group.
     fn remove_rows(
         &self,
         batch: &mut WriteBatch,

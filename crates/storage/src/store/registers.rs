@@ -1,5 +1,7 @@
-//! Owns where votes on registers rest: apart from key states, as a promise cannot be merged, and in no hash tree. Refuses to know
-//! what a vote says, and to take a damaged one for none.
+//! Storage for the Paxos acceptor state (the votes) of registers.
+//!
+//! Votes are stored apart from key states and are in no Merkle tree, because promises cannot be merged. The
+//! store does not interpret a vote, and never treats a corrupt one as absent.
 
 use super::vote_damage::{VoteDamage, VoteIntegrity};
 use super::{ChangeLogs, Store, WriteError, admit_from_reserve, index};
@@ -12,18 +14,19 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A page ends after so many records, or with the one that takes it beyond so many bytes.
+/// A page ends after this many records, or with the record that takes it beyond `PAGE_BYTES`.
 const PAGE_RECORDS: usize = 256;
 const PAGE_BYTES: usize = 256 << 10;
-/// Records read from the engine at once: few, as each may be long.
+/// The number of records in one engine scan. It is small because each record may be long.
 const SCAN_RECORDS: usize = 16;
 
-/// A store's registers: a record for each, a floor for each tree, and an index of those that hold no value. Whoever changes one
-/// by what it has read sees to it that nobody comes between.
+/// The registers of a store: one record for each register, a garbage collection watermark for each replica
+/// group, and an index of the registers that hold no value. The caller must serialize its read-modify-write
+/// sequences.
 ///
 /// # Errors
-/// Of all methods: see [`ReadError`] and [`WriteError`]. A record that is not what was written is `Corrupt`, and
-/// reading it marks its replica group as [damaged](Self::is_damaged).
+/// For all methods, see [`ReadError`] and [`WriteError`]. A record that fails its checksum is
+/// [`ReadError::Corrupt`], and reading it marks its replica group as [damaged](Self::is_damaged).
 #[derive(Debug)]
 pub struct RegisterStore {
     engine: Arc<dyn Engine>,
@@ -31,27 +34,27 @@ pub struct RegisterStore {
     damage: Arc<VoteDamage>,
 }
 
-/// Some of one tree's registers, in order.
+/// One page of the registers of a replica group, in key order.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RegisterPage<T> {
-    /// The sound ones.
+    /// The intact records.
     pub records: Vec<(RegisterKey, T)>,
-    /// Whether any were left out for being damaged.
+    /// True if corrupt records were left out, or if votes in the page's range may be lost.
     pub is_damaged: bool,
-    /// After which place the next page begins; `None` at the end.
+    /// The raw key after which the next page begins; `None` on the last page.
     pub next: Option<Bytes>,
 }
 
-/// Changes of registers that take effect together.
+/// A set of changes to registers that is applied atomically.
 #[derive(Debug, Default)]
 pub struct RegisterBatch {
     batch: WriteBatch,
-    /// For the journals.
+    /// The registers to add to the change logs.
     changed: Vec<RegisterKey>,
 }
 
 impl Store {
-    /// Its registers.
+    /// Returns a handle to the store's registers.
     #[must_use]
     pub fn registers(&self) -> RegisterStore {
         let inner = self.lock();
@@ -69,12 +72,13 @@ impl RegisterBatch {
         format::set(&mut self.batch, ColumnFamily::Registers, key.0.clone(), record);
     }
 
-    /// Notes since when a register holds no value, in milliseconds since 1970, or that this is no longer so.
+    /// Records the time since which a register has held no value, in milliseconds since 1970. `None` removes
+    /// this register tombstone.
     pub fn set_tombstone(&mut self, key: &RegisterKey, since_ms: Option<u64>) {
         format::set(&mut self.batch, ColumnFamily::RegisterTombstones, key.0.clone(), since_ms.as_ref());
     }
 
-    /// Notes for listings and watches that a register holds something else than before.
+    /// Records that a register's value has changed, for listings and watches.
     pub fn record_change(&mut self, key: &RegisterKey, had_value: bool, has_value: bool) {
         if !(had_value && has_value) {
             index::set_register(&mut self.batch, key, has_value);
@@ -82,7 +86,7 @@ impl RegisterBatch {
         self.changed.push(key.clone());
     }
 
-    /// Writes a tree's floor, or removes it.
+    /// Writes a replica group's garbage collection watermark, or removes it.
     pub fn set_gc_watermark(&mut self, group: TreeId, gc_watermark: Option<&impl Serialize>) {
         format::set(
             &mut self.batch,
@@ -94,17 +98,18 @@ impl RegisterBatch {
 }
 
 impl RegisterStore {
-    /// A register's record.
+    /// Reads a register's record.
     pub fn get<T: DeserializeOwned>(&self, key: &RegisterKey) -> Result<Option<T>, ReadError> {
         self.read(key.group(), &key.0)
     }
 
-    /// A tree's floor.
+    /// Reads a replica group's garbage collection watermark.
     pub fn gc_watermark<T: DeserializeOwned>(&self, group: TreeId) -> Result<Option<T>, ReadError> {
         self.read(group, &RegisterKey::prefix(group))
     }
 
-    /// Submits a batch. The commit resolves once it survives a loss of power, whatever durability the engine has.
+    /// Submits a batch. The commit resolves once the batch survives a power loss, regardless of the engine's
+    /// configured durability.
     pub fn commit(&self, RegisterBatch { batch, changed }: RegisterBatch) -> Result<Commit, WriteError> {
         if batch.changes().all(|(.., record)| record.is_none()) {
             admit_from_reserve(&*self.engine)?;
@@ -115,12 +120,13 @@ impl RegisterStore {
         Ok(self.change_logs.commit(batch.synced(), changed.iter().map(|key| (key.bucket(), key.key()))))
     }
 
-    /// Resolves once all commits so far have.
+    /// Returns a commit that resolves when all earlier commits have.
     pub fn barrier(&self) -> Commit {
         self.engine.commit(WriteBatch::default())
     }
 
-    /// The records of a tree beyond `after`, or its first.
+    /// Returns the page of a replica group's registers that starts after the raw key `after`, or the first
+    /// page.
     pub fn records<T: DeserializeOwned>(
         &self,
         group: TreeId,
@@ -129,8 +135,8 @@ impl RegisterStore {
         self.page(ColumnFamily::Registers, group, after)
     }
 
-    /// Like [`records`](Self::records), but the page ends where the integrity of the votes changes. The group's floor is
-    /// part of the first page's range.
+    /// Like [`records`](Self::records), but the page ends where the integrity of the votes changes. The
+    /// group's garbage collection watermark is part of the first page's range.
     pub fn votes<T: DeserializeOwned>(
         &self,
         group: TreeId,
@@ -165,12 +171,14 @@ impl RegisterStore {
         self.damage.clear(is_repaired);
     }
 
-    /// Likewise the registers that hold no value, and since when.
+    /// Returns a page of the registers that hold no value, each with the time since which it has held none,
+    /// in milliseconds since 1970. Paging works as in [`records`](Self::records).
     pub fn tombstones(&self, group: TreeId, after: Option<Bytes>) -> Result<RegisterPage<u64>, ReadError> {
         self.page(ColumnFamily::RegisterTombstones, group, after)
     }
 
-    /// The trees of which anything is here, found by leaping from one to the next.
+    /// The replica groups that have a register or a watermark on this node, found by seeking from each group
+    /// to the next.
     pub fn groups(&self) -> Result<Vec<TreeId>, ReadError> {
         let (mut groups, mut from) = (Vec::new(), [0; 3]);
         while let Some((raw_key, _)) = self.engine.scan(ColumnFamily::Registers, &from, None, 1)?.first()
@@ -183,8 +191,9 @@ impl RegisterStore {
         Ok(groups)
     }
 
-    /// Removes a page of a tree's registers beyond `after` and up to `until`, or only the damaged ones among them. Returns where to
-    /// go on.
+    /// Deletes one page of a replica group's registers, after the raw key `after` and up to `until`
+    /// inclusive. With `only_corrupt`, deletes only the corrupt records among them. Returns the key after
+    /// which the next call continues, if any.
     pub fn drop_page(
         &self,
         group: TreeId,

@@ -1,18 +1,24 @@
-//! Owns the replica's rules: how a write is named, what a merge may teach the clock and what it may not bring back. Runs
-//! under the store's lock. Refuses to wait for the disk.
+//! The write and merge rules of a replica: how a write gets its dot, which dots a merge adds to the replica
+//! clock, and which versions it rejects.
 //!
-//! A tree's **clock** covers a dot only if this replica holds the version, or has seen it overwritten. On that rests
-//! everything said of deletes, so the clock learns in three ways and no other:
+//! This code runs under the store's lock and never waits for a commit. Replica clocks are the server-wide
+//! clocks of Gonçalves, Almeida, Baquero and Fonte, *Concise Server-Wide Causality Management for Eventually
+//! Consistent Data Stores*, 2015, kept for each replica group.
 //!
-//! - a version that is written here adds its dot;
-//! - a state that arrives adds the dots of its *siblings*, those included that are dropped at once: they were seen
-//!   overwritten. Its context adds nothing. Coordinators round contexts up over dots of other keys, and clients bring
-//!   contexts from anywhere: neither says that this replica saw anything;
-//! - another replica's clock is added after an exchange that left no difference ([`StateExchange`](super::StateExchange)).
+//! A group's **replica clock** contains a dot only if this replica stores that version or has seen it
+//! superseded. The safety of deletes depends on this invariant, so the clock grows in only three ways:
 //!
-//! A dot that the clock covers and the key's state lacks was therefore overwritten or deleted, and is **not taken back**,
-//! whoever brings it and however late: a coordinator, a read repair, a hint, an exchange, a restored copy. So the record
-//! of a deleted key can be removed ([`Store::purge`](super::Store::purge)) and the key stays deleted.
+//! - A version that this replica coordinates adds its dot.
+//! - An incoming state adds the dots of its *siblings*, including those that are dropped immediately as
+//!   superseded. Its causal context adds nothing: coordinators round contexts up over the dots of other keys,
+//!   and clients bring contexts from any replica, so a context does not prove that this replica has seen a
+//!   version.
+//! - A peer's replica clock is merged after a complete exchange ([`StateExchange`](super::StateExchange)).
+//!
+//! A dot that the clock contains and the key's state lacks was therefore overwritten or deleted. Such a
+//! version is **never accepted again**, however late it arrives and from whichever source: a coordinator,
+//! read repair, a hint, an exchange or a restored backup. The record of a deleted key can therefore be purged
+//! ([`Store::purge`](super::Store::purge)), and the key stays deleted.
 
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
@@ -42,31 +48,33 @@ use std::sync::Arc;
 
 static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
 
+/// The mutable state of a `Store`, behind its lock.
 #[derive(Debug)]
 pub(super) struct StoreState {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) identity: StoreIdentity,
-    /// What was seen of each tree; one without a clock has seen nothing.
+    /// The replica clock of each group. A group without an entry has seen nothing.
     pub(super) clocks: GroupMap<DotSet>,
-    /// The actors of whom the disk may say more or less than a tree's clock: what was forgotten, or lost, since it was
-    /// stored.
+    /// For each group whose replica clock was reset since it was stored, the actors whose stored entries may
+    /// claim too much or too little.
     pub(super) stale_clock_actors: BTreeMap<TreeId, BTreeSet<Actor>>,
-    /// The dots of which the disk may say less than a tree's clock: of each actor all from some number on.
+    /// The dots that a group's stored clock may lack: for each actor, all dots from some sequence number on.
     pub(super) unsaved: GroupMap<DotSet>,
-    /// How often records of a tree were found bad, since the store was opened. An exchange that is under way then ends
-    /// ([`StateExchange`](super::StateExchange)).
+    /// The number of times that each group has lost records since the store was opened. A change aborts the
+    /// exchanges in progress ([`StateExchange`](super::StateExchange)).
     pub(super) loss_counts: BTreeMap<TreeId, u64>,
-    /// The copies that are complete, and for which epoch.
+    /// The epoch for which each fully synced group was synced.
     pub(super) synced_epochs: GroupMap<u64>,
     pub(super) forest: MerkleForest,
-    /// Dots the clocks learned lately, and from when on they count in comparisons: when what they stand for does.
+    /// The dots that each replica clock gained recently, with the time from which their versions count in
+    /// comparisons.
     pub(super) recent_dots: GroupMap<RecentDots>,
     pub(super) scrub_cursor: ScrubCursor,
     pub(super) tombstones: TombstoneIndex,
     pub(super) expiries: ExpirySchedule,
     pub(super) backlogs: HintBacklogs,
-    /// Records known to be bad, so that each is counted and reported once.
+    /// The records that are known to be corrupt, so that each is counted and reported once.
     pub(super) known_corrupt: BTreeSet<(ColumnFamily, Bytes)>,
     pub(super) counters: StoreCounters,
     /// See [`Store::last_corruption`](super::Store::last_corruption).
@@ -83,16 +91,16 @@ pub(super) struct StoreState {
     pub(super) cache: KeyCache,
     pub(super) rng: StdRng,
     pub(super) hlc: Option<Arc<dyn HlcSource>>,
-    /// The rule that a test takes away, to see that it is needed.
+    /// The rule that a test disables, to show that the rule is necessary.
     #[cfg(test)]
     pub(super) disabled_rule: Option<SafetyRule>,
 }
 
-/// What was read of a key before it is changed.
+/// The stored state of a key, read before the key is changed.
 #[derive(Debug, Default)]
 pub(super) struct LoadedState {
     pub(super) state: Option<KeyState>,
-    /// The element the key's tree accounts for.
+    /// The key's current entry hash in the Merkle tree.
     pub(super) entry_hash: Option<EntryHash>,
 }
 
@@ -132,13 +140,14 @@ impl StoreState {
         Ok(self.store_coordinated(key, &old, dot, [dot].into_iter().collect(), state))
     }
 
-    /// The name of the next version that this replica coordinates of a key.
+    /// The dot for the next version of `key` that this replica coordinates.
     pub(super) fn next_dot(&self, key: &StoreKey) -> Dot {
         let actor = self.identity.actor;
         Dot::new(actor, self.clock(self.group_of(key)).next_seq(actor))
     }
 
-    /// Stores a version that was named here, with the clock that names the next one.
+    /// Stores a version that this replica coordinated, in one batch with the replica clock from which the
+    /// next dot is derived.
     fn store_coordinated(
         &mut self,
         key: &StoreKey,
@@ -156,9 +165,9 @@ impl StoreState {
         StorePutResult { dot, context, state, commit }
     }
 
-    /// Takes in what another replica knows of a key. `peer_clock` is the clock it had when the exchange began in which it
-    /// said so, and empty outside of exchanges: a sibling of ours that it covers and that `incoming` lacks was overwritten
-    /// there, so it goes here too.
+    /// Merges another replica's state of a key. `peer_clock` is that replica's clock at the start of the
+    /// exchange, and is empty outside exchanges. A local sibling that `peer_clock` contains and `incoming`
+    /// lacks was superseded on the other replica, so it is dropped here too.
     pub(super) fn merge(
         &mut self,
         key: &StoreKey,
@@ -198,7 +207,8 @@ impl StoreState {
         let has_new_dots = !new_runs.is_empty();
         let future_timestamp =
             incoming.timestamp().filter(|&timestamp| has_new_dots && timestamp.is_ahead_of(max_plausible));
-        // What is written again is later than what arrives, whatever that says of its time.
+        // A rewritten version is newer than the incoming one, so the incoming write time is ignored, as is
+        // one from the future.
         let incoming_time_ms = if displaced.is_some() || is_ahead {
             0
         } else {
@@ -217,19 +227,20 @@ impl StoreState {
             }
             self.put_clock_for_removed(&mut batch, group, incoming, &state);
         }
-        // A state without siblings says nothing that the clock does not say: it is no record.
+        // A state without siblings adds nothing to the replica clock, so it is not stored.
         let kept = Some(&state).filter(|state| !state.siblings().is_empty());
         changed &= kept.is_some() || old.state.is_some();
         let change =
             if changed { self.classify_change(old.state.as_ref(), &state) } else { KeyStateChange::None };
-        // What was here before may itself not be durable yet. An empty batch waits for it.
+        // The existing state may not be durable yet, so even an empty batch is committed, as a barrier.
         let (commit, entry_hash) = if changed {
             self.write(key, &old, kept, batch)
         } else {
             (self.engine.commit(batch), old.entry_hash)
         };
         if has_new_dots {
-            // What was overwritten before it arrived counts, like what overwrote it, from then on.
+            // A version that arrives already superseded counts at the same cutoffs as the version that
+            // superseded it.
             let counts_from = self.forest.counts_from(key, entry_hash);
             self.record_recent_dots(group, counts_from.max(incoming_time_ms), seen.runs());
         }
@@ -239,7 +250,7 @@ impl StoreState {
         Ok(StoreMergeResult { change, state, reused_dots: report.reused_dots, future_timestamp, commit })
     }
 
-    /// What became of a state that is not what it was.
+    /// Classifies the change from `old` to `state`, which must differ.
     fn classify_change(&self, old: Option<&KeyState>, state: &KeyState) -> KeyStateChange {
         let old = old.map_or(&[][..], KeyState::siblings);
         if old == state.siblings() {
@@ -255,9 +266,10 @@ impl StoreState {
         }
     }
 
-    /// Accounts for a state that arrived after a younger version of its key: others had it for a while, so it is part of
-    /// comparisons at cuts between the two. It is all that they see of the key, so that until the younger version counts
-    /// the clock does not count what else is known of it: whoever is equal at such a cut may lack that.
+    /// Records a state that arrived after a newer version of its key. Other replicas held that state for a
+    /// while, so comparisons at cutoffs between the two versions use it. Such comparisons see nothing else of
+    /// the key. Until the newer version counts, the key's other dots are therefore excluded from the replica
+    /// clock at those cutoffs: a peer with an equal tree may lack them.
     fn record_late_state(
         &mut self,
         key: &StoreKey,
@@ -278,8 +290,8 @@ impl StoreState {
         self.record_recent_dots(self.group_of(key), counts_from, hidden.runs());
     }
 
-    /// What of an incoming state may be taken in, if that is not all of it: what the clock covers and our own state
-    /// lacks is over.
+    /// Removes from `incoming` the siblings that the replica clock contains and the local state lacks, which
+    /// are superseded. Returns `None` if there are no such siblings.
     fn without_superseded(
         &self,
         group: TreeId,
@@ -300,7 +312,7 @@ impl StoreState {
         Some(admitted)
     }
 
-    /// Adds another replica's clock. Sound after a whole exchange, and then only.
+    /// Merges a peer's replica clock. This is safe only after a complete exchange.
     pub(super) fn merge_clock(&mut self, group: TreeId, clock: &DotSet) -> Commit {
         let mut batch = WriteBatch::default();
         self.renew_actor_if_behind(group, clock);
@@ -309,15 +321,16 @@ impl StoreState {
         missing.subtract(ours);
         let new_runs = ours.union_new_runs(clock);
         self.put_clock(&mut batch, group, new_runs.iter().map(|dot| dot.actor));
-        // Nothing says when they were written; it was not after the other side vouched for them.
+        // The write times of these versions are unknown, but none is later than now.
         let now_ms = self.forest.now_ms().unwrap_or(0);
-        // Nor do they count before what overwrote them does.
+        // The dots must also not count before the versions that superseded them do.
         let newest_ms = self.recent_dots.get(group).map_or(0, RecentDots::newest_ms);
         self.record_recent_dots(group, newest_ms.max(now_ms), missing.runs());
         self.engine.commit(batch)
     }
 
-    /// Notes what the clock has learned, for comparisons at cuts before `written_at_ms`.
+    /// Records dots that the replica clock has gained, so that comparisons at cutoffs before `written_at_ms`
+    /// exclude them.
     fn record_recent_dots(
         &mut self,
         group: TreeId,
@@ -329,7 +342,7 @@ impl StoreState {
         }
     }
 
-    /// Tells the time: what was written long ago is no longer told apart.
+    /// Sets the wall time, and forgets the recent dots that now count at every cutoff.
     pub(super) fn advance_time(&mut self, now_ms: u64) {
         self.forest.advance_time(now_ms);
         for (_, recent_dots) in self.recent_dots.iter_mut() {
@@ -337,7 +350,7 @@ impl StoreState {
         }
     }
 
-    /// The dots of a tree's clock that do not count at a cut.
+    /// The dots of a group's replica clock that do not count at a cutoff.
     pub(super) fn recent_dots_at(&self, group: TreeId, cutoff: Cutoff) -> DotSet {
         self.recent_dots
             .get(group)
@@ -346,8 +359,9 @@ impl StoreState {
             .unwrap_or_default()
     }
 
-    /// Queues what the clock has learned, of these actors: a write costs the same whatever number of actors there ever
-    /// were. If the clock has forgotten any since it was stored, it is stored anew.
+    /// Adds the replica clock entries of the actors `changed_actors` to `batch`. Only those entries are
+    /// written, so the cost of a write does not depend on the number of actors. If the clock was reset since
+    /// it was stored, all its entries are rewritten.
     pub(super) fn put_clock(
         &mut self,
         batch: &mut WriteBatch,
@@ -370,11 +384,13 @@ impl StoreState {
         }
     }
 
-    /// Queues what is not stored yet of the clocks of those whose versions `before` had and `after` has not.
+    /// Adds to `batch` the unsaved replica clock entries of the actors whose versions are in `before` but not
+    /// in `after`.
     ///
-    /// The stored clock may lag behind what is held, which the next start learns from the records
-    /// ([`checkpoint`](super::checkpoint)), and not behind what is gone. So a disk that is filled with versions of many writers
-    /// does not write all their clocks, full of gaps until the last, with each of them.
+    /// The stored clock may lack versions that are stored, because the next start recovers those from the
+    /// records ([`checkpoint`](super::checkpoint)). It must not lack versions that were removed. A node that
+    /// is streamed the versions of many actors thus avoids writing their clock entries, which are full of
+    /// gaps until the end, with every version.
     fn put_clock_for_removed(
         &mut self,
         batch: &mut WriteBatch,
@@ -391,7 +407,7 @@ impl StoreState {
         }
     }
 
-    /// What is stored of a key, from memory if it is hot.
+    /// Loads the stored state of a key, from the key cache if possible.
     pub(super) fn load(&mut self, key: &StoreKey) -> Result<LoadedState, ReadError> {
         if let Some(cached) = self.cache.get(key) {
             return Ok(LoadedState { state: Some(cached.state()), entry_hash: Some(cached.entry_hash) });
@@ -407,7 +423,7 @@ impl StoreState {
         }
     }
 
-    /// A record and what it carries; a bad one is counted and reported.
+    /// Reads and decodes a record. A corrupt record is counted and reported.
     pub(super) fn read<T: serde::de::DeserializeOwned>(
         &mut self,
         family: ColumnFamily,
@@ -430,9 +446,10 @@ impl StoreState {
         }
     }
 
-    /// Begins the clock of a tree anew. What is stored of it goes with the next write of it.
+    /// Resets a group's replica clock. The stored entries are replaced by the next write of the clock.
     pub(super) fn reset_clock(&mut self, group: TreeId) {
-        // Otherwise it would equal another at an earlier cut, and be taught a clock for what it no longer holds.
+        // Otherwise the tree could equal a peer's at an earlier cutoff, and this replica would merge a clock
+        // for versions that it no longer stores.
         if self.obeys(SafetyRule::ResetClearsHistory) {
             self.forest.clear_history(group);
         }
@@ -441,8 +458,9 @@ impl StoreState {
         }
     }
 
-    /// Draws a new actor if anyone knows more of the present one than this replica does: then versions were forgotten
-    /// in this very life, and their dots must not be given again. From then on the old actor's are a stranger's.
+    /// Generates a new actor if `incoming` has a higher dot of the current actor than the replica clock has.
+    /// In that case this generation has lost some of its own writes, whose dots must not be issued again. The
+    /// old actor is then treated like that of any other node.
     pub(super) fn renew_actor_if_behind(&mut self, group: TreeId, incoming: &DotSet) {
         let actor = self.identity.actor;
         if incoming.highest(actor) > self.clock(group).highest(actor) {
@@ -450,7 +468,7 @@ impl StoreState {
         }
     }
 
-    /// Takes an actor that neither this store nor `incoming` has heard of.
+    /// Switches to a new actor that occurs neither in this store's replica clocks nor in `incoming`.
     pub(super) fn renew_actor(&mut self, incoming: &DotSet) {
         let actor = self.identity.actor;
         while self.identity.actor == actor || incoming.highest(self.identity.actor) > 0 {
@@ -461,7 +479,7 @@ impl StoreState {
         tracing::info!(%actor, drawn = %new_actor, "this store has forgotten writes of its own; it takes a new actor");
     }
 
-    /// Draws an actor that this store has not heard of.
+    /// Generates a random actor that occurs in none of this store's replica clocks.
     pub(super) fn generate_actor(&mut self) -> Actor {
         loop {
             let new_actor = Actor(self.rng.next_u64());
@@ -471,8 +489,9 @@ impl StoreState {
         }
     }
 
-    /// Writes a key's new state, or removes its record, and what follows from it; returns the key's element from now on.
-    /// Nothing here can fail: the engine has admitted the batch.
+    /// Writes a key's new state, or deletes its record, and updates the key cache, the Merkle tree and the
+    /// indexes. Returns the commit and the key's new entry hash. This cannot fail, because the engine has
+    /// already admitted the write.
     pub(super) fn write(
         &mut self,
         key: &StoreKey,
@@ -509,7 +528,8 @@ impl StoreState {
         if self.change_logs.head(key.bucket).is_some() {
             self.expiries.update(key, old.state.as_ref(), state);
         }
-        // Nobody waits for the time of a stamp that is from too far ahead.
+        // A version with a timestamp from the future counts at all cutoffs, so that anti-entropy does not
+        // wait for that time.
         let is_ahead = state
             .and_then(KeyState::timestamp)
             .is_some_and(|timestamp| timestamp.is_ahead_of(self.max_plausible_timestamp()));
@@ -520,7 +540,7 @@ impl StoreState {
         (commit, entry_hash)
     }
 
-    /// Makes a leaf of the tree say what the records say.
+    /// Rebuilds a Merkle leaf from the stored records, and logs a failure.
     pub(super) fn rebuild_leaf_or_warn(&mut self, group: TreeId, leaf: chinwag_merkle::PrefixInterval) {
         if let Err(error) = self.rebuild_leaf(group, leaf) {
             tracing::warn!(%error, "a leaf could not be read; it is asked for again at its next write");
@@ -541,7 +561,7 @@ impl StoreState {
     }
 }
 
-/// What there is at a place.
+/// The result of reading one record.
 pub(super) enum RecordLookup<T> {
     Missing,
     Corrupt,

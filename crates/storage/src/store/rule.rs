@@ -1,36 +1,40 @@
-//! Owns the names of a replica's safety rules. Outside tests all of them hold, and asking costs nothing.
+//! The replica's safety rules, named so that tests can disable them. Outside tests all rules apply, and
+//! checking one costs nothing.
 
 use super::replica::StoreState;
 
-/// The rules that keep a deleted key deleted and everything else alive. Tests take one away and see what happens.
+/// The rules that keep deleted keys deleted and all other data alive. Tests disable one at a time to show
+/// that it is necessary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SafetyRule {
-    /// What the clock covers and the state lacks is refused.
+    /// A version that the replica clock contains and the key's state lacks is rejected.
     RejectSuperseded,
-    /// Only siblings that arrive teach the clock, and no context does.
+    /// Only incoming siblings add dots to the replica clock; causal contexts do not.
     ClockFromSiblingsOnly,
-    /// A tombstone is removed once all owners are known to have seen all of its context.
+    /// A tombstone is purged only when all replicas are known to have seen its whole context.
     PurgeOnlyWhenSeenByAll,
-    /// Clocks are merged after whole exchanges only.
+    /// Replica clocks are merged only after a complete exchange.
     MergeClocksOnlyWhenComplete,
-    /// Of a clock that was compared at a cut, what is younger is not merged.
+    /// After a comparison at a cutoff, the dots that are newer than the cutoff are not merged.
     MergeClocksAtCutoff,
-    /// Who still holds what the other side of an exchange has seen the end of drops it.
+    /// In an exchange, a replica drops the versions that its peer has seen superseded.
     DropSupersededByPeer,
-    /// The clock of a partition that lost a record is made anew.
+    /// The replica clock of a group that lost a record is rebuilt.
     RebuildClockAfterLoss,
-    /// What the stored clock lacks is held: whose versions go, their clock is stored with that.
+    /// The stored clock lacks only dots of stored versions: removing a version also stores its actor's clock
+    /// entry.
     StoreClockOnRemoval,
-    /// Every life of a directory has an actor of its own.
+    /// Every generation of a data directory has its own actor.
     #[cfg(test)]
     ActorPerGeneration,
-    /// A tree that is dropped loses its clock before its records.
+    /// Dropping a replica group clears its replica clock before its records.
     DropClockFirst,
-    /// Exchanges over it end.
+    /// Dropping a replica group aborts its exchanges.
     DropAbortsExchanges,
-    /// Its next dots are a new actor's.
+    /// After a replica group is dropped, new dots come from a new actor.
     DropRenewsActor,
-    /// It no longer shows at earlier cuts what it held then.
+    /// Resetting a replica clock clears the Merkle tree's history, so that earlier cutoffs no longer show the
+    /// lost records.
     ResetClearsHistory,
 }
 

@@ -1,4 +1,4 @@
-//! Owns reading many records in order: page by page, bad records apart. Refuses to hold more than a page.
+//! Paged scans over the store's records. Corrupt records are reported and skipped.
 
 use super::Store;
 use super::replica::StoreState;
@@ -14,22 +14,23 @@ use chinwag_merkle::{
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// Records read from the engine at once.
+/// The number of records in one engine scan.
 const PAGE_RECORDS: usize = 32;
-/// Bytes of key states after which a page ends, however few they are.
+/// A page ends once its key states take this many bytes, however few they are.
 pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Some of the store's keys, and where to go on.
+/// One page of keys with their states.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StatePage {
-    /// Keys and what this replica knows of them: as many as were asked for, or as fit 4 MiB, one at least.
+    /// The keys and their states. A page ends at the requested limit or at about 4 MiB, but has at least one
+    /// key if any is left.
     pub states: Vec<(StoreKey, Arc<KeyState>)>,
-    /// The last of them, to be handed back for the next page; `None` if there are no more.
+    /// The last key of this page, to pass as `after` for the next page; `None` on the last page.
     pub next: Option<StoreKey>,
 }
 
 impl StatePage {
-    /// The bytes of its keys and values.
+    /// The total size of the page's keys and values, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let values =
@@ -39,7 +40,8 @@ impl StatePage {
 }
 
 impl Store {
-    /// Every key in order of bucket, position and key, beyond `after` or from the start, up to `limit`.
+    /// Returns up to `limit` keys in order of bucket, ring position and key, starting after the key `after`,
+    /// or at the first key.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -50,8 +52,9 @@ impl Store {
         Ok(page.finish())
     }
 
-    /// Every key of a tree at one of `positions`, which must ascend, in order of position, bucket and key, beyond
-    /// `after` or from the start, up to `limit`. Paged because any number of keys may share a position.
+    /// Returns up to `limit` keys of a replica group at `positions`, which must be in ascending order. Keys
+    /// are in order of position, bucket and key, starting after the key `after`, or at the first key. The
+    /// result is paged because any number of keys may share a position.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -81,8 +84,8 @@ impl Store {
         Ok(page.finish())
     }
 
-    /// How many keys share a position of a tree, if they are more than one of its leaves takes: the tree knows of them no
-    /// more than their sum. 0 where it tells keys apart.
+    /// The number of keys that collide at one ring position, if they exceed the capacity of a Merkle leaf.
+    /// The tree then has only their combined digest. Returns 0 if the tree can tell the keys apart.
     #[must_use]
     pub fn collision_count(&self, group: TreeId, position: u128) -> u64 {
         let leaf = self.lock().forest.with_tree(group, |tree| tree.leaf_index().leaf_at(position)).flatten();
@@ -90,7 +93,7 @@ impl Store {
         leaf.filter(is_oversized).map_or(0, |leaf| leaf.digest.count)
     }
 
-    /// What a tree makes of a key's state.
+    /// The Merkle entry hash of `key` with `state`.
     #[must_use]
     pub fn entry_hash(&self, key: &StoreKey, state: &KeyState) -> EntryHash {
         let raw_key = format::state_key(key);
@@ -101,7 +104,8 @@ impl Store {
         )
     }
 
-    /// What is held of the next of `keys`: of as many as `limit`, or as fit 4 MiB, one at least.
+    /// Returns the stored states of the next of `keys`: up to `limit` states or about 4 MiB, but at least one
+    /// if any is left.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -121,7 +125,8 @@ impl Store {
         Ok(page.finish())
     }
 
-    /// Every key of a tree, in order of bucket, position and key, beyond `after` or from the start, up to `limit`.
+    /// Returns up to `limit` keys of a replica group in order of bucket, ring position and key, starting
+    /// after the key `after`, or at the first key.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -151,8 +156,8 @@ impl Store {
         Ok(page.finish())
     }
 
-    /// What a tree saw at a cut of every key of its own in `interval`, in order of position: for exchanges. Bad records
-    /// are reported and left out.
+    /// Returns the Merkle entries of a replica group in `interval` as of a cutoff, in order of position, for
+    /// an exchange. Corrupt records are reported and skipped.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -175,8 +180,9 @@ impl Store {
         Ok(found.unwrap_or_default())
     }
 
-    /// The trees that do not say what the records say, of those that are [mended](Self::mend): none, unless something is
-    /// broken. Reads every record, one tree at a time; for instruments.
+    /// Returns the replica groups whose Merkle trees do not match their records, which indicates a bug or
+    /// corruption. Groups whose dirty leaves are not yet [rebuilt](Self::mend) are skipped. Reads every
+    /// record, one group at a time; intended for tests and experiments.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -184,7 +190,7 @@ impl Store {
         let mut mismatched = Vec::new();
         let groups = self.lock().forest.layout().groups();
         for group in groups {
-            // Held for the whole tree, so that no write comes between it and its records.
+            // The lock is held for the whole group, so that no write separates the tree from its records.
             let inner = self.lock();
             let StoreState { engine, forest, .. } = &*inner;
             if !forest.is_clean(group) {
@@ -204,7 +210,8 @@ impl Store {
     }
 }
 
-/// Whether every leaf of a tree, and its total, is the sum of its records, which are in order of position.
+/// True if the digest of every leaf, and the root digest, matches `records`, which must be in order of
+/// position.
 fn digests_match(leaf_index: &LeafIndex, records: &[TreeEntry]) -> bool {
     let digest_of = |entries: &[TreeEntry]| entries.iter().map(|entry| entry.entry_hash).collect::<Digest>();
     let within = |leaf: PrefixInterval| {
@@ -216,12 +223,12 @@ fn digests_match(leaf_index: &LeafIndex, records: &[TreeEntry]) -> bool {
         && leaf_index.leaves().all(|leaf| leaf.digest == digest_of(within(leaf.interval)))
 }
 
-/// A page that is being filled.
+/// Builds a `StatePage`.
 pub(super) struct StatePageBuilder {
     states: Vec<(StoreKey, Arc<KeyState>)>,
     limit: usize,
     bytes: usize,
-    /// True once a state was met that no longer fits.
+    /// True once a state was found that does not fit, so that another page follows.
     full: bool,
 }
 
@@ -230,8 +237,8 @@ impl StatePageBuilder {
         Self { states: Vec::new(), limit: limit.max(1), bytes: 0, full: false }
     }
 
-    /// Adds what `read` makes of the records from `from` on and below `to`, until the page is full. Bad records are
-    /// reported and left out.
+    /// Decodes the records from `from` (inclusive) to `to` (exclusive) with `read`, and adds them until the
+    /// page is full. Corrupt records are reported and skipped.
     pub(super) fn fill(
         &mut self,
         inner: &mut StoreState,
@@ -268,8 +275,8 @@ impl StatePageBuilder {
     }
 }
 
-/// What a tree sees of every sound record in `interval`. Bad records are no entries, so that other replicas, seeing
-/// the difference, fill them in.
+/// The Merkle entries of all intact records in `interval`. A corrupt record has no entry, so other replicas
+/// see a difference and repair it.
 pub(super) fn entries(
     engine: &dyn Engine,
     tree_key: &TreeKey,
@@ -296,23 +303,23 @@ pub(super) fn entries(
     Ok(entries)
 }
 
-/// The element of a key's record.
+/// The Merkle entry hash of a key's record.
 pub(super) fn entry_hash_of(tree_key: &TreeKey, key: &[u8], record: &[u8]) -> EntryHash {
     entry_hash(tree_key, key, format::body(record))
 }
 
-/// The key and state of a record in `ColumnFamily::Keys`.
+/// Decodes the key and the state of a record in `ColumnFamily::Keys`.
 pub(super) fn read_state(key: &Bytes, record: &Bytes) -> Result<(StoreKey, KeyState), RecordError> {
     let state = format::decode_record(ColumnFamily::Keys, key, record)?;
     let key = format::parse_state_key(key).ok_or(RecordError::Truncated)?;
     Ok((key, state))
 }
 
-/// Records of a table in order, read a page at a time.
+/// A cursor over the records of a column family, which reads them one page at a time.
 pub(super) struct RecordCursor {
     family: ColumnFamily,
     page: std::vec::IntoIter<(Bytes, Bytes)>,
-    /// Where the next page starts; `None` if there is none.
+    /// The first key of the next page; `None` after the last page.
     from: Option<Bytes>,
     to: Option<Bytes>,
 }

@@ -1,5 +1,7 @@
-//! Owns what the records of a directory bind it to. Refuses to bind a directory to what was merely noted in it: that
-//! happens at every start, also at one that its cluster refuses.
+//! The cluster and bucket settings that a data directory's records depend on.
+//!
+//! Metadata alone fixes no settings, because it is written at every start, even at one that the cluster
+//! rejects.
 
 use std::collections::BTreeSet;
 
@@ -9,18 +11,19 @@ use crate::format;
 use crate::key::BucketId;
 use bytes::Bytes;
 
-/// What a directory can no longer be started without, because records were made for it.
+/// The settings that can no longer change, because a data directory has records that were written under them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredLayout {
-    /// Whether there is any record at all: of a key, a hint or a clock. They were made for the cluster's partitioner, its
-    /// partitions and its N.
+    /// True if any record other than metadata exists. Such records depend on the cluster's partitioner,
+    /// partition count and replication factor.
     pub has_records: bool,
-    /// The buckets of which there are keys or hints. They were made for the buckets' kinds and Ns.
+    /// The buckets that have keys or hints. Those records depend on each bucket's kind and replication
+    /// factor.
     pub buckets_in_use: BTreeSet<BucketId>,
 }
 
 impl Store {
-    /// What the records that are here bind this directory to.
+    /// Returns the settings that the stored records depend on.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -41,7 +44,7 @@ impl StoredLayout {
     }
 }
 
-/// The buckets that hold a key, found by leaping from one to the next.
+/// The buckets that have a key, found by seeking from each bucket to the next.
 pub(super) fn buckets_of_keys(engine: &dyn Engine) -> Result<Vec<BucketId>, ReadError> {
     let mut buckets = Vec::new();
     let mut from = Some(Bytes::new());
@@ -55,7 +58,7 @@ pub(super) fn buckets_of_keys(engine: &dyn Engine) -> Result<Vec<BucketId>, Read
     Ok(buckets)
 }
 
-/// The buckets of the hints, found likewise for each target.
+/// The buckets that have a hint, found by seeking from each target and bucket to the next.
 fn buckets_of_hints(engine: &dyn Engine) -> Result<Vec<BucketId>, ReadError> {
     let mut buckets = Vec::new();
     let mut from = Some(Bytes::new());

@@ -1,4 +1,4 @@
-//! The store's promises, on every engine where the engine matters.
+//! Tests of the store's guarantees, on every engine where the engine matters, and their shared helpers.
 
 mod buckets;
 mod checkpoint;
@@ -26,7 +26,7 @@ use chinwag_merkle::{Cutoff, LeafIndex, TreeKey};
 use std::cell::RefCell;
 use tempfile::TempDir;
 
-/// One data directory, on a disk or in memory, that outlives the stores opened on it.
+/// A data directory, on disk or in memory, that outlives the stores opened on it.
 enum TestDirectory {
     Memory(RefCell<Arc<MemoryEngine>>),
     Disk(TempDir),
@@ -41,7 +41,7 @@ impl TestDirectory {
         [Self::memory(), Self::Disk(TempDir::new().unwrap())]
     }
 
-    /// Opens the directory after whoever had it open is gone.
+    /// Opens an engine on the directory. The previous store must no longer be in use.
     fn engine(&self) -> Arc<dyn Engine> {
         match self {
             Self::Memory(engine) => {
@@ -70,17 +70,17 @@ fn memory_store() -> Store {
     TestDirectory::memory().store()
 }
 
-/// Another member's store.
+/// The store of another node.
 fn other_store(seed: u64) -> Store {
     Store::open(Arc::new(MemoryEngine::new()), &StoreOptions { seed, ..options() }).unwrap()
 }
 
-/// Scans whatever is in doubt since the start.
+/// Rebuilds all dirty Merkle leaves.
 fn rebuild_all_leaves(store: &Store) {
     assert!(!store.rebuild_dirty_leaves(usize::MAX).unwrap());
 }
 
-/// Reads every record, as a member does again and again.
+/// Runs the scrubber over every record, as a running node does continually.
 fn scrub_all(store: &Store) {
     rebuild_all_leaves(store);
     let passes = store.scrub_stats().passes;
@@ -93,12 +93,12 @@ fn key(name: &'static str) -> StoreKey {
     StoreKey::new(BucketId::DEFAULT, 7, name)
 }
 
-/// Of a partition and the N that these keys have.
+/// The replica group of `partition` with the default replication factor.
 const fn group(partition: u16) -> TreeId {
     TreeId { partition, n: 3 }
 }
 
-/// Some time.
+/// An arbitrary wall time, in milliseconds since 1970.
 const NOW_MS: u64 = 1_700_000_000_000;
 
 fn value(text: &'static str) -> Content {
@@ -113,13 +113,13 @@ fn put(store: &Store, key: &StoreKey, seen: &DotSet, text: &'static str) -> Stor
     store.put(key, seen, value(text), NOW_MS).unwrap()
 }
 
-/// Teaches a store another's clock, as a clean exchange would.
+/// Merges a peer's replica clock into `store`, as a complete exchange would.
 fn merge_peer_clock(store: &Store, group: TreeId, clock: &DotSet) {
     store.lock().merge_clock(group, clock).wait().unwrap();
 }
 
 impl Store {
-    /// Shows a tree's sums.
+    /// Calls `read` with the leaf index of a group's Merkle tree.
     fn with_leaf_index<T>(&self, group: TreeId, read: impl FnOnce(&LeafIndex) -> T) -> Option<T> {
         self.lock().forest.with_tree(group, |tree| read(tree.leaf_index()))
     }
@@ -257,7 +257,7 @@ fn one_dot_with_two_contents_is_counted_and_kept() {
     let store = memory_store();
     let written = put(&store, &key("k"), &no_context(), "1");
     let twin = {
-        // The same directory, copied and used twice.
+        // A copy of the same data directory, used in parallel with the original.
         let store = memory_store();
         put(&store, &key("k"), &no_context(), "another")
     };
@@ -310,7 +310,7 @@ fn oversized_state_leaves_no_stale_cache_entry() {
     assert_eq!(stored(&store, &key("k")), [value("small again")]);
 }
 
-/// A sibling with a dot of its own, as another member's store would have made it.
+/// A state with one sibling, as another node's store would have written it.
 fn foreign_state(actor: u64, seq: u64, text: &'static str) -> KeyState {
     let mut state = KeyState::default();
     state.put(&no_context(), Dot::new(Actor(actor), seq), value(text), NOW_MS);
@@ -334,7 +334,7 @@ fn idle_store_releases_memory_in_steps_without_losing_data() {
     assert!((1..=full - RELEASE_STEP_BYTES).contains(&cached()));
     store.release_memory();
     assert_eq!(cached(), 0);
-    // Resolves after the writer has seen that it is asked to hand over.
+    // This commit resolves after the writer has seen the flush request.
     store.put_metadata("after", b"").unwrap().wait().unwrap();
     assert!(engine.memtable_bytes() < 1 << 20, "what was written lately goes too");
 

@@ -1,30 +1,37 @@
-//! Owns the end of deleted and expired keys: which there are, what the other replicas are known to have seen, and when a
-//! record may be removed. Refuses to know who the owners of a tree are; the caller names them.
+//! Tombstone garbage collection: tracks deleted and expired keys, and purges their records once every replica
+//! has seen the delete.
 //!
-//! # Why a removed tombstone brings nothing back
+//! The caller names the replicas of each group. The method follows Gonçalves, Almeida, Baquero and Fonte,
+//! *Concise Server-Wide Causality Management for Eventually Consistent Data Stores*, 2015.
 //!
-//! A deleted key's record is all tombstones, and its context covers every version of the key that they replaced. It is
-//! removed once the clocks of this replica and of every owner are known to include that whole context. From then on each
-//! of them refuses each of those versions (`store::replica`), wherever one turns up: in a late hint, with a member that
-//! was away, with one that no longer owns the key, in a copy restored from long ago. Whoever still holds one learns in
-//! its next exchange with any of them that it is over ([`StateExchange`](super::StateExchange)), and holds it no more. To bring a version
-//! back, all clocks that cover it would have to be lost before any of them was taught to a replica that began anew: as
-//! many disks as there are owners, at once.
+//! # Why a purge cannot resurrect a value
 //!
-//! No time is waited for, so no member can be away for too long; an owner that is away keeps the record.
+//! The record of a deleted key holds only tombstones, and its causal context contains every version that they
+//! superseded. The record is purged once the replica clocks of this node and of every other replica are known
+//! to include that whole context. From then on each of these replicas rejects each of those versions
+//! (`store::replica`), wherever it comes from: a late hint, a node that was down, a former replica, or an old
+//! backup. A node that still holds such a version drops it in its next exchange with any of the replicas
+//! ([`StateExchange`](super::StateExchange)). To resurrect a version, all clocks that contain it would have
+//! to be lost before any was merged into a replacement replica: the disks of all replicas would have to fail
+//! at once.
 //!
-//! That the *whole* context is asked for is more than would do: coordinators round contexts up over dots of other keys.
-//! Clocks become dense with clean exchanges, so rounding delays and does not prevent, with one exception. A version that
-//! reached nobody before its only disk was lost leaves a dot that no clock will ever cover, and deleted keys whose
-//! contexts reach over it keep their tombstones. That is the safe side: a hint or a copy may still hold that version.
-//! The record is removed all the same if an owner that knows more has removed it.
+//! There is no grace period, so no node can be down for too long. While a replica is down, the record is
+//! kept.
 //!
-//! An expired version is no different: it is in the record and in the tree until the record goes, and goes by the same
-//! proof. Replicas whose clocks differ therefore hold the same until one of them has removed it, and then the others learn
-//! from its clock that it is over; none ever takes it back.
+//! Requiring the *whole* context is stricter than necessary, because coordinators round contexts up over the
+//! dots of other keys. Complete exchanges close the gaps in replica clocks, so rounding only delays a purge,
+//! with one exception. A version that reached no other replica before its only disk was lost leaves a dot
+//! that no clock will ever contain, and deleted keys whose contexts include that dot keep their tombstones.
+//! That is the safe choice, because a hint or a backup may still hold the version. Such a record is still
+//! removed if a replica that has seen more has purged it.
 //!
-//! Only [`purge`](super::Store::purge) and exchanges remove records. What is known of others is in memory alone and
-//! learned again after a restart.
+//! An expired version is treated like a tombstone: it stays in the record and in the Merkle tree until the
+//! record is purged under the same condition. Replicas whose wall clocks differ therefore hold the same state
+//! until one of them purges it. The others then learn from its replica clock that the version is gone, and
+//! none accepts it again.
+//!
+//! Only [`purge`](super::Store::purge) and exchanges remove such records. The peers' clocks are kept only in
+//! memory, and are learned again after a restart.
 
 use super::replica::StoreState;
 use super::rule::SafetyRule;
@@ -36,45 +43,48 @@ use chinwag_merkle::TreeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Keys that one call of [`Store::purge`] looks at.
+/// The most keys that one call of [`Store::purge`] examines.
 const PURGE_KEYS_MAX: usize = 256;
 
-/// One life of a member: what a process that was started again no longer is.
+/// A node and one of its generations. Each restart of a node begins a new generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeGeneration {
-    /// Which member, by the number the caller knows it by.
+    /// The node, identified by a number that the caller chooses.
     pub node: u64,
-    /// Which of its lives.
+    /// The node's generation.
     pub generation: u64,
 }
 
-/// What a purge did.
+/// The result of [`Store::purge`].
 #[derive(Debug)]
 pub struct PurgeResult {
-    /// Records removed.
+    /// The number of records that were purged.
     pub keys: u64,
-    /// True if not every such key of the tree was looked at: call again.
+    /// True if the group has more keys to examine, so that the caller should call again.
     pub more: bool,
     /// Resolves when the removals are durable.
     pub commit: Commit,
 }
 
 impl Store {
-    /// How many keys are deleted, or were found expired, and still have a record.
+    /// The number of keys that are deleted, or were found expired, and still have a record.
     #[must_use]
     pub fn tombstones(&self) -> u64 {
         self.lock().tombstones.count()
     }
 
-    /// The trees that hold a key which is deleted, or expired at `now_ms` (milliseconds of wall time since 1970), in order.
+    /// The replica groups, in order, that have a key which is deleted or has expired by `now_ms`, the wall
+    /// time in milliseconds since 1970.
     #[must_use]
     pub fn groups_with_tombstones(&self, now_ms: u64) -> Vec<TreeId> {
         self.lock().tombstones.groups_with_dead_keys(now_ms)
     }
 
-    /// Notes what another replica has seen of a tree, in place of what was known of it, and takes a new actor if it
-    /// has seen more of this store than this store has. To be called with every clock that is heard, before the next
-    /// put; a clock from a life that is over must not be.
+    /// Records a peer's replica clock for a group, replacing the one recorded before. Generates a new actor
+    /// if the peer has seen more of this store's writes than the store has.
+    ///
+    /// Call this with every clock that is received, before the next put, but never with a clock from an
+    /// earlier generation of the peer.
     pub fn record_peer_clock(&self, group: TreeId, peer: NodeGeneration, clock: &DotSet) {
         let mut inner = self.lock();
         inner.renew_actor_if_behind(group, clock);
@@ -86,14 +96,17 @@ impl Store {
         }
     }
 
-    /// Removes the records of keys that are deleted, or expired at `now_ms`, and that this replica and all `peers`, the
-    /// tree's owners as they live now, are known to have seen the end of, if they `may_purge` otherwise. Looks at 256 keys at most.
+    /// Runs one step of tombstone garbage collection, which examines at most 256 keys of a replica group.
     ///
-    /// What one replica removes is over for all: `now_ms`, in milliseconds of wall time since 1970, lags behind the clock by
-    /// what clocks may differ.
+    /// Purges the record of a key that is deleted or has expired by `now_ms`, if `may_purge` returns true for
+    /// its state and if the replica clocks of this store and of all `peers` include its causal context.
+    /// `peers` are the group's other replicas, in their current generations.
+    ///
+    /// A purge on one replica takes effect on all. `now_ms`, in milliseconds since 1970, must therefore lag
+    /// behind the wall clock by the maximum clock skew.
     ///
     /// # Errors
-    /// See [`WriteError`]; nothing was removed.
+    /// See [`WriteError`].
     pub fn purge(
         &self,
         group: TreeId,
@@ -123,13 +136,13 @@ impl StoreState {
         purged.more = more;
         for key in keys {
             let old = self.load(&key)?;
-            // A key of which nothing can be read is nobody's to remove.
+            // A key without a readable record has nothing to purge.
             let Some(state) = old.state.as_ref() else { continue };
             let has_seen_all = |clock: &DotSet| clock.includes(state.context());
             let is_purgeable =
                 has_seen_all(self.clock(group)) && peer_clocks.iter().all(has_seen_all) && may_purge(state);
             if state.dead_since_ms().is_none_or(|end| end > now_ms) {
-                // It stood here for a record that rotted since.
+                // The index entry was for a record that has since been found corrupt and replaced.
                 self.tombstones.update(group, &key, None, Some(state));
             } else if is_purgeable || !self.obeys(SafetyRule::PurgeOnlyWhenSeenByAll) {
                 (purged.commit, _) = self.write(&key, &old, None, WriteBatch::default());
@@ -140,25 +153,26 @@ impl StoreState {
     }
 }
 
-/// The deleted and expiring keys of each tree that has any: as many entries as there are such keys, about a hundred bytes
-/// each.
+/// An in-memory index of the deleted and expiring keys of each replica group. Each such key takes about a
+/// hundred bytes.
 #[derive(Debug, Default)]
 pub(super) struct TombstoneIndex(BTreeMap<TreeId, PartitionTombstones>);
 
 #[derive(Debug, Default)]
 struct PartitionTombstones {
-    /// Those that are over.
+    /// The keys that are deleted or have expired.
     keys: BTreeSet<StoreKey>,
-    /// Those that will be, and when.
+    /// The keys that will expire, each with its expiry time in milliseconds since 1970.
     expiring: BTreeSet<(u64, StoreKey)>,
-    /// What other members were last heard to have seen, and in which of their lives.
+    /// The last replica clock received from each peer, with the peer's generation at that time.
     peer_clocks: BTreeMap<u64, (u64, DotSet)>,
-    /// Where the last purge stopped looking.
+    /// The last key that the previous purge examined.
     cursor: Option<StoreKey>,
 }
 
 impl TombstoneIndex {
-    /// Accounts for what a key's record said before and says now, as far as there was and is one.
+    /// Updates the index for a key whose state changed from `before` to `after`. `None` means that the key
+    /// has no record.
     pub(super) fn update(
         &mut self,
         group: TreeId,
@@ -189,7 +203,7 @@ impl TombstoneIndex {
         }
     }
 
-    /// The trees in which a key is over at `now_ms`.
+    /// The replica groups that have a key which is deleted or has expired by `now_ms`.
     fn groups_with_dead_keys(&mut self, now_ms: u64) -> Vec<TreeId> {
         let groups = self
             .0
@@ -204,7 +218,7 @@ impl TombstoneIndex {
 }
 
 impl PartitionTombstones {
-    /// Takes up the keys that are over at `now_ms`; true if there are any, of these or of before.
+    /// Moves the keys that have expired by `now_ms` to `keys`. Returns true if `keys` is not empty.
     fn collect_expired(&mut self, now_ms: u64) -> bool {
         while self.expiring.first().is_some_and(|(end, _)| *end <= now_ms) {
             self.keys.extend(self.expiring.pop_first().map(|(_, key)| key));
@@ -212,7 +226,8 @@ impl PartitionTombstones {
         !self.keys.is_empty()
     }
 
-    /// What each of `peers` was heard to have seen; `None` if of any nothing was heard in its present life.
+    /// The recorded replica clocks of `peers`. `None` if any of them has sent no clock in its current
+    /// generation.
     fn clocks_of(&self, peers: &[NodeGeneration]) -> Option<Vec<DotSet>> {
         let clock = |peer: &NodeGeneration| {
             let (generation, clock) = self.peer_clocks.get(&peer.node)?;
@@ -221,7 +236,7 @@ impl PartitionTombstones {
         peers.iter().map(clock).collect()
     }
 
-    /// The keys to look at next, and whether there are more before the first comes round again.
+    /// The next keys to examine, and whether more may follow before the cursor wraps around.
     fn next_keys(&mut self) -> (Vec<StoreKey>, bool) {
         let from = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let keys: Vec<_> = self.keys.range((from, Bound::Unbounded)).take(PURGE_KEYS_MAX).cloned().collect();

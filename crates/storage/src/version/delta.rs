@@ -1,28 +1,31 @@
-//! Owns the short form of a key state, for a replica that holds all of its siblings but one. Refuses to mean anything of its own: the
-//! receiver puts the very same state together, or asks for all of it.
+//! Delta encoding of a key state, for a replica that already has all of its siblings but one.
+//!
+//! The receiver either reconstructs exactly the sender's state, or requests the full state.
 
 use super::{Dot, DotSet, KeyState, StoredSibling};
 use crate::format::encode_padded;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-/// To leave out less than a packet is not worth the risk of a second round trip.
+/// The least saving for which a delta is used. Saving less than a packet is not worth the risk of a second
+/// round trip.
 const SAVED_BYTES_MIN: usize = 1200;
-/// What a sibling takes beside its value, about.
+/// The approximate encoded size of a sibling, excluding its value.
 const SIBLING_BYTES: usize = 20;
 
-/// A key state with one sibling spelled out, and the others named.
+/// A key state that carries one sibling in full, and only the dots of the others.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StateDelta {
     new: StoredSibling,
     others: DotSet,
     context: DotSet,
-    /// Of the whole state.
+    /// The hash of the full state, against which the reconstruction is verified.
     digest: u128,
 }
 
 impl KeyState {
-    /// This state for who lacks the version `new` alone; `None` if that is hardly shorter, or there is no such version.
+    /// Returns the delta for a replica that lacks only the version `new`. Returns `None` if that would save
+    /// less than 1,200 bytes, or if the state has no such version.
     #[must_use]
     pub fn delta(&self, new: Dot) -> Option<StateDelta> {
         let others = self.siblings.iter().filter(|it| it.dot != new);
@@ -41,7 +44,8 @@ impl KeyState {
 }
 
 impl StateDelta {
-    /// The state that it was made of; `None` unless `local` has all the other siblings.
+    /// Reconstructs the full state with the siblings of the local state `local`. Returns `None` unless
+    /// `local` has all the other siblings.
     #[must_use]
     pub fn reconstruct(self, local: &KeyState) -> Option<KeyState> {
         let others = local.siblings.iter().filter(|it| self.others.contains(it.dot));
@@ -63,7 +67,8 @@ mod tests {
 
     const NEW: Dot = Dot::new(Actor(2), 1);
 
-    /// A sibling for each actor that has a byte, filled with it.
+    /// A state with one sibling for each actor that has a byte in `bytes`. The sibling's value repeats that
+    /// byte.
     fn state(bytes: [Option<u8>; 5]) -> KeyState {
         let mut state = KeyState::default();
         for (actor, byte) in (0..).zip(bytes).filter_map(|(actor, byte)| Some((Actor(actor), byte?))) {

@@ -1,8 +1,11 @@
-//! Owns floors: what a replica must have seen before a session may read from it. Refuses to know which guarantee asks for them.
+//! Session dependencies: the versions that a replica must have seen before a session may read from it.
+//!
+//! They play the role of the read and write sets in Terry et al., *Session Guarantees for Weakly Consistent
+//! Replicated Data*, 1994. The coordinator decides which guarantee needs which dependencies. The encoding is:
 //!
 //! ```text
-//! epoch | expired | stamp | actors: n x 8 bytes | trees: n x ( partition | N | how many runs )
-//!       | runs: n x ( index of the actor | first seq | last - first ), in order of tree and actor
+//! epoch | expiry time | HLC timestamp | actors: n x 8 bytes | groups: n x ( partition | N | run count )
+//!       | runs: n x ( index of the actor | first seq | last - first ), in order of group and actor
 //! ```
 
 use std::collections::BTreeMap;
@@ -13,22 +16,24 @@ use chinwag_merkle::TreeId;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What has been seen of each of several trees.
+/// The replica clocks of several replica groups.
 pub type ReplicaClocks = BTreeMap<TreeId, DotSet>;
 
-/// Versions that something depends on, in any number of trees.
+/// The versions that a session or a write depends on, in any number of replica groups.
 ///
-/// Of each actor in a tree one run is kept, from the first dot that was added to the last. It takes in the dots between
-/// them: that can make a read wait and never makes it stale, and it bounds the size by trees times actors.
+/// For each actor in a group, one run is kept, from the lowest added dot to the highest. The run also
+/// includes the dots in between. That can delay a read but never makes it stale, and it bounds the size by
+/// the number of groups times the number of actors.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Dependencies {
-    /// A configuration whose owners had all that was dropped from here. Those of an earlier one may not.
+    /// The epoch of a configuration whose replicas had all the versions that were pruned from this set. The
+    /// replicas of an earlier configuration may lack them.
     pub epoch: u64,
-    /// Up to this wall time, in milliseconds since 1970, values were seen to have expired.
+    /// The latest expiry time of a value that was seen to have expired, in milliseconds since 1970.
     pub(super) expired_ms: u64,
-    /// The latest stamp among the versions.
+    /// The highest HLC timestamp among the versions.
     pub(super) timestamp: Option<HlcTimestamp>,
-    /// In strict order of [`DependencyRun::sort_key`].
+    /// The runs, in strictly ascending order of [`DependencyRun::sort_key`].
     runs: Vec<DependencyRun>,
 }
 
@@ -60,7 +65,8 @@ impl Dependencies {
         }
     }
 
-    /// Adds a version as it was seen at the wall time `now_ms`. A stamp beyond `max_plausible` is of a wrong clock and is left out.
+    /// Adds a version that was seen at the wall time `now_ms`, in milliseconds since 1970. A timestamp above
+    /// `max_plausible` comes from a wrong clock and is ignored.
     pub fn add(
         &mut self,
         group: TreeId,
@@ -82,7 +88,7 @@ impl Dependencies {
         }
     }
 
-    /// Adds all of `other`.
+    /// Adds all dependencies of `other`.
     pub fn union_with(&mut self, other: &Self) {
         self.epoch = self.epoch.max(other.epoch);
         self.expired_ms = self.expired_ms.max(other.expired_ms);
@@ -103,7 +109,7 @@ impl Dependencies {
         self.runs = merged;
     }
 
-    /// Drops from the beginning of each run what `stable` covers.
+    /// Removes from the start of each run the dots that `stable` contains, which all replicas have seen.
     pub fn prune(&mut self, stable: &ReplicaClocks) {
         self.runs.retain_mut(|run| {
             let covered =
@@ -114,7 +120,7 @@ impl Dependencies {
         });
     }
 
-    /// The floor of one tree.
+    /// The dots that a replica of one group must have seen.
     #[must_use]
     pub fn of_group(&self, group: TreeId) -> DotSet {
         let mut dots = DotSet::default();
@@ -125,38 +131,39 @@ impl Dependencies {
         dots
     }
 
-    /// Adds the versions that `other` has in `group`.
+    /// Adds the dependencies that `other` has in the replica group `group`.
     pub fn union_in_group(&mut self, group: TreeId, other: &Self) {
         let runs = other.runs.iter().filter(|run| run.group == group).copied().collect();
         self.union_with(&Self { runs, ..Self::default() });
     }
 
-    /// Each tree that has a floor, with each actor in it, in order.
+    /// Each pair of replica group and actor that has a dependency, in order.
     pub fn actors(&self) -> impl ExactSizeIterator<Item = (TreeId, Actor)> {
         self.runs.iter().map(DependencyRun::sort_key)
     }
 
-    /// As a version keeps them: see [`StoredSibling::dependencies`].
+    /// Encodes the dependencies as they are stored with a version; see [`StoredSibling::dependencies`].
     #[must_use]
     pub fn encode(&self) -> Bytes {
         postcard::to_stdvec(self).expect("numbers always serialize").into()
     }
 
-    /// The floors in `bytes`, of which none stand for no floors; `None` if they are something else.
+    /// Decodes `bytes`. An empty slice means no dependencies. Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.is_empty() { Some(Self::default()) } else { postcard::from_bytes(bytes).ok() }
     }
 }
 
-/// Floors as they travel. The same few actors are in most trees, so each is spelled once.
+/// The encoded form of `Dependencies`. Most groups have the same few actors, so each actor is encoded once
+/// and referenced by index.
 #[derive(Serialize, Deserialize)]
 struct PackedDependencies {
     epoch: u64,
     expired_ms: u64,
     timestamp: Option<HlcTimestamp>,
     actors: Vec<[u8; 8]>,
-    /// Each with the number of its runs.
+    /// Each replica group with the number of its runs.
     groups: Vec<(TreeId, usize)>,
     runs: Vec<(usize, u64, u64)>,
 }

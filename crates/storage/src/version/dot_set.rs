@@ -1,5 +1,10 @@
-//! Owns the one causal type: a set of dots that stays small because it is kept as runs. Refuses to know what the set is
-//! used for; the callers choose between exact and rounded-up coverage by choosing `insert` or `advance`.
+//! The dot set: a run-length encoded set of dots, which serves as causal context and as replica clock.
+//!
+//! It generalizes the dotted version vector (Preguiça, Baquero, Almeida, Fonte and Gonçalves, *Dotted Version
+//! Vectors: Logical Clocks for Optimistic Replication*, 2010). As a replica clock it is the server-wide clock
+//! of Gonçalves, Almeida, Baquero and Fonte, *Concise Server-Wide Causality Management for Eventually
+//! Consistent Data Stores*, 2015. Callers add an exact dot with `insert`, or round up to a dot with
+//! `advance`.
 
 use super::{Actor, Dot};
 use smallvec::SmallVec;
@@ -7,18 +12,18 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
-/// Runs that a set holds without memory of its own: as many as a key's context mostly has.
+/// The number of runs that a set stores without an allocation, which is enough for most causal contexts.
 const RUNS_INLINE: usize = 3;
 
-/// The first dots of runs that were not known, or not all of them.
+/// The first dots of the runs that added at least one dot to a set.
 pub(crate) type NewRuns = SmallVec<[Dot; RUNS_INLINE]>;
 
-/// A set of dots: the past that a key state, a client, a replica or a session has seen.
+/// A set of dots: the versions that a key state, a client, a replica or a session has seen.
 ///
-/// It is a version vector (per actor, every dot up to some seq) plus exact dots beyond it. Both are the same thing
-/// here: the set is kept as maximal runs of consecutive dots, and the vector's entries are the runs that start at 1.
-/// Equal sets are therefore equal values with equal bytes. Runs instead of single dots keep a set small where one
-/// early dot is missing and thousands follow, which is what one lost message makes of a replica's clock.
+/// The set is a version vector (for each actor, all dots up to some sequence number) plus exact dots beyond
+/// it. Both are stored as maximal runs of consecutive dots; the vector's entries are the runs that start
+/// at 1. Equal sets are therefore equal values with equal encodings. Runs keep a set small when one early dot
+/// is missing and thousands follow, as in a replica clock after one lost message.
 ///
 /// ```
 /// use chinwag_storage::{Actor, DotSet, Dot};
@@ -31,33 +36,35 @@ pub(crate) type NewRuns = SmallVec<[Dot; RUNS_INLINE]>;
 /// ```
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct DotSet {
-    /// First dot of each run, and the seq of its last, in order. Runs neither overlap nor touch, and none contains seq 0.
+    /// The first dot and the last sequence number of each run, in order. Runs neither overlap nor touch, and
+    /// none contains sequence number 0.
     runs: SmallVec<[(Dot, u64); RUNS_INLINE]>,
 }
 
 impl DotSet {
-    /// The set of no dots.
+    /// The empty set.
     pub const EMPTY: Self = Self { runs: SmallVec::new_const() };
 
-    /// Adds exactly this dot; true if it was missing. A dot with seq 0 names nothing and is ignored.
+    /// Adds exactly this dot, and returns true if it was missing. A dot with sequence number 0 identifies no
+    /// version and is ignored.
     pub fn insert(&mut self, dot: Dot) -> bool {
         self.insert_run(dot.actor, dot.seq, dot.seq)
     }
 
     /// Adds every dot of `dot`'s actor up to and including `dot`.
     ///
-    /// Only someone who has truly seen all of them, or to whom the missing ones cannot matter, may say this: see
+    /// This is safe only if the caller has seen all of those dots, or if the missing ones cannot matter; see
     /// [`KeyState::put`](super::KeyState::put).
     pub fn advance(&mut self, dot: Dot) {
         self.insert_run(dot.actor, 1, dot.seq);
     }
 
-    /// Adds every dot of `other`; true if that added any.
+    /// Adds every dot of `other`, and returns true if any was missing.
     pub fn union_with(&mut self, other: &Self) -> bool {
         !self.union_new_runs(other).is_empty()
     }
 
-    /// Adds every dot of `other`; returns where those of its runs begin that had any that was missing.
+    /// Adds every dot of `other`, and returns the first dot of each of its runs that added a dot.
     pub(crate) fn union_new_runs(&mut self, other: &Self) -> NewRuns {
         let runs = other.runs.iter();
         runs.filter(|(first, last)| self.insert_run(first.actor, first.seq, *last))
@@ -81,17 +88,17 @@ impl DotSet {
             .all(|&(first, end)| self.run_at_or_before(first).is_some_and(|(_, last)| last >= end))
     }
 
-    /// The highest seq of `actor` in the set, 0 if there is none.
+    /// The highest sequence number of `actor` in the set, or 0 if there is none.
     #[must_use]
     pub fn highest(&self, actor: Actor) -> u64 {
         self.run_at_or_before(Dot::new(actor, u64::MAX)).map_or(0, |(_, last)| last)
     }
 
-    /// The seq after every one of `actor`'s in the set: what the actor's next version is called.
+    /// The sequence number for `actor`'s next version: one above the actor's highest in the set.
     ///
     /// # Panics
-    /// If the actor's seqs are exhausted. An actor counts its own versions from 1, and
-    /// [`Store`](crate::Store) draws a new actor as soon as anyone else claims to know of more.
+    /// If the actor's sequence numbers are exhausted. A [`Store`](crate::Store) never gets there: its actor
+    /// counts its own versions from 1, and is replaced as soon as a peer or client claims a higher dot.
     #[must_use]
     pub fn next_seq(&self, actor: Actor) -> u64 {
         self.highest(actor).checked_add(1).expect("an actor writes fewer than 2^64 versions")
@@ -103,26 +110,27 @@ impl DotSet {
         self.runs.is_empty()
     }
 
-    /// The version vector: for each actor whose first version is covered, up to where there is no gap.
+    /// The version vector: for each actor whose first dot is in the set, the last sequence number before the
+    /// first gap.
     pub fn vector(&self) -> impl Iterator<Item = (Actor, u64)> + '_ {
         self.runs.iter().filter(|(first, _)| first.seq == 1).map(|&(first, last)| (first.actor, last))
     }
 
-    /// Takes every dot of `other` away.
+    /// Removes every dot of `other`.
     pub fn subtract(&mut self, other: &Self) {
         for (first, last) in other.runs() {
             self.remove_run(first.actor, first.seq, last);
         }
     }
 
-    /// Keeps the dots that `other` has too.
+    /// Keeps only the dots that are also in `other`.
     pub fn intersect(&mut self, other: &Self) {
         let mut ours_alone = self.clone();
         ours_alone.subtract(other);
         self.subtract(&ours_alone);
     }
 
-    /// Takes the dots `first..=last` of `actor` away.
+    /// Removes the dots `first..=last` of `actor`.
     pub(crate) fn remove_run(&mut self, actor: Actor, first: u64, last: u64) {
         let touched = self.overlapping_runs(Dot::new(actor, first), Dot::new(actor, last));
         let remainder = |&(start, end): &(Dot, u64)| {
@@ -134,7 +142,7 @@ impl DotSet {
         self.replace(touched, &left);
     }
 
-    /// Where the runs are that have any of these dots of one actor.
+    /// The indices of the runs that overlap the dots `first..=last`, which must have the same actor.
     fn overlapping_runs(&self, first: Dot, last: Dot) -> Range<usize> {
         let from = self.runs.partition_point(|&(start, end)| (start.actor, end) < (first.actor, first.seq));
         from..self.runs.partition_point(|(start, _)| *start <= last).max(from)
@@ -150,29 +158,30 @@ impl DotSet {
         }
     }
 
-    /// The dots of one actor.
+    /// The subset with the dots of one actor.
     pub(crate) fn of_actor(&self, actor: Actor) -> Self {
         let runs = self.overlapping_runs(Dot::new(actor, 0), Dot::new(actor, u64::MAX));
         Self { runs: SmallVec::from_slice(&self.runs[runs]) }
     }
 
-    /// Whose dots they are.
+    /// The actors that have a dot in the set.
     pub(crate) fn actors(&self) -> BTreeSet<Actor> {
         self.runs.iter().map(|(first, _)| first.actor).collect()
     }
 
-    /// All runs in order, as (first dot, seq of the last). Their number is what the set costs in memory and bytes.
+    /// All runs in order, each as its first dot and its last sequence number. The set's size in memory and on
+    /// the wire is proportional to their number.
     pub fn runs(&self) -> impl ExactSizeIterator<Item = (Dot, u64)> + '_ {
         self.runs.iter().copied()
     }
 
-    /// Adds the dots `first..=last` of `actor`; true if any was missing.
+    /// Adds the dots `first..=last` of `actor`, and returns true if any was missing.
     pub(crate) fn insert_run(&mut self, actor: Actor, first: u64, last: u64) -> bool {
         let first = first.max(1);
         if first > last {
             return false;
         }
-        // Those that the new one overlaps or touches become one with it.
+        // The runs that the new run overlaps or touches are joined with it.
         let touched =
             self.overlapping_runs(Dot::new(actor, first - 1), Dot::new(actor, last.saturating_add(1)));
         let run = match &self.runs[touched.clone()] {
@@ -192,8 +201,8 @@ impl DotSet {
         Some((first.seq, *last))
     }
 
-    /// Appends a run that must lie beyond every run so far and touch none: how bytes become a set. `None` if it does
-    /// not, so that a set has one encoding only.
+    /// Appends a run during decoding. Returns `None` unless the run is valid and follows all existing runs
+    /// without touching them, so that each set has exactly one encoding.
     pub(super) fn append_run(&mut self, first: Dot, last: u64) -> Option<()> {
         let beyond = self.runs.last().is_none_or(|&(previous, end)| {
             previous.actor < first.actor

@@ -1,65 +1,72 @@
-//! Owns the hybrid logical clock by which a bucket that keeps the latest version tells which that is. Refuses to read a
-//! clock and to judge one: both are the caller's.
+//! Hybrid logical clock (HLC) timestamps, which order the versions in last-writer-wins buckets.
+//!
+//! See Kulkarni, Demirbas, Madappa, Avva and Leone, *Logical Physical Clocks and Consistent Snapshots in
+//! Globally Distributed Databases*, 2014. This module reads no clock; the node supplies the time through
+//! `HlcSource`.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Bits of a stamp that count within a millisecond.
+/// The number of bits of the logical counter within a millisecond.
 const COUNTER_BITS: u32 = 16;
-/// Bits of the time and the count: enough until the year 2109. The epoch has the rest.
+/// The number of bits of the wall time and the counter together, which lasts until the year 2109. The
+/// remaining bits hold the epoch.
 const TIME_BITS: u32 = 58;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 
-/// When a version was written, as its coordinator saw it: 42 bits of wall time in milliseconds since 1970, and 16 that
-/// count within a millisecond.
+/// A hybrid logical clock (HLC) timestamp: 42 bits of wall time in milliseconds since 1970, and a logical
+/// counter of 16 bits.
 ///
-/// A coordinator gives a stamp above its clock's and above all that it has seen, so a write that knew of another is later
-/// than it, whatever the clocks say.
+/// A coordinator issues a timestamp that is not below its own clock and is above all timestamps that it has
+/// seen. A write that has seen another is therefore later, regardless of clock skew.
 ///
-/// Before the time come 6 bits for the *epoch*, which is 0 as long as all clocks are right. One that was far ahead leaves a
-/// version that no time would outdo for as long; whoever finds out begins the key's next epoch, all of which is later.
+/// The 6 highest bits hold the *epoch*, which is 0 as long as all clocks are right. A clock that is far ahead
+/// leaves a version that no correct timestamp would exceed for a long time. The replica that detects this
+/// begins the key's next epoch, in which all timestamps are higher.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HlcTimestamp(u64);
 
 impl HlcTimestamp {
-    /// The first stamp of a millisecond, in the first epoch; of the last there is (in the year 2109) for any later one.
+    /// The first timestamp of the millisecond `millis` since 1970, in epoch 0. Saturates in the year 2109.
     #[must_use]
     pub const fn at(millis: u64) -> Self {
         let last = TIME_MASK >> COUNTER_BITS;
         Self(if millis < last { millis } else { last } << COUNTER_BITS)
     }
 
-    /// The first stamp of a microsecond since 1970, in the first epoch. The microsecond is kept in the upper bits of the counter.
+    /// The first timestamp of the microsecond `micros` since 1970, in epoch 0. The fraction of the
+    /// millisecond is kept in the upper bits of the counter.
     #[must_use]
     pub const fn at_micros(micros: u64) -> Self {
         Self(Self::at(micros / 1000).0 + micros % 1000 * ((1 << COUNTER_BITS) / 1000))
     }
 
-    /// Its wall time, in milliseconds since 1970.
+    /// The timestamp's wall time, in milliseconds since 1970.
     #[must_use]
     pub const fn millis(self) -> u64 {
         self.without_epoch().0 >> COUNTER_BITS
     }
 
-    /// The next one. A millisecond whose stamps are all given away borrows from the one after it.
+    /// The next higher timestamp. A counter that overflows carries into the next millisecond.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The same time in the first epoch.
+    /// This timestamp's time and counter, in epoch 0.
     #[must_use]
     pub const fn without_epoch(self) -> Self {
         Self(self.0 & TIME_MASK)
     }
 
-    /// This time in the epoch of another stamp.
+    /// This timestamp's time and counter, in the epoch of `other`.
     #[must_use]
     pub(crate) const fn in_epoch_of(self, other: Self) -> Self {
         Self(other.0 & !TIME_MASK | self.0 & TIME_MASK)
     }
 
-    /// This time in the epoch after that of another stamp; `None` if that is the last one.
+    /// This timestamp's time and counter, in the epoch after that of `other`; `None` if `other` is in the
+    /// last epoch.
     #[must_use]
     pub(crate) const fn in_epoch_after(self, other: Self) -> Option<Self> {
         match (other.0 & !TIME_MASK).checked_add(1 << TIME_BITS) {
@@ -68,7 +75,7 @@ impl HlcTimestamp {
         }
     }
 
-    /// Whether no stamp is above it.
+    /// True if this is the highest possible timestamp.
     pub(super) const fn is_max(self) -> bool {
         self.0 == u64::MAX
     }
@@ -84,16 +91,19 @@ impl fmt::Debug for HlcTimestamp {
     }
 }
 
-/// Tells a store which stamps versions can have now.
+/// The hybrid logical clock, as a store sees it: the bounds on the timestamps that versions can have now.
 pub trait HlcSource: fmt::Debug + Send + Sync {
-    /// The least for a new version: not before this moment, and above all that was seen.
+    /// The lowest timestamp for a new version: not before the current time, and above all timestamps that
+    /// were observed.
     fn min_next(&self) -> HlcTimestamp;
 
-    /// The last that a version can have if the clock of its coordinator was right; `None` while nobody can tell.
+    /// The highest timestamp that a version can have if its coordinator's clock was right; `None` while
+    /// cluster time is unknown.
     fn max_plausible(&self) -> Option<HlcTimestamp>;
 
-    /// Whether the time was compared after a version first seemed to be from too far ahead. If not it will be, and the
-    /// version is to be offered again: the clock that is wrong may be this one.
+    /// True if cluster time was compared with the peers' since a version first seemed to be too far in the
+    /// future. Otherwise a comparison is started and the version must be sent again, because the local clock
+    /// may be the wrong one.
     fn is_confirmed(&self) -> bool;
 }
 

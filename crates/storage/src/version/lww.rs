@@ -1,19 +1,22 @@
-//! Owns which of two versions with stamps was written last, although a clock may have been wrong. Refuses to know the time:
-//! it is told the last stamp that a clock which is right can have given.
+//! Last-writer-wins (LWW) resolution: decides which of two versions was written last, even if one has a
+//! timestamp from a wrong clock.
+//!
+//! This module reads no clock. The caller passes the highest timestamp that a correct clock can have issued.
 
 use super::{HlcTimestamp, KeyState, StoredSibling};
 use std::cmp::Ordering;
 
-/// A version that was written last and would be lost to another by its stamp.
+/// A version that was written last, but would lose to another version by its HLC timestamp.
 #[derive(Debug, Clone)]
 pub(crate) struct DisplacedWrite {
     pub(crate) version: StoredSibling,
-    /// The stamp by which it is the last.
+    /// The timestamp with which the version must be rewritten in order to win.
     pub(crate) new_timestamp: HlcTimestamp,
 }
 
 impl HlcTimestamp {
-    /// Whether the clock that gave it must have been wrong.
+    /// True if this timestamp's time is above `max_plausible`, the highest that a correct clock can have
+    /// issued. False if `max_plausible` is `None`.
     #[must_use]
     pub fn is_ahead_of(self, max_plausible: Option<Self>) -> bool {
         max_plausible.is_some_and(|max_plausible| self.without_epoch() > max_plausible)
@@ -21,9 +24,13 @@ impl HlcTimestamp {
 }
 
 impl KeyState {
-    /// Takes in what another replica answered, to show it or to hand it on. Siblings merge. Of two versions with stamps the
-    /// one that was written last stays, as its replica had it: a state that had seen both would tell a replica which holds
-    /// the other that it was overwritten, and each is to judge that for itself.
+    /// Merges another replica's response into this state, to be returned to a client or sent to other
+    /// replicas.
+    ///
+    /// Siblings are merged as usual. Of two LWW versions, the one that was written last is kept with its own
+    /// state, unmerged. A merged context would tell a replica that holds the losing version that it was
+    /// superseded, and each replica must decide that for itself. `max_plausible` is the highest plausible
+    /// timestamp, if known.
     pub fn merge_response(&mut self, other: &Self, max_plausible: Option<HlcTimestamp>) {
         let (Some(ours), Some(theirs)) = (self.lww_version(), other.lww_version()) else {
             self.merge(other);
@@ -38,14 +45,17 @@ impl KeyState {
         }
     }
 
-    /// Whether a replica that answered `self` lacks something of `known`, which was gathered from the answers of several.
+    /// True if a replica that responded with `self` needs read repair, given `known`, the merged responses of
+    /// several replicas.
     #[must_use]
     pub fn is_stale_against(&self, known: &Self) -> bool {
         if known.timestamp().is_some() { self.siblings != known.siblings } else { self != known }
     }
 
-    /// The version of the two states that was written last, if its stamp says otherwise: the other's is from too far ahead,
-    /// or of a later epoch that this one did not know of. `None` if nobody knows the time.
+    /// Returns the version of the two states that was written last, if it has the lower timestamp. That
+    /// happens if the other timestamp is too far in the future, or is in a later epoch that this version's
+    /// writer did not know. Returns `None` if `max_plausible` is `None`, because cluster time is then
+    /// unknown.
     pub(crate) fn find_displaced(
         &self,
         other: &Self,
@@ -71,7 +81,7 @@ impl KeyState {
         Some(DisplacedWrite { version: version.clone(), new_timestamp })
     }
 
-    /// The version with a stamp, in the order by which they are merged.
+    /// The LWW version with its timestamp. The pair sorts in the order in which such versions are merged.
     fn lww_version(&self) -> Option<(HlcTimestamp, &StoredSibling)> {
         self.siblings.iter().find_map(|sibling| Some((sibling.timestamp()?, sibling)))
     }

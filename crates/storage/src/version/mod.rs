@@ -1,5 +1,8 @@
-//! Owns what a version is: actors, dots, causal sets, key states, and the tokens clients carry. Refuses storage and
-//! the network: everything here is a value with pure operations.
+//! Versioning and causality: actors, dots, dot sets, key states, and the tokens that clients carry.
+//!
+//! All types here are plain values whose operations do no I/O. Versions are tracked with dotted version
+//! vectors (Preguiça, Baquero, Almeida, Fonte and Gonçalves, *Dotted Version Vectors: Logical Clocks for
+//! Optimistic Replication*, 2010).
 
 mod delta;
 mod dependencies;
@@ -23,10 +26,10 @@ pub use token::{ContextKey, ContextTokenError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Who gives dots: one life of one data directory.
+/// The issuer of dots: one generation of one data directory.
 ///
-/// Drawn at random whenever a directory is opened, and anew if its store then finds that it has forgotten anything, so that
-/// a dot names one value for ever.
+/// An actor is generated at random whenever a directory is opened, and again if its store finds that it has
+/// lost writes. A dot therefore identifies one version for ever.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Actor(pub u64);
 
@@ -42,21 +45,23 @@ impl fmt::Display for Actor {
     }
 }
 
-/// The name of one version: the `seq`-th version that `actor` wrote in a tree, counted from 1 without gaps.
+/// The unique id of a version: the `seq`-th version that `actor` wrote in a replica group, counted from 1
+/// without gaps.
 ///
-/// Dense per (actor, tree) rather than per key, so that one vector per tree says what a replica has seen. (A tree holds the
-/// keys that the same members replicate: those of one partition and one N.)
-/// A single key therefore sees only some of an actor's dots.
+/// Sequence numbers are dense per actor and replica group rather than per key, so that one replica clock per
+/// group describes the versions that a replica has seen. A replica group is the keys of one partition with
+/// one replication factor, which have the same replicas. A single key therefore has only some of an actor's
+/// dots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
-    /// Who wrote the version.
+    /// The actor that wrote the version.
     pub actor: Actor,
-    /// Which of the actor's versions in the tree it is; the first is 1.
+    /// The version's sequence number among the actor's versions in the replica group, starting at 1.
     pub seq: u64,
 }
 
 impl Dot {
-    /// The dot of `actor`'s version number `seq`.
+    /// Creates the dot of `actor`'s version number `seq`.
     #[must_use]
     pub const fn new(actor: Actor, seq: u64) -> Self {
         Self { actor, seq }

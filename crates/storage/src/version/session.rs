@@ -1,29 +1,33 @@
-//! Owns what a session's token holds, and its sealed form. Refuses to know what a read or write adds to it.
+//! The contents of a session token, and its authenticated encoding.
 //!
-//! It is sealed as a context is (`token`), for the session's guarantees in place of a key.
+//! The token carries the state for the session guarantees of Terry et al., *Session Guarantees for Weakly
+//! Consistent Replicated Data*, 1994. The coordinator updates it after each read and write. It is sealed like
+//! a context token (`token`), but bound to the session's guarantees instead of a key.
 
 use super::{ContextKey, ContextTokenError, Dependencies, HlcTimestamp};
 use bytes::Bytes;
 
-/// What a session has seen and done, as far as it still matters.
+/// The reads and writes of a session that still constrain its later requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionState {
-    /// The id of the cluster in which it began, once that has one.
+    /// The id of the cluster in which the session began; `None` until that cluster has an id.
     pub cluster: Option<u64>,
-    /// What its own reads must have seen.
+    /// The versions that a replica must have seen before it serves this session's reads.
     pub read_dependencies: Dependencies,
-    /// What the readers of its writes must have seen: it is stored with each of them.
+    /// The versions that readers of this session's writes must have seen. They are stored with each of its
+    /// writes.
     pub write_dependencies: Dependencies,
 }
 
 impl SessionState {
-    /// The stamp that its next write must be later than.
+    /// The HLC timestamp that the session's next write must exceed, if any.
     #[must_use]
     pub fn timestamp(&self) -> Option<HlcTimestamp> {
         self.read_dependencies.timestamp.max(self.write_dependencies.timestamp)
     }
 
-    /// The wall time at which its reads happen if the clock says `now_ms`: what has expired for it stays so.
+    /// The wall time at which the session's reads evaluate expiry, given the current wall time `now_ms`, both
+    /// in milliseconds since 1970. A value that the session has seen expired stays expired.
     #[must_use]
     pub fn read_time_ms(&self, now_ms: u64) -> u64 {
         now_ms.max(self.read_dependencies.expired_ms)
@@ -31,8 +35,8 @@ impl SessionState {
 }
 
 impl ContextKey {
-    /// The token of a session with these `guarantees`. The key must be another than that of contexts. In a session that
-    /// `is_causal` the two floors are the same, and are sealed once.
+    /// Creates the token of a session with these `guarantees`. This key must differ from the one that seals
+    /// contexts. If `is_causal` is true, the read and write dependencies are equal and are encoded only once.
     #[must_use]
     pub fn seal_session(&self, state: &SessionState, guarantees: u8, is_causal: bool) -> Bytes {
         debug_assert!(!is_causal || state.read_dependencies == state.write_dependencies);
@@ -40,10 +44,10 @@ impl ContextKey {
         self.seal_for(&(state.cluster, &state.read_dependencies, other), &[&[guarantees]])
     }
 
-    /// What is inside such a token.
+    /// Verifies and decodes a session token that was sealed for `guarantees`.
     ///
     /// # Errors
-    /// See [`ContextTokenError`]; the token may hold any bytes.
+    /// See [`ContextTokenError`]. `token` may be untrusted input.
     pub fn open_session(&self, token: &[u8], guarantees: u8) -> Result<SessionState, ContextTokenError> {
         let (cluster, read_dependencies, other): (_, Dependencies, Option<Dependencies>) =
             self.open_for(token, &[&[guarantees]])?;

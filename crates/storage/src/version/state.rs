@@ -1,31 +1,38 @@
-//! Owns what a replica knows of one key: its siblings and their causal past, and the two ways it grows, put and merge.
-//! Refuses to give dots or to keep clocks; that is the store's.
+//! The state of one key: its siblings and their causal context, and the two operations that change it, put
+//! and merge.
+//!
+//! This is a dotted version vector with one context for all siblings (Preguiça, Baquero, Almeida, Fonte and
+//! Gonçalves, *Dotted Version Vectors: Logical Clocks for Optimistic Replication*, 2010). The store issues
+//! the dots and keeps the replica clocks.
 
 use super::{Dot, DotSet, HlcTimestamp, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
-/// What a version says.
+/// The content of a version: a value or a tombstone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Content {
     /// The key has this value.
     Value(Bytes),
-    /// The key was deleted. A version like any other, so that a delete competes with writes on equal terms.
+    /// The key was deleted. A tombstone is an ordinary version, so a delete conflicts with concurrent writes
+    /// like any other write.
     Tombstone,
-    /// The key has this value until a certain time, and from then on reads as deleted.
+    /// The key has this value until the expiry time, and then reads as deleted.
     ///
-    /// The time is part of the version: all replicas hold it alike, before and after, whatever their clocks say.
+    /// The expiry time is part of the version, so all replicas store the same state before and after it,
+    /// regardless of their wall clocks.
     Expiring {
         /// The value.
         value: Bytes,
-        /// Wall time in milliseconds since 1970, given by the coordinator.
+        /// The expiry time in milliseconds since 1970, set by the coordinator.
         expires_at_ms: u64,
     },
 }
 
 impl Content {
-    /// The value a reader is shown at a wall time, in milliseconds since 1970.
+    /// The value that a reader sees at the wall time `now_ms`, in milliseconds since 1970. `None` for a
+    /// tombstone or an expired value.
     #[must_use]
     pub fn value_at(&self, now_ms: u64) -> Option<&Bytes> {
         match self {
@@ -35,7 +42,7 @@ impl Content {
         }
     }
 
-    /// The bytes of its value, if it holds one.
+    /// The length of the value in bytes; 0 for a tombstone.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         match self {
@@ -44,7 +51,7 @@ impl Content {
         }
     }
 
-    /// From when on it has no value: 0 for a tombstone; `None` if it never ends by itself.
+    /// The wall time from which this version has no value: 0 for a tombstone, and `None` if it never expires.
     const fn dead_since_ms(&self) -> Option<u64> {
         match self {
             Self::Value(_) => None,
@@ -54,10 +61,10 @@ impl Content {
     }
 }
 
-/// A version that has yet to be given its dot.
+/// A version that has not been assigned a dot yet.
 #[derive(Debug, Clone)]
 pub struct NewVersion {
-    /// What it says.
+    /// The value or tombstone.
     pub content: Content,
     /// See [`StoredSibling::dependencies`].
     pub dependencies: Bytes,
@@ -72,31 +79,33 @@ impl From<Content> for NewVersion {
 /// One of a key's concurrent versions.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoredSibling {
-    /// The version's name.
+    /// The version's unique id.
     pub dot: Dot,
-    /// When it was written.
+    /// The time at which the version was written.
     pub written: WrittenAt,
-    /// What it says.
+    /// The value or tombstone.
     pub content: Content,
-    /// The [`Dependencies`](super::Dependencies) that its writer's session passed on, encoded: only sessions look into them. Empty if it passed on nothing.
+    /// The encoded [`Dependencies`](super::Dependencies) that the writer's session attached, or empty if
+    /// there are none. Only sessions decode them.
     pub dependencies: Bytes,
 }
 
-/// Mostly there is one.
+/// The siblings of a key, stored inline in the common case of one.
 pub(super) type Siblings = SmallVec<[StoredSibling; 1]>;
 
-/// When a version was written, by its coordinator's clock.
+/// The time at which a version was written, by its coordinator's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WrittenAt {
-    /// In milliseconds of wall time since 1970. It tells young versions from old ones and decides nothing.
+    /// The wall time in milliseconds since 1970. It tells recent versions from old ones, and never resolves a
+    /// conflict.
     Wall(u64),
-    /// In a bucket that keeps the latest version. Of versions that have a stamp the latest is kept, and never becomes a
-    /// sibling of another.
+    /// The HLC timestamp, in a last-writer-wins bucket. Of several such versions only the one with the
+    /// highest timestamp is kept, so they never become siblings.
     Hlc(HlcTimestamp),
 }
 
 impl WrittenAt {
-    /// Milliseconds of wall time since 1970.
+    /// The wall time in milliseconds since 1970.
     #[must_use]
     pub const fn millis(self) -> u64 {
         match self {
@@ -107,7 +116,7 @@ impl WrittenAt {
 }
 
 impl StoredSibling {
-    /// Its stamp, in a bucket that keeps the latest version.
+    /// The version's HLC timestamp; `None` outside last-writer-wins buckets.
     #[must_use]
     pub const fn timestamp(&self) -> Option<HlcTimestamp> {
         match self.written {
@@ -116,7 +125,7 @@ impl StoredSibling {
         }
     }
 
-    /// Whether this version takes the place of `other` by its stamp.
+    /// True if both versions have an HLC timestamp and this one wins.
     fn is_later_than(&self, other: &Self) -> bool {
         self.timestamp().is_some()
             && other.timestamp().is_some()
@@ -124,15 +133,16 @@ impl StoredSibling {
     }
 }
 
-/// Everything a replica knows of one key, and what owners send each other: never one version alone.
+/// A replica's state of one key: its siblings and their causal context. Replicas always send each other whole
+/// states, never a single version.
 ///
-/// Invariants: siblings are in strict order of (dot, time, content), at most one of them has a stamp, and the context
-/// covers every sibling's dot.
+/// Invariants: the siblings are in strictly ascending order of (dot, time, content), at most one of them has
+/// an HLC timestamp, and the context contains every sibling's dot.
 ///
-/// For each dot a state says one of three things: not seen (context does not cover it), seen and current (a sibling),
-/// seen and overwritten (covered, no sibling). `merge` takes the later of the two sides' words, dot by dot, which makes
-/// it a join: idempotent, commutative, associative. A version with a stamp is the greatest that this state has met, and a
-/// maximum is a join too.
+/// In a state, each dot is either unseen (not in the context), current (a sibling), or superseded (in the
+/// context, but not a sibling). For each dot, `merge` takes the further advanced of the two sides' statuses,
+/// which makes it a join: idempotent, commutative and associative. A last-writer-wins version is the maximum
+/// of those that the state has seen, and a maximum is a join too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "wire::UncheckedState")]
 pub struct KeyState {
@@ -141,36 +151,40 @@ pub struct KeyState {
     pub(super) context: DotSet,
 }
 
-/// What a merge did.
+/// The result of [`KeyState::merge`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MergeReport {
-    /// True if the state is not what it was before.
+    /// True if the merge changed the state.
     pub changed: bool,
-    /// Dots under which this merge met two different contents. A dot names one value for ever, so each of these is
-    /// evidence of a directory used twice or restored behind the store's back. All contents are kept as siblings.
+    /// The dots that this merge found with two different contents. A dot identifies one version for ever, so
+    /// each is evidence that a data directory was used twice, or restored without the store's knowledge. All
+    /// contents are kept as siblings.
     pub reused_dots: Vec<Dot>,
 }
 
 impl KeyState {
-    /// The state of a key of which nothing is left: every version in `context` is over.
+    /// A state without siblings, in which every version in `context` is superseded.
     pub(crate) const fn context_only(context: DotSet) -> Self {
         Self { siblings: SmallVec::new_const(), context }
     }
 
-    /// Applies a write that this replica coordinates: drops the siblings the writer had seen, adds the new version.
+    /// Applies a write that this replica coordinates: drops the siblings that the writer had seen, and adds
+    /// the new version.
     ///
-    /// `seen` is the past the writer supplied, `dot` the new version's name, given by this replica, `now_ms` its wall time in
-    /// milliseconds since 1970.
+    /// `seen` is the writer's causal context, `dot` is the dot that this replica issued for the new version,
+    /// and `now_ms` is the wall time in milliseconds since 1970.
     ///
-    /// The context is *advanced* to the new dot, that is it then covers every earlier dot of this replica's actor in
-    /// the partition, although the key saw only some of them. That is sound for this actor alone: the coordinator's
-    /// state contains all its own earlier dots of this key that are not over, so the others that are rounded in belong to
-    /// other keys and never appear here; and whoever receives this context receives the whole state with it. It keeps
-    /// contexts at one run per actor. A context that a *client* brings is united as it is: the client may know a later
-    /// dot of an actor and not an earlier one, and rounding up there would overwrite siblings nobody has read.
+    /// The context is *advanced* to the new dot: it then contains every earlier dot of this replica's actor
+    /// in the replica group, although only some of them belong to this key. That keeps contexts at one run
+    /// per actor, and is safe only for the coordinator's own actor. The coordinator's state holds all its own
+    /// earlier versions of this key that are not superseded, so the other dots belong to other keys and never
+    /// appear here; and a replica that receives this context receives the whole state with it.
+    ///
+    /// A *client's* context is added exactly as it is. The client may know a later dot of an actor but not an
+    /// earlier one, and rounding up would supersede siblings that no client has read.
     ///
     /// # Panics
-    /// If `dot` was seen before: the caller would be giving one name to two values.
+    /// If the state or `seen` already contains `dot`, because one dot would then identify two versions.
     pub fn put(&mut self, seen: &DotSet, dot: Dot, version: impl Into<NewVersion>, now_ms: u64) {
         let NewVersion { content, dependencies } = version.into();
         assert!(!self.context.contains(dot) && !seen.contains(dot), "dot {dot:?} already names a version");
@@ -182,11 +196,12 @@ impl KeyState {
             .insert(index, StoredSibling { dot, written: WrittenAt::Wall(now_ms), content, dependencies });
     }
 
-    /// Applies a write that this replica coordinates in a bucket that keeps the latest version: it takes the place of all
-    /// that this replica knows of the key.
+    /// Applies a write that this replica coordinates in a last-writer-wins bucket. The new version replaces
+    /// all siblings.
     ///
     /// # Panics
-    /// If `dot` was seen before, or `timestamp` is not above that of the version held.
+    /// If the state already contains `dot`, or if `timestamp` is not above the timestamp of the current
+    /// version.
     pub fn put_lww(&mut self, dot: Dot, timestamp: HlcTimestamp, version: impl Into<NewVersion>) {
         let NewVersion { content, dependencies } = version.into();
         assert!(!self.context.contains(dot), "dot {dot:?} already names a version");
@@ -197,14 +212,15 @@ impl KeyState {
         self.context.advance(dot);
     }
 
-    /// The stamp of the version held, in a bucket that keeps the latest.
+    /// The HLC timestamp of the current version; `None` if the state has no last-writer-wins version.
     #[must_use]
     pub fn timestamp(&self) -> Option<HlcTimestamp> {
         self.siblings.iter().find_map(StoredSibling::timestamp)
     }
 
-    /// Takes in what another replica knows of the key. A sibling stays if the other side has its dot too, or has not
-    /// seen it; of two with a stamp the later stays; contexts unite.
+    /// Merges another replica's state of the key. A sibling is kept if the other state also has it as a
+    /// sibling, or has not seen it. Of two last-writer-wins versions, the later one is kept. The new context
+    /// is the union of both.
     pub fn merge(&mut self, other: &Self) -> MergeReport {
         let count = self.siblings.len();
         let gained: Siblings = other
@@ -237,21 +253,23 @@ impl KeyState {
         MergeReport { changed, reused_dots }
     }
 
-    /// Whether this state has seen the end of a version that has no stamp.
+    /// True if this state has seen `version` superseded. Always false for a last-writer-wins version.
     pub(crate) fn supersedes(&self, version: &StoredSibling) -> bool {
         version.timestamp().is_none() && !self.has(version.dot) && self.context.contains(version.dot)
     }
 
-    /// Drops the siblings that `keep` does not want, without any word of them in the context; true if any went.
+    /// Drops the siblings for which `keep` returns false, and leaves the context unchanged. Returns true if
+    /// any was dropped.
     ///
-    /// Only someone who knows that they were overwritten may say so: see `store::replica`.
+    /// The caller must know that the dropped siblings are superseded; see `store::replica`.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&StoredSibling) -> bool) -> bool {
         let count = self.siblings.len();
         self.siblings.retain(|sibling| keep(sibling));
         self.siblings.len() != count
     }
 
-    /// The same as a copy. What goes is not copied first.
+    /// Returns a copy with only the siblings for which `keep` returns true. The other siblings are not
+    /// cloned.
     pub(crate) fn filtered(&self, keep: impl Fn(&StoredSibling) -> bool) -> Self {
         Self {
             siblings: self.siblings.iter().filter(|sibling| keep(sibling)).cloned().collect(),
@@ -259,33 +277,36 @@ impl KeyState {
         }
     }
 
-    /// From when on the key has no value, in milliseconds of wall time since 1970, if nobody writes it: 0 if all its
-    /// versions are tombstones; `None` if it keeps a value for ever, or was never written.
+    /// The wall time from which the key has no value unless it is written again, in milliseconds since 1970.
+    /// Returns 0 if all its versions are tombstones, and `None` if a value never expires or the key has no
+    /// versions.
     #[must_use]
     pub fn dead_since_ms(&self) -> Option<u64> {
         let mut ends = self.siblings.iter().map(|sibling| sibling.content.dead_since_ms());
         ends.next()?.and_then(|first| ends.try_fold(first, |last, end| Some(last.max(end?))))
     }
 
-    /// When the youngest of its versions was written, in milliseconds of wall time since 1970; 0 if there is none.
+    /// The write time of the newest sibling, in milliseconds since 1970; 0 if there are no siblings.
     #[must_use]
     pub fn written_at_ms(&self) -> u64 {
         self.siblings.iter().map(|sibling| sibling.written.millis()).max().unwrap_or(0)
     }
 
-    /// The key's concurrent versions, in order of dot. None at all means the key was never written.
+    /// The key's concurrent versions, in order of dot. Empty if the key was never written, or if its record
+    /// was purged.
     #[must_use]
     pub fn siblings(&self) -> &[StoredSibling] {
         &self.siblings
     }
 
-    /// Every dot this state has seen of the key: what a reader of this state has seen too.
+    /// The causal context: every dot that this state has seen, and that a reader of the state has therefore
+    /// seen too.
     #[must_use]
     pub const fn context(&self) -> &DotSet {
         &self.context
     }
 
-    /// Rough size in memory in bytes: what quotas count.
+    /// The approximate size in memory, in bytes, which counts towards cache and page limits.
     #[must_use]
     pub(crate) fn weight(&self) -> usize {
         const SIBLING: usize = size_of::<StoredSibling>();
@@ -304,7 +325,7 @@ impl KeyState {
         self.siblings.get(index).is_some_and(|sibling| sibling.dot == dot)
     }
 
-    /// A state from parts that came from elsewhere; `None` if they break an invariant.
+    /// Builds a state from untrusted parts. Returns `None` if they violate an invariant.
     pub(super) fn checked(siblings: impl Into<Siblings>, context: DotSet) -> Option<Self> {
         let siblings = siblings.into();
         let ordered = siblings.is_sorted_by(|a, b| a < b);

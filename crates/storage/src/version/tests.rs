@@ -1,4 +1,4 @@
-//! The laws of causal sets, key states and context tokens.
+//! Tests of the algebraic laws of dot sets and key states, and of context tokens.
 
 use super::*;
 use crate::key::{BucketId, StoreKey};
@@ -38,7 +38,7 @@ fn all_dots() -> impl Iterator<Item = Dot> {
     (0..3).flat_map(|actor| (1..10).map(move |seq| Dot::new(Actor(actor), seq)))
 }
 
-/// Any state that keeps the invariants, a dot with two contents among them.
+/// Any state that satisfies the invariants, including states in which one dot has two contents.
 fn states() -> impl Strategy<Value = KeyState> {
     let sibling = (0u64..3, 1u64..6, 0u8..3).prop_map(|(actor, seq, content)| StoredSibling {
         dependencies: Bytes::new(),
@@ -52,7 +52,7 @@ fn states() -> impl Strategy<Value = KeyState> {
     })
 }
 
-/// Any state of a key that was written in a bucket that keeps the latest version: stamps collide, and dots too.
+/// Any state of a key in a last-writer-wins bucket. Both timestamps and dots collide between states.
 fn lww_states() -> impl Strategy<Value = KeyState> {
     let content = prop_oneof![
         Just(Content::Tombstone),
@@ -107,7 +107,7 @@ proptest! {
             prop_assert!((1..=seq).all(|seq| model.contains(&Dot::new(actor, seq))));
             prop_assert!(!model.contains(&Dot::new(actor, seq + 1)));
         }
-        // Equal sets are equal values, however they came to be, and their bytes say so.
+        // Equal sets are equal values regardless of insertion order, and the encoding round-trips.
         let again: DotSet = model.iter().rev().copied().collect();
         prop_assert_eq!(&again, &set);
         let bytes = postcard::to_stdvec(&set).unwrap();
@@ -142,13 +142,13 @@ proptest! {
 
         let mut put = state.clone();
         put.put(&seen, dot, value("new"), 1);
-        // The write alone, with what its writer had seen and no more.
+        // A state with only the new version and its writer's context.
         let mut context = seen.clone();
         context.insert(dot);
         let write_alone = KeyState::checked(vec![StoredSibling { dependencies: Bytes::new(), dot, written: WrittenAt::Wall(1), content: value("new") }], context).unwrap();
         let via_merge = merged(&state, &write_alone);
         prop_assert_eq!(put.siblings(), via_merge.siblings());
-        // The state before is part of the state after, and meeting others before or after a replication is all one.
+        // The new state includes the old one, and the order of merges with a third state does not matter.
         prop_assert_eq!(merged(&put, &state), put.clone());
         prop_assert_eq!(merged(&tail, &put), merged(&put, &merged(&state, &tail)));
     }
@@ -197,8 +197,8 @@ fn maximum_seq_does_not_overflow() {
     assert!(!set.union_with(&set.clone()));
 }
 
-/// Dots are dense per partition, so a key sees only some of them. That its coordinator advances over the others is what
-/// keeps its context at one run per actor.
+/// Dots are dense per replica group, so one key has only some of them. The coordinator advances the context
+/// over the others, which keeps it at one run per actor.
 #[test]
 fn a_coordinator_covers_its_own_gaps() {
     let mut state = KeyState::default();
@@ -211,8 +211,8 @@ fn a_coordinator_covers_its_own_gaps() {
     assert_eq!(state.context().runs().collect::<Vec<_>>(), [(Dot::new(A, 1), 77)]);
 }
 
-/// A client that wrote blindly knows its own dot and none before it. Rounding its context up, as the coordinator's own
-/// is, would let its next write overwrite a sibling that nobody has read.
+/// A client that wrote without a context knows its own dot and no earlier one. Rounding its context up, like
+/// the coordinator's own dots, would let its next write supersede a sibling that no client has read.
 #[test]
 fn client_context_is_not_rounded_up() {
     let mut state = KeyState::default();
@@ -222,7 +222,8 @@ fn client_context_is_not_rounded_up() {
     state.put(&own, Dot::new(A, 6), value("again"), 1);
     assert_eq!(values(&state), ["first", "again"]);
 
-    // Nor may another coordinator round it up: it has not seen A's earlier dots of this key.
+    // Another coordinator must not round the context up either: it has not seen A's earlier versions of this
+    // key.
     let mut elsewhere = KeyState::default();
     elsewhere.put(&own, Dot::new(B, 1), value("elsewhere"), 1);
     elsewhere.merge(&state);
@@ -386,7 +387,8 @@ mod tokens {
         }
         assert_eq!(secret.open(b"", &key()), Err(ContextTokenError::Malformed));
         assert_eq!(secret.open(&[1, 2, 3], &key()), Err(ContextTokenError::Malformed));
-        // What somebody typed in place of a context, as it arrives: `abc`, and a longer word.
+        // Text that a user typed instead of a context, as it arrives: `abc` after base64 decoding, and a
+        // longer phrase.
         for typed in [&b"i\xb7"[..], b"no context of any version"] {
             assert_eq!(secret.open(typed, &key()), Err(ContextTokenError::Malformed));
         }

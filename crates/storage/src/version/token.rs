@@ -1,5 +1,8 @@
-//! Owns the opaque form in which clients carry a context: versioned, bound to one key, authenticated. Refuses contexts
-//! that this cluster did not hand out for this key. The textual form (base64url) is the client protocol's business.
+//! Context tokens: the opaque form in which clients carry a causal context. A token is versioned, bound to
+//! one key, and authenticated.
+//!
+//! A token that this cluster did not issue for this key is rejected. The client protocol defines the text
+//! form (base64url).
 //!
 //! ```text
 //! byte 0        1 .. n-16                     n-16 .. n
@@ -20,56 +23,60 @@ use std::fmt;
 use std::hash::Hasher;
 
 const VERSION: u8 = 1;
-/// Versions are counted up from 1: what begins with a number beyond this is no context of a later one, but something else.
+/// The highest plausible format version. Versions count up from 1, so a token that starts with a higher byte
+/// is malformed, and not from a newer release.
 const VERSION_MAX: u8 = 15;
 const TAG_BYTES: usize = 16;
 
-/// The secret that authenticates contexts, the same on every member of a cluster.
+/// The secret key that authenticates context tokens. All nodes of a cluster share it.
 ///
-/// SipHash-2-4 with 128 bits of output is a keyed pseudorandom function; what is asked of it here is that a client who
-/// sees many tags cannot make one for a context it was not given.
+/// The tag is SipHash-2-4 with 128 bits of output, a keyed pseudorandom function. The required property is
+/// that a client that sees many tags cannot forge one for a context that it was not given.
 #[derive(Clone)]
 pub struct ContextKey([u8; 16]);
 
-/// Why a context was refused. Nothing was done; the request that carried it should be.
+/// The reason why a token was rejected. The request that carried it should be rejected too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ContextTokenError {
-    /// Too short, or not a context inside. The client should send back exactly what it was given.
+    /// The token is too short or cannot be decoded. The client must send back exactly the token that it
+    /// received.
     #[error("this is not a context: send back exactly what a get or put returned")]
     Malformed,
-    /// Made by another version of chinwag. The client should read again and use the context it gets.
+    /// Another version of chinwag issued the token. The client should read the key again and use the new
+    /// context.
     #[error("the context has format {found}, this member understands {VERSION}: read the key again")]
     Version {
-        /// The format version the context claims.
+        /// The format version in the token.
         found: u8,
     },
-    /// Made for another key or by another cluster, or altered. The client should read this key and use what it gets.
+    /// The token was issued for another key or by another cluster, or was altered. The client should read
+    /// this key and use the new context.
     #[error("the context was not made for this key by this cluster, or was altered: read the key again")]
     Foreign,
 }
 
 impl ContextKey {
-    /// A key from 16 secret bytes.
+    /// Creates a key from 16 secret bytes.
     #[must_use]
     pub const fn new(secret: [u8; 16]) -> Self {
         Self(secret)
     }
 
-    /// The token by which a client carries `context` until it next writes `key`.
+    /// Creates the token in which a client carries `context` until its next write of `key`.
     #[must_use]
     pub fn seal(&self, context: &DotSet, key: &StoreKey) -> Bytes {
         self.seal_for(context, &[&key_header(key), &key.key])
     }
 
-    /// The context inside a token.
+    /// Verifies that `token` was issued for `key`, and returns its causal context.
     ///
     /// # Errors
-    /// See [`ContextTokenError`]; the token may hold any bytes.
+    /// See [`ContextTokenError`]. `token` may be untrusted input.
     pub fn open(&self, token: &[u8], key: &StoreKey) -> Result<DotSet, ContextTokenError> {
         self.open_for(token, &[&key_header(key), &key.key])
     }
 
-    /// A token that can be opened for the same `subject` alone.
+    /// Encodes `body` as a token that can be opened only for the same `subject`.
     pub(super) fn seal_for(&self, body: &impl Serialize, subject: &[&[u8]]) -> Bytes {
         let mut token = encode_padded(1, body, TAG_BYTES);
         token[0] = VERSION;
@@ -91,7 +98,7 @@ impl ContextKey {
             2..=VERSION_MAX => return Err(ContextTokenError::Version { found: version }),
             _ => return Err(ContextTokenError::Malformed),
         }
-        // One 128-bit comparison: it takes the same time wherever the first difference is.
+        // A single 128-bit comparison takes the same time wherever the first difference is.
         if u128::from_be_bytes(*tag) != self.tag(body, subject) {
             return Err(ContextTokenError::Foreign);
         }
@@ -110,7 +117,7 @@ impl ContextKey {
     }
 }
 
-/// A key's bucket and length.
+/// The key's bucket and length, as they are fed into the tag.
 fn key_header(key: &StoreKey) -> [u8; 12] {
     let mut head = [0; 12];
     head[..4].copy_from_slice(&key.bucket.0.to_be_bytes());

@@ -1,13 +1,16 @@
-//! Owns how causal sets and key states become bytes, on disk and between members. Refuses every encoding but the
-//! canonical one, so that equal states have equal bytes and bytes from elsewhere cannot break an invariant.
+//! The encoding of dot sets and key states, on disk and between nodes.
+//!
+//! Only the canonical encoding is accepted, so that equal states have equal bytes and untrusted bytes cannot
+//! violate an invariant.
 //!
 //! Under postcard (varints, no padding):
 //!
 //! ```text
 //! DotSet    runs: n, then n x ( actor: u64 | first seq: u64 | last - first: u64 ), in order, none touching
 //! StoredSibling   actor: u64 | seq: u64 | written | content
-//! written   0, u64 (milliseconds)  or  1, u64 (a stamp)  or  2 or 3, the same, then n, n bytes (its dependencies)
-//! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value, and when it expires)
+//! written   0, u64 (milliseconds)  or  1, u64 (HLC timestamp)
+//!           or  2 or 3: like 0 or 1, then n, n bytes (the version's dependencies)
+//! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value and its expiry)
 //! KeyState  siblings: n, then n x StoredSibling, in strict order | context: DotSet
 //! ```
 
@@ -39,7 +42,8 @@ impl<'de> Deserialize<'de> for DotSet {
     }
 }
 
-/// A sequence that is mostly short. It takes memory for the items that come, not for those that are announced.
+/// Deserializes a sequence that is usually short. Allocates for the items that actually arrive, not for the
+/// announced length.
 fn few<'de, D: Deserializer<'de>, A: Array<Item: Deserialize<'de>>>(
     deserializer: D,
 ) -> Result<SmallVec<A>, D::Error> {
@@ -63,7 +67,8 @@ fn few<'de, D: Deserializer<'de>, A: Array<Item: Deserialize<'de>>>(
     deserializer.deserialize_seq(ShortSeqVisitor(SmallVec::new()))
 }
 
-/// When a version was written and after what. One that depends on nothing pays no byte to say so.
+/// The encoding of a version's write time and dependencies. A version without dependencies spends no byte on
+/// them.
 #[derive(Serialize, Deserialize)]
 enum EncodedWriteTime {
     Wall(u64),
@@ -107,7 +112,7 @@ impl<'de> Deserialize<'de> for StoredSibling {
     }
 }
 
-/// A key state as it arrives, before its invariants are checked.
+/// A decoded key state whose invariants have not been checked yet.
 #[derive(Deserialize)]
 pub(super) struct UncheckedState {
     #[serde(deserialize_with = "few")]

@@ -56,7 +56,7 @@ pub enum FileKind {
 pub struct DamagedRecords {
     /// The keys whose states or hints are destroyed.
     keys: BTreeSet<Bytes>,
-    /// The ranges of the register table in which votes may be destroyed.
+    /// The ranges of the register column family in which votes may be destroyed.
     registers: Vec<KeyRange>,
 }
 

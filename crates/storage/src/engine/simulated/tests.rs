@@ -31,7 +31,7 @@ fn start(disk: &SimulatedDisk) -> Arc<dyn Engine> {
     engine
 }
 
-/// Overwrites and removes random keys of all tables, through several flushes and a compaction.
+/// Overwrites and removes random keys of all column families, through several flushes and a compaction.
 async fn fill(engine: &dyn Engine, rng: &mut StdRng, model: &mut Model, batches: usize) {
     for _ in 0..batches {
         let family = ColumnFamily::ALL[rng.random_range(0..ColumnFamily::ALL.len())];

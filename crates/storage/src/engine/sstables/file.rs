@@ -39,7 +39,7 @@ pub(super) struct FileSummary {
     pub(super) checksum: u128,
     pub(super) first_key: Bytes,
     pub(super) last_key: Bytes,
-    /// For each table that has records in the file, the range of those records.
+    /// For each column family that has records in the file, the range of those records.
     pub(super) extents: Vec<KeyRange>,
 }
 

@@ -1,8 +1,10 @@
-//! Salvage: replaces each damaged SSTable file with a copy of its intact blocks, while the node keeps running.
+//! Salvage: replaces each corrupt SSTable file with a copy of its intact blocks, while the node keeps
+//! running.
 //!
-//! Salvage works on files and never interprets keys, so it treats all tables alike. The lost key ranges are made durable
-//! before a file is replaced. Reads in those ranges then fail until the store has taken the report
-//! ([`Engine::take_losses`](crate::Engine::take_losses)), so that a lost record is never mistaken for an absent one.
+//! Salvage works on files and never interprets keys, so it treats all column families alike. The lost key
+//! ranges are made durable before a file is replaced. Reads in those ranges then fail until the store has
+//! taken the report ([`Engine::take_losses`](crate::Engine::take_losses)), so that a lost record is never
+//! mistaken for an absent one.
 
 use super::catalog::{Catalog, Manifest};
 use super::file::{FileSummary, has_corrupt_footer};

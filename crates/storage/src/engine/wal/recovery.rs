@@ -80,9 +80,9 @@ struct WalReplay {
     recovered: RecoveredWal,
     /// The metadata changes so far, each with its batch's number.
     metadata_changes: Vec<(u64, Bytes, Option<Bytes>)>,
-    /// The keys of the register table whose last change was in a corrupt batch.
+    /// The keys of the register column family whose last change was in a corrupt batch.
     lost_votes: BTreeSet<Bytes>,
-    /// True if a missing batch may have changed any table.
+    /// True if a missing batch may have changed any column family.
     has_lost_batch: bool,
     /// True if a missing batch may have changed metadata or any vote.
     has_lost_everything: bool,

@@ -40,12 +40,13 @@ pub(super) enum SyncLogEntry {
 pub(super) enum TrackedChange {
     /// A metadata record was written, or removed.
     Metadata { key: Bytes, record: Option<Bytes> },
-    /// The record at this key of the register table was written or removed.
+    /// The record at this key of the register column family was written or removed.
     Vote { key: Bytes },
 }
 
 impl TrackedChange {
-    /// The sync log's record of `change`. `None` if other replicas can restore the table without knowing the key.
+    /// The sync log's record of `change`. `None` if other replicas can restore the column family without
+    /// knowing the key.
     pub(super) fn of(change: &BatchEntry) -> Option<Self> {
         let key = || Bytes::copy_from_slice(&change.key);
         match change.family.recovery_source() {

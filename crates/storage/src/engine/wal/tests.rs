@@ -1,4 +1,4 @@
-//! What is written to a log is read from it, whatever became of it since.
+//! Tests of WAL encoding and recovery, including torn, corrupt and missing batches.
 
 use super::*;
 use crate::engine::device::SystemDevice;
@@ -15,7 +15,7 @@ fn batch(number: u64) -> WriteBatch {
     batch
 }
 
-/// The bytes of these batches.
+/// The WAL encoding of the batches with these numbers.
 fn encode_batches(numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
     let mut batches = WalBuffer::default();
     numbers.into_iter().for_each(|number| batches.append(number, &batch(number)));
@@ -40,7 +40,7 @@ fn recover_segments(files: &[&[u8]], flushed: u64) -> RecoveredWal {
 }
 
 impl RecoveredWal {
-    /// How often batches are missing between others.
+    /// The number of gaps that recovery reported in the sequence of batches.
     fn gaps(&self) -> usize {
         self.losses.corruptions.iter().filter(|corruption| corruption.contains("has lost batch")).count()
     }
@@ -101,7 +101,7 @@ fn gap_between_batches_is_reported() {
     }
 }
 
-/// Nobody writes to the store by storing a value that looks like a part of a log.
+/// A client must not be able to inject writes by storing a value that looks like WAL frames.
 #[test]
 fn frames_inside_a_corrupt_value_are_not_replayed() {
     let mut forged = WriteBatch::default();

@@ -1,5 +1,7 @@
-//! Owns appending to the log on the caller's thread. Refuses all that is known to take long: syncs, large groups, a disk that
-//! has just been slow. Those stay the writing thread's.
+//! The inline WAL append: writes small groups of batches on the caller's thread.
+//!
+//! Work that is known to be slow stays on the writer thread: syncs, large groups, and all appends shortly
+//! after a slow one.
 
 use super::queue::WriteQueue;
 use super::thread::WriterCore;
@@ -9,19 +11,21 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// An append that takes longer has waited for the disk.
+/// An append that takes longer than this has waited for the disk.
 const SLOW_APPEND: Duration = Duration::from_micros(500);
-/// After such a one the thread writes for so many times as long: a slow disk takes a twentieth of the caller's time.
+/// After a slow append, the writer thread takes over for this many times the append's duration. A slow disk
+/// therefore blocks the caller for about a twentieth of its time.
 const BACKOFF_FACTOR: u32 = 20;
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// The duty to have batches written. As long as it is held, commits resolve only if its holder calls [`wait_for_batches`](Self::wait_for_batches) and
-/// [`append`](Self::append) in turns.
+/// A handle with which the caller appends batches to the WAL on its own thread. While the handle exists,
+/// commits resolve only if its owner calls [`wait_for_batches`](Self::wait_for_batches) and
+/// [`append`](Self::append) alternately.
 #[derive(Debug)]
 pub struct WalAppender {
     shared: Arc<WriteQueue>,
     core: Weak<Mutex<WriterCore>>,
-    /// The number of the last batch that was written here.
+    /// The number of the last batch that this appender wrote.
     written: u64,
     backoff_until: Instant,
 }
@@ -32,14 +36,15 @@ impl WalAppender {
         Self { shared, core, written: 0, backoff_until: Instant::now() }
     }
 
-    /// Resolves the commits of what was appended, and waits until there is more. They resolve here because waking a task from
-    /// outside its runtime costs a system call.
+    /// Resolves the commits of the appended batches, and waits until more batches are pending. The commits
+    /// resolve here because waking a task from outside its runtime costs a system call.
     pub async fn wait_for_batches(&self) {
         self.shared.progress.finish(self.written);
         self.shared.progress.appender.notified().await;
     }
 
-    /// Writes all that was submitted, or has the thread do so. Blocks for as long as the disk does.
+    /// Appends all submitted batches to the WAL, or wakes the writer thread to do so. Blocks for the duration
+    /// of the write.
     pub fn append(&mut self) {
         let started = Instant::now();
         let core = self.core.upgrade().filter(|_| started >= self.backoff_until);

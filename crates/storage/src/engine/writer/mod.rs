@@ -1,5 +1,7 @@
-//! Owns the one writing thread: what waits for it, group commit, and what was written lately, by which reads see it. Refuses to
-//! know where it writes; that is behind `WalSink`.
+//! The WAL writer: the write queue, group commit, admission control (backpressure), and the memtables through
+//! which reads see submitted batches.
+//!
+//! The writer reaches the disk only through the `WalSink` trait.
 
 mod appender;
 mod queue;
@@ -27,36 +29,36 @@ use std::time::Duration;
 use thread::WriterCore;
 use tokio::time::Instant;
 
-/// A disk that has finished nothing for this long, although something waits, hangs.
+/// Writes are rejected once pending batches have made no progress for this long.
 const REJECT_AFTER_STALL: Duration = Duration::from_secs(1);
 
-/// How much the disk may lag behind.
+/// Limits on how far the disk may fall behind.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StallLimits {
-    /// For how long nothing may finish before that counts as a hang for good.
+    /// How long pending batches may make no progress before the stall counts as permanent.
     pub(super) stall_timeout: Duration,
-    /// Bytes that may wait for the log and for the tables together before `admit` says no.
+    /// The combined size of the write queue and the memtables, in bytes, at which `admit` rejects writes.
     pub(super) bytes: usize,
 }
 
-/// Changes of one table in key order: a record, or `None` for a removal.
+/// The memtable entries of one column family, in key order: a record, or `None` for a deletion.
 pub(super) struct MemtablePage {
     pub(super) changes: Vec<(Bytes, Option<Bytes>)>,
-    /// True if there may be more beyond the last.
+    /// True if more entries may follow the last one.
     pub(super) more: bool,
 }
 
-/// Where the writer writes to. After one error it is not asked again.
+/// The destination of the writer's batches. After one error, the writer does not write to it again.
 pub(super) trait WalSink: Send + 'static {
-    /// Writes batches, one after the other; a crash of the process after this returns loses none.
+    /// Appends batches in order. Once this returns, they survive a process crash.
     fn write(&mut self, batches: &WalBuffer) -> Result<(), Arc<str>>;
-    /// Makes everything written survive a loss of power.
+    /// Makes all appended batches survive a power loss.
     fn sync(&mut self) -> Result<(), Arc<str>>;
     /// Records a clean shutdown, after the last sync.
     fn close(&mut self) -> Result<(), Arc<str>>;
-    /// Bytes that are free where it writes to; `None` if nobody can say.
+    /// The free disk space in bytes; `None` if it is unknown.
     fn free_bytes(&mut self) -> Option<u64>;
-    /// Whether the tables are to be given what was written, of which so many bytes are kept in memory.
+    /// True if a flush is due, given that the active memtable holds `memtable_bytes` bytes.
     fn is_flush_due(&self, memtable_bytes: usize) -> bool;
     /// Starts the flush of a memtable that holds all batches written so far. `on_flushed` is called once it is flushed.
     fn start_flush(
@@ -79,15 +81,15 @@ pub(super) struct FrozenMemtable {
 /// When the writer syncs.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SyncPolicy {
-    /// Only where a batch asks for it, and at the end.
+    /// Sync only when a batch requests it, and at shutdown.
     OnRequest,
-    /// Also this long after a write at the latest.
+    /// Like `OnRequest`, and also at most this long after each write.
     Every(Duration),
-    /// Before any commit resolves.
+    /// Sync before any commit resolves.
     Always,
 }
 
-/// What the log held when it was opened, and where it goes on.
+/// The recovered state from which the writer continues.
 #[derive(Debug, Default)]
 pub(super) struct WriterStart {
     pub(super) memtable: Memtable,
@@ -96,18 +98,18 @@ pub(super) struct WriterStart {
     pub(super) last_batch: u64,
 }
 
-/// The submitting side of the writing thread.
+/// The handle through which batches are submitted to the writer thread.
 #[derive(Debug)]
 pub(super) struct WalWriter {
     shared: Arc<WriteQueue>,
-    /// Gone once the thread has ended.
+    /// The writer's core, which is dropped when the writer thread ends.
     core: Weak<Mutex<WriterCore>>,
     directory: Arc<Path>,
     thread: Mutex<Option<JoinHandle<()>>>,
     limits: StallLimits,
 }
 
-/// What who looked last saw of the thread's progress.
+/// The writer's progress at the last check; used to detect a stalled disk.
 #[derive(Debug, Default)]
 struct StallDetector {
     finished: u64,
@@ -115,7 +117,8 @@ struct StallDetector {
 }
 
 impl StallDetector {
-    /// For how long nothing has finished although something waits, as far as was looked.
+    /// Records a check, and returns the time since the first check that saw pending batches and this value of
+    /// `finished`. Returns zero if no batch is pending.
     fn stalled_for(&mut self, finished: u64, has_pending: bool) -> Duration {
         if !has_pending {
             self.since = None;
@@ -141,7 +144,7 @@ impl WalWriter {
         let directory = Arc::clone(&reserve.directory);
         let mut core =
             WriterCore::new(Arc::clone(&shared), Box::new(sink), policy, FreeSpaceMonitor::new(reserve));
-        // Before anything is admitted.
+        // Check the free space before any write is admitted.
         core.check_free_space();
         let core = Arc::new(Mutex::new(core));
         let weak_core = Arc::downgrade(&core);
@@ -219,7 +222,8 @@ impl WalWriter {
         }
     }
 
-    /// What was written lately of a key: `None` if nothing, `Some(None)` if its removal.
+    /// Looks up a key in the active memtable, and then in the one being flushed. Returns `None` if neither
+    /// has an entry, and `Some(None)` if the key was deleted.
     pub(super) fn memtable_get(
         &self,
         family: ColumnFamily,
@@ -231,7 +235,8 @@ impl WalWriter {
         Ok(state.memtable.up_to_date().get(family, key).or_else(flushing))
     }
 
-    /// What was written lately from `from` on and below `to`, which must not be lower: `limit` changes at most.
+    /// Returns at most `limit` entries of both memtables, from `from` (inclusive) to `to` (exclusive). `to`
+    /// must not be below `from`.
     pub(super) fn memtable_range(
         &self,
         family: ColumnFamily,
@@ -261,18 +266,19 @@ impl WalWriter {
         Ok(MemtablePage { changes, more: true })
     }
 
-    /// How many keys were written lately.
+    /// The number of keys in the active memtable.
     pub(super) fn memtable_len(&self) -> usize {
         self.shared.state.lock().memtable.up_to_date().len()
     }
 
-    /// How much memory they take.
+    /// The approximate memory use of the active memtable, in bytes.
     pub(super) fn memtable_bytes(&self) -> usize {
         self.shared.state.lock().memtable.bytes()
     }
 
-    /// Compares progress with what was seen last, here or by [`admit`](Self::admit). The only clock is the caller's, so this follows
-    /// whatever time the caller lives in; it needs two looks, a bound apart, to find a hang.
+    /// Compares the writer's progress with the last check, made here or in [`admit`](Self::admit). Only the
+    /// caller's clock is used, so this also works in simulated time. Detecting a stall takes two checks that
+    /// are the stall timeout apart.
     pub(super) fn health(&self) -> EngineHealth {
         let mut state = self.shared.state.lock();
         if let Some(reason) = &state.poisoned {
@@ -291,7 +297,8 @@ impl WalWriter {
         EngineHealth::Stalled { waiting: usize::try_from(waiting).unwrap_or(usize::MAX), stalled_for }
     }
 
-    /// Lets the thread finish what is queued, sync and end. A thread that does not end within the bound is left behind.
+    /// Lets the writer thread write and sync the queued batches, and waits for it to end. A thread that makes
+    /// no progress within the stall timeout is abandoned.
     pub(super) fn close(&self) -> Result<(), CloseError> {
         self.shared.state.lock().closing = true;
         self.shared.progress.wake_writer_thread();
@@ -307,13 +314,14 @@ impl WalWriter {
         let poisoned = state.poisoned.clone();
         drop(state);
         if let Some(thread) = self.thread.lock().take() {
-            // An ended thread that panicked has said so in `poisoned`.
+            // A thread that panicked has already recorded the panic in `poisoned`.
             drop(thread.join());
         }
         poisoned.map_or(Ok(()), |reason| Err(CloseError::Poisoned { reason: reason.to_string() }))
     }
 
-    /// Has the tables given all that was written so far; false if they are busy with what came before.
+    /// Requests a memtable flush. Returns false if none is requested because the previous flush is still
+    /// running.
     pub(super) fn request_flush(&self) -> bool {
         let mut state = self.shared.state.lock();
         state.flush_requested |= state.flushing.is_none();
@@ -321,7 +329,7 @@ impl WalWriter {
         state.flush_requested
     }
 
-    /// Has the tables given all that was written so far, and waits until they have it.
+    /// Requests a memtable flush, and waits until it is complete.
     #[cfg(test)]
     pub(super) fn flush(&self) {
         self.shared.state.lock().flush_requested = true;

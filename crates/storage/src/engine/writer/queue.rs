@@ -1,4 +1,4 @@
-//! Owns what was submitted and is not finished, and what was written lately. Refuses to write.
+//! The write queue: the batches that are submitted but not yet durable, and the memtables.
 
 use super::{FrozenMemtable, StallDetector, WriterStart};
 use crate::engine::commit::CommitTracker;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
-/// What submitters and the writing thread share.
+/// The state that submitters and the writer thread share.
 #[derive(Debug)]
 pub(super) struct WriteQueue {
     pub(super) state: Mutex<QueueState>,
@@ -20,39 +20,40 @@ pub(super) struct WriteQueue {
 
 #[derive(Debug, Default)]
 pub(super) struct QueueState {
-    /// Batches that nobody writes yet.
+    /// The batches that wait to be appended.
     batches: WalBuffer,
-    /// Bytes of those that are being written.
+    /// The size in bytes of the batches that are being appended.
     in_flight_bytes: usize,
-    /// True if one of them is to survive a loss of power.
+    /// True if a queued batch requests a sync.
     pub(super) sync_requested: bool,
-    /// The number of the last batch that changes anything.
+    /// The WAL number of the last batch. Empty batches have no WAL number.
     last_batch: u64,
-    /// What was written since the tables were last handed anything.
+    /// The active memtable.
     pub(super) memtable: ActiveMemtable,
     /// All metadata, for its second copy in the sync log.
     pub(super) metadata: Metadata,
-    /// What they were handed and do not have yet.
+    /// The immutable memtable that is being flushed.
     pub(super) flushing: Option<Arc<Memtable>>,
-    /// Numbers of the last batches that were submitted and that are durable, empty ones included.
+    /// The number of the last submitted batch, counting empty batches. `finished` is the number of the last
+    /// durable one.
     pub(super) submitted: u64,
     pub(super) finished: u64,
     pub(super) stall_detector: StallDetector,
     pub(super) closing: bool,
     pub(super) ended: bool,
     pub(super) poisoned: Option<Arc<str>>,
-    /// What nothing more is admitted with while the disk is full.
+    /// The error with which writes are rejected while the disk is full.
     pub(super) no_space: Option<AdmissionError>,
-    /// The tables are to be handed what there is, however little.
+    /// True if a flush was requested, regardless of the memtable's size.
     pub(super) flush_requested: bool,
 }
 
-/// Batches that are written together.
+/// The batches of one group commit.
 #[derive(Debug)]
 pub(super) struct CommitGroup {
     pub(super) batches: WalBuffer,
     pub(super) sync: bool,
-    /// The number of the last.
+    /// The number of the group's last batch.
     pub(super) submitted: u64,
     /// The memtable to flush to the SSTables afterwards, if one is due.
     pub(super) to_flush: Option<FrozenMemtable>,
@@ -69,7 +70,7 @@ impl WriteQueue {
         Self { state: Mutex::new(state), progress: Arc::default(), end: Condvar::new() }
     }
 
-    /// Ends all service: whatever waits is refused, and so is whatever comes. Those up to `last_attempted` are told the reason.
+    /// Fails all pending and future commits. The commits up to batch `last_attempted` fail with `reason`.
     pub(super) fn poison(&self, last_attempted: u64, reason: Arc<str>) {
         let mut state = self.state.lock();
         state.poisoned.get_or_insert_with(|| Arc::clone(&reason));
@@ -87,7 +88,7 @@ impl QueueState {
         if self.closing { Err(AdmissionError::Closed) } else { Ok(()) }
     }
 
-    /// Whether anything is not finished.
+    /// True if a submitted batch is not yet durable.
     pub(super) const fn has_pending(&self) -> bool {
         self.submitted > self.finished
     }
@@ -96,7 +97,8 @@ impl QueueState {
         self.batches.len() + self.in_flight_bytes
     }
 
-    /// Takes a batch; reads see it from now on. Returns its number.
+    /// Queues a batch and applies it to the memtable, so that reads see it from now on. Returns the batch's
+    /// number.
     pub(super) fn submit(&mut self, batch: WriteBatch) -> u64 {
         self.submitted += 1;
         self.sync_requested |= batch.sync;
@@ -120,7 +122,8 @@ impl QueueState {
         }
     }
 
-    /// Takes all that waits, leaving `spare` to gather more in. If the tables are due, what was written so far is theirs.
+    /// Takes all queued batches, and leaves `spare` as the buffer for the next ones. Freezes the memtable if
+    /// a flush is due.
     pub(super) fn take_group(
         &mut self,
         spare: WalBuffer,

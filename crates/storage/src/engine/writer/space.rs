@@ -1,4 +1,5 @@
-//! Owns when a disk counts as full, and when it is looked at again. Refuses to look itself; the writing thread does.
+//! The free space monitor: decides when the disk counts as full, and when to check it again. The writer
+//! thread makes the checks.
 
 use crate::engine::AdmissionError;
 use std::path::Path;
@@ -6,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The disk is looked at again after this long, as long as there is something to write or it was full.
+/// The interval between free space checks, while there are batches to write or the disk is full.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// And after this many bytes. With what may be queued they must fit the reserve.
+/// The free space is also checked after this many bytes were written. These bytes and a full write queue must
+/// fit into the reserve.
 const CHECK_AFTER_BYTES: usize = 8 << 20;
-/// A full disk takes writes again once there is this part of the reserve more than the reserve, so that it does not
-/// refuse and take them in turns.
+/// Hysteresis: a full disk accepts writes again once its free space exceeds the reserve by the reserve
+/// divided by this number. That keeps the disk from flapping between full and not full.
 const RESUME_MARGIN_DIVISOR: u64 = 8;
 
-/// What is to stay free on the disk of a directory.
+/// The space to keep free on the disk of a data directory.
 #[derive(Debug, Clone)]
 pub(in crate::engine) struct DiskReserve {
     pub(in crate::engine) directory: Arc<Path>,
@@ -34,12 +36,12 @@ impl FreeSpaceMonitor {
         Self { reserve, full: false, last_check: Instant::now(), written: 0 }
     }
 
-    /// Accounts for bytes that were written since the last look.
+    /// Counts bytes that were written since the last check.
     pub(super) const fn record_write(&mut self, bytes: usize) {
         self.written += bytes;
     }
 
-    /// How long until the disk is to be looked at.
+    /// The time until the next check.
     pub(super) fn due_in(&self) -> Duration {
         if self.written >= CHECK_AFTER_BYTES {
             return Duration::ZERO;
@@ -47,13 +49,14 @@ impl FreeSpaceMonitor {
         CHECK_INTERVAL.saturating_sub(self.last_check.elapsed())
     }
 
-    /// Takes in what a look saw, `None` if the system would not say; returns what writes are refused with, if they are.
+    /// Records the result of a check, which is `None` if the system did not report the free space. Returns
+    /// the error with which writes are rejected, if the disk is full.
     pub(super) fn record_check(&mut self, free: Option<u64>) -> Option<AdmissionError> {
         self.last_check = Instant::now();
         self.written = 0;
         let DiskReserve { directory, bytes } = &self.reserve;
         let needed = if self.full { bytes.saturating_add(bytes / RESUME_MARGIN_DIVISOR) } else { *bytes };
-        // A disk that cannot be asked is written to: it says itself when it is full.
+        // A disk whose free space is unknown accepts writes. If it is full, the write fails.
         let free = free.filter(|free| *free < needed);
         self.full = free.is_some();
         free.map(|free| AdmissionError::NoSpace { directory: Arc::clone(directory), free, needed })

@@ -1,4 +1,4 @@
-//! The writing thread against sinks that fail, block and panic.
+//! Tests of the writer thread with sinks that fail, block and panic.
 
 use super::*;
 use std::path::Path;
@@ -8,19 +8,19 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const BYTES_MAX: usize = 1 << 20;
 
-/// What reached the sink.
+/// A call that the sink received.
 #[derive(Debug, PartialEq, Eq)]
 enum SinkCall {
     Write(Vec<u8>),
     Sync,
 }
 
-/// A sink that reports each call and waits for the test's word on it.
+/// A sink that reports each call to the test, and blocks until the test supplies the result.
 struct ScriptedSink {
     calls: Sender<SinkCall>,
     results: Receiver<Result<(), Arc<str>>>,
     free: Arc<AtomicU64>,
-    /// Whether the tables are due, and what they were handed.
+    /// Makes the sink report that a flush is due.
     is_due: Arc<AtomicBool>,
     flushes: Sender<(u64, Box<dyn FnOnce() + Send>)>,
 }
@@ -68,7 +68,7 @@ struct WriterHarness {
     flushes: Receiver<(u64, Box<dyn FnOnce() + Send>)>,
 }
 
-/// What the tests' disk keeps free.
+/// The disk reserve in these tests, in bytes.
 const RESERVE: u64 = 100 << 20;
 
 fn reserve() -> DiskReserve {
@@ -108,7 +108,7 @@ impl WriterHarness {
         call
     }
 
-    /// Submits a batch and has it written; returns once the sink was asked to.
+    /// Submits a batch and wakes the writer. Returns once the sink has been called.
     fn write(&self, batch: WriteBatch) -> (Commit, SinkCall) {
         let commit = self.writer.commit(batch);
         self.writer.shared.progress.wake_writer_thread();
@@ -122,7 +122,7 @@ fn put(key: &'static str, record: &'static str) -> WriteBatch {
     batch
 }
 
-/// What is written of these puts, the first of which has a number.
+/// The sink call that appends these puts, numbered from `first`.
 fn expected_write(first: u64, puts: &[(&'static str, &'static str)]) -> SinkCall {
     let mut batches = WalBuffer::default();
     for (number, (key, record)) in (first..).zip(puts) {
@@ -142,7 +142,7 @@ fn queued_batches_share_one_group_commit() {
     assert_eq!(blocked, expected_write(1, &[("a", "1")]));
     let rest = [put("a", "2"), put("b", "1"), put("a", "3")].map(|batch| script.writer.commit(batch));
 
-    // Nothing of this is on disk yet, and all of it can be read.
+    // None of these batches is on disk yet, but reads see all of them.
     assert_eq!(script.writer.memtable_get(ColumnFamily::Keys, b"a").unwrap(), Some(Some("3".into())));
     assert_eq!(script.writer.memtable_get(ColumnFamily::Hints, b"a").unwrap(), None);
     let between = script.writer.memtable_range(ColumnFamily::Keys, b"a", Some(b"b"), 9).unwrap();
@@ -277,7 +277,7 @@ fn each_sync_policy_syncs_at_the_right_time() {
 }
 
 impl Commit {
-    /// Commits may be dropped; tests that do not care say so.
+    /// Drops a commit whose result the test does not need.
     fn discard(self) {}
 }
 
@@ -342,7 +342,8 @@ fn memtable_filled_during_a_flush_is_flushed_without_a_further_write() {
     script.writer.admit().unwrap();
 }
 
-/// An appender without a thread beside it: what it leaves undone stays so. With the calls that the sink gets.
+/// Submits `batch` to an appender that has no writer thread, so work that the appender declines stays undone.
+/// Also returns the calls that the sink received.
 fn appender(
     policy: SyncPolicy,
     batch: WriteBatch,
@@ -406,7 +407,7 @@ async fn stalled_commit_makes_the_writer_unhealthy() {
     tokio::time::advance(STALL_TIMEOUT / 2).await;
     assert_eq!(script.writer.health(), EngineHealth::Stalled { waiting: 1, stalled_for: STALL_TIMEOUT });
 
-    // Progress makes it well again, even if more waits.
+    // Progress makes the writer healthy again, even if more batches are pending.
     script.results.send(Ok(())).unwrap();
     commit.wait().unwrap();
     let (commit, _) = script.write(put("b", "1"));
@@ -426,11 +427,11 @@ fn close_times_out_on_a_stalled_disk() {
 }
 
 impl WriterHarness {
-    /// Sets what is free, and waits until the writer has seen it.
+    /// Sets the free space, and writes until the result of `admit` shows that the writer has noticed.
     fn set_free(&self, free: u64, is_noticed: impl Fn(Result<(), AdmissionError>) -> bool) {
         self.free.store(free, Ordering::Relaxed);
         while !is_noticed(self.writer.admit()) {
-            // The disk is looked at as soon as it is time, if there is anything to write.
+            // The writer checks the free space only while it has batches to write or the disk is full.
             let (commit, _) = self.write(put("z", "1"));
             self.results.send(Ok(())).unwrap();
             commit.wait().unwrap();
@@ -451,12 +452,13 @@ fn full_disk_rejects_writes_until_there_is_space() {
     assert_eq!(script.writer.health(), EngineHealth::NoSpace { reason: error.to_string() });
     assert_eq!(script.writer.memtable_get(ColumnFamily::Keys, b"a"), Ok(None), "reads go on");
 
-    // What was admitted before, and what removes records, is written all the same.
+    // Batches that were admitted earlier, and deletions, are still written.
     let (commit, _) = script.write(put("a", "1"));
     script.results.send(Ok(())).unwrap();
     commit.wait().unwrap();
 
-    // A little more than before is not yet enough, or it would be refused and taken in turns.
+    // Slightly more than the reserve is not enough to resume, or the disk would flap between full and not
+    // full.
     let reports_free = |free: u64| move |admitted| matches!(admitted, Err(AdmissionError::NoSpace { free: reported, .. }) if reported == free);
     script.set_free(RESERVE + 1, reports_free(RESERVE + 1));
     script.set_free(2 * RESERVE, |admitted| admitted.is_ok());

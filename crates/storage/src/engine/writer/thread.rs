@@ -1,4 +1,5 @@
-//! Owns the loop of the writing thread: gather, write, sync and look at the disk when due, settle. Refuses to decide what is admitted.
+//! The writer thread's loop: takes a group of batches, appends it to the WAL, syncs if needed, and resolves
+//! its commits. The loop also starts each memtable flush and checks the free disk space.
 
 use super::queue::{CommitGroup, QueueState, WriteQueue};
 use super::space::FreeSpaceMonitor;
@@ -12,37 +13,37 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A buffer that has grown beyond this is given back.
+/// A WAL buffer that has grown beyond this many bytes is freed instead of reused.
 const SPARE_BYTES_MAX: usize = 4 << 20;
-/// To write more than this takes longer than to hand it to the thread.
+/// The most bytes that are appended inline. A larger write takes longer than passing it to the writer thread.
 const APPEND_BYTES_MAX: usize = 128 << 10;
 const PANICKED: &str = "the disk engine panicked";
 
-/// Whoever holds it writes.
+/// The writer's state machine. The writer thread and the inline appender take turns through its mutex.
 pub(super) struct WriterCore {
     shared: Arc<WriteQueue>,
-    /// Gone once the thread ends.
+    /// `None` once the writer has ended.
     sink: Option<Box<dyn WalSink>>,
     policy: SyncPolicy,
-    /// When the oldest write that is not yet synced was made. This thread belongs to no runtime, so tokio's clock is
-    /// the machine's here.
+    /// The time of the oldest unsynced write. The writer thread belongs to no runtime, so tokio's clock is
+    /// the system's monotonic clock there.
     unsynced_since: Option<Instant>,
     space: FreeSpaceMonitor,
-    /// What the next batches are gathered in.
+    /// The buffer that replaces the queue's buffer when the next group is taken.
     spare: WalBuffer,
     /// A group that is written but not yet synced or acknowledged.
     written: Option<CommitGroup>,
 }
 
-/// What the thread does next.
+/// The writer's next action.
 enum WriterAction {
     Write(CommitGroup),
     /// Sync a written group if it needs that, and acknowledge it.
     Complete(CommitGroup),
     Sync,
-    /// Ask how much of the disk is free.
+    /// Check the free disk space.
     CheckFreeSpace,
-    /// Sleep until it is roused, or for so long.
+    /// Sleep until woken, or at most for the given time.
     Sleep(Option<Duration>),
     End,
 }
@@ -82,7 +83,7 @@ impl WriterDriver {
         loop {
             match self.step() {
                 WriterStep::Worked => {}
-                // Whoever rouses this thread before it sleeps has it not sleep.
+                // No wakeup is lost: `park` returns immediately if the thread was unparked before.
                 WriterStep::Idle(time) => time.map_or_else(std::thread::park, std::thread::park_timeout),
                 WriterStep::Ended => break,
             }
@@ -143,18 +144,20 @@ impl WriterCore {
     }
 
     fn end(&mut self) {
-        // What works behind it ends first, and lets go of the directory.
+        // Dropping the sink first stops the background workers, which releases their hold on the data
+        // directory.
         drop(self.sink.take());
         self.shared.state.lock().ended = true;
         self.shared.end.notify_all();
     }
 
-    /// Writes what waits if that takes one short append and nothing else; returns the number of its last batch.
+    /// Appends the queued batches if that takes only one short write. Returns the number of the last batch,
+    /// or `None` if the append failed or the work is left to the writer thread.
     pub(super) fn try_append_inline(&mut self) -> Option<u64> {
         let mut state = self.shared.state.lock();
         let needs_sync = match self.policy {
             SyncPolicy::OnRequest => false,
-            // The thread has to begin its wait.
+            // The first unsynced write must go through the writer thread, which starts the sync timer.
             SyncPolicy::Every(_) => self.unsynced_since.is_none(),
             SyncPolicy::Always => true,
         };
@@ -169,13 +172,15 @@ impl WriterCore {
         }
         let group = state.take_group(std::mem::take(&mut self.spare), |_| false);
         drop(state);
-        // The group is lost then, and the thread would resolve its commits with the next.
+        // A panic loses the group. Unless the engine is poisoned, the writer thread would resolve the group's
+        // commits with the next group.
         catch_unwind(AssertUnwindSafe(|| self.write(group).and_then(|group| self.complete(group))))
             .map_err(|_panic| self.shared.poison(0, PANICKED.into()))
             .ok()?
     }
 
-    /// Finds out whether the disk has room for more. Not under the lock: a system may take its time to answer.
+    /// Checks the free disk space. The check runs outside the queue's lock, because the system call may be
+    /// slow.
     pub(super) fn check_free_space(&mut self) {
         let free = self.sink.as_mut().and_then(|sink| sink.free_bytes());
         let error = self.space.record_check(free);
@@ -199,11 +204,13 @@ impl WriterCore {
         if due_in == Some(Duration::ZERO) {
             return WriterAction::Sync;
         }
-        // What was written may fill the memory, and then no further batch comes to have the tables fed.
+        // A due flush counts as work: full memtables block admission, so no further batch would arrive to
+        // trigger the flush.
         let has_work = state.has_pending()
             || state.flushing.is_none() && state.flush_requested
             || self.is_flush_due(&state);
-        // A disk is looked at before it is written to, and for as long as it is full, to see when it no longer is.
+        // The free space is checked before writing, and for as long as the disk is full, to notice when space
+        // returns.
         let check_in = (has_work || state.no_space.is_some()).then(|| self.space.due_in());
         if check_in == Some(Duration::ZERO) {
             return WriterAction::CheckFreeSpace;
@@ -220,7 +227,7 @@ impl WriterCore {
         WriterAction::Sleep(due_in.into_iter().chain(check_in).min())
     }
 
-    /// Appends a group to the WAL. Returns the group, unless that failed.
+    /// The WAL append of one group commit. Returns the group, unless the write failed.
     fn write(&mut self, group: CommitGroup) -> Option<CommitGroup> {
         if group.batches.len() > 0 {
             self.space.record_write(group.batches.len());
@@ -231,7 +238,8 @@ impl WriterCore {
         Some(group)
     }
 
-    /// Returns the number of the last batch, unless it failed. Its commits are the caller's to resolve.
+    /// Makes a written group durable as configured. Returns the number of its last batch, or `None` after a
+    /// failure. The caller must resolve the commits.
     fn complete(&mut self, mut group: CommitGroup) -> Option<u64> {
         self.make_durable(&mut group).map_err(|reason| self.shared.poison(group.submitted, reason)).ok()?;
         self.shared.state.lock().finish(group.submitted);
@@ -241,7 +249,7 @@ impl WriterCore {
 
     fn make_durable(&mut self, group: &mut CommitGroup) -> Result<(), Arc<str>> {
         let to_flush = group.to_flush.take();
-        // What was written before is in a file that nobody syncs later.
+        // A flush rotates the WAL, so the policy's sync of the current segment must happen now.
         let is_last_chance = to_flush.is_some() && !matches!(self.policy, SyncPolicy::OnRequest);
         if group.sync || is_last_chance || matches!(self.policy, SyncPolicy::Always) {
             self.sync()?;
@@ -259,7 +267,7 @@ impl WriterCore {
         self.sink.as_deref_mut().expect("it is there until the thread ends")
     }
 
-    /// Syncs what was written since the last time, if anything.
+    /// Syncs the WAL if it has unsynced writes.
     fn sync(&mut self) -> Result<(), Arc<str>> {
         if self.unsynced_since.take().is_some() {
             self.sink().sync()?;
@@ -267,7 +275,7 @@ impl WriterCore {
         Ok(())
     }
 
-    /// How long until the oldest unsynced write must be synced; `None` if nothing asks for it.
+    /// The time until the oldest unsynced write must be synced; `None` if the policy sets no deadline.
     fn sync_due_in(&self) -> Option<Duration> {
         match (self.policy, self.unsynced_since) {
             (SyncPolicy::Every(interval), Some(since)) => Some(interval.saturating_sub(since.elapsed())),
@@ -277,7 +285,8 @@ impl WriterCore {
 }
 
 impl Drop for WriterCore {
-    /// Runs when the thread ends, also when what it writes to panicked under it: nobody may wait for a thread that is gone.
+    /// Runs when the writer ends, even after a panic in the sink, so that no commit waits for a thread that
+    /// has exited.
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.shared.poison(0, PANICKED.into());

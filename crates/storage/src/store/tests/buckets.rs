@@ -1,5 +1,5 @@
-//! Buckets: those with an N of their own have trees and clocks of their own, and what expires goes the way of what is
-//! deleted.
+//! Tests of buckets: a bucket with its own replication factor has separate Merkle trees and replica clocks,
+//! and expired keys are purged like deleted ones.
 
 use super::tombstone_gc::{PEERS, record_peer_clocks};
 use super::*;
@@ -19,8 +19,8 @@ fn n5_key(name: &'static str) -> StoreKey {
     StoreKey { bucket: BUCKET_N5, ..key(name) }
 }
 
-/// Who owns a partition for N = 5 and not for N = 3 must not vouch for versions it was never sent: a clock for both would
-/// claim them.
+/// A node that replicates a partition for N = 5 but not for N = 3 must not claim versions that it was never
+/// sent. A replica clock shared by both groups would claim them.
 #[test]
 fn replication_factors_have_separate_trees_and_clocks() {
     for data_dir in TestDirectory::both() {
@@ -58,7 +58,8 @@ fn replication_factors_have_separate_trees_and_clocks() {
     }
 }
 
-/// The cluster may refuse the member that was started with a bucket: then nothing here is to insist on it.
+/// The cluster may reject a node that was started with some bucket. The data directory must then not depend
+/// on that bucket's settings.
 #[test]
 fn stored_layout_follows_records_not_startup_options() {
     for data_dir in TestDirectory::both() {
@@ -153,7 +154,7 @@ fn overwritten_key_expires_with_its_last_version() {
     record_peer_clocks(&store);
     assert_eq!(store.purge(group(0), &PEERS, NOW_MS + 8, |_| true).unwrap().keys, 0);
     assert_eq!(store.groups_with_tombstones(NOW_MS + 8), []);
-    // Found over, and then written before anyone removed it.
+    // The key is found expired, and then overwritten before it is purged.
     assert_eq!(store.groups_with_tombstones(NOW_MS + 9), [group(0)]);
     put(&store, &key("k"), second.state.context(), "for ever");
     record_peer_clocks(&store);

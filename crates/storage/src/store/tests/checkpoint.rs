@@ -1,5 +1,5 @@
-//! What is saved of the trees: a start scans what was written since the last checkpoint and no more, whatever the disk
-//! lost, and no sum is wrong.
+//! Tests of Merkle tree checkpoints, the scrubber and cutoffs. After any power loss, startup scans only the
+//! leaves written since the last checkpoint, and every digest is correct.
 
 use super::*;
 use crate::engine::{ColumnFamily, FaultyDisk};
@@ -30,7 +30,7 @@ fn populated_store(disk: &FaultyDisk) -> Store {
     store
 }
 
-/// Scans what is in doubt; how many leaves that was.
+/// Rebuilds the dirty leaves, and returns their number.
 fn count_rebuilt_leaves(store: &Store) -> usize {
     let mut leaves = 0;
     while store.lock().forest.next_dirty_leaf().is_some() {
@@ -78,7 +78,7 @@ fn digests_are_correct_after_a_thousand_crashes() {
         scanned += count_rebuilt_leaves(&store);
         all += leaves(&store);
         assert_eq!(store.mismatched_groups().unwrap(), [], "seed {seed}");
-        // What was scanned counts as written to until it is saved: another crash changes nothing.
+        // A rebuilt leaf stays marked as dirty until the next checkpoint, so a second crash changes nothing.
         let again = open(&after);
         count_rebuilt_leaves(&again);
         assert_eq!(again.mismatched_groups().unwrap(), [], "seed {seed}, again");
@@ -168,7 +168,7 @@ fn versions_after_the_cutoff_are_in_neither_digest_nor_clock() {
     assert_eq!(at(&store, cutoff), at(&other, cutoff), "what is on its way is no difference");
     assert!(!at(&store, cutoff).1.contains(new.dot));
 
-    // In the other order: the old one arrives when the new one has overwritten it.
+    // The opposite order: the old version arrives after the new one has superseded it.
     let third = other_store(3);
     third.advance_time(NOW_MS);
     third.merge(&key("l"), &newest.state).unwrap();
@@ -176,7 +176,7 @@ fn versions_after_the_cutoff_are_in_neither_digest_nor_clock() {
     third.merge(&key("k"), &old.state).unwrap();
     assert_eq!(at(&third, Cutoff::NONE).0, at(&store, Cutoff::NONE).0);
 
-    // Once it is old, it counts.
+    // Once a version is older than the cutoff, it counts.
     other.merge(&key("k"), &new.state).unwrap();
     other.merge(&key("l"), &newest.state).unwrap();
     let later = NOW_MS + 60 * SECOND;
@@ -196,7 +196,7 @@ fn dots_hidden_by_a_late_version_are_excluded_from_the_clock_at_the_cutoff() {
     for store in [&store, &other, &third] {
         store.advance_time(NOW_MS);
     }
-    // Versions that know nothing of each other, and the second of them arrives here when the third is there.
+    // Three concurrent versions. The second one arrives at `store` after the third was written there.
     let put = |store: &Store, text, ago| {
         store.put(&key("k"), &no_context(), value(text), NOW_MS - ago * SECOND).unwrap()
     };

@@ -1,10 +1,11 @@
-//! Damaged records: counted, never served, filled in by others, and no version of ours lost through them.
+//! Tests of corrupt records: they are counted, never served, repaired by other replicas, and cause no loss of
+//! versions that other replicas hold.
 
 use super::*;
 use crate::engine::{ColumnFamily, EngineHealth, RecordPage};
 use crate::format;
 
-/// An engine whose own data is damaged where one record was.
+/// An engine whose reads of one key fail as if its SSTable were being salvaged.
 #[derive(Debug)]
 struct SalvagingEngine(MemoryEngine, Bytes);
 
@@ -38,7 +39,7 @@ impl Engine for SalvagingEngine {
     }
 }
 
-/// Flips a bit of a record beneath the store.
+/// Flips a bit of a record, bypassing the store.
 fn corrupt_record(engine: &dyn Engine, family: ColumnFamily, raw_key: &[u8]) {
     let mut record = engine.get(family, raw_key).unwrap().unwrap().to_vec();
     *record.last_mut().unwrap() ^= 1;
@@ -47,7 +48,7 @@ fn corrupt_record(engine: &dyn Engine, family: ColumnFamily, raw_key: &[u8]) {
     engine.commit(batch).wait().unwrap();
 }
 
-/// A store without a cache, so that every read is of the record, and the engine beneath it.
+/// Opens a store without a key cache, so that every read decodes the record. Also returns the store's engine.
 fn open_uncached(data_dir: &TestDirectory) -> (Store, Arc<dyn Engine>) {
     let engine = data_dir.engine();
     let store = Store::open(Arc::clone(&engine), &StoreOptions { cache_bytes: 0, ..options() }).unwrap();
@@ -107,8 +108,9 @@ fn merge_repairs_a_corrupt_record_and_the_trees_agree_again() {
     assert_eq!(store.get(&key("k")).unwrap(), Some(state));
 }
 
-/// A coordinator's context claims that it holds all its own earlier dots of the key. After rot it does not, so it must
-/// not write under the same actor: the version that only others still hold would be overwritten unread.
+/// A coordinator's context claims all its own earlier dots of the key. After corruption that claim is false,
+/// so the coordinator must not write under the same actor: a version that only other replicas still hold
+/// would be superseded without having been read.
 #[test]
 fn corruption_does_not_delete_versions_on_other_replicas() {
     type Touch = fn(&Store, &KeyState);
@@ -151,7 +153,8 @@ fn corrupt_clock_is_rebuilt_from_the_stored_versions() {
     assert_eq!(store.counters().corrupt_records, 1);
 }
 
-/// The disk remembers no more than the clock, as soon as the damaged record is replaced by whatever it may be.
+/// Once any write replaces the corrupt record, the stored replica clock claims no more than the one in
+/// memory.
 #[test]
 fn clock_reset_reaches_the_disk() {
     let data_dir = TestDirectory::memory();
@@ -168,7 +171,8 @@ fn clock_reset_reaches_the_disk() {
     assert!(contents(&store.merge(&key("k"), &lost).unwrap().state).contains(&value("lost")));
 }
 
-/// What was lost is taken back, since the clock forgets it too: at once, or when the store is next opened.
+/// A lost version is accepted again because the replica clock drops it too, either immediately or after the
+/// next start.
 #[test]
 fn clock_contains_only_stored_versions_after_a_loss() {
     for reopened in [false, true] {
@@ -220,7 +224,7 @@ fn corrupt_record_is_rewritten_from_the_cache() {
     );
 }
 
-/// The other side would take a record that is lost for one that was overwritten.
+/// The peer would mistake a lost record for a superseded one.
 #[test]
 fn exchange_aborts_when_a_record_is_found_corrupt() {
     let data_dir = TestDirectory::memory();

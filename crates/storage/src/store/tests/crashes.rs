@@ -1,5 +1,6 @@
-//! A scripted member whose disk dies at every call it makes: what was acknowledged at `fsync` is there afterwards,
-//! nothing else appears, no dot is given twice, and the store opens every time.
+//! Crash tests: a scripted node's disk fails at each of its calls in turn. Afterwards, the writes
+//! acknowledged under `fsync` durability are present, nothing else appears, no dot is issued twice, and the
+//! store opens every time.
 
 use super::*;
 use crate::engine::{FaultyDisk, InjectedFault};
@@ -9,14 +10,15 @@ use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-/// Scripts, and steps of each. Every call of every script fails once in every way.
+/// The number of random scripts, each of `STEPS` steps. Every call of every script fails once with each kind
+/// of fault.
 const SCRIPTS: u64 = 40;
 const STEPS: usize = 40;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const TARGETS: RangeInclusive<u64> = 1..=2;
 
-/// What the scripted member is asked, or does.
+/// One operation of a script.
 #[derive(Debug, Clone)]
 enum ScriptStep {
     Put { key: &'static str, seen: bool, delete: bool },
@@ -51,15 +53,15 @@ fn script(seed: u64) -> Vec<ScriptStep> {
     (0..STEPS).map(&mut step).collect()
 }
 
-/// Whether the disk gave the store what it asked; `Err` says that it did not, and that the step is to be done again.
+/// The result of a step. `Err` means that the disk failed, and that the step may be retried.
 type StepResult = Result<(), String>;
 
 struct ScriptedNode {
     disk: FaultyDisk,
     store: Option<Store>,
-    /// Every dot ever given, by whom and in which place of the script does not matter: none twice.
+    /// Every dot that was issued, by any actor at any step. No dot may be issued twice.
     issued_dots: BTreeSet<Dot>,
-    /// States as they went to other replicas: before they were durable here.
+    /// The states as they were sent to other replicas, before they were durable on this node.
     sent: BTreeMap<&'static str, Arc<KeyState>>,
 }
 
@@ -135,7 +137,7 @@ impl ScriptedNode {
     }
 }
 
-/// All that a store says it holds.
+/// Everything that a store reports as stored.
 #[derive(Debug, Clone, PartialEq)]
 struct StoreDump {
     states: Vec<(StoreKey, Arc<KeyState>)>,
@@ -154,7 +156,8 @@ fn dump(store: &Store) -> StoreDump {
     }
 }
 
-/// What the store holds before the first step and after each, when nothing goes wrong; and how many calls that takes.
+/// Runs a script without faults. Returns the store's contents before the first step and after each one, and
+/// the number of engine calls.
 fn run_without_faults(script: &[ScriptStep]) -> (Vec<StoreDump>, u64) {
     let dump_node = |node: &ScriptedNode| node.disk.uncounted(|| dump(node.store()));
     let mut node = ScriptedNode::new();
@@ -198,8 +201,8 @@ fn power_loss_at_any_call_loses_no_acknowledged_write() {
     }
 }
 
-/// Runs the script until the disk is no more. Returns how many steps are durable at least, and how many at most.
-/// A read that is refused once is asked again.
+/// Runs the script until the disk fails. Returns the least and the most steps that can be durable. A step
+/// whose read fails is retried once.
 fn run_until_failure(node: &mut ScriptedNode, script: &[ScriptStep]) -> (usize, usize) {
     if node.open().is_err() {
         return (0, 0);
@@ -207,11 +210,11 @@ fn run_until_failure(node: &mut ScriptedNode, script: &[ScriptStep]) -> (usize, 
     let mut durable = 0;
     for (index, step) in script.iter().enumerate() {
         let done = node.run_step(index, step).or_else(|_| match step {
-            // The process ends as soon as it hears of a failure; what comes next is a start.
+            // A process exits on a failure during startup or shutdown, so these steps are not retried.
             ScriptStep::Restart | ScriptStep::Kill => Err(String::new()),
             _ => node.run_step(index, step),
         });
-        // A commit that fails tells its future, and the next call: the step itself may know nothing of it.
+        // A failed commit is reported to its future and to the next call, so the step itself may succeed.
         if done.is_err() || node.disk.is_terminated() {
             return (durable, index + 1);
         }
@@ -222,7 +225,8 @@ fn run_until_failure(node: &mut ScriptedNode, script: &[ScriptStep]) -> (usize, 
     (durable, script.len())
 }
 
-/// The reopened store gives new dots only, and takes back whatever it had sent to others and lost.
+/// Checks that the reopened store issues only new dots, and accepts the versions that it had sent to other
+/// replicas and then lost.
 fn check_store_continues(node: &ScriptedNode, store: &Store, label: &str) {
     for name in NAMES {
         let written = put(store, &key(name), &no_context(), "after");

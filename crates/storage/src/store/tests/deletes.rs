@@ -1,12 +1,17 @@
-//! Deletes against an oracle that knows every causal past: whatever happens to messages, members and disks, nothing comes
-//! back, nothing is lost, nothing is invented, and in the end no tombstone is left.
+//! A randomized model test of deletes and tombstone garbage collection, against an oracle that knows every
+//! version's causal history.
 //!
-//! Four replicas, three of which own the one partition, and whose owners change. Clients read, write and delete at any
-//! owner. What travels between replicas is late, doubled, lost, or parked as a hint. Exchanges run step by step, several
-//! at once, at different cuts or none, and break off anywhere. Clocks differ by up to a minute. Members crash; a disk is wiped, rots, or is replaced by an old copy, one at a time. After
-//! every step each clock is held against the oracle: it covers what is held here or was truly overwritten, and no more.
+//! Under any faults of messages, nodes and disks, no deleted value is resurrected, no write is lost, no
+//! version is invented, and eventually every tombstone that can be purged is purged.
 //!
-//! The rules are the store's own. Each is also taken away, and some seed then breaks.
+//! There are four nodes. Three of them replicate the single partition, and that set changes. Clients read,
+//! write and delete at any replica. Messages between replicas are delayed, duplicated, lost, or stored as
+//! hints. Several anti-entropy exchanges run at once, step by step, at different cutoffs or none, and abort
+//! at any step. Wall clocks differ by up to a minute. Nodes crash, and one disk at a time is wiped,
+//! corrupted, or replaced by an old copy. After every step the oracle checks each replica clock: it may
+//! contain only versions that the node stores or that really were superseded.
+//!
+//! The test also disables each of the store's safety rules in turn, and expects some seed to fail.
 
 use super::*;
 use crate::ColumnFamily;
@@ -18,26 +23,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const SEEDS: u64 = 1000;
-/// In each of two halves, between which the cluster heals.
+/// The number of steps in each of a run's two phases. The cluster heals after each phase.
 const STEPS: usize = 100;
 const NODES: usize = 4;
 const CLIENTS: usize = 3;
 const GROUP: TreeId = TreeId { partition: 0, n: 3 };
-/// More rounds than it takes everyone to hear of everything.
+/// More rounds of anti-entropy than the cluster needs to converge.
 const ROUNDS_MAX: usize = 24;
 const PAGE: usize = 2;
-/// By how much members' clocks are off, in milliseconds.
+/// The offset of each node's wall clock, in milliseconds.
 const SKEWS_MS: [i64; NODES] = [0, 26_000, -25_000, 40];
 
-/// Versions as a set of bits.
+/// A set of versions, as a bitmap.
 type VersionSet = u128;
 
 struct OracleVersion {
     key: usize,
     is_tombstone: bool,
-    /// What its writer knew, and what their writers knew.
+    /// The version's causal history: the versions that its writer had seen, transitively.
     history: VersionSet,
-    /// Members that said they have it, and whose disks are as they were.
+    /// The nodes that acknowledged the version and have not lost their disks since.
     copies: BTreeSet<usize>,
 }
 
@@ -45,15 +50,15 @@ struct SimNode {
     engine: MemoryEngine,
     store: Store,
     up: bool,
-    /// Counts what this process is not any more.
+    /// The number of times that the node has restarted.
     generation: u64,
-    /// An old copy of its disk.
+    /// An old copy of the node's disk.
     copy: Option<MemoryEngine>,
-    /// True since a record was damaged beneath it, until it has seen that.
+    /// True from the injection of a corrupt record until the node restarts or the cluster heals.
     is_corrupt: bool,
 }
 
-/// An exchange under way: from the first member to the second.
+/// An anti-entropy exchange in progress, from the first node to the second.
 struct Exchange {
     nodes: [usize; 2],
     generations: [u64; 2],
@@ -63,7 +68,7 @@ struct Exchange {
 
 enum ExchangeStage {
     Opened(ExchangeSnapshot),
-    /// Each side knows where it holds what the other does not hold alike.
+    /// The Merkle trees were compared, and each side knows the positions at which its own keys differ.
     Compared {
         sides: [StateExchange; 2],
         own: [Vec<u128>; 2],
@@ -97,11 +102,11 @@ struct SimCluster {
     owners: [usize; 3],
     versions: Vec<OracleVersion>,
     dots: BTreeMap<Dot, usize>,
-    /// Tombstones that were removed when every owner had seen them and their pasts.
+    /// The tombstones that were purged after every replica had seen them and their causal histories.
     purged_tombstones: VersionSet,
     clients: Vec<Vec<(DotSet, VersionSet)>>,
     in_flight: Vec<ReplicaWrite>,
-    /// Everything that ever flew.
+    /// Every write that has left the network, kept to be delivered once more.
     delivered: Vec<ReplicaWrite>,
     exchanges: Vec<Exchange>,
     disks_lost: usize,
@@ -110,11 +115,11 @@ struct SimCluster {
     opened: u64,
     /// The true time, in milliseconds.
     now_ms: u64,
-    /// Whether every step is told.
+    /// True if every step is printed.
     is_verbose: bool,
 }
 
-/// What a broken promise looks like.
+/// The result of a check. `Err` describes the violated invariant.
 type CheckResult = Result<(), String>;
 
 pub(super) fn copy_of(engine: &dyn Engine) -> MemoryEngine {
@@ -173,10 +178,10 @@ impl SimCluster {
 
     fn open(&mut self, engine: &MemoryEngine) -> Store {
         self.opened += 1;
-        // Without a cache on every other one, so that rot is met.
+        // Every other store has no key cache, so that reads find corrupt records.
         let cache_bytes = (self.opened % 2) << 20;
         let options = StoreOptions { seed: self.opened, cache_bytes, partitions: 1, ..options() };
-        // The handle given is closed, and the one kept is another.
+        // `reopen` closes the given handle, and the store gets a new one.
         let store = Store::open(Arc::new(engine.reopen()), &options).unwrap();
         store.lock().disabled_rule = self.disabled_rule;
         if self.chance(2) {
@@ -185,7 +190,7 @@ impl SimCluster {
         store
     }
 
-    /// The time as a member sees it.
+    /// The wall time on a node's clock.
     fn time_of(&self, node: usize) -> u64 {
         self.now_ms.saturating_add_signed(SKEWS_MS[node])
     }
@@ -206,7 +211,7 @@ impl SimCluster {
         self.nodes[node].store.get(&self.keys[key]).unwrap().unwrap_or_default()
     }
 
-    /// The versions among a state's siblings.
+    /// The set of the versions that are siblings in `state`.
     fn versions_in(&self, state: &KeyState) -> Result<VersionSet, String> {
         let mut set = 0;
         for sibling in state.siblings() {
@@ -217,7 +222,7 @@ impl SimCluster {
         Ok(set)
     }
 
-    /// Everything that versions of the set overwrote.
+    /// All versions that the versions in `set` superseded.
     fn overwritten_by(&self, set: VersionSet) -> VersionSet {
         bits(set).fold(0, |all, version| all | self.versions[version].history)
     }
@@ -327,7 +332,7 @@ impl SimCluster {
         Ok(())
     }
 
-    /// A replica's write arrives.
+    /// Delivers a replicated write to its target, if the target is up.
     fn deliver_write(&mut self, write: ReplicaWrite) -> CheckResult {
         let ReplicaWrite { to, key, state } = &write;
         if self.nodes[*to].up {
@@ -360,7 +365,7 @@ impl SimCluster {
                 if self.nodes[to].up {
                     let at = self.keys.iter().position(|it| *it == key).unwrap();
                     self.deliver_write(ReplicaWrite { to, key: at, state: state.clone() })?;
-                    // Sometimes the answer is lost, and it is delivered again.
+                    // Sometimes the acknowledgement is lost, and the hint is delivered again.
                     if !self.chance(3) {
                         drop(self.nodes[fallback].store.delete_hint(backlog.target, &key, &state).unwrap());
                     }
@@ -385,7 +390,8 @@ impl SimCluster {
         }
     }
 
-    /// Wipes a disk, puts an old copy in its place, or damages a record: one disk between two heals.
+    /// Wipes a disk, replaces it with an old copy, or corrupts one record. At most one disk fails in each
+    /// phase.
     fn lose_disk(&mut self, node: usize) {
         if self.disks_lost > 0 {
             return;
@@ -414,7 +420,7 @@ impl SimCluster {
         }
     }
 
-    /// One owner gives way to the member that was none; it keeps what it holds.
+    /// Replaces one replica with the node that was not a replica. The former replica keeps its data.
     fn change_ring(&mut self) {
         let joining = (0..NODES).find(|node| !self.owners.contains(node)).unwrap();
         let leaving = self.pick(3);
@@ -443,16 +449,18 @@ impl SimCluster {
         Ok(())
     }
 
-    /// What is purged is refused by every owner from now on, wherever it turns up.
+    /// Checks that every replica rejects the purged versions from now on.
     fn check_proof(&self, superseded: VersionSet) -> CheckResult {
         let rejects =
             |&&owner: &&usize| superseded & !self.covered(&self.nodes[owner].store.clock(GROUP)) == 0;
-        // An owner may have lost its disk since it was heard; the others then tell it.
+        // A replica may have lost its disk since it sent its clock. It then learns of the delete from the
+        // other replicas.
         let fails = self.owners.iter().find(|owner| !self.ever_lost && !rejects(owner));
         fails.map_or(Ok(()), |owner| Err(format!("{:?} was purged too early for {owner}", names(superseded))))
     }
 
-    /// Roots that agree: each knows that the other has seen what it has seen itself.
+    /// Compares the roots of two nodes. If digests and clocks are equal, each node records the other's
+    /// replica clock.
     fn compare(&mut self, one: usize) {
         let (two, cutoff) = (self.pick(NODES), self.cutoff());
         let stores = [one, two].map(|node| &self.nodes[node].store);
@@ -467,7 +475,7 @@ impl SimCluster {
         }
     }
 
-    /// Anyone may exchange with an owner.
+    /// Starts an exchange between any node and a replica.
     fn start_exchange(&mut self) {
         let nodes = [self.pick(NODES), self.owners[self.pick(3)]];
         if nodes[0] != nodes[1] {
@@ -477,7 +485,7 @@ impl SimCluster {
         }
     }
 
-    /// Any cut at all: a grace that is too short shows differences that are none, and does no harm.
+    /// A random cutoff. A grace period that is too short only shows spurious differences, which is harmless.
     fn cutoff(&mut self) -> Cutoff {
         let grace = 5000 * self.pick(3) as u64;
         if self.chance(3) { Cutoff::NONE } else { Cutoff::at(self.now_ms, grace) }
@@ -505,7 +513,7 @@ impl SimCluster {
         Ok(())
     }
 
-    /// One step of an exchange; `None` if it ends early.
+    /// Runs one step of an exchange. Returns `None` if the exchange aborts.
     fn advance(&mut self, exchange: Exchange) -> Result<Option<Exchange>, String> {
         let Exchange { nodes, generations, cutoff, stage } = exchange;
         let stores = nodes.map(|node| &self.nodes[node].store);
@@ -580,7 +588,8 @@ impl SimCluster {
         Ok(ExchangeStage::Compared { sides, own, is_complete })
     }
 
-    /// A clock covers what is held, or was overwritten, or buried, and nothing that was never written.
+    /// Checks that a replica clock contains only versions that were written and are stored, superseded or
+    /// purged.
     fn check_clock(&self, node: usize) -> CheckResult {
         let SimNode { store, is_corrupt, .. } = &self.nodes[node];
         if *is_corrupt && store.counters().corrupt_records == 0 {
@@ -607,12 +616,12 @@ impl SimCluster {
         }
     }
 
-    /// Ends all trouble, and exchanges until nothing changes.
+    /// Ends all faults, and runs anti-entropy until nothing changes.
     fn heal(&mut self) -> CheckResult {
         self.exchanges.clear();
         for node in 0..NODES {
             self.nodes[node].up = true;
-            // What rotted is found.
+            // A scan detects the corrupt records.
             self.nodes[node].store.scan(None, usize::MAX).unwrap();
             rebuild_all_leaves(&self.nodes[node].store);
             self.nodes[node].is_corrupt = false;
@@ -622,7 +631,7 @@ impl SimCluster {
         }
         let mut quiet_rounds = 0;
         for round in 0..ROUNDS_MAX {
-            // In the end nothing is young.
+            // Advance time, so that every version counts at every cutoff.
             self.now_ms += 60_000;
             let cutoff = if round % 2 == 0 { Cutoff::NONE } else { Cutoff::at(self.now_ms, 5000) };
             (0..NODES).for_each(|node| self.nodes[node].store.advance_time(self.time_of(node)));
@@ -643,7 +652,7 @@ impl SimCluster {
             let are_hints_delivered = self.nodes.iter().all(|it| it.store.backlogs().is_empty());
             quiet_rounds =
                 if are_hints_delivered && before == self.states_and_clocks() { quiet_rounds + 1 } else { 0 };
-            // With a cut and without.
+            // Two quiet rounds: one with a cutoff and one without.
             if quiet_rounds == 2 {
                 return self.check_converged();
             }
@@ -651,7 +660,8 @@ impl SimCluster {
         Err("it does not come to rest".to_owned())
     }
 
-    /// What was brought together is on every owner's disk; what went with a disk is gone for good.
+    /// Updates the oracle after healing: the surviving versions are on every replica's disk, and those lost
+    /// with a disk are gone for good.
     fn end_phase(&mut self) {
         let known = self.covered(&self.nodes[self.owners[0]].store.clock(GROUP));
         for (number, version) in self.versions.iter_mut().enumerate() {
@@ -695,7 +705,8 @@ impl SimCluster {
             }
         }
         for (key, state) in owned.0.iter().enumerate() {
-            // A version that went with the only disk that had it may leave a dot that no clock will ever cover.
+            // A version that was lost with the only disk that had it may leave a dot that no replica clock
+            // will ever contain.
             if state.dead_since_ms() == Some(0) && owned.1.includes(state.context()) {
                 return Err(format!("a tombstone of key {key} is left: {state:?} {:?}", owned.1));
             }
@@ -716,7 +727,7 @@ fn names(set: VersionSet) -> Vec<usize> {
     bits(set).collect()
 }
 
-/// All pages of what a side offers.
+/// Collects all pages of one side's offer.
 fn offer(
     stores: [&Store; 2],
     from: usize,
@@ -734,7 +745,7 @@ fn offer(
     }
 }
 
-/// All pages of what a side answers.
+/// Collects all pages of one side's response.
 fn collect_response(store: &Store, side: &mut StateExchange) -> Result<OfferResponse, StateExchangeError> {
     let mut response = OfferResponse::default();
     while let Some(page) = side.next_response(store, PAGE)? {
@@ -755,7 +766,8 @@ fn finish_exchange(
     Ok(ExchangeStage::Finished)
 }
 
-/// Two halves of trouble, each healed; then everything that was ever sent arrives once more.
+/// Runs two phases of faults. After each, the cluster heals, receives every delivered write once more, and
+/// heals again.
 fn run(seed: u64, disabled_rule: Option<SafetyRule>, is_verbose: bool) -> CheckResult {
     let mut cluster = SimCluster { is_verbose, ..SimCluster::new(seed, disabled_rule) };
     for _ in 0..2 {

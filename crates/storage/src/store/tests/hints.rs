@@ -1,4 +1,5 @@
-//! Hints: parked, merged, served, bounded, delivered once.
+//! Tests of the storage for hinted handoff: hints are stored, merged, read, limited by a quota, and deleted
+//! after delivery.
 
 use super::*;
 
@@ -101,7 +102,7 @@ fn each_target_has_its_quota() {
     assert_eq!(store.get_hint(9, &key("c")).unwrap(), None);
     store_hint(&store, 8, "c", &state, 4);
 
-    // A hint may shrink although its target is over: resolving siblings must not need room.
+    // A hint may shrink even when its target is at the quota: resolving siblings must not need free quota.
     let store = with_quota(one);
     store_hint(&store, 9, "a", &state, 1);
     assert!(store.store_hint(9, &key("a"), &foreign_state(2, 1, "y"), 2).is_err());

@@ -1,4 +1,4 @@
-//! Who a directory is, and when its actor is used up.
+//! Tests of the data directory's identity, and of when the store must generate a new actor.
 
 use super::*;
 use crate::engine::ColumnFamily;
@@ -23,7 +23,8 @@ fn every_generation_has_its_own_actor() {
     }
 }
 
-/// A directory that was stopped cleanly and copied; the original goes on, is lost, and the copy is put in its place.
+/// A data directory is stopped cleanly and copied. The original runs on and is lost, and the copy replaces
+/// it.
 #[test]
 fn restored_copy_does_not_reissue_dots() {
     let data_dir = TestDirectory::memory();
@@ -73,7 +74,8 @@ fn generation_catches_up_with_the_wall_clock() {
 fn partition_count_is_fixed_once_there_are_records() {
     let data_dir = TestDirectory::memory();
     let other = StoreOptions { partitions: 8, ..options() };
-    // Its cluster may refuse what it was started with: nothing is lost by starting it otherwise.
+    // The cluster may reject a node's settings, so a directory without records can be restarted with other
+    // ones.
     Store::open(data_dir.engine(), &other).unwrap();
     put(&data_dir.store(), &key("k"), &no_context(), "v").commit.wait().unwrap();
     let error = Store::open(data_dir.engine(), &other).unwrap_err();
@@ -85,7 +87,8 @@ fn partition_count_is_fixed_once_there_are_records() {
     );
 }
 
-/// A directory restored from a copy: everyone else remembers what it has forgotten.
+/// A store that was restored from a copy and has lost its own writes. Also returns its identity, and the
+/// state and clock that its peers still have.
 fn store_restored_from_a_copy() -> (Store, StoreIdentity, Arc<KeyState>, DotSet) {
     let lost = memory_store();
     put(&lost, &key("other"), &no_context(), "0");
@@ -114,7 +117,7 @@ fn unknown_dot_of_own_actor_triggers_a_new_actor() {
         let new = store.identity();
         assert_ne!(new.actor, old.actor, "{way}");
         assert_eq!(store.counters().actor_renewals, 1, "{way}");
-        // No dot is given twice, and the forgotten version lives on beside the next.
+        // No dot is issued twice, and the lost version becomes a sibling of the next one.
         let next = put(&store, &key("k"), &no_context(), "next");
         assert_eq!(next.dot.actor, new.actor, "{way}");
         let merged = store.merge(&key("k"), &state).unwrap();
@@ -140,14 +143,15 @@ fn foreign_and_known_dots_keep_the_actor() {
     let before = store.identity();
     store.merge(&key("k"), &foreign_state(1, 99, "x")).unwrap();
     merge_peer_clock(&store, group(0), &[Dot::new(Actor(2), 7)].into_iter().collect());
-    // What I wrote myself, come back.
+    // The store's own write comes back from a peer.
     let mine = put(&store, &key("k"), &no_context(), "mine");
     store.merge(&key("k"), &mine.state).unwrap();
     put(&store, &key("l"), &mine.context, "mine too");
     assert_eq!(store.identity(), before);
 }
 
-/// Of every life that gave dots the clocks keep a record, and no write touches those of others.
+/// The replica clock has one record for each actor that issued dots, and a write touches only its own actor's
+/// record.
 #[test]
 fn write_cost_is_independent_of_the_number_of_actors() {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
@@ -163,7 +167,8 @@ fn write_cost_is_independent_of_the_number_of_actors() {
     assert_eq!((new.len(), after.len()), (1, before.len() + 1));
 }
 
-/// A disk that is filled takes in versions in any order: clocks with a gap for each that is still to come.
+/// A streamed replica receives versions in any order, so its clock has a gap for each version that has yet to
+/// arrive.
 #[test]
 fn clock_is_stored_when_a_version_is_removed_not_on_each_merge() {
     let data_dir = TestDirectory::memory();

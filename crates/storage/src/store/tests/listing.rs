@@ -1,4 +1,4 @@
-//! The index and the journals say what the records say, whatever happens to the store.
+//! Tests that the key index and the change logs match the records, also after restarts and losses.
 
 use crate::store::change_log::RETAINED_ENTRIES;
 use crate::{

@@ -1,5 +1,5 @@
-//! Buckets that keep the latest version: replicas agree on which that is, and a clock that was wrong decides nothing once
-//! somebody knows the time.
+//! Tests of last-writer-wins buckets: replicas agree on the winning version, and a wrong clock decides
+//! nothing once some replica knows cluster time.
 
 use super::tombstone_gc::{PEERS, record_peer_clocks};
 use super::*;
@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// A member's idea of the time.
+/// A node's clock, controlled by the test.
 #[derive(Debug)]
 struct TestClock {
     now_ms: AtomicU64,
-    /// Whether it is known to be right.
+    /// True if the node knows cluster time.
     is_synced: AtomicBool,
     is_unconfirmed: AtomicBool,
 }
@@ -50,7 +50,7 @@ impl TestNode {
         Self { store: Store::open(Arc::new(MemoryEngine::new()), &options).unwrap(), clock }
     }
 
-    /// One that has asked nobody for the time, and is wrong.
+    /// A node that has not compared its clock with any peer's, and whose clock may be wrong.
     fn unsynced(seed: u64, now_ms: u64) -> Self {
         let node = Self::new(seed);
         node.clock.is_synced.store(false, Relaxed);
@@ -81,7 +81,8 @@ impl TestNode {
     }
 }
 
-/// One exchange over the key's tree; whether both held the same.
+/// Runs one anti-entropy exchange for the key's replica group. Returns true if the two Merkle trees were
+/// already equal.
 fn exchange(one: &TestNode, two: &TestNode) -> bool {
     let [ours, theirs] = [one, two].map(|node| node.store.exchange_snapshot(group(0), Cutoff::NONE).unwrap());
     let is_equal = ours.tree.leaf_index.total() == theirs.tree.leaf_index.total();
@@ -123,7 +124,7 @@ fn concurrent_writes_with_clock_skew_converge() {
     assert_eq!(one.state(), two.state());
     assert_eq!(one.store.clock(group(0)), two.store.clock(group(0)), "both have seen both");
 
-    // It has seen that value: what it writes now is later, whatever its clock says.
+    // The second node has seen the winning value, so its next write is later regardless of its wall clock.
     let third = two.put(NOW_MS - 400, "knew of it");
     one.merge(&third);
     assert_eq!(one.stored_contents(), [value("knew of it")]);
@@ -141,7 +142,7 @@ fn deleted_lww_key_is_purged_and_stays_deleted() {
     assert_eq!(node.store.get(&key("k")).unwrap(), None);
 }
 
-/// The case: what a member alone stored an hour ahead comes back when its clock is right.
+/// An isolated node stores a version with its clock an hour ahead, and rejoins after its clock is corrected.
 #[test]
 fn a_version_from_an_hour_ahead_does_not_undo_a_later_write() {
     let (one, two, unsynced) = (TestNode::new(1), TestNode::new(2), TestNode::unsynced(3, 0));
@@ -170,7 +171,7 @@ fn a_version_from_an_hour_ahead_does_not_undo_a_later_write() {
     let counted: u64 = [&one, &two, &unsynced].iter().map(|it| it.store.counters().lww_rewrites).sum();
     assert!((1..=2).contains(&counted), "{counted}");
 
-    // An hour later it looks like any other version. Nobody takes it back.
+    // Two hours later the timestamp is plausible, but the version is still rejected as superseded.
     [&one, &two, &unsynced].iter().for_each(|it| it.sync_clock(NOW_MS + 2 * HOUR_MS));
     assert_eq!(one.merge(&from_the_future).change, KeyStateChange::None);
     assert_eq!(one.stored_contents(), [value("now")]);
@@ -191,7 +192,7 @@ fn future_timestamp_does_not_block_later_writes() {
     assert_eq!(one.stored_contents(), [value("next")]);
     assert_eq!(next.timestamp().unwrap().millis(), NOW_MS + 5, "with a true stamp");
 
-    // A write that knew of neither is later, and stays.
+    // A later write that has seen neither version wins.
     let unaware = two.put(NOW_MS + 9, "unaware and later");
     one.merge(&unaware);
     assert_eq!(one.stored_contents(), [value("unaware and later")]);
@@ -202,7 +203,7 @@ fn future_timestamp_does_not_block_later_writes() {
     assert_eq!(one.state(), two.state());
 }
 
-/// A member that cannot tell whose clock is wrong writes above what it holds, and undoes nothing.
+/// A node that cannot tell whose clock is wrong writes above its stored timestamp, and rewrites nothing.
 #[test]
 fn node_without_cluster_time_treats_no_timestamp_as_future() {
     let (one, unsynced) = (TestNode::new(1), TestNode::unsynced(2, 0));
@@ -216,8 +217,8 @@ fn node_without_cluster_time_treats_no_timestamp_as_future() {
     assert_eq!(one.stored_contents(), [value("next")], "it knew of the new one");
 }
 
-/// Members whose clocks were wrong for a while write beside others; whatever reaches whom in which order, exchanges end
-/// with the same version everywhere, and it is the last that had a true stamp.
+/// Nodes with wrong clocks write concurrently with the others. In any order of delivery, anti-entropy
+/// converges on the last version that had a correct timestamp.
 #[test]
 fn replicas_converge_on_the_last_correctly_timestamped_version() {
     for seed in 0..300 {
@@ -236,7 +237,7 @@ fn replicas_converge_on_the_last_correctly_timestamped_version() {
                     last = Some(value(text));
                 }
                 3 if last.is_none() || rng.random_range(0..2) == 0 => {
-                    // Cut off from the others, with an empty disk and no idea of the time.
+                    // An isolated node with an empty disk, which does not know cluster time.
                     let unsynced = TestNode::unsynced(1000 + step, 0);
                     sent.push(unsynced.put(now_ms + rng.random_range(5..90) * 60_000, "from the future"));
                 }
@@ -291,7 +292,8 @@ fn merged_response_does_not_mark_the_losing_version_as_superseded() {
         "it has seen the true one and dropped it, and is left something"
     );
 
-    // One replica alone has met the false version, so that its own is of a later epoch; the other takes a write.
+    // Only one replica has seen the future version, so its own version is in a later epoch. The other replica
+    // then coordinates a write.
     let other = TestNode::new(3);
     other.merge(&correct_version);
     right.merge(&future_version);

@@ -1,4 +1,4 @@
-//! Trees, entries and scans: they say what the records say, whatever happened before.
+//! Tests that Merkle trees, entries and scans match the stored records after any sequence of operations.
 
 use super::*;
 use crate::ColumnFamily;
@@ -10,7 +10,7 @@ fn entries(store: &Store, group_id: TreeId, interval: PrefixInterval) -> Vec<Tre
     store.entries(group_id, interval, Cutoff::NONE).unwrap()
 }
 
-/// Every tree is what would be built from the records, and the records are what was `expected`.
+/// Checks that every Merkle tree equals one built from the records, and that the records equal `expected`.
 fn check(store: &Store, expected: &std::collections::BTreeMap<StoreKey, Arc<KeyState>>) {
     let mut count = 0;
     for partition in 0..4 {
@@ -35,7 +35,7 @@ fn check(store: &Store, expected: &std::collections::BTreeMap<StoreKey, Arc<KeyS
     assert_eq!(page.next, None);
 }
 
-/// Few positions close together, so that leaves overflow and positions collide.
+/// Keys at a few nearby ring positions, so that leaves overflow and positions collide.
 fn keys() -> impl Strategy<Value = StoreKey> {
     let position = prop_oneof![
         Just(0),

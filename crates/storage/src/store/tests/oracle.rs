@@ -1,9 +1,10 @@
-//! Stores against an oracle that keeps every causal past as a plain set.
+//! A randomized test of dotted version vectors, against an oracle that keeps every causal history as a plain
+//! set.
 //!
-//! Three replicas, a few keys in one partition so that each key's dots have gaps, clients that write with whatever
-//! contexts they hold, whole states merged between any two replicas at any time. After every step each replica must
-//! hold exactly the versions that no version known to it has overwritten: a missing one was falsely dominated or lost,
-//! one too many is a false sibling.
+//! There are three replicas, and a few keys in one partition, so that each key's dots have gaps. Clients
+//! write with whatever contexts they hold, and full states are merged between any two replicas at any time.
+//! After every step each replica must store exactly the versions that no version known to it has superseded.
+//! A missing version was falsely dominated or lost; an extra one is a false sibling.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,20 +17,20 @@ const STEPS: usize = 60;
 const KEYS: usize = 3;
 const CLIENTS: usize = 4;
 
-/// A version, by the value it wrote: every write has its own.
+/// A version, identified by the unique value that it wrote.
 type Version = u32;
 
-/// What a replica or a client truly knows of a key.
+/// The versions of a key that a replica or a client has really seen.
 type CausalHistory = BTreeSet<Version>;
 
 struct OracleCluster {
     stores: Vec<Store>,
     keys: Vec<StoreKey>,
-    /// By replica and key: the versions that went into its state.
+    /// For each replica and key, the versions that were merged into the state.
     known: Vec<Vec<CausalHistory>>,
-    /// By version: what its writer had seen.
+    /// For each version, the versions that its writer had seen.
     histories: BTreeMap<Version, CausalHistory>,
-    /// By client and key: the context it holds and what that truly covers.
+    /// For each client and key, the client's context and the versions that it really contains.
     clients: Vec<Vec<(DotSet, CausalHistory)>>,
 }
 
@@ -58,7 +59,8 @@ impl OracleCluster {
         self.check(other, key);
     }
 
-    /// A client reads, and holds the context beside or in place of what it held.
+    /// A client reads a key. The new context is added to the client's if `keeps_context` is true, and
+    /// replaces it otherwise.
     fn read(&mut self, client: usize, replica: usize, key: usize, keeps_context: bool) {
         let state = self.stores[replica].get(&self.keys[key]).unwrap().unwrap_or_default();
         let (context, history) = &mut self.clients[client][key];
@@ -69,11 +71,11 @@ impl OracleCluster {
         history.extend(&self.known[replica][key]);
     }
 
-    /// A client writes with the context it holds and goes on with the one the write returned.
+    /// A client writes with its current context, and continues with the context that the write returns.
     fn write(&mut self, client: usize, replica: usize, key: usize, delete: bool) {
         let version = Version::try_from(self.histories.len()).unwrap();
         let (context, history) = &mut self.clients[client][key];
-        // A tombstone has no value to tell it by; its dot does.
+        // A tombstone has no value, so versions are identified by their dots.
         let content =
             if delete { Content::Tombstone } else { Content::Value(version.to_be_bytes().to_vec().into()) };
         let written = self.stores[replica].put(&self.keys[key], context, content, NOW_MS).unwrap();
@@ -108,7 +110,8 @@ impl OracleCluster {
         assert_eq!(stored_versions, current, "replica {replica}, key {key}");
     }
 
-    /// Everyone merges with everyone; then all replicas hold the same, and nothing overwritten.
+    /// Merges all replicas with each other, and checks that they hold equal states without superseded
+    /// versions.
     fn converge(&mut self) {
         for key in 0..KEYS {
             for (from, to) in [(0, 1), (1, 2), (2, 0), (0, 1)] {
@@ -127,7 +130,7 @@ impl OracleCluster {
 }
 
 thread_local! {
-    /// Which version each dot of this run names.
+    /// The version that each dot of the current run identifies.
     static DOTS: RefCell<BTreeMap<Dot, Version>> = RefCell::default();
 }
 
@@ -144,8 +147,8 @@ fn replicas_store_exactly_the_unsuperseded_versions() {
     }
 }
 
-/// Clients that read before they write leave no more siblings than there are of them, however long they go on and
-/// however little the replicas talk.
+/// If clients read before they write, the number of siblings stays bounded by the number of replicas, however
+/// long the clients run and however rarely the replicas merge.
 #[test]
 fn siblings_are_bounded_by_true_concurrency() {
     for seed in 0..20 {

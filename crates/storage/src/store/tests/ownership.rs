@@ -1,8 +1,10 @@
-//! Trees that come and go: what is complete stays known, and a copy that is dropped takes nobody else's with it.
+//! Tests of ownership handoff: synced epochs survive restarts, and dropping a replica group deletes nothing
+//! on other nodes.
 
 use super::*;
 
-/// `goes_wrong` does without the rule, and not with it. It is given a former owner and an owner that hold the same two keys.
+/// Asserts that `goes_wrong` returns true if and only if `rule` is disabled. `goes_wrong` gets a former owner
+/// and an owner that store the same two keys.
 fn assert_rule_needed(rule: SafetyRule, goes_wrong: impl Fn(&Store, &Store) -> bool) {
     for disabled_rule in [None, Some(rule)] {
         let (former, owner) = (other_store(1), other_store(2));
@@ -14,7 +16,8 @@ fn assert_rule_needed(rule: SafetyRule, goes_wrong: impl Fn(&Store, &Store) -> b
     }
 }
 
-/// Whether the owner loses a key by offering it to the former owner, in an exchange during which `meanwhile` happens.
+/// True if the owner loses a key by offering it to the former owner, in an exchange during which `meanwhile`
+/// runs.
 fn loses_by_offering(former: &Store, owner: &Store, meanwhile: impl Fn()) -> bool {
     let side = |here: &Store, there: &Store| {
         StateExchange::new(
@@ -50,8 +53,8 @@ fn dropped_key_is_not_reported_as_deleted() {
     });
 }
 
-/// Found by seed 11 of `scenarios/churn.toml`: a member owned again what it had dropped a moment before, took the others' clock, and
-/// told them that a value was overwritten.
+/// Regression test for seed 11 of `scenarios/churn.toml`: a node regained a replica group that it had just
+/// dropped, merged its peers' replica clock, and then told them that a value was superseded.
 #[test]
 fn dropped_key_is_not_visible_at_earlier_cutoffs() {
     assert_rule_needed(SafetyRule::ResetClearsHistory, |former, owner| {

@@ -1,5 +1,8 @@
-//! Causal sessions on three stores, in random schedules: states arrive late, twice or never, and exchanges break off. What a session
-//! must see is kept apart from all clocks, as sets of writes. Floors rest on five rules; without any one a read misses something.
+//! A randomized test of causal sessions on three stores. States arrive late, twice or never, and exchanges
+//! abort.
+//!
+//! The oracle tracks the writes that a session must see as plain sets, independently of all clocks. Session
+//! dependencies rely on five rules; without any one of them, a read misses a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,26 +14,26 @@ use rand::{RngExt, SeedableRng};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InjectedBug {
-    /// A store breaks this rule.
+    /// The stores disable this safety rule.
     Without(SafetyRule),
     /// A new version is sent without its siblings.
     VersionTravelsAlone,
-    /// A put returns all that its replica has seen of the key.
+    /// A put returns the replica's whole context of the key.
     ReplicasContextReturned,
-    /// A writer's context is rounded up like a floor.
+    /// A writer's context is rounded up, as dependencies are.
     ContextRoundedUp,
 }
 
-/// Writes, by their numbers.
+/// A set of writes, identified by their numbers.
 type Writes = BTreeSet<usize>;
 
 struct OracleWrite {
     key: StoreKey,
-    /// Itself and what its writer had seen of the key and meant to replace.
+    /// This write, and the writes to the same key that its writer had seen and meant to replace.
     replaces: Writes,
-    /// Itself and all that its session had seen.
+    /// This write, and all writes that its session had seen.
     history: Writes,
-    /// What other stores are sent.
+    /// The state that is sent to other stores.
     state: KeyState,
 }
 
@@ -70,7 +73,8 @@ impl TestSession {
         OracleWrite { key: key.clone(), replaces, history: self.history.clone(), state }
     }
 
-    /// Whether it was shown all that it must see; `None` if the store does not meet its floor.
+    /// Reads `key`, and returns whether the session saw every write that it must see. Returns `None` if the
+    /// store does not satisfy the session's dependencies.
     fn read(&mut self, store: &Store, key: &StoreKey, writes: &[OracleWrite]) -> Option<bool> {
         let (state, _, mut seen) = store.read_with_clock(key).unwrap();
         let (mut dependencies, mut shown) = (self.dependencies.clone(), Writes::new());
@@ -94,7 +98,7 @@ impl TestSession {
     }
 }
 
-/// What came of each read of a schedule.
+/// Runs one random schedule, and returns the result of each read.
 fn run_schedule(seed: u64, bug: Option<InjectedBug>) -> Vec<Option<bool>> {
     let keys = [key("a"), key("b"), StoreKey::new(BucketId::DEFAULT, u128::MAX, "c")];
     let (stores, mut sessions) = ([1, 2, 3].map(other_store), <[TestSession; 3]>::default());

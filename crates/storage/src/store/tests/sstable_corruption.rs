@@ -1,5 +1,5 @@
-//! Bits that flip on a real disk, below the records: the store opens, serves what is sound, has the rest given back by
-//! other replicas, and needs no restart for that.
+//! Tests with bit flips in SSTable files on a real disk: the store opens, serves the intact records, and
+//! accepts the lost ones from other replicas without a restart.
 
 use super::*;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ fn open(directory: &TempDir) -> Store {
     store
 }
 
-/// The files of the tables.
+/// The paths of the SSTable files.
 fn sstable_files(directory: &TempDir) -> Vec<PathBuf> {
     let files = std::fs::read_dir(directory.path().join("db/tables")).unwrap();
     let mut files: Vec<_> = files.map(|it| it.unwrap().path()).collect();
@@ -25,7 +25,7 @@ fn sstable_files(directory: &TempDir) -> Vec<PathBuf> {
     files
 }
 
-/// A directory whose tables have all there is, and another replica that holds the same.
+/// A data directory whose records are all in SSTables, and another replica with the same keys.
 fn flushed() -> (TempDir, Store) {
     let directory = TempDir::new().unwrap();
     let engine = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
@@ -63,7 +63,7 @@ fn bit_flip_in_any_sstable_is_survived_and_repaired() {
     for file in &files {
         let relative_path = file.strip_prefix(pristine.path()).unwrap();
         let size = std::fs::metadata(file).unwrap().len();
-        // In the data, which is most of a file and comes first.
+        // The flips hit the data blocks, which come first and make up most of a file.
         for part in 1..10 {
             let at = size * part / 12;
             let directory = copy_of(&pristine);
@@ -97,7 +97,7 @@ fn check_recovery(directory: &TempDir, other: &Store, label: &str) -> usize {
     assert_eq!(lost > 0, totals(&store) != totals(other), "{label}");
     assert!(lost < 100, "{label}: {lost} keys are more than one block");
 
-    // The lost versions are taken back.
+    // The store accepts the lost versions again.
     for index in 0..KEYS {
         store.merge(&spread_key(index), &other.get(&spread_key(index)).unwrap().unwrap()).unwrap();
     }

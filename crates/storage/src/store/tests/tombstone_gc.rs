@@ -1,11 +1,11 @@
-//! Tombstones: when their records are removed, and what that leaves behind.
+//! Tests of tombstone garbage collection: when records are purged, and how the store behaves afterwards.
 
 use super::*;
 
 pub(super) const PEERS: [NodeGeneration; 2] =
     [NodeGeneration { node: 2, generation: 7 }, NodeGeneration { node: 3, generation: 1 }];
 
-/// Writes and deletes a key; gives the state before and after.
+/// Writes and then deletes a key. Returns the states before and after the delete.
 fn put_and_delete(store: &Store, name: &'static str) -> (Arc<KeyState>, Arc<KeyState>) {
     let written = put(store, &key(name), &no_context(), "value");
     let deleted = store.put(&key(name), written.state.context(), Content::Tombstone, NOW_MS).unwrap();
@@ -124,12 +124,13 @@ fn read_of_a_purged_key_proves_the_delete() {
     Arc::make_mut(&mut read).merge(&store.read(&key("k")).unwrap());
     assert_eq!(contents(&read), []);
     assert!(read.context().includes(tombstone.context()));
-    // What is written after such a read replaces what the other still holds.
+    // A write after such a read supersedes the value that the stale replica still holds.
     let again = put(&store, &key("k"), read.context(), "again");
     assert_eq!(contents(&behind.merge(&key("k"), &again.state).unwrap().state), [value("again")]);
 }
 
-/// The side that purged has nothing left to show. The other learns of it all the same, whoever begins.
+/// The side that purged has no record to send. The other side still learns of the delete, whichever side
+/// initiates.
 #[test]
 fn exchange_removes_versions_that_the_peer_has_purged() {
     for purged_begins in [false, true] {
@@ -171,8 +172,8 @@ fn exchange_removes_versions_that_the_peer_has_purged() {
     }
 }
 
-/// A tombstone that another replica is done with is no difference that a reader could see; a value, or the news of a
-/// delete, is.
+/// Removing a tombstone that another replica has purged is invisible to readers. Removing a value, or adding
+/// a tombstone, is visible.
 #[test]
 fn removing_only_tombstones_is_not_a_visible_change() {
     let one = memory_store();
@@ -200,7 +201,7 @@ fn removing_only_tombstones_is_not_a_visible_change() {
     assert_eq!(merged.change, KeyStateChange::TombstonesRemoved, "the value stays");
     assert_eq!(stored(&beside, &key("k")), [super::value("again")]);
 
-    // Written where the tombstone had gone already, and where it had not.
+    // The new version is merged on a replica that never had the tombstone, and on one that still had it.
     let (before, after) = (other_store(4), other_store(5));
     let written = put(&before, &key("k"), &no_context(), "again").state;
     after.merge(&key("k"), &tombstone).unwrap();

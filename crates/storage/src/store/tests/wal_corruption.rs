@@ -1,5 +1,5 @@
-//! Bits that flip and ends that tear in the log, with the tables given what there was at different times: the store opens,
-//! claims nothing that it lost, and takes it all back.
+//! Tests with bit flips and torn tails in the WAL, after memtable flushes at different times. The store
+//! opens, claims no version that it lost, and accepts all lost versions again.
 
 use super::*;
 use crate::engine::batch_end_offsets;
@@ -10,14 +10,14 @@ use std::sync::LazyLock;
 
 const KEYS: u32 = 9;
 const WRITES: u32 = 60;
-/// What a loss of power may leave behind the data.
+/// The number of zero bytes appended to a WAL segment, as a power loss may leave them.
 const ZEROS: usize = 9000;
 
 fn key_at(index: u32) -> StoreKey {
     StoreKey::new(BucketId::DEFAULT, u128::from(index % KEYS) << 120, format!("key-{}", index % KEYS))
 }
 
-/// A directory's files, to be written anew for each mishap.
+/// An in-memory copy of a data directory's files, which is written out again for each fault.
 #[derive(Debug, Clone)]
 struct DirectoryImage(BTreeMap<PathBuf, Vec<u8>>);
 
@@ -58,11 +58,11 @@ impl DirectoryImage {
     }
 }
 
-/// A store that was written to, batch by batch, and another replica that holds all of it.
+/// The image of a store that was written batch by batch, and another replica that has all its versions.
 struct WalFixture {
-    /// The only file of its log ends with a few zeros.
+    /// The data directory. Its only WAL segment ends with `ZEROS` zero bytes.
     image: DirectoryImage,
-    /// The number of that file, and where its batches end.
+    /// The number of that segment. `ends` has the offset at which each of its batches ends.
     file: u64,
     ends: Vec<usize>,
     other: Store,
@@ -72,7 +72,7 @@ struct WalFixture {
 const FINDINGS: u64 = 2;
 
 impl WalFixture {
-    /// Gives the tables what there is after so many writes.
+    /// Builds the fixture, with a memtable flush after each number of writes in `flushes`.
     fn new(flushes: &[u32]) -> Self {
         let directory = TempDir::new().unwrap();
         let engine = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
@@ -91,7 +91,7 @@ impl WalFixture {
                 engine.flush();
             }
         }
-        // The store is not closed: the last batch is a write, and no sum is saved.
+        // The store is not closed, so the last batch is a write and no leaf digest is checkpointed.
         engine.close().unwrap();
         drop((store, engine));
         let mut image = DirectoryImage::of(&directory);
@@ -106,12 +106,12 @@ impl WalFixture {
         Self { image, file, ends, other }
     }
 
-    /// How many batches are in the older of two files, once the log is split.
+    /// The number of batches in the older segment after `split`.
     fn split_at(&self) -> usize {
         self.ends.len() / 2
     }
 
-    /// With the log split in an older file and the newest, as if that had been full.
+    /// Returns the image with its WAL split into two segments, as if the first had filled up.
     fn split(&self) -> DirectoryImage {
         let mut image = self.image.clone();
         let end = self.split_at().checked_sub(1).map_or(0, |last| self.ends[last]);
@@ -121,7 +121,7 @@ impl WalFixture {
         image
     }
 
-    /// Opens what an image holds, checks what it claims, and has it healed.
+    /// Opens an image, checks its replica clocks, and repairs it from the other replica.
     fn check_recovery(&self, image: &DirectoryImage, label: &str) -> RecoveryOutcome {
         let directory = image.restore();
         let open = || {
@@ -149,7 +149,8 @@ impl WalFixture {
         RecoveryOutcome { lost, corrupt_records, clock }
     }
 
-    /// No version that is missing may be covered: it would be refused here and dropped elsewhere.
+    /// Returns the number of lost versions. Asserts that no replica clock contains one: such a version would
+    /// be rejected here and dropped on other replicas.
     fn check(&self, store: &Store, label: &str) -> usize {
         let mut lost = 0;
         for index in 0..KEYS {
@@ -170,12 +171,12 @@ impl WalFixture {
     }
 }
 
-/// What the first start found.
+/// The result of the first start after a fault.
 struct RecoveryOutcome {
-    /// How many of the versions that it held.
+    /// The number of versions that were lost.
     lost: usize,
     corrupt_records: u64,
-    /// What every tree's clock covered before it was healed.
+    /// The replica clock of each group before the repair.
     clock: Vec<DotSet>,
 }
 
@@ -187,7 +188,7 @@ fn group_of(index: u32) -> TreeId {
     group(u16::try_from((key_at(index).position >> 126) & 3).unwrap())
 }
 
-/// When the tables are given what there is: never, early, late, twice, at the end.
+/// One fixture for each flush schedule: never, early, late, twice, and at the end.
 static FIXTURES: LazyLock<Vec<WalFixture>> = LazyLock::new(|| {
     let flushes: [&[u32]; 5] = [&[], &[20], &[50], &[20, 40], &[WRITES]];
     flushes.into_iter().map(WalFixture::new).collect()
@@ -204,7 +205,7 @@ fn intact_wal_loses_nothing() {
     }
 }
 
-/// Each field of a batch, by its place from the batch's start.
+/// Each field of a WAL frame, with its offset from the frame's start.
 const FIELD_OFFSETS: [(&str, usize); 9] = [
     ("length", 0),
     ("length, highest", 3),
@@ -222,7 +223,7 @@ fn a_flipped_bit_anywhere_in_a_batch_is_survived() {
     for fixture in FIXTURES.iter().filter(|fixture| !fixture.ends.is_empty()) {
         let (split, batches) = (fixture.split_at(), fixture.ends.len());
         for (turn, (field, offset)) in FIELD_OFFSETS.into_iter().enumerate() {
-            // Of both files the first batch, one in the middle and the last.
+            // The first, a middle and the last batch of each segment.
             let batch = [0, split / 2, split - 1, split, (split + batches) / 2, batches - 1][turn % 6];
             let start = batch.checked_sub(1).map_or(0, |before| fixture.ends[before]);
             let mut image = fixture.split();
@@ -265,7 +266,7 @@ fn missing_segment_is_reported_unless_it_was_the_last() {
         assert_eq!(outcome.corrupt_records, corrupt_records);
         assert!(outcome.clock != fixture.clock(), "nothing claims what is gone");
     }
-    // Without a log and without SSTables, a directory is a new one. This scene has SSTables.
+    // A directory with neither a WAL nor SSTables counts as new. This fixture has SSTables.
     let fixture = &FIXTURES[1];
     let mut image = fixture.image.clone();
     image.0.retain(|file, _| !file.starts_with("log"));
@@ -273,7 +274,8 @@ fn missing_segment_is_reported_unless_it_was_the_last() {
     assert_eq!(outcome.corrupt_records, FINDINGS);
 }
 
-/// Parts of what was not synced reach the disk in any order; what was synced, and what was known by then, stays.
+/// Unsynced data reaches the disk in any order. The synced writes, and their dots in the replica clocks,
+/// survive.
 #[test]
 fn torn_tail_loses_only_the_unsynced_write() {
     const PARTS: usize = 4;
@@ -297,7 +299,8 @@ fn torn_tail_loses_only_the_unsynced_write() {
     assert_eq!((without.lost, unsynced), (1, 1), "one write");
 }
 
-/// A directory that forgot its clocks knows again what it holds as soon as it was read.
+/// After its replica clocks were reset, a store regains the dots of its stored versions by scanning the
+/// records, and persists them.
 #[test]
 fn reset_clocks_are_rebuilt_and_stored_after_a_scan() {
     let fixture = &FIXTURES[0];
